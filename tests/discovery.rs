@@ -1,4 +1,4 @@
-//! The names of services, as programs on each node resolve them.
+//! DNS service discovery on each node.
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
@@ -26,14 +26,14 @@ service("web",
     spread = [spread("zone")])
 "#;
 
-/// Asks a node's DNS, and returns the response code and the records of the answer.
+/// Queries a node's DNS server, and returns the response code and the answer records.
 fn ask(dns: SocketAddr, name: &str, rtype: Rtype) -> Option<(Rcode, BTreeSet<String>)> {
     let mut question = MessageBuilder::new_vec().question();
     question.header_mut().set_rd(true);
     question.push((Name::<Vec<u8>>::from_chars(name.chars()).unwrap(), rtype)).unwrap();
     let socket = UdpSocket::bind(("127.0.0.1", 0)).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-    // A connected socket learns at once that nobody listens.
+    // A connected socket fails immediately if the port is closed.
     socket.connect(dns).unwrap();
     socket.send(&question.finish()).ok()?;
     let mut answer = vec![0; 4_096];
@@ -44,7 +44,7 @@ fn ask(dns: SocketAddr, name: &str, rtype: Rtype) -> Option<(Rcode, BTreeSet<Str
     Some((message.header().rcode(), records))
 }
 
-/// Asks until the answer is as wanted, and returns it.
+/// Polls until the answer matches, and returns it.
 pub(crate) fn until(
     dns: SocketAddr,
     name: &str,
@@ -73,7 +73,7 @@ fn signal(pid: &Value, signal: &str) {
 }
 
 #[test]
-fn the_names_of_services_follow_their_replicas() {
+fn dns_records_track_replicas() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SERVICES);
     let cluster = DevCluster::start(&environment, &file, None);
@@ -108,7 +108,7 @@ fn the_names_of_services_follow_their_replicas() {
     assert_eq!(ask(nodes[2], name, Rtype::A), Some((Rcode::NXDOMAIN, BTreeSet::new())));
     until(nodes[2], "web.icefield", Rtype::A, |found| *found == hosts);
 
-    // A client that waits for the list of endpoints is told when it changes.
+    // A long poll for the endpoints returns when they change.
     let list = |query: &str| -> Value {
         serde_json::from_str(&cluster.get(&format!("/v1/services/web/endpoints{query}")).unwrap()).unwrap()
     };
@@ -126,7 +126,7 @@ fn the_names_of_services_follow_their_replicas() {
 }
 
 #[test]
-fn a_node_answers_without_servers_and_so_does_its_next_agent() {
+fn dns_works_without_servers_and_across_an_agent_restart() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SERVICES);
     let cluster = DevCluster::start(&environment, &file, None);
@@ -155,7 +155,7 @@ fn a_node_answers_without_servers_and_so_does_its_next_agent() {
 }
 
 #[test]
-fn a_node_with_a_certificate_follows_the_services_too() {
+fn endpoint_updates_reach_a_node_over_mtls() {
     let mut cluster = SecureCluster::start();
     let file = cluster.environment.write(
         "icefield.star",
@@ -168,9 +168,9 @@ service("web", replicas = 1, cpu = "10m", memory = "16MiB", uses = ["db"],
     run = exec(["sh", "-c", "echo db is $DB_HOST:$DB_PORT_SQL; exec sleep 1000"]))
 "#,
     );
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s1"], &["--join", &token, "--dns", "127.77.0.1:0"]);
-    cluster.until_heard(&["n1"]);
+    cluster.wait_for_heartbeat(&["n1"]);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);
     let log = cluster.read_log("n1");
     let port = log.split_once("127.77.0.1:").and_then(|(_, rest)| rest.split_whitespace().next());
@@ -183,7 +183,7 @@ service("web", replicas = 1, cpu = "10m", memory = "16MiB", uses = ["db"],
 }
 
 #[test]
-fn another_leader_goes_on_to_tell_of_changes() {
+fn endpoint_updates_continue_after_a_leader_change() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SERVICES);
     let cluster = DevCluster::start(&environment, &file, None);

@@ -29,7 +29,7 @@ fn state(status: &Value, node: &str) -> Value {
 }
 
 #[test]
-fn a_database_is_taken_down_only_if_somebody_agrees() {
+fn draining_a_database_requires_confirmation() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", STORE);
     let cluster = DevCluster::start(&environment, &file, None);
@@ -41,17 +41,17 @@ fn a_database_is_taken_down_only_if_somebody_agrees() {
     assert_eq!(unasked.code, Some(1), "{unasked:#?}");
     assert!(unasked.stderr.contains("--yes"), "{unasked:#?}");
     let down = format!("will be down until `icefield node uncordon {home}`: its volumes are on {home}");
-    let reported = |what: &str, fate: &str| {
+    let reported = |what: &str, outcome: &str| {
         let mut lines = unasked.stdout.lines();
-        assert!(lines.any(|line| line.contains(what) && line.contains(fate)), "{what} {fate}: {unasked:#?}");
+        assert!(lines.any(|line| line.contains(what) && line.contains(outcome)), "{what} {outcome}: {unasked:#?}");
     };
     reported("db/0", &down);
-    reported("log/", "a daemon's replica");
+    reported("log/", "this node's daemon replica");
     reported("web/", &format!("moves to {other}"));
     let preview = environment.json(["node", "drain", home, "--dry-run", "--json"]);
     let rows = preview["replicas"].as_array().unwrap();
     let db = rows.iter().find(|row| row["replica"] == "db/0").unwrap();
-    assert_eq!((&db["fate"], &db["because"]), (&json!("stops"), &json!("volumes")), "{preview:#}");
+    assert_eq!((&db["outcome"], &db["reason"]), (&json!("stops"), &json!("volumes")), "{preview:#}");
     let after = cluster.status();
     assert_eq!(state(&after, home), "ready");
     assert_eq!(service(&after, "db"), service(&before, "db"), "nobody has agreed, so it runs on");
@@ -70,18 +70,18 @@ fn a_database_is_taken_down_only_if_somebody_agrees() {
 }
 
 #[test]
-fn a_drain_names_what_blocks_it_and_is_followed_for_a_while() {
+fn a_blocked_drain_reports_the_cause_and_times_out() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SPREAD);
     let cluster = DevCluster::start(&environment, &file, None);
     let late = environment.run(["node", "drain", "a", "--wait", "--timeout", "1s"]);
     assert_eq!(late.code, Some(4), "{late:#?}");
-    assert!(late.stdout.contains("cannot leave: spread node max 1 excludes b ("), "{late:#?}");
+    assert!(late.stdout.contains("cannot be evicted: spread node max 1 excludes b ("), "{late:#?}");
     assert!(
-        late.stderr.contains("node a is not empty after") && late.stderr.contains("the drain goes on"),
+        late.stderr.contains("node a is not empty after") && late.stderr.contains("the drain continues"),
         "{late:#?}"
     );
-    assert!(late.stderr.contains("cannot leave: spread node max 1"), "{late:#?}");
+    assert!(late.stderr.contains("cannot be evicted: spread node max 1"), "{late:#?}");
     let status = cluster.status();
     assert!(all_healthy(&status) && state(&status, "a") == "draining", "{status:#}");
     // The named rule was really the reason: without it, the drain finishes.

@@ -9,14 +9,14 @@ use serde_json::Value;
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, all_healthy, kill};
 
-/// Returns a declaration with two nodes, a job that runs `work`, and a service that waits for the job.
+/// Returns a config with two nodes, a job that runs `work`, and a service that waits for the job.
 fn declared(work: &str, more: &str) -> String {
     format!(
         r#"
 cluster("test", lease = "6s")
 for name in ["a", "b"]:
     node(name, cpu = 2, memory = "1GiB")
-move = job("move", run = exec(["sh", "-c", {work:?}]), cpu = "10m", memory = "16MiB", pause = "100ms"{more})
+move = job("move", run = exec(["sh", "-c", {work:?}]), cpu = "10m", memory = "16MiB", backoff = "100ms"{more})
 service("web", run = exec(["sh", "-c", "exec sleep 1000"]), cpu = "10m", memory = "16MiB", after = [move])
 "#
     )
@@ -50,7 +50,7 @@ fn a_job_runs_once_and_a_service_waits_for_it() {
     let file = environment.write("icefield.star", &declared(&work, ""));
     let (mut child, cluster) = start(&environment, &file);
     let status = cluster.until("the job runs", |status| job(status)["run"]["attempts"][0]["node"].is_string());
-    assert_eq!(status["services"][0]["rollout"]["message"], "waits for the job move");
+    assert_eq!(status["services"][0]["rollout"]["message"], "waiting for job move");
     assert_eq!(status["services"][0]["healthy"], 0);
     fs::write(&go, "").unwrap();
     let status = cluster.until("all is done", |status| all_healthy(status) && job(status)["succeeded"] == true);
@@ -66,12 +66,12 @@ fn a_job_runs_once_and_a_service_waits_for_it() {
     assert!(printed.ends_with("run 2 succeeded\n"), "{printed}");
     assert_eq!(starts(&starts_file), 2);
     let history = environment.ok(["job", "history", "move"]);
-    assert!(history.contains("asked") && history.contains("declared"), "{history}");
+    assert!(history.contains("manual") && history.contains("declared"), "{history}");
     assert!(environment.ok(["job", "list"]).contains("succeeded"));
     let unknown = environment.run(["job", "run", "mov"]);
     assert!(unknown.code == Some(1) && unknown.stderr.contains("did you mean move?"), "{unknown:?}");
 
-    // A new revision runs by itself.
+    // A new revision runs automatically.
     fs::write(&file, declared(&format!("{work} twice"), "")).unwrap();
     environment.ok(["apply".as_ref(), file.as_os_str(), "--yes".as_ref()]);
     cluster.until("the other revision has succeeded", |status| {
@@ -79,7 +79,7 @@ fn a_job_runs_once_and_a_service_waits_for_it() {
     });
     assert_eq!(starts(&starts_file), 3);
 
-    // The way back runs no older migration.
+    // A rollback does not rerun an older migration.
     fs::write(&file, declared(&work, "")).unwrap();
     environment.ok(["apply".as_ref(), file.as_os_str(), "--yes".as_ref()]);
     assert_eq!(starts(&starts_file), 3);
@@ -88,7 +88,7 @@ fn a_job_runs_once_and_a_service_waits_for_it() {
 }
 
 #[test]
-fn a_job_that_fits_nowhere_is_pending_blocks_nothing_and_can_be_cancelled() {
+fn an_unschedulable_job_is_pending_blocks_nothing_and_can_be_cancelled() {
     let environment = TestEnvironment::new();
     let declare = |release: u32| {
         let text = format!(
@@ -112,7 +112,7 @@ service("web", run = exec(["sleep", "100{release}"]), memory = "100MiB", update 
 }
 
 #[test]
-fn a_job_that_fails_is_tried_again_and_then_fails_what_waits_for_it() {
+fn a_failing_job_is_retried_and_then_fails_its_dependents() {
     let environment = TestEnvironment::new();
     let starts_file = environment.path("starts");
     let file = environment.write("icefield.star", &declared(&noting(&starts_file, "exit 3"), ", retries = 2"));
@@ -120,7 +120,7 @@ fn a_job_that_fails_is_tried_again_and_then_fails_what_waits_for_it() {
     let failed = |status: &Value| status["services"][0]["rollout"]["state"] == "failed";
     let status = cluster.until("the rollout has failed", failed);
     let message = status["services"][0]["rollout"]["message"].as_str().unwrap().to_owned();
-    assert!(message.starts_with("the job move failed: move/"), "{message}");
+    assert!(message.starts_with("job move failed: move/"), "{message}");
     assert!(message.ends_with("exited with status 3, after 3 attempts"), "{message}");
     assert_eq!(starts(&starts_file), 3);
     let outcome = environment.run(["job", "run", "move"]);
@@ -131,7 +131,7 @@ fn a_job_that_fails_is_tried_again_and_then_fails_what_waits_for_it() {
 }
 
 #[test]
-fn a_killed_agent_does_not_run_it_again() {
+fn an_agent_crash_does_not_rerun_a_job() {
     let environment = TestEnvironment::new();
     let starts_file = environment.path("starts");
     let go = environment.path("go");
@@ -144,7 +144,7 @@ fn a_killed_agent_does_not_run_it_again() {
     let running = cluster.running();
     let agent = running["nodes"].as_array().unwrap().iter().find(|agent| agent["name"] == node);
     kill(&agent.unwrap_or_else(|| panic!("{running}"))["pid"]);
-    // The job ends while there is no agent. The next agent reports the result.
+    // The job finishes while the agent is down. The restarted agent reports the result.
     fs::write(&go, "").unwrap();
     cluster.until("it has succeeded", |status| job(status)["succeeded"] == true && all_healthy(status));
     assert_eq!(starts(&starts_file), 1);
@@ -153,7 +153,7 @@ fn a_killed_agent_does_not_run_it_again() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_never_runs_it_beside_another() {
+fn a_partition_never_causes_concurrent_runs_of_a_job() {
     let environment = TestEnvironment::new();
     let beats = environment.path("beats");
     let go = environment.path("go");
@@ -228,9 +228,9 @@ job("count", namespace = "team", uses = ["db"], cpu = "10m", memory = "16MiB",
     let value = environment.write("value", "summer");
     let set =
         |more: &[&str]| environment.ok(["secret", "set", "key", "--file", value.to_str().unwrap()].iter().chain(more));
-    assert!(!set(&[]).contains("taken up"), "nothing of no namespace has it");
+    assert!(!set(&[]).contains("rolling out to"), "nothing of no namespace has it");
     let printed = set(&["--namespace", "team"]);
-    assert!(printed.ends_with("; not before the next apply by team/count\n"), "{printed}");
+    assert!(printed.ends_with("; pending until the next apply for team/count\n"), "{printed}");
     let list = environment.json(["secret", "list", "--json"]);
     let names: Vec<&Value> = list["secrets"].as_array().unwrap().iter().map(|secret| &secret["namespace"]).collect();
     assert_eq!(names, [&Value::Null, &"team".into()], "{list}");

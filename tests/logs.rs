@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT, all_healthy, service};
 
-/// Returns a declaration of three replicas on as many nodes. They write a line in turn, and then wait for the file `go`.
+/// Returns a config with three replicas on three nodes. Each writes a line in turn, and then waits for the file `go`.
 fn declared(environment: &TestEnvironment, replicas: u32) -> String {
     let directory = environment.path("");
     let directory = directory.display();
@@ -34,7 +34,7 @@ service("web", run = exec(["sh", {script:?}]), cpu = "10m", memory = "16MiB", re
 }
 
 #[test]
-fn logs_of_all_replicas_are_one() {
+fn logs_of_all_replicas_are_merged() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", &declared(&environment, 3));
     let cluster = DevCluster::start(&environment, &file, None);
@@ -76,8 +76,8 @@ fn logs_of_all_replicas_are_one() {
     following.kill().unwrap();
     following.wait().unwrap();
 
-    // A replica that was removed is still there for a while.
-    environment.ok(["scale", "web", "2"]);
+    // The logs of a removed replica are retained for a while.
+    environment.ok(["service", "scale", "web", "2"]);
     let status =
         cluster.until("one is gone", |status| all_healthy(status) && service(status, "web")["replicas"][2].is_null());
     assert!(!logs(&[]).contains("web/2"), "{status}");
@@ -91,9 +91,9 @@ fn logs_of_all_replicas_are_one() {
     cluster.stop();
 }
 
-/// All requests of a client could share a connection. There, a log whose lines come later would leave no room for the others.
+/// If a client's requests shared a connection, a log stream whose lines are merged later could block the others.
 #[test]
-fn logs_that_wait_for_their_turn_hold_up_no_others() {
+fn queued_log_streams_do_not_block_others() {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
     let script = "sleep $$((2 * ICEFIELD_INDEX)); seq -f %0999.0f 1 3000; echo done; exec sleep 1000";
@@ -110,7 +110,7 @@ fn logs_that_wait_for_their_turn_hold_up_no_others() {
     assert_eq!(logs(&[]).lines().count(), 6002);
 }
 
-/// Formats seconds since 1970 as a date and a time.
+/// Formats a Unix timestamp as a date and a time.
 fn utc(seconds: u64) -> String {
     let output = std::process::Command::new("date").args(["-u", "+%FT%T", "-d", &format!("@{seconds}")]).output();
     String::from_utf8(output.unwrap().stdout).unwrap().trim().to_owned()

@@ -1,4 +1,4 @@
-//! Programs that come with their own files: from a directory or from the web, to every node that runs them.
+//! Packages: their distribution from a directory or a URL to every node that runs them.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -44,14 +44,14 @@ fn packages(directory: &Path) -> Vec<String> {
     names
 }
 
-/// Adds a server to the cluster, and waits until it has a vote.
+/// Adds a server to the cluster, and waits until it is a voter.
 fn add_server(cluster: &mut SecureCluster, name: &str) {
     let url = cluster.url("s1");
-    let token = cluster.token(&["join-token", "create", "--as-server"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
     cluster.server(name, &["--join", &url, "--token", &token]);
-    cluster.until("it votes", &["member", "list", "--json"], |answer| {
+    cluster.until("it votes", &["cluster", "member", "list", "--json"], |answer| {
         let servers = answer["servers"].as_array().into_iter().flatten();
-        servers.into_iter().any(|one| one["name"] == name && one["voter"] == true && one["answers"] == true)
+        servers.into_iter().any(|one| one["name"] == name && one["voter"] == true && one["reachable"] == true)
     });
 }
 
@@ -98,8 +98,8 @@ fn a_changed_file_reaches_every_node_and_can_be_undone() {
     let later = cluster.data("s3").join("packages");
     wait_for("the packages on the new server", || packages(&later) == both);
 
-    // One server may be missing, when files are sent and when nodes get them.
-    let token = cluster.token(&["join-token", "create", "--node", "n4"]);
+    // Uploads and downloads both tolerate one server being down.
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n4"]);
     cluster.kill("s1");
     cluster.environment.write("app/text", "third\n");
     cluster.environment.ok([
@@ -115,7 +115,7 @@ fn a_changed_file_reaches_every_node_and_can_be_undone() {
     expect(&cluster, 4, "third");
 }
 
-/// The example of docs/programs.md.
+/// The example of docs/processes.md.
 const NOTES: &str = r#"
 cluster("notes")
 node("n1", cpu = 2, memory = "1GiB")
@@ -139,7 +139,7 @@ socketserver.TCPServer(address, Notes).serve_forever()
 ";
 
 #[test]
-fn a_dev_cluster_follows_the_files_of_a_program() {
+fn a_dev_cluster_watches_package_files() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", NOTES);

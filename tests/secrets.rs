@@ -14,8 +14,7 @@ use serde_json::Value;
 use crate::common::secure::{SecureCluster, fetch, get_as, wait_for};
 use crate::common::{self, Outcome, all_healthy};
 
-/// Secret values that may appear only in answers to the right node, and the services that use them. The services print
-/// only a hash of their secret.
+/// Secret values that may only appear in responses to the authorized node. The services that use them print only a hash.
 const FIRST: &str = "marker-Zq7-first-value";
 const SECOND: &str = "marker-Xw9-second-value";
 
@@ -35,7 +34,7 @@ service("web", replicas = 2, cpu = "10m", memory = "32MiB",
         echo file $$(sha256sum < "$FILE_KEY" | cut -c1-8)
         echo template $$(sed 's/.*key //' < "$FILE_CONF_APP" | tr -d '\\n' | sha256sum | cut -c1-8)
         exec sleep 1000"""]),
-    health = command(["sh", "-c", "test $$(printf %s \"$$PASSWORD\" | wc -c) -gt 10"], every = "100ms"),
+    health = command(["sh", "-c", "test $$(printf %s \"$$PASSWORD\" | wc -c) -gt 10"], interval = "100ms"),
     update = rolling(healthy_for = "100ms", deadline = "20s"))
 service("other", replicas = 1, cpu = "10m", memory = "16MiB",
     require = {"disk": "hdd"},
@@ -53,7 +52,7 @@ fn cluster() -> SecureCluster {
     cluster
 }
 
-/// Sets a secret through a pipe, as a person would.
+/// Sets a secret from stdin, as a user would.
 fn set(cluster: &SecureCluster, arguments: &[&str], value: &str) -> Outcome {
     let mut command = cluster.environment.command();
     command.args(["secret", "set"]).args(arguments);
@@ -76,9 +75,8 @@ fn has_log(cluster: &SecureCluster, replica: &str, words: &[String]) -> bool {
     words.iter().all(|word| log.contains(word.as_str()))
 }
 
-/// Returns the forms in which a value could be stored: plain, in hexadecimal, and in base64 at any position of a longer
-/// text.
-fn disguises(value: &str) -> Vec<Vec<u8>> {
+/// Returns the encodings in which a value could leak: plain, hex, and base64 at any offset in a longer string.
+fn encodings(value: &str) -> Vec<Vec<u8>> {
     let hex: String = value.bytes().map(|byte| format!("{byte:02x}")).collect();
     let mut all = vec![value.as_bytes().to_vec(), hex.to_uppercase().into_bytes(), hex.into_bytes()];
     for shift in 0..3 {
@@ -104,16 +102,16 @@ fn base64(bytes: &[u8]) -> Vec<u8> {
 struct Search {
     needles: Vec<Vec<u8>>,
     found: Vec<String>,
-    looked_at: usize,
+    scanned: usize,
 }
 
 impl Search {
     fn new(values: &[&str]) -> Self {
-        Self { needles: values.iter().flat_map(|value| disguises(value)).collect(), found: Vec::new(), looked_at: 0 }
+        Self { needles: values.iter().flat_map(|value| encodings(value)).collect(), found: Vec::new(), scanned: 0 }
     }
 
     fn bytes(&mut self, place: &str, bytes: &[u8]) {
-        self.looked_at += 1;
+        self.scanned += 1;
         // Most bytes do not start any of the values, so this check makes the search fast.
         let mut begins = [false; 256];
         self.needles.iter().for_each(|needle| begins[usize::from(needle[0])] = true);
@@ -123,7 +121,7 @@ impl Search {
         }
     }
 
-    /// Searches all files below a directory. Links are not followed, so files in memory are left out.
+    /// Searches all files below a directory. Symlinks are not followed, so files on tmpfs are skipped.
     fn directory(&mut self, directory: &Path) {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let path = entry.path();
@@ -138,7 +136,7 @@ impl Search {
     }
 }
 
-/// Searches for the values in all files, answers, logs and command lines of the cluster.
+/// Searches all files, responses, logs and command lines of the cluster for the values.
 fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
     let mut search = Search::new(values);
     search.directory(&cluster.environment.path(""));
@@ -148,13 +146,13 @@ fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
     let held = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap();
     let http =
         Keyring::new(KeyringContent { credential: None, ..held }).http(HttpOptions::default(), ExpectedPeer::Server);
-    let history = cluster.environment.json(["history", "--json"]);
+    let history = cluster.environment.json(["cluster", "history", "--json"]);
     let version = history["entries"][0]["version"].to_string();
-    // The live view has no end, and only parts of the status.
+    // The live view streams forever, and only repeats parts of the status.
     for operation in OPERATIONS.iter().filter(|operation| operation.method == "GET" && operation.id != "live") {
         let path = operation.path.replace("{service}", "web").replace("{node}", "n1").replace("{index}", "0");
         let path = path.replace("{job}", "migrate").replace("{base}", "std").replace("{version}", &version);
-        let path = path.replace("{declaration}", "shop").replace("{repository}", "shop").replace("{kind}", "services");
+        let path = path.replace("{stack}", "shop").replace("{repository}", "shop").replace("{kind}", "services");
         let (status, body) = fetch(&http, &format!("{}{path}", cluster.url("s1")), Some(&token));
         assert!(
             status == 200
@@ -169,11 +167,11 @@ fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
     for arguments in [
         &["status"][..],
         &["events", "-n", "1000"],
-        &["history"],
+        &["cluster", "history"],
         &["explain", "web"],
         &["secret", "list"],
         &["secret", "list", "--json"],
-        &["audit", "-n", "1000"],
+        &["cluster", "audit", "-n", "1000"],
         &["logs", "web/0"],
     ] {
         let outcome = cluster.environment.run(arguments);
@@ -204,7 +202,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
     assert_eq!(answer.code, Some(0), "{answer:#?}");
     assert_eq!(answer.stdout, "db-password is set (version 1)\n");
     let again = set(&cluster, &["db-password"], FIRST);
-    assert_eq!(again.stdout, "db-password has this value already (version 1)\n");
+    assert_eq!(again.stdout, "db-password is unchanged (version 1)\n");
     cluster.environment.ok(["apply", &file, "--yes"]);
     let status = cluster.until("all is healthy", &["status", "--json"], all_healthy);
     assert!(common::replicas(&status).iter().all(|replica| replica["message"].is_null()), "{status:#}");
@@ -227,7 +225,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
 
     // A new value is rolled out. If the service does not work with it, the previous value is restored.
     let answer = set(&cluster, &["db-password"], SECOND);
-    assert!(answer.stdout.contains("taken up by web"), "{answer:#?}");
+    assert!(answer.stdout.contains("rolling out to web"), "{answer:#?}");
     for replica in ["web/0", "web/1"] {
         wait_for("the new value", || has_log(&cluster, replica, &[format!("variable {}", short_hash(SECOND))]));
     }
@@ -239,38 +237,38 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
         status["services"][1]["rollout"]["state"] == "rolled-back" && all_healthy(status)
     });
     let refused = set(&cluster, &["db-password"], "a\0b");
-    assert!(refused.stderr.contains("web gets db-password as the variable PASSWORD"), "{refused:#?}");
+    assert!(refused.stderr.contains("web uses db-password as the environment variable PASSWORD"), "{refused:#?}");
     let refused = cluster.environment.run(["secret", "rm", "db-password"]);
-    assert!(refused.stderr.contains("the secret db-password is used by web"), "{refused:#?}");
+    assert!(refused.stderr.contains("secret db-password is used by web"), "{refused:#?}");
 
-    // No file, answer or command line has any of the values.
+    // No file, response or command line contains any of the values.
     let key = cluster.environment.path("elsewhere.key");
-    let refused = cluster.environment.ok(["backup", cluster.environment.path("alone").to_str().unwrap()]);
+    let refused = cluster.environment.ok(["cluster", "backup", cluster.environment.path("alone").to_str().unwrap()]);
     assert!(refused.contains("--key-out"), "{refused}");
     let backup = cluster.environment.path("backup");
-    cluster.environment.ok(["backup", backup.to_str().unwrap(), "--key-out", key.to_str().unwrap()]);
+    cluster.environment.ok(["cluster", "backup", backup.to_str().unwrap(), "--key-out", key.to_str().unwrap()]);
     for target in ["nix", "systemd"] {
         let out = cluster.environment.path(target);
         let outcome = cluster.environment.run(["compile", &file, "--target", target, "--out", out.to_str().unwrap()]);
-        assert!(outcome.stderr.contains("is a template with the secret"), "nobody is asked for it: {outcome:#?}");
+        assert!(outcome.stderr.contains("is a template that uses secret"), "nobody is asked for it: {outcome:#?}");
     }
     let searched = search(&cluster, &[FIRST, SECOND]);
-    assert!(searched.looked_at > 100, "{}", searched.looked_at);
+    assert!(searched.scanned > 100, "{}", searched.scanned);
     assert_eq!(searched.found, Vec::<String>::new());
     // Makes sure that the search finds a value that is really there.
     fs::write(cluster.environment.path("planted"), base64(format!("ab{FIRST}").as_bytes())).unwrap();
     assert_eq!(search(&cluster, &[FIRST]).found.len(), 1);
     fs::remove_file(cluster.environment.path("planted")).unwrap();
 
-    // Without a server, running replicas continue, and a replica that has ended waits for its secret.
+    // Without a server, running replicas continue, and one that has exited waits for its secret.
     let status = cluster.environment.json(["status", "--json"]);
     let pid = common::replicas(&status).iter().find(|replica| replica["index"] == 0).unwrap()["pid"].clone();
     cluster.kill("s1");
     cluster.kill("n1");
     cluster.agent("n1", &["s1"], &[]);
-    wait_for("the agent", || cluster.read_log("n1").matches("taken over").count() >= 2);
+    wait_for("the agent", || cluster.read_log("n1").matches("adopted").count() >= 2);
     common::kill(&web_pid(&cluster, 0).unwrap_or(pid));
-    wait_for("the wait", || cluster.read_log("n1").contains("waits for the secret db-password"));
+    wait_for("the wait", || cluster.read_log("n1").contains("waiting for the secret db-password"));
     assert!(web_pid(&cluster, 1).is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists()));
 
     // A new server can decrypt the secrets with the backup and its key alone.
@@ -278,7 +276,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
     let address = cluster.address("s1");
     let restore = |more: &[&str]| {
         let data = restored.to_str().unwrap();
-        let all = ["restore", backup.to_str().unwrap(), "--name", "s1", "--listen", &address, "--data", data];
+        let all = ["cluster", "restore", backup.to_str().unwrap(), "--name", "s1", "--listen", &address, "--data", data];
         cluster.environment.run([&all, more].concat())
     };
     let refused = restore(&[]);
@@ -318,7 +316,7 @@ service("restarted", replicas = 2, cpu = "10m", memory = "16MiB",
 "#;
 
 #[test]
-fn files_follow_endpoints_as_they_are_declared_to() {
+fn templates_are_rerendered_when_endpoints_change() {
     let cluster = cluster();
     let file = cluster.environment.write("icefield.star", PEERS);
     let file = file.to_str().unwrap().to_owned();
@@ -344,7 +342,7 @@ fn files_follow_endpoints_as_they_are_declared_to() {
 }
 
 #[test]
-fn who_joins_can_open_secrets_and_who_leaves_changes_their_key() {
+fn new_servers_can_decrypt_secrets_and_removal_rotates_the_key() {
     let mut cluster = cluster();
     let url = cluster.url("s1");
     assert_eq!(set(&cluster, &["db-password"], FIRST).code, Some(0));
@@ -353,9 +351,9 @@ fn who_joins_can_open_secrets_and_who_leaves_changes_their_key() {
         events.lines().any(|line| line.contains(subject) && line.contains(message))
     };
     for name in ["s2", "s3"] {
-        let token = cluster.token(&["join-token", "create", "--as-server"]);
+        let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
         cluster.server(name, &["--join", &url, "--token", &token]);
-        wait_for("it to be granted the key", || happened(&cluster, &format!("server {name}"), "can open secrets"));
+        wait_for("it to be granted the key", || happened(&cluster, &format!("server {name}"), "received the secrets encryption key"));
     }
     let file = cluster.environment.write("icefield.star", FILE);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);
@@ -364,8 +362,8 @@ fn who_joins_can_open_secrets_and_who_leaves_changes_their_key() {
     wait_for("the first value", || is_told(&cluster, FIRST));
 
     // Secrets are now encrypted with a new key, which the removed server does not have.
-    cluster.environment.ok(["member", "remove", "s3"]);
-    wait_for("another key", || happened(&cluster, "key of the secrets", "replaced by a new one"));
+    cluster.environment.ok(["cluster", "member", "remove", "s3"]);
+    wait_for("another key", || happened(&cluster, "secrets encryption key", "rotated"));
     assert_eq!(set(&cluster, &["db-password"], SECOND).code, Some(0));
     wait_for("the second value", || is_told(&cluster, SECOND));
 

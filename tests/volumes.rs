@@ -1,4 +1,4 @@
-//! The data on a node's disk survives the service that it belongs to, and only a person can remove it.
+//! A local volume outlives its service, and is only deleted manually.
 
 use serde_json::Value;
 
@@ -65,7 +65,7 @@ impl Shop {
 }
 
 #[test]
-fn a_service_that_was_away_finds_its_data() {
+fn a_recreated_service_reattaches_its_volume() {
     let shop = Shop::start();
     let home = shop.home();
     assert_eq!(shop.starts(&home), 1);
@@ -96,7 +96,7 @@ fn a_service_that_was_away_finds_its_data() {
 }
 
 #[test]
-fn data_is_given_up_and_removed_only_by_a_person() {
+fn volumes_are_only_released_and_deleted_manually() {
     let shop = Shop::start();
     let home = shop.home();
     let used = shop.cluster.environment.run(["volume", "remove", "db/0", &home, "--yes"]);
@@ -115,10 +115,10 @@ fn data_is_given_up_and_removed_only_by_a_person() {
     // Switches back to the first data, and from there to the newer data.
     shop.ok(&["node", "uncordon", &home]);
     for (node, starts) in [(home.as_str(), 2), (other, 2)] {
-        shop.ok(&["scale", "db", "0"]);
+        shop.ok(&["service", "scale", "db", "0"]);
         shop.until_gone();
         shop.ok(&["volume", "use", "db/0", node]);
-        shop.ok(&["scale", "db", "--reset"]);
+        shop.ok(&["service", "scale", "db", "--reset"]);
         assert_eq!((shop.home(), shop.starts(node)), (node.to_owned(), starts));
     }
 

@@ -1,4 +1,4 @@
-//! The promises that every driver keeps, as one run through the life of a few services on a node of a fleet.
+//! The driver conformance suite: takes a few services through their lifecycle on one node, and checks the guarantees of every driver.
 
 use std::fs;
 use std::io::Write as _;
@@ -15,7 +15,7 @@ use super::{Outcome, get, kill, service};
 /// The command of all services in these tests. It needs a shell and `busybox`.
 pub(crate) const COMMAND: &str = r#"["sh", "-c", "eval \"$$SCRIPT\""]"#;
 
-/// The value of the secret. No line of a file of variables could hold it.
+/// The secret's value, which cannot be written as a line of an environment file.
 const SECRET: &str = "open \"sesame\" $HOME\n  please";
 
 const SERVICES: &str = r#"
@@ -37,12 +37,12 @@ if var("run", default = "yes") in ["yes", "idle"]:
         ports = {"http": dynamic()}, volumes = {"data": volume(size = "64MiB")}, drain = "0s",
         health = http("/", port = "http", grace = "1m", timeout = "10s"))
     program("stubborn", "trap '' TERM; while :; do sleep 1; done", stop_grace = "1s",
-        health = command(["sh", "-c", "test $$ICEFIELD_SERVICE = stubborn"], every = "30s", timeout = "30s", grace = "1m"))
+        health = command(["sh", "-c", "test $$ICEFIELD_SERVICE = stubborn"], interval = "30s", timeout = "30s", grace = "1m"))
 if var("run", default = "yes") == "failing":
-    program("crash", "sleep 1; exit 3", restart = restart(pause = "1h", max_pause = "1h"))
-    program("hog", HOG, restart = restart(pause = "1h", max_pause = "1h"))
+    program("crash", "sleep 1; exit 3", restart = restart(backoff = "1h", max_backoff = "1h"))
+    program("hog", HOG, restart = restart(backoff = "1h", max_backoff = "1h"))
     program("deaf", "exec sleep 1000", ports = {"port": dynamic()}, liveness = tcp(port = "port", grace = "1s", timeout = "40s"),
-        restart = restart(pause = "1h", max_pause = "1h"))
+        restart = restart(backoff = "1h", max_backoff = "1h"))
 "#;
 
 /// A fleet with one node.
@@ -82,10 +82,10 @@ impl Node {
 
     /// Starts the node's agent with these options.
     pub(crate) fn join(&mut self, options: &[&str]) {
-        let token = self.cluster.token(&["join-token", "create", "--node", &self.name]);
+        let token = self.cluster.token(&["auth", "join-token", "create", "--node", &self.name]);
         self.options = options.iter().chain(&["--join", token.as_str()]).map(|word| (*word).to_owned()).collect();
         self.start_agent();
-        self.cluster.until_heard(&[&self.name]);
+        self.cluster.wait_for_heartbeat(&[&self.name]);
     }
 
     pub(crate) fn start_agent(&mut self) {
@@ -96,7 +96,7 @@ impl Node {
         }
     }
 
-    /// Has a script run before each start of the agent.
+    /// Sets a script to run before each start of the agent.
     pub(crate) fn prepare_agent(&mut self, script: &str) {
         self.preparation += &format!("{script}\n");
     }
@@ -106,7 +106,7 @@ impl Node {
         self.prepare_agent("mount -t tmpfs -o mode=755 tmpfs /dev/net; mknod -m 666 /dev/net/tun c 10 200");
     }
 
-    /// Has the agent run as the user `nobody`, with subordinate users.
+    /// Runs the agent as the user `nobody`, with subordinate UIDs.
     pub(crate) fn run_as_nobody(&mut self) {
         self.open_tun();
         self.cluster.environment.write("subuid", "nobody:700000:65536\n");
@@ -162,7 +162,7 @@ impl Node {
         child.wait_with_output().unwrap().into()
     }
 
-    /// Runs a script beside the first replica of a service, and returns its output.
+    /// Runs a script in the first replica of a service with `exec`, and returns its output.
     pub(crate) fn shell(&self, name: &str, script: &str) -> String {
         self.ok(&["exec", &format!("{name}/0"), "--", "sh", "-c", script])
     }
@@ -197,7 +197,7 @@ impl Node {
     }
 
     /// Waits until the node has no replica, and no process, mount or cgroup of one.
-    pub(crate) fn await_nothing_left(&self) {
+    pub(crate) fn wait_for_cleanup(&self) {
         let started = Instant::now();
         loop {
             let left = [
@@ -224,13 +224,13 @@ pub(crate) struct Subject<'a> {
     pub(crate) run: &'a str,
     /// The memory of a service, in MiB.
     pub(crate) memory: u32,
-    /// True if the node learns how the program has ended. It does not from a guest with a system of its own.
-    pub(crate) reports_end: bool,
-    /// True if the node ends a program that takes too much memory, and says so.
+    /// True if the node gets the exit status of the process. A guest that boots its own OS does not report it.
+    pub(crate) reports_exit: bool,
+    /// True if the node OOM-kills a process that exceeds its memory limit, and reports that.
     pub(crate) has_limits: bool,
 }
 
-/// Holds a driver to all promises. The node's agent must run.
+/// Runs the conformance suite against a driver. The node's agent must be running.
 pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     let Subject { run, memory, .. } = subject;
     let files = if run.starts_with("container") { "/" } else { "" };
@@ -257,15 +257,15 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     let usage = node.cluster.environment.json(["top", "--json"]);
     let used = usage.to_string();
     assert!(used.contains("web/0") && !used.contains("\"memory\":\"0"), "{usage:#}");
-    commands_run_beside_it(node);
-    it_outlives_its_agent_and_is_healed(node, &web);
+    exec_runs_in_the_replica(node);
+    replica_survives_its_agent_and_is_restarted(node, &web);
 
     node.apply(&["-D", "run=idle"]);
     let log = || node.cluster.environment.run(["logs", "web/0"]).stdout;
     wait_for("the program's own end", || log().contains("polite end"));
-    node.await_nothing_left();
+    node.wait_for_cleanup();
     node.apply(&["-D", "run=failing"]);
-    let crashed = node.says("crash", if subject.reports_end { "exited with status 3" } else { "exited with status 0" });
+    let crashed = node.says("crash", if subject.reports_exit { "exited with status 3" } else { "exited with status 0" });
     if subject.has_limits {
         require::root();
         node.says("hog", &format!("out of memory (limit {memory}MiB)"));
@@ -274,10 +274,10 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     let later = node.until("crash", "it waits for its next start", |replica| replica["state"] == "failed");
     assert!(later["restarts"].as_u64() <= Some(2), "{crashed:#} {later:#}");
     node.apply(&["-D", "run=no"]);
-    node.await_nothing_left();
+    node.wait_for_cleanup();
 }
 
-fn commands_run_beside_it(node: &Node) {
+fn exec_runs_in_the_replica(node: &Node) {
     assert_eq!(node.shell("web", "printf %s \"$KEY\""), SECRET);
     let piped = node.run_with(&["exec", "-i", "web/0", "--", "sh", "-c", "cat; echo oh >&2; exit 7"], "input");
     assert_eq!((piped.code, piped.stdout.as_str(), piped.stderr.as_str()), (Some(7), "input", "oh\n"));
@@ -288,7 +288,7 @@ fn commands_run_beside_it(node: &Node) {
         format!("stty rows 31 cols 99; {:?} exec -it web/0 -- sh -c 'sleep 1; stty size'; echo $?", own.get_program());
     let mut script = Command::new("script");
     script.args(["-qec", &line, "/dev/null"]).envs(own.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    // The end of the input would end the terminal.
+    // EOF on stdin would close the terminal.
     let mut script = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let _input = script.stdin.take();
     let shown = String::from_utf8_lossy(&script.wait_with_output().unwrap().stdout).replace('\r', "");
@@ -302,7 +302,7 @@ fn commands_run_beside_it(node: &Node) {
     assert_eq!(fs::read_to_string(environment.path("received/text")).unwrap(), "there and back");
 }
 
-fn it_outlives_its_agent_and_is_healed(node: &mut Node, web: &Value) {
+fn replica_survives_its_agent_and_is_restarted(node: &mut Node, web: &Value) {
     node.kill_agent();
     assert!(node.page(web, "").is_some(), "it needs no agent");
     node.start_agent();
@@ -313,7 +313,7 @@ fn it_outlives_its_agent_and_is_healed(node: &mut Node, web: &Value) {
     kill(&web["pid"]);
     let second = node.until("web", "healed", |replica| other(web, replica));
     assert_eq!(node.page(&second, "starts").as_deref(), Some("started\nstarted\n"), "its volume stays");
-    // The supervisor has the fence of a singleton, so no program may outlive it.
+    // The supervisor enforces the fencing of a singleton, so no process may outlive it.
     node.kill_agent();
     let stat = fs::read_to_string(format!("/proc/{}/stat", second["pid"])).unwrap();
     kill(&stat.rsplit_once(") ").unwrap().1.split(' ').nth(1).unwrap().parse::<u64>().unwrap().into());

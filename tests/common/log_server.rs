@@ -1,4 +1,4 @@
-//! Small servers that speak the protocols of log sinks, and misbehave on demand.
+//! Fake log sinks with fault injection.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -9,21 +9,21 @@ use serde_json::Value;
 
 /// The behaviour of a [`LogServer`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mood {
-    /// It accepts everything.
-    Kind,
-    /// It refuses requests that contain this text, as a whole.
-    Refusing(&'static str),
-    /// It says that it is busy.
+pub(crate) enum SinkBehavior {
+    /// Accepts everything.
+    Healthy,
+    /// Rejects any request that contains this string.
+    Rejecting(&'static str),
+    /// Responds that it is overloaded.
     Busy,
-    /// It accepts everything, with a response that never ends.
+    /// Accepts everything, but never finishes the response.
     Endless,
 }
 
 /// An HTTP server that keeps the requests that it has accepted.
 pub(crate) struct LogServer {
     pub(crate) address: SocketAddr,
-    mood: Arc<Mutex<Mood>>,
+    behavior: Arc<Mutex<SinkBehavior>>,
     accepted: Arc<Mutex<Vec<(String, Value)>>>,
 }
 
@@ -31,31 +31,31 @@ impl LogServer {
     pub(crate) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let mood = Arc::new(Mutex::new(Mood::Kind));
+        let behavior = Arc::new(Mutex::new(SinkBehavior::Healthy));
         let accepted = Arc::new(Mutex::new(Vec::new()));
-        let server = Self { address, mood: Arc::clone(&mood), accepted: Arc::clone(&accepted) };
+        let server = Self { address, behavior: Arc::clone(&behavior), accepted: Arc::clone(&accepted) };
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let mood = Arc::clone(&mood);
+                let behavior = Arc::clone(&behavior);
                 let accepted = Arc::clone(&accepted);
-                std::thread::spawn(move || serve(&stream, &mood, &accepted));
+                std::thread::spawn(move || serve(&stream, &behavior, &accepted));
             }
         });
         server
     }
 
-    pub(crate) fn set(&self, mood: Mood) {
-        *self.mood.lock() = mood;
+    pub(crate) fn set(&self, behavior: SinkBehavior) {
+        *self.behavior.lock() = behavior;
     }
 
-    /// Returns the accepted requests: the head of each in small letters, and the body.
+    /// Returns the lowercased head and the body of each accepted request.
     pub(crate) fn accepted(&self) -> Vec<(String, Value)> {
         self.accepted.lock().clone()
     }
 }
 
-/// Answers the requests of a connection until it ends.
-fn serve(mut stream: &TcpStream, mood: &Mutex<Mood>, accepted: &Mutex<Vec<(String, Value)>>) -> Option<()> {
+/// Serves a connection until it closes.
+fn serve(mut stream: &TcpStream, behavior: &Mutex<SinkBehavior>, accepted: &Mutex<Vec<(String, Value)>>) -> Option<()> {
     let mut reader = BufReader::new(stream);
     loop {
         let mut head = String::new();
@@ -69,17 +69,17 @@ fn serve(mut stream: &TcpStream, mood: &Mutex<Mood>, accepted: &Mutex<Vec<(Strin
         let mut body = vec![0; length];
         reader.read_exact(&mut body).ok()?;
         let text = String::from_utf8(body).unwrap();
-        let mood = *mood.lock();
-        let answer = match mood {
-            Mood::Refusing(word) if text.contains(word) => "400 Bad Request\r\nContent-Length: 9\r\n\r\nit is bad",
-            Mood::Kind | Mood::Refusing(_) | Mood::Endless => {
+        let behavior = *behavior.lock();
+        let answer = match behavior {
+            SinkBehavior::Rejecting(word) if text.contains(word) => "400 Bad Request\r\nContent-Length: 9\r\n\r\nit is bad",
+            SinkBehavior::Healthy | SinkBehavior::Rejecting(_) | SinkBehavior::Endless => {
                 accepted.lock().push((head, serde_json::from_str(&text).unwrap()));
-                if mood == Mood::Endless { "200 OK\r\n\r\n" } else { "200 OK\r\nContent-Length: 2\r\n\r\n{}" }
+                if behavior == SinkBehavior::Endless { "200 OK\r\n\r\n" } else { "200 OK\r\nContent-Length: 2\r\n\r\n{}" }
             }
-            Mood::Busy => "503 Service Unavailable\r\nContent-Length: 4\r\n\r\nbusy",
+            SinkBehavior::Busy => "503 Service Unavailable\r\nContent-Length: 4\r\n\r\nbusy",
         };
         stream.write_all(format!("HTTP/1.1 {answer}").as_bytes()).ok()?;
-        if mood == Mood::Endless {
+        if behavior == SinkBehavior::Endless {
             loop {
                 stream.write_all(&[b' '; 1024]).ok()?;
             }

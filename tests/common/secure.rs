@@ -1,4 +1,4 @@
-//! A cluster with certificates: real servers and agents on this machine, each in a process of its own.
+//! A cluster with mTLS: real servers and agents on this machine, each in its own process.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -95,12 +95,12 @@ impl SecureCluster {
         self.spawn_in(name, arguments, variables);
     }
 
-    /// Starts a further server, and waits until it votes.
+    /// Starts another server, and waits until it is a voter.
     pub(crate) fn add_server(&mut self, server: &str) {
         let url = self.url("s1");
-        let token = self.token(&["join-token", "create", "--as-server"]);
+        let token = self.token(&["auth", "join-token", "create", "--as-server"]);
         self.server(server, &["--join", &url, "--token", &token]);
-        self.until("it votes", &["member", "list", "--json"], |answer| {
+        self.until("it votes", &["cluster", "member", "list", "--json"], |answer| {
             let mut servers = answer["servers"].as_array().into_iter().flatten();
             servers.any(|one| one["name"] == server && one["voter"] == true)
         });
@@ -151,7 +151,7 @@ impl SecureCluster {
              export ICEFIELD_NIX_STORE='{url}' NIX_REMOTE='{url}' NIX_RUN_DIRECTORY={own}-run XDG_CACHE_HOME={own}-xdg
              set -- \"$@\" --system-profile {own}-profiles/system --system-run {own}-run"
         );
-        let token = self.token(&["join-token", "create", "--node", node]);
+        let token = self.token(&["auth", "join-token", "create", "--node", node]);
         self.agent_after(node, &[&["--join", &token], more].concat(), &setup);
     }
 
@@ -210,7 +210,7 @@ impl SecureCluster {
         }
     }
 
-    /// Ends a process with SIGTERM, as systemd does, and waits until it has ended.
+    /// Stops a process with SIGTERM, as systemd does, and waits for it to exit.
     pub(crate) fn terminate(&mut self, name: &str) {
         let mut process = self.processes.remove(name).unwrap();
         let pid = rustix::process::Pid::from_child(&process);
@@ -218,7 +218,7 @@ impl SecureCluster {
         wait_for("its end", || process.try_wait().unwrap().is_some());
     }
 
-    /// Waits until a process has ended by itself, and returns its log.
+    /// Waits for a process to exit on its own, and returns its log.
     pub(crate) fn ended(&mut self, name: &str) -> String {
         let mut process = self.processes.remove(name).unwrap();
         wait_for("its end", || process.try_wait().unwrap().is_some());
@@ -229,7 +229,7 @@ impl SecureCluster {
         self.processes.get_mut(name).is_some_and(|process| process.try_wait().unwrap().is_none())
     }
 
-    /// Returns the id of a running process.
+    /// Returns the PID of a running process.
     pub(crate) fn pid(&self, name: &str) -> u32 {
         self.processes[name].id()
     }
@@ -265,15 +265,15 @@ impl SecureCluster {
     /// Lets nodes join, each with its own token, and waits for their first heartbeats.
     pub(crate) fn join(&mut self, nodes: &[&str]) {
         for node in nodes {
-            let token = self.token(&["join-token", "create", "--node", node]);
+            let token = self.token(&["auth", "join-token", "create", "--node", node]);
             self.agent(node, &["s1"], &["--join", &token]);
         }
-        self.until_heard(nodes);
+        self.wait_for_heartbeat(nodes);
     }
 
     /// Waits for the first heartbeats of these nodes' agents. A node is listed as soon as it has a certificate, but its
     /// agent may not have saved the certificate yet.
-    pub(crate) fn until_heard(&self, nodes: &[&str]) {
+    pub(crate) fn wait_for_heartbeat(&self, nodes: &[&str]) {
         self.until("all agents were heard from", &["node", "list", "--json"], |answer| {
             let listed = answer["nodes"].as_array().into_iter().flatten();
             let heard = listed.filter(|node| node["state"] != "joining").filter_map(|node| node["name"].as_str());
@@ -305,7 +305,7 @@ impl Drop for SecureCluster {
             }
         }
         for process in self.processes.values_mut() {
-            // An agent that gets SIGINT stops its replicas before it ends.
+            // On SIGINT, an agent stops its replicas before it exits.
             let pid = process.id().to_string();
             let _ = std::process::Command::new("kill").args(["-INT", &pid]).status();
         }

@@ -1,4 +1,4 @@
-//! Other commands and other users that reach a dev cluster.
+//! Access to a dev cluster by other commands and other users.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use super::{SLEEPERS, pids};
 use crate::common::{DevCluster, TestEnvironment, all_healthy, replicas, request_with};
 
 #[test]
-fn other_commands_find_the_cluster_by_themselves() {
+fn other_commands_discover_the_dev_cluster() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SLEEPERS);
     let cluster = DevCluster::start(&environment, &file, None);
@@ -56,7 +56,7 @@ fn an_operator_leaves_a_note_and_reads_what_one_server_has() {
     assert!(events.lines().any(|line| line.contains("operator") && line.ends_with("deploying 42")), "{events}");
     let bad = environment.run(["events", "add", "two\nlines"]);
     assert!(bad.code == Some(1) && bad.stderr.contains("one line"), "{bad:#?}");
-    for command in [&["status"][..], &["events"], &["history"], &["explain", "sleeper"], &["node", "list"]] {
+    for command in [&["status"][..], &["events"], &["cluster", "history"], &["explain", "sleeper"], &["node", "list"]] {
         let outcome = environment.run(command.iter().chain(&["--stale"]));
         assert_eq!(outcome.code, Some(0), "{outcome:#?}");
         assert!(outcome.stderr.contains("This may be out of date"), "{outcome:#?}");
@@ -76,7 +76,7 @@ fn a_second_cluster_on_the_same_data_is_refused() {
     let cluster = DevCluster::start(&environment, &file, Some(&data));
     let second = environment.run(["dev".as_ref(), file.as_os_str(), "--data".as_ref(), data.as_os_str()]);
     assert_eq!(second.code, Some(1));
-    assert!(second.stderr.contains("already runs"), "{second:#?}");
+    assert!(second.stderr.contains("is already running"), "{second:#?}");
     cluster.stop();
 }
 
@@ -128,7 +128,7 @@ fn bad_requests_change_nothing() {
 
 /// Another user of the machine can reach the ports, but has another home directory.
 #[test]
-fn a_cluster_obeys_only_who_has_its_token() {
+fn a_dev_cluster_requires_its_token() {
     use std::os::unix::fs::PermissionsExt as _;
     let environment = TestEnvironment::new();
     let mut other = TestEnvironment::new();
@@ -137,7 +137,7 @@ fn a_cluster_obeys_only_who_has_its_token() {
     let running = cluster.running();
     let api = running["servers"][0]["api"].as_str().unwrap();
     let mode = |name: &str| fs::metadata(cluster.directory().join(name)).unwrap().permissions().mode() & 0o777;
-    // Replicas of root's may run as other users, who have to pass through.
+    // Under root, replicas may run as other users, who must be able to traverse the directory.
     let directory = if rustix::process::geteuid().is_root() { 0o711 } else { 0o700 };
     assert_eq!((mode("."), mode("token"), mode("dev.json")), (directory, 0o600, 0o600));
     assert_eq!((mode("servers"), mode("logs")), (0o700, 0o700));
@@ -148,12 +148,12 @@ fn a_cluster_obeys_only_who_has_its_token() {
 
     for command in [&["status"][..], &["logs", "sleeper"], &["apply", file.to_str().unwrap(), "--yes"]] {
         let refused = other.run(command.iter().chain(&["--server", api]));
-        assert!(refused.stderr.contains("obeys only the user who started it"), "{refused:#?}");
+        assert!(refused.stderr.contains("restricted to the user who started it"), "{refused:#?}");
         assert_eq!(refused.code, Some(1));
     }
     let agent = ["agent", "--node", "a", "--address", "127.0.0.1", "--data", "agent", "--server", api];
     let refused = other.run(agent);
-    assert!(refused.code == Some(1) && refused.stderr.contains("requires its token"), "{refused:#?}");
+    assert!(refused.code == Some(1) && refused.stderr.contains("requires a token"), "{refused:#?}");
     let rebound = request_with(&format!("{api}/v1/status"), "GET", "Origin: http://evil.example\r\n", "");
     assert_eq!(rebound.0, 403);
 

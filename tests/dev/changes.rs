@@ -1,4 +1,4 @@
-//! Changes of the declaration, and the state that outlives the cluster.
+//! Config changes, and state that persists across cluster restarts.
 
 use std::fs;
 
@@ -49,10 +49,10 @@ fn the_state_outlives_the_cluster() {
     let data = environment.path("data");
     let cluster = DevCluster::start(&environment, &file, Some(&data));
     environment.ok(["node", "cordon", "c"]);
-    let history = environment.json(["history", "--json"]);
+    let history = environment.json(["cluster", "history", "--json"]);
     cluster.stop();
     let cluster = DevCluster::start(&environment, &file, Some(&data));
-    assert_eq!(environment.json(["history", "--json"]), history, "the same spec is no new entry");
+    assert_eq!(environment.json(["cluster", "history", "--json"]), history, "the same spec is no new entry");
     let nodes = environment.json(["node", "list", "--json"]);
     let c = nodes["nodes"].as_array().unwrap().iter().find(|node| node["name"] == "c").unwrap().clone();
     assert_eq!(c["state"], "cordoned");
@@ -61,7 +61,7 @@ fn the_state_outlives_the_cluster() {
 }
 
 #[test]
-fn a_saved_plan_is_applied_only_while_it_is_what_would_happen() {
+fn a_saved_plan_is_applied_unless_it_is_stale() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SLEEPERS);
     let cluster = DevCluster::start(&environment, &file, None);
@@ -78,7 +78,7 @@ fn a_saved_plan_is_applied_only_while_it_is_what_would_happen() {
     environment.ok(["apply".as_ref(), file.as_os_str(), "--yes".as_ref(), "-D".as_ref(), "replicas=5".as_ref()]);
     let late = environment.run(apply);
     assert_eq!(late.code, Some(1), "{late:#?}");
-    assert!(late.stderr.contains("another spec was put in force since it was made"), "{late:#?}");
+    assert!(late.stderr.contains("another spec was applied since it was created"), "{late:#?}");
     assert!(late.stderr.contains("service sleeper differs") && late.stderr.contains("icefield plan"), "{late:#?}");
 
     save("6");
@@ -87,8 +87,8 @@ fn a_saved_plan_is_applied_only_while_it_is_what_would_happen() {
     }
     let late = environment.run(apply);
     assert_eq!(late.code, Some(1), "{late:#?}");
-    assert!(late.stderr.contains("the nodes or the placement have changed since it was made"), "{late:#?}");
-    assert!(late.stderr.contains("cordoned: it takes no new replicas"), "{late:#?}");
+    assert!(late.stderr.contains("the nodes or the placement have changed since it was created"), "{late:#?}");
+    assert!(late.stderr.contains("cordoned: marked unschedulable"), "{late:#?}");
     for node in ["a", "b", "c"] {
         environment.ok(["node", "uncordon", node]);
     }
@@ -96,7 +96,7 @@ fn a_saved_plan_is_applied_only_while_it_is_what_would_happen() {
     save("4");
     let defined =
         environment.run(["apply".as_ref(), plan.as_os_str(), "--yes".as_ref(), "-D".as_ref(), "replicas=9".as_ref()]);
-    assert!(defined.stderr.contains("-D, --only and --declaration change nothing"), "{defined:#?}");
+    assert!(defined.stderr.contains("-D, --only and --stack cannot be used with a saved plan"), "{defined:#?}");
     environment.ok(apply);
     cluster.until("four replicas are healthy", |status| all_healthy(status) && replicas(status).len() == 4);
     cluster.stop();

@@ -32,8 +32,8 @@ fn an_addon_refuses_commands_that_are_not_for_its_platform() {
     for (command, message) in [
         ("nomad apply", "icefield apply --on nomad"),
         ("kubernetes status --on nomad", "not a command of icefield-kubernetes"),
-        ("explain web --on nomad", "does not work --on nomad"),
-        ("compile --target kubernetes --out out --kubernetes-version 1.2", "not a release of Kubernetes"),
+        ("explain web --on nomad", "is not supported with --on nomad"),
+        ("compile --target kubernetes --out out --kubernetes-version 1.2", "invalid Kubernetes version"),
     ] {
         let outcome = environment.run(command.split(' '));
         assert_eq!(outcome.code, Some(1), "{command}");
@@ -42,7 +42,7 @@ fn an_addon_refuses_commands_that_are_not_for_its_platform() {
 }
 
 #[test]
-fn files_are_the_same_each_time_and_a_program_of_the_node_is_refused() {
+fn output_is_deterministic_and_host_executables_are_rejected() {
     let environment = TestEnvironment::new();
     let shop = example("shop");
     for target in ["kubernetes", "nomad"] {

@@ -1,4 +1,4 @@
-//! Services whose number of replicas follows their load.
+//! Horizontal autoscaling.
 
 use std::fs;
 
@@ -23,16 +23,16 @@ socketserver.TCPServer.allow_reuse_address = True
 socketserver.TCPServer((os.environ["ICEFIELD_ADDRESS"], int(os.environ["PORT_HTTP"])), Metrics).serve_forever()
 "#;
 
-/// Starts a node with room for five replicas of `web`, whose queue has the length `load`.
+/// Starts a node with capacity for five replicas of `web`, whose queue length is `load`.
 fn start<'e>(environment: &'e TestEnvironment, auto: &str, load: &str, seconds: u32) -> DevCluster<'e> {
     let program = environment.write("worker.py", WORKER);
     let load = environment.write("load", load);
     let text = format!(
         r#"cluster("c")
 node("n1", cpu = 5, memory = "4GiB")
-telemetry(every = "1s")
+telemetry(interval = "1s")
 service("web", run = exec(["/usr/bin/python3", {program:?}, "{seconds}"]), cpu = 1, env = {{"LOAD": {load:?}, "V": var("v", default = "1")}},
-    ports = {{"http": dynamic()}}, health = tcp("http", every = "200ms"), drain = "0s", metrics = http("/metrics", port = "http"),
+    ports = {{"http": dynamic()}}, health = tcp("http", interval = "200ms"), drain = "0s", metrics = http("/metrics", port = "http"),
     update = rolling(healthy_for = "0s"), replicas = auto(target = {{"queue_length": 10}}, scale_down_delay = "2s", {auto}))"#
     );
     DevCluster::start(environment, &environment.write("icefield.star", &text), None)
@@ -50,7 +50,7 @@ fn until_it_has(cluster: &DevCluster<'_>, replicas: u32) {
 }
 
 #[test]
-fn replicas_follow_the_load_within_their_bounds_and_people_stay_in_charge() {
+fn autoscaling_respects_bounds_and_manual_overrides() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = start(&environment, r#"max = var("max", default = 4), mode = var("mode", default = "act")"#, "5", 0);
@@ -64,7 +64,7 @@ fn replicas_follow_the_load_within_their_bounds_and_people_stay_in_charge() {
     wait_for("the same number", || environment.ok(["status"]).contains("3/3 auto 1-4"));
 
     load("-30");
-    says("there are no measurements for its target");
+    says("no metrics for its target");
     assert_eq!(service(&cluster.status(), "web")["desired"], 3);
     load("'fail'");
     std::thread::sleep(std::time::Duration::from_secs(6));
@@ -73,50 +73,50 @@ fn replicas_follow_the_load_within_their_bounds_and_people_stay_in_charge() {
     says("its load needs more replicas than its max");
     until_it_has(&cluster, 4);
     environment.ok(["apply", "--yes", "--no-wait", "-D", "v=2", "-D", "max=8"]);
-    says("to 5 replicas: no node or quota has room for more");
+    says("to 5 replicas: not enough node capacity or quota for more");
 
-    // The next leader goes on.
+    // Autoscaling continues under the next leader.
     let leader = cluster.status()["leader"].clone();
     let running = cluster.running();
     kill(&running["servers"].as_array().unwrap().iter().find(|server| server["name"] == leader).unwrap()["pid"]);
     load("20");
     until_it_has(&cluster, 2);
 
-    environment.ok(["scale", "web", "3"]);
+    environment.ok(["service", "scale", "web", "3"]);
     wait_for("the reason", || {
-        environment.run(["forecast", "web"]).stdout.contains("`icefield scale` has set its number")
+        environment.run(["service", "forecast", "web"]).stdout.contains("pinned by `icefield service scale`")
     });
     assert_eq!(service(&cluster.status(), "web")["desired"], 3);
-    environment.ok(["scale", "web", "--reset", "--no-wait"]);
+    environment.ok(["service", "scale", "web", "--reset", "--no-wait"]);
     until_it_has(&cluster, 2);
     environment.ok(["apply", "--yes", "-D", "v=2", "-D", "mode=recommend"]);
     load("40");
-    says("4 replicas are proposed instead of 2");
+    says("recommends 4 replicas instead of 2");
     assert_eq!(service(&cluster.status(), "web")["desired"], 2);
     cluster.stop();
 }
 
 #[test]
-fn after_two_days_replicas_are_ordered_before_the_rush() {
+fn after_two_days_the_forecast_scales_up_before_the_peak() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = start(&environment, r#"max = 4, day = "20s""#, "40 if t % 20 >= 14 else 5", 2);
     for days in [1, 2] {
         wait_for("another day", || {
             std::thread::sleep(std::time::Duration::from_millis(500));
-            environment.json(["replay", "web", "--json"])["outcomes"][1]["changes"].as_u64() >= Some(2 * days)
+            environment.json(["service", "replay", "web", "--json"])["outcomes"][1]["changes"].as_u64() >= Some(2 * days)
         });
     }
     wait_for("a forecast", || {
         std::thread::sleep(std::time::Duration::from_millis(500));
-        events(&environment).contains("earlier days say that the load will need them within")
+        events(&environment).contains("the forecast expects the load to need them within")
     });
-    // A plan is outdated by each change of the number, and there is nothing to reserve during a rush.
+    // Each change of the replica count makes a plan stale, and there is nothing to reserve during a peak.
     wait_for("room for the next rush", || {
-        let plan = environment.run(["rebalance", "--seconds", "1", "--ahead", "20s", "--yes"]).stdout;
-        plan.contains("to reserve: room for") && environment.ok(["status"]).contains("reserved: room for")
+        let plan = environment.run(["cluster", "rebalance", "--seconds", "1", "--ahead", "20s", "--yes"]).stdout;
+        plan.contains("to reserve: capacity for") && environment.ok(["status"]).contains("reserved: capacity for")
     });
-    let replay = environment.ok(["replay", "web", "--days", "3"]);
+    let replay = environment.ok(["service", "replay", "web", "--days", "3"]);
     assert!(
         ["fixed", "HPA", "VPA", "predictive", "Icefield", "Proposed: replicas = "]
             .iter()
@@ -127,18 +127,18 @@ fn after_two_days_replicas_are_ordered_before_the_rush() {
 }
 
 #[test]
-fn mistakes_in_auto_are_refused_by_check() {
+fn check_rejects_invalid_autoscaling() {
     let environment = TestEnvironment::new();
     for (arguments, expected) in [
         ("auto(min = 5, max = 2)", "must be from min (5)"),
         (r#"auto(max = 2, target = {"cpu": 70})"#, "write 0.7 for 70 %"),
-        (r#"auto(max = 2, target = {"cpu": -1})"#, "is not a target"),
-        (r#"auto(max = 2, target = {"requests": 70})"#, "declare where it serves them"),
-        (r#"auto(max = 2, target = {"slo": "fast"})"#, "has no objective \"fast\""),
+        (r#"auto(max = 2, target = {"cpu": -1})"#, "invalid target"),
+        (r#"auto(max = 2, target = {"requests": 70})"#, "add metrics = http"),
+        (r#"auto(max = 2, target = {"slo": "fast"})"#, "has no SLO \"fast\""),
         ("auto(max = 2, target = {})", "the target is empty"),
         (r#"auto(max = 2, day = "7d")"#, "from 10s to 24h"),
-        (r#"auto(max = 2), volumes = {"data": volume()}"#, "cannot come and go"),
-        ("auto(max = 2), daemon = True", "has no number of replicas"),
+        (r#"auto(max = 2), volumes = {"data": volume()}"#, "cannot be autoscaled"),
+        ("auto(max = 2), daemon = True", "cannot set replicas"),
     ] {
         let text = format!(
             "cluster(\"c\")\nnode(\"n\", cpu = 1, memory = \"1GiB\")\nservice(\"a\", run = exec([\"x\"]), replicas = {arguments})"

@@ -57,10 +57,10 @@ impl Fleet {
             let path = format!("{}/bin:{}", root.display(), std::env::var("PATH").unwrap());
             variables.insert("PATH".into(), path);
             fleet.variables.insert(node, variables);
-            let token = fleet.cluster.token(&["join-token", "create", "--node", node]);
+            let token = fleet.cluster.token(&["auth", "join-token", "create", "--node", node]);
             fleet.agent(node, &["--join", &token]);
         }
-        fleet.cluster.until_heard(&NODES);
+        fleet.cluster.wait_for_heartbeat(&NODES);
         fleet
     }
 
@@ -119,7 +119,7 @@ impl Fleet {
         let events = self.cluster.environment.json(["events", "--json"]);
         let short = short(&self.system(version));
         let asked =
-            events["events"].as_array().unwrap().iter().filter(|event| event["message"] == format!("to run {short}"));
+            events["events"].as_array().unwrap().iter().filter(|event| event["message"] == format!("switching to {short}"));
         asked.map(|event| event["subject"].as_str().unwrap().trim_start_matches("node ").to_owned()).collect()
     }
 }
@@ -135,7 +135,7 @@ fn short(path: &str) -> String {
 }
 
 #[test]
-fn nodes_go_to_another_system_in_waves_and_all_go_back_from_a_bad_one() {
+fn systems_roll_out_in_waves_and_a_bad_one_is_rolled_back() {
     let mut fleet = Fleet::start(&["v1", "v2", "v3:other", "v4"]);
     let outcome = fleet.apply("v1");
     assert_eq!(outcome.code, Some(0), "{outcome:#?}");
@@ -156,11 +156,11 @@ fn nodes_go_to_another_system_in_waves_and_all_go_back_from_a_bad_one() {
     let listed = fleet.cluster.environment.json(["node", "list", "--json"]);
     assert!(listed["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "ready"), "{listed:#}");
 
-    // The second zone cannot switch to the system, so the first zone goes back as well.
+    // The second zone cannot switch to the system, so the first zone is rolled back too.
     fs::write(fleet.root("n3").join("trouble"), "switch v4 fail\nboot v4 fail\n").unwrap();
     let outcome = fleet.apply("v4");
     assert_eq!(outcome.code, Some(3), "{outcome:#?}");
-    assert!(outcome.stderr.contains("base std: rolled back, because n3 went back by itself"), "{}", outcome.stderr);
+    assert!(outcome.stderr.contains("base std: rolled back, because n3 rolled back automatically"), "{}", outcome.stderr);
     assert!(outcome.stderr.contains("goes wrong, as it was told to"), "{}", outcome.stderr);
     assert_eq!(fleet.asked("v4"), ["n1", "n2", "n3"]);
     fleet.assert_all("v3");
@@ -175,19 +175,19 @@ fn nodes_go_to_another_system_in_waves_and_all_go_back_from_a_bad_one() {
     assert_eq!(outcomes, ["active", "rolled-back", "active", "active", "active"], "{history:#}");
     // The node itself knows the difference between two of its generations.
     let of = |at: usize| entries[at]["generation"].to_string();
-    let text = environment.ok(["diff", "n3", &of(3), &of(2)]);
+    let text = environment.ok(["node", "diff", "n3", &of(3), &of(2)]);
     let v2 = short(&fleet.system("v2"));
     let v3 = short(&fleet.system("v3"));
     assert!(text.contains(&format!("~ system  {v2} → {v3}")), "{text}");
     assert!(text.contains("~ package kernel 1 → other") || text.contains("+ package kernel"), "{text}");
-    let wrong = environment.run(["diff", "n3", "1", "4711"]);
+    let wrong = environment.run(["node", "diff", "n3", "1", "4711"]);
     assert!(wrong.code == Some(1) && wrong.stderr.contains("no generation 4711"), "{wrong:#?}");
     let text = environment.ok(["rollout", "history", "base/std"]);
     assert!(text.contains("rolled back") && text.contains(&short(&fleet.system("v4"))), "{text}");
 }
 
 #[test]
-fn a_node_goes_back_on_request() {
+fn a_node_rolls_back_on_request() {
     let mut fleet = Fleet::start(&["v1", "v2"]);
     for version in ["v1", "v2"] {
         let outcome = fleet.apply(version);
@@ -206,7 +206,7 @@ fn a_node_goes_back_on_request() {
     assert_eq!(leads_to(&fleet.root("n2").join("profiles/system")), v1);
     assert_eq!(leads_to(&fleet.root("n1").join("profiles/system")), fleet.system("v2"));
     let wrong = fleet.cluster.environment.run(["node", "history", "n9"]);
-    assert!(wrong.code == Some(1) && wrong.stderr.contains("there is no node n9"), "{wrong:#?}");
+    assert!(wrong.code == Some(1) && wrong.stderr.contains("node n9 not found"), "{wrong:#?}");
     fleet.cluster.environment.ok(["rollout", "undo", "base/std"]);
     fleet.cluster.until("all are back", &["rollout", "status", "base/std", "--json"], |answer| {
         answer["bases"][0]["rollout"]["state"] == "rolled-back"

@@ -11,8 +11,7 @@ use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT};
 /// A configuration of Nix without build users, sandbox and network.
 const NIX: &str = "sandbox = false\nbuild-users-group =\nsubstitute = false\n";
 
-/// A machine that builds for others: an SSH server with its own key. For its processes, another directory is mounted over
-/// the caller's store.
+/// A remote builder: an SSH server with its own key. For its processes, another directory is mounted over the caller's store.
 struct Builder {
     server: Child,
     directory: PathBuf,
@@ -148,7 +147,7 @@ fn nodes_with_a_label_build() {
     assert!(printed.contains("Permission denied") || printed.contains("cannot connect"), "{printed}");
     let output = build("role=none");
     let printed = String::from_utf8_lossy(&output.stderr);
-    assert!(printed.contains("no node that is ready has the label role=none"), "{printed}");
+    assert!(printed.contains("no ready node has the label role=none"), "{printed}");
     drop(builder);
     cluster.stop();
 }

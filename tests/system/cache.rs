@@ -12,12 +12,12 @@ use crate::common::TestEnvironment;
 use crate::common::secure::wait_for;
 
 /// A cache server in a process of its own.
-struct Serving {
+struct CacheServer {
     process: Child,
     address: String,
 }
 
-impl Serving {
+impl CacheServer {
     fn start(environment: &TestEnvironment, arguments: &[&str]) -> Self {
         let mut command = environment.command();
         command.args(["cache", "serve", "--listen", "127.0.0.1:0"]).args(arguments);
@@ -60,7 +60,7 @@ impl Serving {
     }
 }
 
-impl Drop for Serving {
+impl Drop for CacheServer {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -92,7 +92,7 @@ fn noise(length: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_full_disk_is_told_and_nothing_of_the_upload_is_there() {
+fn a_full_disk_is_reported_and_leaves_no_partial_upload() {
     require::root();
     require::program("unshare");
     let environment = TestEnvironment::new();
@@ -103,7 +103,7 @@ fn a_full_disk_is_told_and_nothing_of_the_upload_is_there() {
         "mount -t tmpfs -o size=40m tmpfs small && exec {} cache serve --listen 127.0.0.1:0 --dir small --tokens tokens",
         env!("CARGO_BIN_EXE_icefield")
     ));
-    let serving = Serving::spawn(command);
+    let serving = CacheServer::spawn(command);
     let upload = |number: u32, length: usize, how: &str| {
         // The name is not the file's hash either, but the server can only notice that at the end.
         let url = format!("nar/{number:0>52}.nar");
@@ -135,7 +135,7 @@ fn nar(contents: &[u8]) -> Vec<u8> {
     nar
 }
 
-/// Encodes a body in chunks, as HTTP does if its length is not announced.
+/// Applies HTTP chunked encoding to a body.
 fn chunked(body: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     for piece in body.chunks(100_000) {
@@ -148,7 +148,7 @@ fn chunked(body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_key_is_made_once_and_nobody_else_reads_it() {
+fn a_key_is_generated_once_with_private_permissions() {
     use std::os::unix::fs::PermissionsExt;
     let environment = TestEnvironment::new();
     let public = environment.ok(["cache", "key", "generate", "shop-1", "--out", "key"]);
@@ -158,14 +158,14 @@ fn a_key_is_made_once_and_nobody_else_reads_it() {
     assert_eq!(mode & 0o777, 0o600);
     let again = environment.run(["cache", "key", "generate", "shop-1", "--out", "key"]);
     assert_eq!(again.code, Some(1));
-    assert!(again.stderr.contains("is there already"), "{}", again.stderr);
+    assert!(again.stderr.contains("already exists"), "{}", again.stderr);
     let strange = environment.run(["cache", "key", "generate", "a b", "--out", "other"]);
-    assert!(strange.stderr.contains("without spaces"), "{}", strange.stderr);
+    assert!(strange.stderr.contains("no spaces in the name"), "{}", strange.stderr);
     assert!(!environment.path("other").exists());
 }
 
 #[test]
-fn another_address_than_a_loopback_one_needs_tls() {
+fn a_non_loopback_address_requires_tls() {
     let environment = TestEnvironment::new();
     let outcome = environment.run(["cache", "serve", "--dir", "cache", "--listen", "0.0.0.0:0"]);
     assert_eq!(outcome.code, Some(1));
@@ -184,8 +184,8 @@ fn a_directory_is_filled_served_verified_and_cleaned_up() {
         environment.json(["cache", "push", &path, "--to", "cache", "--store-root", root, "--key", "key", "--json"]);
     assert_eq!((pushed["sent"].as_array().unwrap().len(), pushed["there"].as_u64()), (1, Some(0)));
     let again = environment.ok(["cache", "push", &path, "--to", "cache", "--store-root", root, "--key", "key"]);
-    assert_eq!(again, "0 paths sent (0 B), 1 there already\n");
-    let serving = Serving::start(&environment, &["--dir", "cache"]);
+    assert_eq!(again, "0 paths sent (0 B), 1 already present\n");
+    let serving = CacheServer::start(&environment, &["--dir", "cache"]);
     let info =
         environment.json(["cache", "info", &path, "--from", &serving.url(), "--trusted-key", public.trim(), "--json"]);
     assert_eq!((info["path"].as_str(), info["trusted"].as_bool()), (Some(path.as_str()), Some(true)));
@@ -219,7 +219,7 @@ fn a_directory_is_filled_served_verified_and_cleaned_up() {
 }
 
 #[test]
-fn a_server_that_is_killed_within_an_upload_shows_nothing_of_it() {
+fn a_crash_during_an_upload_exposes_no_partial_data() {
     let environment = TestEnvironment::new();
     let (path, root) = added(&environment, &noise(4 << 20));
     let root = root.to_str().unwrap();
@@ -236,22 +236,22 @@ fn a_server_that_is_killed_within_an_upload_shows_nothing_of_it() {
     };
     let cache = environment.path("cache");
     for kept in [1, nar.len() / 2, nar.len() - 1] {
-        let serving = Serving::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
+        let serving = CacheServer::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
         let _open = serving.begin(&head(url, nar.len()), &nar[..kept]);
         wait_for("the server to begin writing", || files(&cache.join(".incoming")) >= 2);
         serving.kill();
         assert_eq!(files(&cache.join("nar")), 0);
-        let serving = Serving::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
+        let serving = CacheServer::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
         assert_eq!(files(&cache.join(".incoming")), 1, "what was left is swept");
         assert_eq!((serving.status(url), serving.status(&format!("{hash}.narinfo"))), (404, 404));
     }
     // A NAR that was uploaded completely survives a restart, and its narinfo can follow.
-    let serving = Serving::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
+    let serving = CacheServer::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
     let mut answer = [0; 12];
     serving.begin(&head(url, nar.len()), &nar).read_exact(&mut answer).unwrap();
     assert_eq!(&answer[9..], b"200");
     serving.kill();
-    let serving = Serving::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
+    let serving = CacheServer::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
     assert_eq!(serving.status(url), 404);
     let name = format!("{hash}.narinfo");
     serving.begin(&head(&name, narinfo.len()), narinfo.as_bytes()).read_exact(&mut answer).unwrap();
@@ -260,7 +260,7 @@ fn a_server_that_is_killed_within_an_upload_shows_nothing_of_it() {
     assert_eq!(environment.run(["cache", "verify", "--dir", "cache"]).code, Some(0));
     let second = environment.run(["cache", "serve", "--listen", "127.0.0.1:0", "--dir", "cache", "--tokens", "tokens"]);
     assert!(
-        second.code == Some(1) && second.stderr.contains("one `icefield cache serve` at a time"),
+        second.code == Some(1) && second.stderr.contains("one `icefield cache serve` can write to a directory at a time"),
         "{}",
         second.stderr
     );

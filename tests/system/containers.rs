@@ -1,4 +1,4 @@
-//! Containers: the ways to an image, their settings, and what goes wrong with both.
+//! Containers: image sources, settings and failure modes.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -22,7 +22,7 @@ fn saying(text: &str) -> TestImage {
         .set("StopSignal", json!("SIGUSR1"))
 }
 
-/// Returns what `icefield build` says about a container that it must refuse.
+/// Returns the error of `icefield build` for a container that it must reject.
 fn refused(environment: &TestEnvironment, image: &str) -> String {
     environment.write("icefield.star", &format!("{HEAD}service(\"web\", run = container({image}))\n"));
     let outcome = environment.run(["build"]);
@@ -52,7 +52,7 @@ fn a_private_image_is_pinned_and_pulled_once() {
     node.ok(&["apply", "--yes"]);
     let log = || node.cluster.environment.run(["logs", "web/0", "--tail", "1"]).stdout;
     wait_for("the first image", || log() == "first\n");
-    assert!(node.ok(&["audit"]).contains("gave a login from registry"));
+    assert!(node.ok(&["cluster", "audit"]).contains("read registry credentials from registry"));
 
     // The tag moves. Replicas stay with their digest until the next apply, which needs the image's own stop signal to be quick.
     registry.push("shop/web", "1", &saying("second"));
@@ -64,7 +64,7 @@ fn a_private_image_is_pinned_and_pulled_once() {
     let base = format!("\"GET /v2/shop/web/blobs/{}", manifest["layers"][0]["digest"].as_str().unwrap());
     assert_eq!(requests.matches(&base).count(), 1, "both images have this layer");
 
-    // Going back needs no registry, and no node has seen the login.
+    // A rollback needs no registry, and no node has seen the credentials.
     drop(registry);
     node.ok(&["rollout", "undo", "web"]);
     wait_for("the first image again", || log() == "first\n");
@@ -111,7 +111,7 @@ fn serve_hostile(image: &TestImage) -> String {
 }
 
 #[test]
-fn a_registry_that_hangs_or_lies_is_named() {
+fn a_hanging_or_malicious_registry_is_reported() {
     require::program("/bin/busybox");
     let environment = TestEnvironment::new();
     let address = serve_hostile(&TestImage::busybox());
@@ -133,7 +133,7 @@ fn a_registry_that_hangs_or_lies_is_named() {
     environment.ok(["build"]);
 }
 
-/// Returns a tar archive with one entry that no decent program writes.
+/// Returns a tar archive with one malicious entry.
 fn hostile_tar(name: &str, kind: tar::EntryType) -> Vec<u8> {
     let mut header = tar::Header::new_gnu();
     header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
@@ -150,7 +150,7 @@ fn hostile_tar(name: &str, kind: tar::EntryType) -> Vec<u8> {
 fn a_hostile_archive_is_refused() {
     let environment = TestEnvironment::new();
     for (name, kind, reason) in
-        [("../../escaped", tar::EntryType::Regular, "leads out of it"), ("mem", tar::EntryType::Char, "neither a file")]
+        [("../../escaped", tar::EntryType::Regular, "escapes the archive root"), ("mem", tar::EntryType::Char, "neither a file")]
     {
         fs::write(environment.path("image.tar"), hostile_tar(name, kind)).unwrap();
         assert!(refused(&environment, "archive(\"image.tar\")").contains(reason), "{name}");
@@ -176,8 +176,8 @@ one("missing", container(archive("good.tar"), entrypoint = ["nope"]))
 one("empty", container(archive("good.tar")))
 "#;
 
-/// Keeps removing the agents' empty directory in systemd's hierarchy of version 1, until the result is dropped. An agent does the same
-/// when its last replica ends.
+/// Keeps removing the agents' empty cgroup in systemd's v1 hierarchy until the result is dropped, as an agent does when its last replica
+/// exits.
 fn remove_empty_groups() -> std::sync::Arc<()> {
     let guard = std::sync::Arc::new(());
     let wanted = std::sync::Arc::downgrade(&guard);
@@ -190,7 +190,7 @@ fn remove_empty_groups() -> std::sync::Arc<()> {
 }
 
 #[test]
-fn settings_hold_and_broken_containers_leave_the_others_alone() {
+fn settings_are_enforced_and_broken_containers_are_isolated() {
     require::root();
     require::programs(&["podman", "/bin/busybox"]);
     let mut node = Node::new(47);
@@ -208,11 +208,11 @@ fn settings_hold_and_broken_containers_leave_the_others_alone() {
     let good = node.healthy("good");
     drop(neighbour);
     node.says("garbage", "cannot unpack its image");
-    node.says("escape", "a layer has \"../../escaped\", which leads out of it");
+    node.says("escape", "layer entry \"../../escaped\" escapes the layer root");
     node.says("nested", "cannot mount /site/cache: the directory at /site is read-only, and has no cache");
     node.says("etc", "cannot mount /etc as a whole");
     node.says("missing", "\"nope\": executable file not found");
-    node.says("empty", "its image names no program");
+    node.says("empty", "the image has no entrypoint or command");
     let script = "id -u; cat text /run/secrets/key; echo; ulimit -n; touch /cache/a /var/lib/data/a && ls $VOLUME_DATA
         touch /bin/a text 2>&1 | grep -c Read-only; grep NoNewPrivs /proc/self/status";
     assert_eq!(node.shell("good", script), "33\nsite\na-rare-value\n99\na\n2\nNoNewPrivs:\t1\n");
@@ -240,10 +240,10 @@ fn settings_hold_and_broken_containers_leave_the_others_alone() {
     assert_eq!(node.healthy("good")["pid"], good["pid"]);
     node.declare("");
     node.apply(&[]);
-    node.await_nothing_left();
+    node.wait_for_cleanup();
 }
 
-/// Is Podman, but is killed in the middle of its first `pull` and of its first `run`.
+/// A Podman wrapper that is killed during its first `pull` and its first `run`.
 const KILLED_PODMAN: &str = r#"#!/bin/sh
 PATH=${PATH#*:}
 for word in "$@"; do
@@ -259,7 +259,7 @@ exec podman "$@"
 "#;
 
 #[test]
-fn a_killed_podman_and_a_full_disk_are_named_and_overcome() {
+fn a_killed_podman_and_a_full_disk_are_reported_and_recovered_from() {
     require::root();
     require::programs(&["podman", "/bin/busybox", "unshare"]);
     let mut node = Node::new(48);
@@ -273,7 +273,7 @@ fn a_killed_podman_and_a_full_disk_are_named_and_overcome() {
     node.join(&[]);
     node.declare(
         "service(\"web\", run = container(archive(\"image.tar\"), [\"sleep\", \"1000\"]), memory = \"32MiB\", stop_grace = \"1s\",\n\
-         restart = restart(pause = \"2s\"))\n",
+         restart = restart(backoff = \"2s\"))\n",
     );
     node.apply(&[]);
     node.says("web", "is full");
@@ -298,7 +298,7 @@ fn an_agent_that_is_not_root_runs_containers() {
     node.run_as_nobody();
     node.join(&[]);
     let run = format!("container(archive(\"image.tar\"), {COMMAND})");
-    conform(&mut node, &Subject { run: &run, memory: 32, reports_end: true, has_limits: false });
+    conform(&mut node, &Subject { run: &run, memory: 32, reports_exit: true, has_limits: false });
     assert!(node.cluster.read_log("n49").contains("this agent is not root"));
 }
 
@@ -315,7 +315,7 @@ one("web", ["sh", "-c", "trap 'cat /etc/peers' HUP; while :; do sleep 1 & wait; 
 "#;
 
 #[test]
-fn containers_from_a_dockerfile_find_each_other_and_follow_their_files() {
+fn dockerfile_containers_discover_each_other_and_rebuild_on_change() {
     require::programs(&["podman", "/bin/busybox"]);
     let registry = TestRegistry::start();
     registry.push("library/busybox", "latest", &TestImage::busybox());
@@ -332,7 +332,7 @@ fn containers_from_a_dockerfile_find_each_other_and_follow_their_files() {
         all_healthy(status)
             && status["services"].as_array().unwrap().iter().all(|one| one["rollout"]["state"] != "progressing")
     });
-    environment.ok(["scale", "db", "0"]);
+    environment.ok(["service", "scale", "db", "0"]);
     wait_for("the new file and its signal", || environment.run(["logs", "web/0"]).stdout.contains("0 of db"));
     let directory = cluster.directory().display().to_string();
     cluster.stop();

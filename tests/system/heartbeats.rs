@@ -1,4 +1,4 @@
-//! The way of heartbeats in a small fleet with TLS: in a stream, to the leader.
+//! Heartbeat streams from agents to the leader, in a small fleet with TLS.
 
 use std::fs;
 use std::process::Command;
@@ -24,17 +24,17 @@ fn talks_to(cluster: &SecureCluster, node: &str, address: &str) -> bool {
 }
 
 #[test]
-fn agents_move_to_the_leader_and_outlast_one_that_stands_still() {
+fn agents_connect_to_the_leader_and_survive_a_stalled_one() {
     require::program("ss");
     let mut cluster = SecureCluster::start();
     let nodes = ["n1", "n2", "n3", "n4"];
     cluster.add_server("s2");
     cluster.add_server("s3");
     for node in nodes {
-        let token = cluster.token(&["join-token", "create", "--node", node]);
+        let token = cluster.token(&["auth", "join-token", "create", "--node", node]);
         cluster.agent(node, &["s1", "s2", "s3"], &["--join", &token]);
     }
-    cluster.until_heard(&nodes);
+    cluster.wait_for_heartbeat(&nodes);
     let addresses = ["s1", "s2", "s3"].map(|server| cluster.address(server));
     let all_talk_to = |wanted: &dyn Fn([bool; 3]) -> bool| {
         nodes.iter().all(|node| wanted(addresses.each_ref().map(|address| talks_to(&cluster, node, address))))
@@ -57,15 +57,15 @@ fn agents_move_to_the_leader_and_outlast_one_that_stands_still() {
     });
 }
 
-/// Opens a stream with the certificate of a node whose agent is dead. Returns the refusal of its first heartbeat after `exclude`.
-fn refusal_after(exclude: impl FnOnce(&SecureCluster)) -> String {
+/// Opens a stream with the certificate of a node whose agent is dead. Returns the error for its first heartbeat after `exclude`.
+fn rejection_after(exclude: impl FnOnce(&SecureCluster)) -> String {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
     cluster.kill("n1");
     let keyring = Keyring::new(IdentityDirectory::new(cluster.data("n1")).load().unwrap().unwrap());
     let options = HttpOptions { idle: Duration::from_secs(600), ..HttpOptions::default() };
     let client = Client::over(keyring.http(options, ExpectedPeer::Server), [cluster.url("s1")]);
-    // An agent that has started after a removal may join again, so only its certificate speaks against this one.
+    // An agent that started after a removal may rejoin, so this one can only be rejected for its certificate.
     let node = Name::new("n1").unwrap();
     let alive = Alive::new(Timestamp::from_millis(4_000_000_000_000), 1);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -76,27 +76,27 @@ fn refusal_after(exclude: impl FnOnce(&SecureCluster)) -> String {
 }
 
 #[test]
-fn the_connection_of_a_removed_machine_gets_nothing_more() {
-    let refusal = refusal_after(|cluster| drop(cluster.environment.ok(["node", "remove", "n1", "--force"])));
+fn an_open_connection_of_a_removed_machine_is_denied() {
+    let refusal = rejection_after(|cluster| drop(cluster.environment.ok(["node", "remove", "n1", "--force"])));
     assert!(refusal.contains("no longer valid"), "{refusal}");
 }
 
 #[test]
-fn the_connection_of_a_machine_that_a_rotation_left_out_gets_nothing_more() {
-    let refusal = refusal_after(|cluster| {
-        cluster.environment.ok(["ca", "rotate", "--spread", "0s"]);
-        for phase in ["spreading", "renewing"] {
-            cluster.until("it waits only for n1", &["ca", "status", "--json"], |answer| {
+fn an_open_connection_of_a_machine_excluded_from_a_rotation_is_denied() {
+    let refusal = rejection_after(|cluster| {
+        cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);
+        for phase in ["distributing", "renewing"] {
+            cluster.until("it waits only for n1", &["auth", "ca", "status", "--json"], |answer| {
                 answer["phase"] == phase && answer["waits_for"] == serde_json::json!(["node/n1"])
             });
-            cluster.environment.ok(["ca", "rotate", "--finish", "--yes"]);
+            cluster.environment.ok(["auth", "ca", "rotate", "--finish", "--yes"]);
         }
     });
-    assert!(refusal.contains("the authority of this machine's certificate was replaced"), "{refusal}");
+    assert!(refusal.contains("the CA that issued this machine's certificate was replaced"), "{refusal}");
 }
 
 #[test]
-fn a_second_agent_of_a_node_starts_its_singleton_only_when_that_of_the_first_has_ended() {
+fn a_duplicate_agent_starts_a_singleton_only_after_the_first_has_stopped() {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
     let seconds = format!("100{}.5", std::process::id());
@@ -110,7 +110,7 @@ fn a_second_agent_of_a_node_starts_its_singleton_only_when_that_of_the_first_has
         commands.filter(|command| command.ends_with(format!("sleep\0{seconds}\0").as_bytes())).count()
     };
     wait_for("the first process", || running() == 1);
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     // It has the directory and the address of n2, and the name of n1.
     let mut second = cluster.agent_arguments("n2", &["s1"], &["--join", &token]);
     second[2] = "n1".into();

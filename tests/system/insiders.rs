@@ -1,5 +1,4 @@
-//! Members of a cluster that try to do more than they may: a compromised node, and people whose token was revoked. Also
-//! tests the audit log of those who read secrets.
+//! Privilege escalation by insiders: a compromised node, and users with revoked tokens. Also tests the auditing of secret reads.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -40,7 +39,7 @@ fn say(directory: &Path, url: &str, heartbeats: impl Iterator<Item = Value>) -> 
 }
 
 #[test]
-fn a_node_in_wrong_hands_tells_others_addresses_alone_and_wipes_no_events() {
+fn a_compromised_node_can_only_spoof_addresses_and_cannot_erase_events() {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
     cluster.kill("n1");
@@ -69,7 +68,7 @@ fn a_node_in_wrong_hands_tells_others_addresses_alone_and_wipes_no_events() {
     assert_eq!(say(&directory, &url, [elsewhere].into_iter())[0].0, 200);
     let message = cluster.environment.json(["node", "list", "--json"])["nodes"][0]["message"].clone();
     let message = message.as_str().unwrap();
-    assert!(message.starts_with("its API is not used: https://127.0.0.66:22 is not at its address"), "{message}");
+    assert!(message.starts_with("ignoring its API: https://127.0.0.66:22 does not match the node's address"), "{message}");
     assert!(message.ends_with("; \u{fffd}[2Jall is well"), "{message}");
 
     // Each heartbeat has something new: thousands of lines of drift, and another start of the agent.
@@ -104,7 +103,7 @@ fn collector() -> (String, mpsc::Receiver<String>) {
     (url, lines)
 }
 
-/// Answers one request, closes the connection and returns the request's body.
+/// Serves one request, closes the connection and returns the request's body.
 fn answer(stream: TcpStream, status: &str) -> std::io::Result<String> {
     let mut reader = BufReader::new(stream);
     let mut length = 0;
@@ -125,16 +124,16 @@ fn answer(stream: TcpStream, status: &str) -> std::io::Result<String> {
 }
 
 #[test]
-fn who_reads_secrets_is_written_down_and_who_may_no_longer_read_is_cut_off() {
+fn secret_reads_are_audited_and_revoked_users_are_disconnected() {
     let mut cluster = SecureCluster::start();
     let (url, sent) = collector();
     cluster.kill("s1");
     cluster.server("s1", &["--audit-to", &url]);
-    cluster.until("the server is back", &["member", "list", "--json"], |_| true);
-    let token = cluster.token(&["join-token", "create", "--as-server"]);
+    cluster.until("the server is back", &["cluster", "member", "list", "--json"], |_| true);
+    let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
     let first = cluster.url("s1");
     cluster.server("s2", &["--join", &first, "--token", &token]);
-    cluster.until("there are two servers", &["member", "list", "--json"], |answer| {
+    cluster.until("there are two servers", &["cluster", "member", "list", "--json"], |answer| {
         answer["servers"]
             .as_array()
             .is_some_and(|all| all.len() == 2 && all.iter().all(|server| server["voter"] == true))
@@ -146,8 +145,8 @@ fn who_reads_secrets_is_written_down_and_who_may_no_longer_read_is_cut_off() {
     cluster.environment.ok(["apply".as_ref(), file.as_os_str(), "--yes".as_ref()]);
     cluster.until("all is healthy", &["status", "--json"], all_healthy);
 
-    // Follows the log through each of the two servers, of which one does not lead.
-    let vera = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
+    // Follows the log through both servers, one of which is a follower.
+    let vera = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     let mut following = Vec::new();
     for server in ["s1", "s2"] {
         let mut command = cluster.environment.command();
@@ -160,7 +159,7 @@ fn who_reads_secrets_is_written_down_and_who_may_no_longer_read_is_cut_off() {
         std::thread::spawn(move || std::io::copy(&mut log, &mut std::io::sink()));
         following.push(child);
     }
-    cluster.environment.ok(["token", "revoke", "vera"]);
+    cluster.environment.ok(["auth", "token", "revoke", "vera"]);
     for mut child in following {
         wait_for("the end of a log", || child.try_wait().unwrap().is_some());
         assert_eq!(child.wait().unwrap().code(), Some(1));
@@ -169,13 +168,13 @@ fn who_reads_secrets_is_written_down_and_who_may_no_longer_read_is_cut_off() {
     // Backups and the node's access to its secret are in the audit log, and reach the collector.
     let backup = cluster.environment.path("backup");
     let key = cluster.environment.path("key");
-    cluster.environment.ok(["backup".as_ref(), backup.as_os_str(), "--key-out".as_ref(), key.as_os_str()]);
-    // Nobody has an admin's token any more, but one can be created on the machine of a server.
+    cluster.environment.ok(["cluster".as_ref(), "backup".as_ref(), backup.as_os_str(), "--key-out".as_ref(), key.as_os_str()]);
+    // All admin tokens are lost, but a new one can be created on a server's machine.
     fs::remove_dir_all(cluster.environment.path("home")).unwrap();
     let data = cluster.data("s1");
-    let recover = ["token", "recover", "--server", &first, "--data", data.to_str().unwrap()];
+    let recover = ["auth", "token", "recover", "--server", &first, "--data", data.to_str().unwrap()];
     let admin = cluster.token(&recover);
-    let audit = cluster.run_as(&admin, &["audit", "--json"]);
+    let audit = cluster.run_as(&admin, &["cluster", "audit", "--json"]);
     let audit: Value = serde_json::from_str(&audit.stdout).unwrap_or_else(|_| panic!("{audit:#?}"));
     let entries = audit["entries"].as_array().unwrap();
     let has = |who: &str, operation: &str, outcome: &str| {
@@ -188,7 +187,7 @@ fn who_reads_secrets_is_written_down_and_who_may_no_longer_read_is_cut_off() {
     };
     has("user admin", "backup", "done");
     has("user admin", "backup-key", "done");
-    has("node n1", "node-secrets", "gave db version ");
+    has("node n1", "node-secrets", "read db version ");
     has("server s1", "admin-token", "done");
     let last = &entries.last().unwrap()["hash"];
     let mut numbers = Vec::new();

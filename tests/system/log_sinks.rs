@@ -1,4 +1,4 @@
-//! Log sinks: output that leaves the machine, with servers that speak the real protocols and misbehave.
+//! Log shipping, to fake sinks that speak the real protocols and inject faults.
 
 use std::fs;
 use std::io::Write as _;
@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::common::log_server::{LogServer, Mood, syslog_tcp, syslog_udp};
+use crate::common::log_server::{LogServer, SinkBehavior, syslog_tcp, syslog_udp};
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment, all_healthy};
 
@@ -30,7 +30,7 @@ fn numbered(numbers: std::ops::Range<u32>) -> Vec<String> {
     numbers.map(|number| format!("line {number}")).collect()
 }
 
-/// Returns the lines that a server has got by Loki's protocol, without repetitions.
+/// Returns the lines that a server received over Loki's protocol, deduplicated.
 fn loki_lines(server: &LogServer) -> Vec<String> {
     let mut values: Vec<(u64, String)> = Vec::new();
     for (_, body) in server.accepted() {
@@ -127,7 +127,7 @@ fn events(cluster: &SecureCluster) -> Vec<String> {
 }
 
 #[test]
-fn a_sink_that_misbehaves_gets_everything_in_the_end() {
+fn a_faulty_sink_eventually_receives_every_line() {
     let loki = LogServer::start();
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
@@ -144,23 +144,23 @@ fn a_sink_that_misbehaves_gets_everything_in_the_end() {
     write(&cluster, 0..100);
     wait_for("the first lines", || loki_lines(&loki).len() == 100);
 
-    loki.set(Mood::Busy);
+    loki.set(SinkBehavior::Busy);
     write(&cluster, 100..200);
     let note = |cluster: &SecureCluster| cluster.environment.ok(["status"]);
-    wait_for("the status tells", || note(&cluster).contains("log sink central gets nothing: "));
+    wait_for("the status tells", || note(&cluster).contains("log sink central is failing: "));
     assert!(note(&cluster).contains("503 Service Unavailable: busy"), "{}", note(&cluster));
-    // The next agent continues where the last one was.
+    // The restarted agent resumes where it left off.
     cluster.kill("n1");
     write(&cluster, 200..300);
-    loki.set(Mood::Kind);
+    loki.set(SinkBehavior::Healthy);
     cluster.agent("n1", &["s1"], &[]);
     wait_for("everything to arrive", || loki_lines(&loki) == numbered(0..300));
     wait_for("the status is clean", || !note(&cluster).contains("log sink"));
 
-    loki.set(Mood::Endless);
+    loki.set(SinkBehavior::Endless);
     write(&cluster, 300..310);
     wait_for("the lines that were accepted endlessly", || loki_lines(&loki).len() == 310);
-    loki.set(Mood::Refusing("line 333"));
+    loki.set(SinkBehavior::Rejecting("line 333"));
     write(&cluster, 310..400);
     let expected: Vec<String> = numbered(0..400).into_iter().filter(|line| line != "line 333").collect();
     wait_for("all but the bad line", || loki_lines(&loki) == expected);
@@ -169,13 +169,13 @@ fn a_sink_that_misbehaves_gets_everything_in_the_end() {
     });
     let reported = events(&cluster);
     assert_eq!(
-        reported.iter().filter(|message| message.starts_with("gets nothing from n1: ")).count(),
+        reported.iter().filter(|message| message.starts_with("delivery from n1 is failing: ")).count(),
         1,
         "{reported:?}"
     );
-    assert!(reported.contains(&"refuses lines of n1: 400 Bad Request: it is bad".to_owned()), "{reported:?}");
+    assert!(reported.contains(&"rejected log lines from n1: 400 Bad Request: it is bad".to_owned()), "{reported:?}");
 
-    // The end of what a removed service has written is sent as well, and nothing of it stays.
+    // The last lines of a removed service are also shipped, and then cleaned up.
     write(&cluster, 400..410);
     let without = fs::read_to_string(&file)
         .unwrap()
@@ -190,7 +190,7 @@ fn a_sink_that_misbehaves_gets_everything_in_the_end() {
 }
 
 #[test]
-fn a_team_sends_only_its_own_output_away() {
+fn a_team_can_only_ship_its_own_logs() {
     let environment = TestEnvironment::new();
     let refused = |sink: &str| {
         let text = format!(
@@ -203,7 +203,7 @@ fn a_team_sends_only_its_own_output_away() {
         outcome.stderr + &outcome.stdout
     };
     let other = refused(r#"log_sink("x", loki("http://a"), services = ["bank/web"], namespace = "shop")"#);
-    assert!(other.contains("bank/web is not of the namespace shop, to which the log sink belongs"), "{other}");
+    assert!(other.contains("bank/web is outside the log sink's namespace shop"), "{other}");
     let command = refused(r#"log_sink("x", command(["cat"]), namespace = "shop")"#);
-    assert!(command.contains("a command runs on the nodes, outside the limits of a namespace"), "{command}");
+    assert!(command.contains("a namespaced log sink cannot be a command"), "{command}");
 }

@@ -1,4 +1,4 @@
-//! A node in its intended form: systemd is its first process, and runs the agent as a service.
+//! A production-like node: systemd is PID 1, and runs the agent as a service.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -34,14 +34,13 @@ exec env -i container=icefield-test PATH="$PATH" SYSTEMD_UNIT_PATH="/run/systemd
 
 struct Machine {
     process: Child,
-    /// The id of the machine's first process, as seen from outside.
+    /// The host PID of the machine's init process.
     first: u32,
     _group: ControlGroup,
 }
 
 impl Machine {
-    /// Starts a machine with the program `manager` as its first process. Its units are in the directory `own`, and
-    /// `wanted` has the names of those to start.
+    /// Starts a machine with `manager` as PID 1. Its units are in the directory `own`, and `wanted` names those to start.
     fn start(manager: &Path, own: &Path, wanted: &str) -> Self {
         for target in TARGETS {
             let wants = if target == "default" { format!("Wants={wanted}\n") } else { String::new() };
@@ -86,7 +85,7 @@ impl Machine {
         names.filter(|name| name.starts_with("icefield-")).collect()
     }
 
-    /// Returns the path from outside of a file on the machine.
+    /// Returns the host path of a file on the machine.
     fn path(&self, inside: &str) -> PathBuf {
         Path::new(&format!("/proc/{}/root", self.first)).join(inside)
     }
@@ -107,7 +106,7 @@ service("web", run = nix(nix_text("web", """
       name = "web"; system = builtins.currentSystem; builder = "/bin/sh"; PATH = "/bin:/usr/bin";
       args = [ "-c" "mkdir -p $out/bin; printf '#!/bin/sh\nexec sleep 1000\n' > $out/bin/web; chmod +x $out/bin/web" ];
     }"""), ["web"]), cpu = auto(start = "500m", day = "10s"), memory = "64MiB", update = rolling(healthy_for = "100ms", deadline = "60s"))
-telemetry(every = "1s")
+telemetry(interval = "1s")
 "#;
 
 /// The unit of the agent, which is like the one of the NixOS module.
@@ -119,7 +118,7 @@ fn quoted(text: &str) -> String {
 }
 
 #[test]
-fn a_machines_systemd_runs_services_with_users_of_their_own() {
+fn system_units_run_as_dedicated_users() {
     require::root();
     require::programs(&["nix", "unshare", "python3"]);
     let manager = cgroup::manager();
@@ -134,7 +133,7 @@ fn a_machines_systemd_runs_services_with_users_of_their_own() {
     let file = cluster.environment.write("shop/icefield.star", FILE);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
 
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     let command = cluster.environment.command();
     let variables = command.get_envs().filter_map(|(name, value)| Some((name.to_str()?, value?.to_str()?)));
     let exports: String = variables.map(|(name, value)| format!("export {name}={}\n", quoted(value))).collect();
@@ -157,7 +156,7 @@ fn a_machines_systemd_runs_services_with_users_of_their_own() {
     assert_eq!(pid, replicas(&status)[0]["pid"].to_string());
     assert_ne!(fs::metadata(machine.path(&format!("proc/{pid}/status"))).unwrap().uid(), 0);
 
-    // Another size reaches the unit that runs.
+    // A resize is applied to the running unit.
     wait_for("less CPU for web", || machine.property(&web, "CPUWeight").parse().is_ok_and(|weight: u32| weight < 10));
 
     // A killed agent is restarted, and nothing else is affected.

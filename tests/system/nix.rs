@@ -80,7 +80,7 @@ fn url(status: &Value, service: &str) -> String {
 }
 
 #[test]
-fn each_is_evaluated_once_and_what_is_the_same_never_again() {
+fn evaluations_are_deduplicated_and_cached() {
     let shop = Shop::new();
     let first = shop.build();
     assert_eq!((first["evaluated"].as_u64(), shop.evaluations()), (Some(2), 2), "{first:#}");
@@ -141,7 +141,7 @@ fn gc_roots(directory: &Path) -> BTreeSet<std::path::PathBuf> {
 }
 
 #[test]
-fn dev_builds_serves_and_goes_back() {
+fn dev_builds_serves_and_rolls_back() {
     let shop = Shop::new();
     // Agents keep old releases only while their disk has room, so the test needs its own.
     let disk = SmallDisk::mount(&shop.environment.path("home"), "1g");
@@ -181,7 +181,7 @@ fn dev_builds_serves_and_goes_back() {
     cluster.until("dev has said so", |_| {
         let logs = walk(&log).into_iter().filter(|path| path.ends_with("dev.log"));
         let printed: String = logs.map(|log| fs::read_to_string(log).unwrap()).collect();
-        printed.contains("no-such-thing") && printed.contains("the cluster stays as it was")
+        printed.contains("no-such-thing") && printed.contains("the cluster is unchanged")
     });
     assert_eq!(pid(&changed, "web"), pid(&cluster.status(), "web"));
 
@@ -215,11 +215,11 @@ fn dev_builds_serves_and_goes_back() {
 }
 
 #[test]
-fn what_is_shown_of_a_node_is_what_it_runs() {
+fn node_show_matches_what_the_node_runs() {
     let shop = Shop::new();
     let file = shop.file();
     let refused = shop.environment.run(["compile", file.to_str().unwrap(), "--target", "nix", "--out", "out"]);
-    assert!(refused.stderr.contains("it was not built; `icefield build FILE --out SPEC` builds it"), "{refused:#?}");
+    assert!(refused.stderr.contains("not built yet; run `icefield build FILE --out SPEC`"), "{refused:#?}");
     shop.environment.ok(["build", file.to_str().unwrap(), "--out", "spec.json"]);
     let paths = Shop::paths(&shop.build());
     let evaluated = shop.evaluations();
@@ -285,10 +285,10 @@ fn configurations_of_a_flake_become_nodes() {
     let outcome = import();
     let printed = outcome.stderr;
     assert_eq!(outcome.code, Some(1), "{printed}");
-    assert!(printed.contains("1 of 3 configurations could not be evaluated; they are left out"), "{printed}");
+    assert!(printed.contains("1 of 3 configurations could not be evaluated; they are skipped"), "{printed}");
     assert!(printed.contains("there is no such option"), "{printed}");
     let text = fs::read_to_string(&file).unwrap();
-    assert!(text.contains("# \"broken\" is left out"), "{text}");
+    assert!(text.contains("# \"broken\" is skipped"), "{text}");
     assert!(text.contains("base(\"web\", flake = \"./infra#web\")"), "{text}");
     assert!(
         text.contains("node(\"web\", base = \"web\", address = \"10.0.0.1\", cpu = 2, memory = \"1GiB\")"),

@@ -1,4 +1,4 @@
-//! `apply --on nomad` against a model of Nomad's HTTP API, which is written after its public description.
+//! `apply --on nomad` against a fake of Nomad's HTTP API, based on its public documentation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ struct NomadModel {
     jobs: BTreeMap<String, Vec<Value>>,
     registered: Vec<String>,
     index: u64,
-    /// True if somebody else changes each job right after it was planned.
+    /// True if a concurrent writer changes each job right after it is planned.
     has_rival: bool,
 }
 
@@ -140,13 +140,13 @@ cluster("shop")
 image = container("app:1")
 migrate = job("migrate", run = image, env = {"STATE": var("schema", default = "1")})
 service("web", run = image, replicas = 3, after = [migrate], env = {"STATE": var("web", default = "1")},
-    memory = var("memory", default = "64MiB"), update = canary(confirm = True))
+    memory = var("memory", default = "64MiB"), update = canary(manual_promotion = True))
 if var("agent", default = True):
     service("agent", run = image, daemon = True)
 "#;
 
 #[test]
-fn jobs_are_planned_run_followed_and_reverted() {
+fn jobs_are_planned_run_monitored_and_reverted() {
     let mut environment = TestEnvironment::new();
     let model = Arc::<Mutex<NomadModel>>::default();
     environment.write("icefield.star", FILE);
@@ -162,13 +162,13 @@ fn jobs_are_planned_run_followed_and_reverted() {
         || text(&model.lock().jobs["shop-web"].last().unwrap()["TaskGroups"][0]["Tasks"][0]["Env"]["STATE"]).to_owned();
     model.lock().register(json!({ "ID": "foreign" }));
     assert_has(&expect(1, "apply --yes -Dmemory=1TiB"), &["web: memory excludes 3 nodes"]);
-    assert_has(&expect(3, "apply --yes -Dschema=broken"), &["migrate: it has failed", "web: waits for migrate"]);
+    assert_has(&expect(3, "apply --yes -Dschema=broken"), &["migrate: it has failed", "web: waiting for migrate"]);
     expect(0, "apply --yes");
     assert_eq!(model.lock().registered, ["foreign", "shop-agent", "shop-migrate", "shop-migrate", "shop-web"]);
     assert_has(&expect(0, "plan"), &["No changes."]);
 
-    assert_has(&expect(4, "apply --yes -Dweb=2"), &["rollout confirm web --on nomad"]);
-    expect(0, "rollout confirm web");
+    assert_has(&expect(4, "apply --yes -Dweb=2"), &["rollout promote web --on nomad"]);
+    expect(0, "rollout promote web");
     expect(0, "rollout undo web");
     assert_eq!(state(), "1");
     assert_has(&expect(3, "apply --yes -Dweb=broken -Dagent=False"), &["- job shop-agent", "progress deadline"]);

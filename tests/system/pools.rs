@@ -51,7 +51,7 @@ fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap().success());
 }
 
-fn until_says(cluster: &SecureCluster, name: &str, text: &str, times: usize) {
+fn wait_for_output(cluster: &SecureCluster, name: &str, text: &str, times: usize) {
     wait_for(&format!("{name} to say {text:?}"), || cluster.read_log(name).matches(text).count() >= times);
 }
 
@@ -73,22 +73,22 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
 }
 
-/// Sends all requests at once. Returns the name that each gets, or the refusal.
-fn enrol(cluster: &SecureCluster, requests: &[EnrollRequest]) -> Vec<String> {
+/// Sends all requests concurrently. Returns the assigned name or the error for each.
+fn enroll(cluster: &SecureCluster, requests: &[EnrollRequest]) -> Vec<String> {
     block_on(futures_util::future::join_all(requests.iter().map(|request| async {
         let authority = request.token.parse::<JoinToken>().unwrap().authority();
         let client =
             Client::over(Http::new(HttpOptions::default(), Some(joining_config(authority))), [cluster.url("s1")]);
-        match client.enrol(request).await {
+        match client.enroll(request).await {
             Ok(answer) => answer.identity.name().to_string(),
-            Err(ClientError::Refused(body)) if body.code != ErrorCode::Internal => body.message,
+            Err(ClientError::Rejected(body)) if body.code != ErrorCode::Internal => body.message,
             Err(error) => panic!("{error}"),
         }
     })))
 }
 
 fn pool_token(cluster: &SecureCluster, pool: &str, limit: &str, valid: &str) -> JoinToken {
-    cluster.token(&["join-token", "create", "--pool", pool, "--limit", limit, "--valid", valid]).parse().unwrap()
+    cluster.token(&["auth", "join-token", "create", "--pool", pool, "--limit", limit, "--ttl", valid]).parse().unwrap()
 }
 
 #[test]
@@ -96,41 +96,41 @@ fn machines_that_join_at_once_get_the_next_names_up_to_the_limit() {
     let cluster = start();
     let token = pool_token(&cluster, "web", "30", "1h");
     let requests: Vec<EnrollRequest> = (0..33).map(|_| request(&token, None, "a")).collect();
-    let answers = enrol(&cluster, &requests);
+    let answers = enroll(&cluster, &requests);
     let names: BTreeSet<&String> = answers.iter().filter(|answer| answer.starts_with("web-")).collect();
     assert_eq!(names.len(), 30, "{answers:?}");
-    assert_eq!(answers.iter().filter(|answer| answer.contains("is spent")).count(), 3, "{answers:?}");
-    assert!(cluster.environment.ok(["join-token", "list"]).contains("30 of 30"));
+    assert_eq!(answers.iter().filter(|answer| answer.contains("reached its use limit")).count(), 3, "{answers:?}");
+    assert!(cluster.environment.ok(["auth", "join-token", "list"]).contains("30 of 30"));
 
-    // A response that was lost is given again, until another machine has the name.
+    // A retry gets the same response, until another machine has taken the name.
     let first = answers.iter().position(|answer| answer.starts_with("web-")).unwrap();
     let name = answers[first].as_str();
     let repeated = &requests[first..=first];
-    assert_eq!(enrol(&cluster, repeated), [name]);
+    assert_eq!(enroll(&cluster, repeated), [name]);
     cluster.environment.ok(["node", "remove", name, "--force"]);
-    assert!(enrol(&cluster, repeated)[0].contains("no longer belongs"));
+    assert!(enroll(&cluster, repeated)[0].contains("no longer belongs"));
     let next = pool_token(&cluster, "web", "5", "1h");
-    assert_eq!(enrol(&cluster, &[request(&next, Some(name), "a")]), [name]);
-    assert!(enrol(&cluster, repeated)[0].contains("another machine has become"));
+    assert_eq!(enroll(&cluster, &[request(&next, Some(name), "a")]), [name]);
+    assert!(enroll(&cluster, repeated)[0].contains("was taken over by another machine"));
 }
 
 #[test]
-fn a_token_of_a_pool_opens_nothing_else() {
+fn a_pool_token_grants_no_other_access() {
     let cluster = start();
     let token = pool_token(&cluster, "db", "9", "1h");
-    let answer = |request: EnrollRequest| enrol(&cluster, &[request]).remove(0);
+    let answer = |request: EnrollRequest| enroll(&cluster, &[request]).remove(0);
     assert_eq!(answer(request(&token, None, "claimed")), "db-1");
     assert_eq!(node(&cluster, "db-1")["labels"]["zone"], "declared");
     assert_eq!(node(&cluster, "db-1")["labels"]["memory-mib"], "8192");
     let as_server =
         EnrollRequest { identity: Some(Identity::Server("db-2".parse().unwrap())), ..request(&token, None, "a") };
     for (request, refusal) in [
-        (request(&token, Some("db-1"), "a"), "there is a node db-1 already"),
+        (request(&token, Some("db-1"), "a"), "node db-1 already exists"),
         (request(&token, Some("web-1"), "a"), "has no node web-1"),
         (request(&token, Some("db-3"), "a"), "has no node db-3"),
         (request(&token, None, "a\nb"), "zone"),
-        (as_server, "not for a server"),
-        (request(&cluster.token(&["join-token", "create"]).parse().unwrap(), None, "a"), "needs a name"),
+        (as_server, "not a server"),
+        (request(&cluster.token(&["auth", "join-token", "create"]).parse().unwrap(), None, "a"), "name is required"),
     ] {
         let answer = answer(request);
         assert!(answer.contains(refusal), "{answer}");
@@ -140,9 +140,9 @@ fn a_token_of_a_pool_opens_nothing_else() {
 
     let short = pool_token(&cluster, "web", "1", "1s");
     std::thread::sleep(std::time::Duration::from_millis(1_100));
-    assert!(answer(request(&short, None, "a")).contains("has ended"));
-    let unknown = cluster.environment.run(["join-token", "create", "--pool", "mail", "--limit", "1"]);
-    assert!(unknown.stderr.contains("there is no pool mail"), "{unknown:?}");
+    assert!(answer(request(&short, None, "a")).contains("has expired"));
+    let unknown = cluster.environment.run(["auth", "join-token", "create", "--pool", "mail", "--limit", "1"]);
+    assert!(unknown.stderr.contains("pool mail not found"), "{unknown:?}");
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn replicas_are_placed_by_the_labels_that_machines_report() {
     }
     boot(&mut cluster, "first", "web-1");
     boot(&mut cluster, "second", "web-2");
-    cluster.until_heard(&["web-1", "web-2"]);
+    cluster.wait_for_heartbeat(&["web-1", "web-2"]);
     let rules = r#"require = {"zone": "b", "cores": at_least(1), "memory-mib": at_least(64)}"#;
     apply(
         &cluster,
@@ -166,19 +166,19 @@ fn replicas_are_placed_by_the_labels_that_machines_report() {
 }
 
 #[test]
-fn a_seed_makes_one_node_however_often_it_is_used() {
+fn joining_with_a_seed_is_idempotent() {
     let mut cluster = start();
     cluster.environment.ok(["machine", "seed", "web", "--count", "3", "--out", "seeds"]);
 
-    // The servers come later.
+    // The servers start later.
     cluster.kill("s1");
     boot(&mut cluster, "first", "web-1");
-    until_says(&cluster, "first", "no server of the cluster answers", 1);
+    wait_for_output(&cluster, "first", "cannot reach any server of the cluster", 1);
     cluster.server("s1", &[]);
-    cluster.until_heard(&["web-1"]);
+    cluster.wait_for_heartbeat(&["web-1"]);
 
     boot(&mut cluster, "twin", "web-1");
-    until_says(&cluster, "twin", "there is a node web-1 already", 1);
+    wait_for_output(&cluster, "twin", "node web-1 already exists", 1);
     assert!(!cluster.data("twin").join("identity.pem").exists());
 
     // A reboot needs no server, whatever the instance is called now.
@@ -190,14 +190,14 @@ fn a_seed_makes_one_node_however_often_it_is_used() {
     seed["id"] = "0".repeat(32).into();
     fs::write(file, seed.to_string()).unwrap();
     boot(&mut cluster, "first", "web-1");
-    until_says(&cluster, "first", "this machine is web-1", 1);
+    wait_for_output(&cluster, "first", "this machine is web-1", 1);
     assert_eq!(fs::read(cluster.data("first").join("identity.pem")).unwrap(), identity);
 
     // With another node's seed, the disk becomes that node, and keeps what it had.
     cluster.kill("first");
     cluster.server("s1", &[]);
     boot(&mut cluster, "first", "web-2");
-    cluster.until_heard(&["web-2"]);
+    cluster.wait_for_heartbeat(&["web-2"]);
     let directories = fs::read_dir(cluster.data("")).unwrap().map(|entry| entry.unwrap().path());
     let earlier: Vec<_> = directories.filter(|path| path.to_str().unwrap().contains("first.before-")).collect();
     assert_eq!(fs::read(earlier[0].join("identity.pem")).unwrap(), identity);
@@ -211,24 +211,24 @@ fn a_copied_disk_becomes_a_node_of_its_own() {
         cluster.environment.write(&format!("dmi/{name}/product_uuid"), uuid);
     }
     boot(&mut cluster, "original", "web");
-    cluster.until_heard(&["web-1"]);
+    cluster.wait_for_heartbeat(&["web-1"]);
     cluster.terminate("original");
     copy(&cluster.data("original"), &cluster.data("copy"));
     boot(&mut cluster, "copy", "web");
-    until_says(&cluster, "copy", "has joined as web-2", 1);
+    wait_for_output(&cluster, "copy", "has joined as web-2", 1);
 
     // The token is spent now, so this is taken for the same machine on other hardware.
     copy(&cluster.data("original"), &cluster.data("moved"));
     boot(&mut cluster, "moved", "web");
-    until_says(&cluster, "moved", "this machine is web-1", 1);
+    wait_for_output(&cluster, "moved", "this machine is web-1", 1);
 
     // A machine that was removed comes back with a new seed.
     cluster.kill("copy");
     cluster.environment.ok(["node", "remove", "web-2", "--force"]);
     cluster.environment.ok(["machine", "seed", "web", "--shared", "--out", "seeds/new"]);
     boot(&mut cluster, "copy", "new/web");
-    until_says(&cluster, "copy", "has joined as web-2", 2);
-    cluster.until_heard(&["web-2"]);
+    wait_for_output(&cluster, "copy", "has joined as web-2", 2);
+    cluster.wait_for_heartbeat(&["web-2"]);
 }
 
 #[test]
@@ -239,24 +239,24 @@ fn copies_of_a_disk_that_was_about_to_join_get_names_of_their_own() {
     cluster.environment.write("dmi/copy/product_uuid", "0b");
     cluster.kill("s1");
     boot(&mut cluster, "original", "web");
-    until_says(&cluster, "original", "cannot join", 1);
+    wait_for_output(&cluster, "original", "cannot join", 1);
     copy(&cluster.data("original"), &cluster.data("copy"));
     boot(&mut cluster, "copy", "web");
     cluster.server("s1", &[]);
-    cluster.until_heard(&["web-1", "web-2"]);
+    cluster.wait_for_heartbeat(&["web-1", "web-2"]);
 }
 
 #[test]
-fn a_seed_is_fetched_when_its_server_comes_and_is_gone_once_it_was_used() {
+fn a_seed_fetch_is_retried_and_a_used_seed_is_deleted() {
     let mut cluster = start();
     let address = cluster.address("seeds");
     cluster.environment.ok(["machine", "seed", "web-7", "--url", &format!("http://{address}"), "--out", "served"]);
     let word = fs::read_to_string(cluster.environment.path("served/web-7/boot-word")).unwrap();
     cluster.environment.write("dmi/late/product_serial", &word);
     boot(&mut cluster, "late", "fetched");
-    until_says(&cluster, "late", "cannot fetch the seed", 1);
+    wait_for_output(&cluster, "late", "cannot fetch the seed", 1);
     cluster.spawn("seeds", ["machine", "serve", "served", "--listen", &address].map(Into::into).into());
-    cluster.until_heard(&["web-7"]);
+    cluster.wait_for_heartbeat(&["web-7"]);
 
     let url = word.split(';').find_map(|part| part.strip_prefix("s=")).unwrap();
     assert!(get(&format!("{url}user-data")).is_none_or(|text| text.is_empty()));
@@ -265,11 +265,11 @@ fn a_seed_is_fetched_when_its_server_comes_and_is_gone_once_it_was_used() {
     cluster.kill("seeds");
     cluster.kill("late");
     boot(&mut cluster, "late", "fetched");
-    until_says(&cluster, "late", "this machine is web-7", 1);
+    wait_for_output(&cluster, "late", "this machine is web-7", 1);
 }
 
 #[test]
-fn the_time_is_taken_only_from_a_server_of_the_cluster_that_was_not_outdated_at_the_seeds_making() {
+fn time_is_accepted_only_from_a_cluster_server_not_expired_at_seed_creation() {
     let cluster = start();
     let now = Timestamp::EPOCH + std::time::UNIX_EPOCH.elapsed().unwrap().into();
     let authority = pool_token(&cluster, "web", "1", "1h").authority();

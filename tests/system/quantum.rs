@@ -50,13 +50,13 @@ fn a_circuit_gives_a_histogram_and_what_does_not_fit_is_refused() {
     refused(chain(12, 1, "--cpu 3"), &["cpu rules out 4 nodes"]);
     let run = environment.ok(words("quantum run EXAMPLES/grover.qasm --detach"));
     wait_for("its end", || environment.json(words("quantum list --json"))["runs"][0]["stage"] == "done");
-    refused(chain(60, 1, ""), &["other runs keep their room"]);
+    refused(chain(60, 1, ""), &["other runs hold their resources"]);
     environment.ok(["quantum", "stop", run.trim()]);
     // This task is too large for a secret, so it travels in the package.
     environment.write("long.qasm", &format!("qubit q;\n{}", "x q;\n".repeat(10_001)));
     assert_eq!(environment.json(words("quantum run long.qasm --shots 5 --json"))["results"]["counts"], json!({"1": 5}));
     environment.write("endless.qasm", "qubit q; bit c;\nwhile (!c) { z q; }");
-    refused(words("quantum run endless.qasm"), &["the loop at endless.qasm:2 has not ended"]);
+    refused(words("quantum run endless.qasm"), &["the loop at endless.qasm:2 did not terminate"]);
     environment.write("outside.qasm", "include \"/etc/passwd\";");
     refused(
         words("quantum check outside.qasm"),
@@ -76,8 +76,8 @@ namespace("physics", memory = "600MiB")"#;
     let file = cluster.environment.write("icefield.star", fleet);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
     cluster.join(&["n1", "n2"]);
-    cluster.until_heard(&["n1", "n2"]);
-    let student = cluster.token(&["token", "create", "sam", "--role", "deployer", "--namespace", "physics"]);
+    cluster.wait_for_heartbeat(&["n1", "n2"]);
+    let student = cluster.token(&["auth", "token", "create", "sam", "--role", "deployer", "--namespace", "physics"]);
     let run = |token: &str, arguments: Vec<String>| {
         cluster.run_as(token, &arguments.iter().map(String::as_str).collect::<Vec<_>>())
     };
@@ -89,10 +89,10 @@ namespace("physics", memory = "600MiB")"#;
     let beyond = run(&student, chain(26, 1, ""));
     assert!(beyond.stderr.contains("quota") && beyond.stderr.contains("24 qubits would fit"), "{beyond:#?}");
     let elsewhere = run(&student, chain(12, 1, "--namespace quantum"));
-    let viewer = run(&cluster.token(&["token", "create", "vic", "--role", "viewer"]), chain(12, 1, ""));
+    let viewer = run(&cluster.token(&["auth", "token", "create", "vic", "--role", "viewer"]), chain(12, 1, ""));
     assert!(elsewhere.code == Some(1) && viewer.code == Some(1), "{elsewhere:#?} {viewer:#?}");
     // The placement problem covers all namespaces.
-    let rebalance = run(&student, words("rebalance --solver qaoa --seconds 1 --json"));
+    let rebalance = run(&student, words("cluster rebalance --solver qaoa --seconds 1 --json"));
     assert!(rebalance.code == Some(1) && rebalance.stderr.contains("namespace"), "{rebalance:#?}");
     assert_nothing_is_left(&cluster.environment);
 }
@@ -115,19 +115,19 @@ fn each_solver_finds_a_better_layout_and_a_rule_accepts_one() {
         environment.ok(["node", "uncordon", "c"]);
     };
     crowd();
-    let plan = environment.json(words("rebalance --solver auto --seconds 2 --json"));
+    let plan = environment.json(words("cluster rebalance --solver auto --seconds 2 --json"));
     let solvers: Vec<_> =
         plan["solvers"].as_array().unwrap().iter().map(|own| (own["solver"].clone(), own["won"].clone())).collect();
     assert_eq!(json!(solvers), json!([["search", true], ["bifurcation", false]]), "{plan}");
     assert!(plan["solvers"].as_array().unwrap().iter().all(|own| own["cost"].is_number()), "{plan}");
-    environment.ok(words("rebalance --solver bifurcation --seconds 1 --yes"));
+    environment.ok(words("cluster rebalance --solver bifurcation --seconds 1 --yes"));
     let explained = environment.ok(["explain", "web"]);
     assert!(explained.contains("bifurcation found the layout, which saves 12"), "{explained}");
 
     crowd();
-    let plan = environment.json(words("rebalance --solver qaoa --seconds 1 --moves 0 --ahead 90m --json"));
+    let plan = environment.json(words("cluster rebalance --solver qaoa --seconds 1 --moves 0 --ahead 90m --json"));
     assert!(plan["solvers"][0]["solver"] == "qaoa" && plan["changes"] == json!([]), "{plan}");
-    environment.ok(words("rebalance --solver qaoa --seconds 2 --yes"));
+    environment.ok(words("cluster rebalance --solver qaoa --seconds 2 --yes"));
     let explained = environment.ok(["explain", "web"]);
     assert!(explained.contains("qaoa found the layout, which saves 12"), "{explained}");
 
@@ -143,7 +143,7 @@ mod platforms {
     #[test]
     fn a_split_run_outlives_a_node_and_ctrl_c_removes_one() {
         let environment = TestEnvironment::new();
-        // Each rack has room for exactly four replicas, so those of a lost node must go to the other.
+        // Each rack has capacity for exactly four replicas, so those of a lost node must move to the other.
         let racks = r#"cluster("lab")
 for name, rack in [("a", "1"), ("b", "1"), ("c", "2"), ("d", "2")]:
     node(name, cpu = 2, memory = "1GiB", labels = {"rack": rack})"#;

@@ -1,4 +1,4 @@
-//! Rollouts of real processes while clients call them all the time.
+//! Rollouts of real processes under continuous client traffic.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,8 +15,7 @@ use serde_json::Value;
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, Outcome, TestEnvironment, all_healthy, get, kill};
 
-/// A web server that answers with its version. Of the bad versions, one ends at once, one never answers, and one
-/// answers well for three seconds only.
+/// A web server that responds with its version. Of the bad versions, one exits immediately, one hangs, and one fails after three seconds.
 const APP: &str = r#"
 import os, socketserver, sys, time
 from http.server import BaseHTTPRequestHandler
@@ -50,16 +49,16 @@ service("web",
     replicas = 4,
     cpu = "50m", memory = "64MiB",
     ports = {"http": dynamic()},
-    health = http("/", port = "http", every = "200ms", timeout = "3s", threshold = 3, grace = "30s"),
+    health = http("/", port = "http", interval = "200ms", timeout = "3s", threshold = 3, grace = "30s"),
     spread = [spread("zone")],
     update = UPDATE)
 "#;
 
 const SURGING: &str = r#"rolling(max_unavailable = 0, max_surge = 1, healthy_for = "500ms", deadline = "15s")"#;
-const CANARY: &str = r#"canary(count = 1, confirm = True, healthy_for = "500ms", deadline = "15s")"#;
-const BLUE_GREEN: &str = r#"blue_green(keep = "1s", healthy_for = "500ms", deadline = "15s")"#;
+const CANARY: &str = r#"canary(count = 1, manual_promotion = True, healthy_for = "500ms", deadline = "15s")"#;
+const BLUE_GREEN: &str = r#"blue_green(scale_down_delay = "1s", healthy_for = "500ms", deadline = "15s")"#;
 
-/// Writes the same declaration with fifty replicas on ten nodes, and with longer timeouts for small machines.
+/// Writes the same config with fifty replicas on ten nodes, and with longer timeouts for small machines.
 fn large(environment: &TestEnvironment, version: &str, update: &str) -> PathBuf {
     let text = SPEC.replace("VERSION", version).replace("UPDATE", update).replace("15s", "3m").replace("30s", "120s");
     let text = text.replace("for name in [\"a\", \"b\", \"c\"]", "for name in [\"n%d\" % at for at in range(10)]");
@@ -87,12 +86,12 @@ fn apply(environment: &TestEnvironment, version: &str, update: &str) -> Outcome 
     environment.run(["apply".as_ref(), file.as_os_str(), "--yes".as_ref(), "--timeout".as_ref(), "3m".as_ref()])
 }
 
-/// The way in which a caller uses DNS answers.
+/// The DNS caching behaviour of a client.
 #[derive(Debug, Clone, Copy)]
 enum DnsUse {
-    /// It asks before each call.
+    /// Resolves before each request.
     Uncached,
-    /// It caches each response for its TTL.
+    /// Caches each answer for its TTL.
     Cached,
 }
 
@@ -146,7 +145,7 @@ fn call(dns: SocketAddr, dns_use: DnsUse, over: &AtomicBool, calls: &AtomicU64) 
             known = None;
         }
         let found = known.take().filter(|found| Instant::now() < found.until);
-        // Without a response, it asks again.
+        // Retry if the query gets no response.
         let Some(found) = found.or_else(|| resolver::resolve(dns, "http", "web.test.icefield")) else { continue };
         let replica = found.replicas[at % found.replicas.len()];
         calls.fetch_add(1, Ordering::Relaxed);
@@ -165,7 +164,7 @@ fn endpoints(cluster: &DevCluster<'_>) -> Option<Vec<String>> {
     answer["endpoints"].as_array()?.iter().map(url).collect()
 }
 
-/// Returns the distinct answers of all replicas that discovery lists.
+/// Returns the distinct responses of all replicas in service discovery.
 fn answers(cluster: &DevCluster<'_>) -> Vec<String> {
     let mut answers: Vec<String> = endpoints(cluster).unwrap().iter().filter_map(|url| get(url)).collect();
     answers.sort();
@@ -178,7 +177,7 @@ fn rollout(status: &Value) -> &Value {
 }
 
 #[test]
-fn no_call_fails_while_a_surge_or_green_replaces_what_serves() {
+fn no_request_fails_during_a_surge_or_blue_green_rollout() {
     require::program("python3");
     for update in [SURGING, BLUE_GREEN] {
         let environment = TestEnvironment::new();
@@ -188,7 +187,7 @@ fn no_call_fails_while_a_surge_or_green_replaces_what_serves() {
         assert_eq!(outcome.code, Some(0), "{outcome:#?}");
         assert_eq!(answers(&cluster), ["v2"]);
         let undone = environment.ok(["rollout", "undo", "web"]);
-        assert!(undone.contains("web is back"), "{undone}");
+        assert!(undone.contains("web is rolled back"), "{undone}");
         cluster.until("it is back", |status| rollout(status)["state"] == "rolled-back" && all_healthy(status));
         assert_eq!(answers(&cluster), ["v1"]);
         caller.end();
@@ -198,37 +197,37 @@ fn no_call_fails_while_a_surge_or_green_replaces_what_serves() {
         let again = environment.run(["rollout", "undo", "web"]);
         assert_eq!(again.code, Some(1), "{again:#?}");
         let nowhere = environment.run(["rollout", "undo", "web", "--to", "0123"]);
-        assert!(nowhere.code == Some(1) && nowhere.stderr.contains("no revision of web is kept"), "{nowhere:#?}");
+        assert!(nowhere.code == Some(1) && nowhere.stderr.contains("web has no earlier revision"), "{nowhere:#?}");
         cluster.stop();
     }
 }
 
 #[test]
-fn a_canary_waits_for_a_person() {
+fn a_canary_waits_for_manual_promotion() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = start(&environment, CANARY);
     let caller = Caller::start(&cluster);
     let outcome = apply(&environment, "v2", CANARY);
     assert_eq!(outcome.code, Some(4), "{outcome:#?}");
-    assert!(outcome.stderr.contains("`icefield rollout confirm web`"), "{outcome:#?}");
+    assert!(outcome.stderr.contains("`icefield rollout promote web`"), "{outcome:#?}");
     assert_eq!(answers(&cluster), ["v1", "v2"]);
     let shown = environment.ok(["rollout", "status", "web"]);
     assert!(shown.contains("held") && shown.contains("1/4"), "{shown}");
-    environment.ok(["rollout", "confirm", "web"]);
+    environment.ok(["rollout", "promote", "web"]);
     let paused = environment.json(["rollout", "pause", "web", "--json"]);
     assert_eq!(paused["rollout"]["paused"], true);
     environment.ok(["rollout", "resume", "web"]);
     cluster.until("the rest has followed", |status| rollout(status)["state"] == "done" && all_healthy(status));
     assert_eq!(answers(&cluster), ["v2"]);
     caller.end();
-    let wrong = environment.run(["rollout", "confirm", "wep"]);
+    let wrong = environment.run(["rollout", "promote", "wep"]);
     assert!(wrong.stderr.contains("did you mean web?"), "{wrong:#?}");
     cluster.stop();
 }
 
 #[test]
-fn a_bad_version_goes_back_by_itself() {
+fn a_bad_version_rolls_back_automatically() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = start(&environment, SURGING);
@@ -252,7 +251,7 @@ fn a_bad_version_goes_back_by_itself() {
 }
 
 #[test]
-fn an_undo_goes_as_far_back_as_asked() {
+fn undo_rolls_back_to_the_requested_revision() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = start(&environment, SURGING);
@@ -264,14 +263,14 @@ fn an_undo_goes_as_far_back_as_asked() {
     let history = environment.json(["rollout", "history", "web", "--json"]);
     assert_eq!(history["kept"].as_array().unwrap().len(), 2, "{history}");
     let undone = environment.ok(["rollout", "undo", "web", "--to", &first[..10]]);
-    assert!(undone.contains("web is back"), "{undone}");
+    assert!(undone.contains("web is rolled back"), "{undone}");
     cluster.until("it is back", |status| rollout(status)["state"] == "rolled-back" && all_healthy(status));
     assert_eq!(answers(&cluster), ["v1"]);
     cluster.stop();
 }
 
 #[test]
-fn who_stops_following_leaves_the_rollout_at_work() {
+fn a_rollout_continues_after_the_client_detaches() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = start(&environment, SURGING);

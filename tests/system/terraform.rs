@@ -12,11 +12,11 @@ use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{Outcome, TestEnvironment, all_healthy, example};
 
 /// A cluster, and the machines that the example makes for it.
-struct PretendCloud {
+struct FakeCloud {
     cluster: SecureCluster,
 }
 
-impl PretendCloud {
+impl FakeCloud {
     fn start(more: &str) -> Self {
         let mut cluster = SecureCluster::start();
         let own = Path::new(env!("CARGO_BIN_EXE_icefield")).parent().unwrap().display();
@@ -42,7 +42,7 @@ impl PretendCloud {
     }
 }
 
-impl Drop for PretendCloud {
+impl Drop for FakeCloud {
     fn drop(&mut self) {
         let pids: Vec<String> = (1..=4).filter_map(|number| self.pid(&format!("web-{number}"))).collect();
         for pid in &pids {
@@ -64,17 +64,17 @@ fn position(text: &str, part: &str) -> usize {
 #[test]
 fn machines_join_and_are_drained_before_they_are_replaced_or_destroyed() {
     require::program("tofu");
-    let cloud = PretendCloud::start(r#"terraform_output("first", machines("web").id)"#);
+    let cloud = FakeCloud::start(r#"terraform_output("first", machines("web").id)"#);
     let planned = cloud.run("machine plan");
     assert!(planned.code == Some(2) && planned.stdout.contains("+ web-1 to web-3: 3 machines"), "{planned:#?}");
-    assert_eq!(cloud.ok("join-token list --json").matches("\"id\"").count(), 0, "a plan makes no token");
+    assert_eq!(cloud.ok("auth join-token list --json").matches("\"id\"").count(), 0, "a plan makes no token");
 
     // The cloud has only two, and the cluster does not declare any yet.
     let sold_out = cloud.cluster.environment.write("cloud/web-3.sold-out", "");
     let partial = cloud.run("machine apply --yes");
-    assert!(partial.code == Some(1) && partial.stderr.contains("2 of 3 machines made; missing: web-3"), "{partial:#?}");
+    assert!(partial.code == Some(1) && partial.stderr.contains("2 of 3 machines created; missing: web-3"), "{partial:#?}");
     fs::remove_file(sold_out).unwrap();
-    cloud.cluster.until_heard(&["web-1", "web-2"]);
+    cloud.cluster.wait_for_heartbeat(&["web-1", "web-2"]);
     let first = cloud.pid("web-1");
     cloud.ok("apply --yes");
     assert!(cloud.ok("machine apply --yes").contains("joined: web-3"));
@@ -106,9 +106,9 @@ fn machines_join_and_are_drained_before_they_are_replaced_or_destroyed() {
 }
 
 #[test]
-fn neither_data_nor_the_machines_of_a_lost_state_are_given_up() {
+fn volumes_and_machines_of_a_lost_state_are_not_destroyed() {
     require::program("tofu");
-    let cloud = PretendCloud::start(
+    let cloud = FakeCloud::start(
         r#"service("db", run = exec(["sleep", "infinity"]), cpu = "100m", volumes = {"data": volume()})"#,
     );
     cloud.ok("machine apply --yes -D count=1");
@@ -121,17 +121,17 @@ fn neither_data_nor_the_machines_of_a_lost_state_are_given_up() {
     let token = fs::read_to_string(other.data("s1").join("admin-token")).unwrap();
     let shrink = ["machine", "apply", "--yes", "-Dcount=0", "--server", &other.url("s1")];
     let elsewhere = cloud.cluster.run_as(token.trim(), &shrink);
-    assert!(elsewhere.stderr.contains("the machines were made for the cluster at"), "{elsewhere:#?}");
+    assert!(elsewhere.stderr.contains("the machines were created for the cluster at"), "{elsewhere:#?}");
     fs::remove_file(cloud.cluster.environment.path("home/infrastructure/shop/cluster.json")).unwrap();
     let elsewhere = cloud.cluster.run_as(token.trim(), &shrink);
-    assert!(elsewhere.stderr.contains("web-1 may serve in another cluster"), "{elsewhere:#?}");
+    assert!(elsewhere.stderr.contains("web-1 may belong to another cluster"), "{elsewhere:#?}");
 
     fs::remove_dir_all(cloud.cluster.environment.path("home/infrastructure")).unwrap();
     let doubled = cloud.run("machine apply --yes -D count=1");
-    assert!(doubled.code == Some(1) && doubled.stderr.contains("not in Terraform's state: web-1"), "{doubled:#?}");
+    assert!(doubled.code == Some(1) && doubled.stderr.contains("not in the Terraform state: web-1"), "{doubled:#?}");
 }
 
-/// Workers of a Kubernetes that is not there, so that no cluster is needed.
+/// Workers of a nonexistent Kubernetes cluster, so that the test needs no cluster.
 const WORKERS: &str = r#"
 cluster("shop")
 net = terraform("terraform_data", "net", {"input": var("net", default = "a")})
@@ -146,7 +146,7 @@ fn state(environment: &TestEnvironment, name: &str) -> Value {
 }
 
 #[test]
-fn a_large_pool_has_further_states_which_go_when_it_shrinks() {
+fn a_large_pool_shards_its_state_and_drops_shards_when_it_shrinks() {
     require::program("tofu");
     let mut environment = TestEnvironment::new();
     environment.write("icefield.star", WORKERS);
@@ -163,14 +163,14 @@ fn a_large_pool_has_further_states_which_go_when_it_shrinks() {
 
     let undrained = environment.run(["machine", "apply", "--yes", "-Dcount=500"]);
     assert!(undrained.stdout.starts_with("- k-501: 1 machine, destroyed"), "{undrained:#?}");
-    assert!(undrained.code == Some(1) && undrained.stderr.contains("cannot be asked to drain k-501"), "{undrained:#?}");
+    assert!(undrained.code == Some(1) && undrained.stderr.contains("cannot reach Kubernetes to drain k-501"), "{undrained:#?}");
     environment.ok(["machine", "apply", "--yes", "-Dcount=500", "--force"]);
     assert_eq!(state(&environment, "k-501")["resources"], json!([]));
     assert_eq!(state(&environment, "main")["resources"], main["resources"]);
 }
 
 #[test]
-fn any_text_and_any_secret_reach_their_resource() {
+fn arbitrary_strings_and_secrets_reach_their_resource() {
     require::program("tofu");
     let mut environment = TestEnvironment::new();
     environment.set("ICEFIELD_SECRET_A_B", "${hidden}");
@@ -216,11 +216,11 @@ fn terraform_outlives_a_killed_command_and_holds_its_state() {
     apply.kill().unwrap();
     apply.wait().unwrap();
 
-    assert!(environment.run(["machine", "plan"]).stderr.contains("another command, or the Terraform"));
+    assert!(environment.run(["machine", "plan"]).stderr.contains("is locked by another command"));
     let colleague: Outcome =
         environment.command().env("ICEFIELD_HOME", "other").args(["machine", "plan"]).output().unwrap().into();
     assert!(
-        colleague.stderr.contains("somebody else holds the state main") && colleague.stderr.contains("Who:"),
+        colleague.stderr.contains("Terraform state main is locked") && colleague.stderr.contains("Who:"),
         "{colleague:#?}"
     );
     fs::write(go, "").unwrap();

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use icefield_api::{BackupKeyRequest, RenewRequest, ServerMove};
 use icefield_client::{Client, Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent, join};
-use icefield_pki::{Authority, Bundle, Credential, ExpectedPeer, Identity, KeyPair};
+use icefield_pki::{CertificateAuthority, Bundle, Credential, ExpectedPeer, Identity, KeyPair};
 use icefield_secrets::{CaRecord, ClusterKey, SealedClusterKey, ServerKey};
 use icefield_spec::{Name, Timestamp};
 use serde_json::Value;
@@ -46,9 +46,9 @@ fn wait_for_node(cluster: &SecureCluster, node: &str, url: &str) {
 
 /// Decrypts the certificate authority. An admin who creates a backup with its key can do that, and so can a thief who
 /// has both.
-fn stolen_authority(cluster: &SecureCluster) -> Authority {
+fn stolen_ca(cluster: &SecureCluster) -> CertificateAuthority {
     let backup = cluster.environment.path("stolen");
-    cluster.environment.ok(["backup", backup.to_str().unwrap()]);
+    cluster.environment.ok(["cluster", "backup", backup.to_str().unwrap()]);
     let text = fs::read_to_string(&backup).unwrap();
     assert!(!text.contains("PRIVATE KEY"), "a backup alone opens nothing");
     let state: Value = serde_json::from_str(text.splitn(3, '\n').last().unwrap()).unwrap();
@@ -60,15 +60,15 @@ fn stolen_authority(cluster: &SecureCluster) -> Authority {
     let request = BackupKeyRequest { public: own.public().to_string() };
     let answer = run(admin.with_token(login["token"].as_str().unwrap()).backup_key(&request)).unwrap();
     let key = ClusterKey::granted(&own, &SealedClusterKey::from_text(&answer.sealed.unwrap())).unwrap();
-    key.open_authority(&record).unwrap()
+    key.unseal_ca(&record).unwrap()
 }
 
 #[test]
-fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
+fn a_stolen_ca_key_does_not_allow_impersonation() {
     let mut cluster = SecureCluster::start();
     cluster.add_server("s2");
     let url = cluster.url("s1");
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     let agent = format!("127.77.0.1:{}", icefield_lab::reserve_port().unwrap().port());
     cluster.agent("n1", &["s1", "s2"], &["--join", &token, "--listen", &agent]);
     wait_for_node(&cluster, "n1", &url);
@@ -79,7 +79,7 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
         }
     }
 
-    let authority = stolen_authority(&cluster);
+    let authority = stolen_ca(&cluster);
     let bundle = held(&cluster.data("s1")).bundle;
     let now = Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH).unwrap().into();
     let forge = |identity| {
@@ -99,7 +99,7 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
     let server = http(bundle.clone(), forge(Identity::Server(name("s2"))));
     let node = http(bundle.clone(), forge(Identity::Node(name("n1"))));
     let (status, body) = fetch(&node, &format!("{url}/v1/nodes/n1/secrets"), None);
-    assert!(status == 401 && body.contains("another key than the machine's"), "{status} {body}");
+    assert!(status == 401 && body.contains("does not match its key"), "{status} {body}");
     let peer = run(async {
         let request = server.client().post(format!("{url}/raft/vote")).header("icefield-to", "s1");
         request.header("icefield-group", "g").send().await.unwrap().status().as_u16()
@@ -107,11 +107,11 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
     assert_eq!(peer, 403);
     let client = Client::over(server.clone(), [url.clone()]);
     let evil = ServerMove { api: "https://127.12.0.66:7700".into() };
-    assert!(refusal(run(client.move_server("s2", &evil))).contains("another key"));
+    assert!(refusal(run(client.move_server("s2", &evil))).contains("does not match its key"));
 
     // During a rotation, only the machines themselves get new certificates.
-    cluster.environment.ok(["ca", "rotate", "--spread", "0s"]);
-    let is_over = || cluster.environment.json(["ca", "status", "--json"])["phase"].is_null();
+    cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);
+    let is_over = || cluster.environment.json(["auth", "ca", "status", "--json"])["phase"].is_null();
     let mut tries = 0;
     while !is_over() {
         for thief in [&server, &node] {
@@ -122,30 +122,30 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
             assert!(answer.is_err(), "{answer:?}");
         }
         tries += 1;
-        assert!(tries < 1_000, "the rotation does not end: {}", cluster.environment.ok(["ca", "status"]));
+        assert!(tries < 1_000, "the rotation does not end: {}", cluster.environment.ok(["auth", "ca", "status"]));
     }
     assert!(tries > 0);
-    let audit = cluster.environment.ok(["audit", "-n", "1000"]);
-    assert!(audit.contains("nobody (claims to be server/s2)"), "{audit}");
+    let audit = cluster.environment.ok(["cluster", "audit", "-n", "1000"]);
+    assert!(audit.contains("anonymous (claims to be server/s2)"), "{audit}");
     assert!(audit.lines().any(|line| line.contains("server s2") && line.contains("renew")), "{audit}");
 
     // A real server may act only for itself.
     let own = Client::over(http(held(&cluster.data("s2")).bundle, held(&cluster.data("s2")).credential), [url]);
-    assert!(refusal(run(own.move_server("s1", &evil))).contains("a server speaks only for itself"));
+    assert!(refusal(run(own.move_server("s1", &evil))).contains("a server can only act on its own behalf"));
     let nowhere = ServerMove { api: "https://s2@evil.example".into() };
-    assert!(refusal(run(own.move_server("s2", &nowhere))).contains("is not the URL of a server"));
+    assert!(refusal(run(own.move_server("s2", &nowhere))).contains("invalid server URL"));
 }
 
 #[test]
-fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
+fn a_removed_server_is_rejected_by_agents_and_the_cli() {
     let mut cluster = SecureCluster::start();
     cluster.add_server("s2");
     cluster.add_server("s3");
     let port = cluster.address("agent").rsplit_once(':').unwrap().1.to_owned();
     let listen = format!("127.77.0.1:{port}");
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s1", "s2"], &["--join", &token, "--listen", &listen]);
-    // The identity of s3, as an attacker has it who has taken over that machine.
+    // The identity of s3, as held by an attacker who has compromised that machine.
     let thief = KeyringContent::new(held(&cluster.data("s3")).bundle, held(&cluster.data("s3")).credential);
     let agent = || {
         let http = Keyring::new(thief.clone()).http(HttpOptions::default(), ExpectedPeer::Node(name("n1")));
@@ -153,7 +153,7 @@ fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
     };
     wait_for("the agent", || agent().0 == 200);
     let third = cluster.url("s3");
-    let ask = |cluster: &SecureCluster| -> Outcome { cluster.environment.run(["--server", &third, "member", "list"]) };
+    let ask = |cluster: &SecureCluster| -> Outcome { cluster.environment.run(["--server", &third, "cluster", "member", "list"]) };
     cluster.environment.ok(["login", &cluster.url("s1"), "--token", admin_token(&cluster).trim()]);
     assert_eq!(ask(&cluster).code, Some(0));
 
@@ -171,14 +171,14 @@ fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
     let login = cluster.environment.path("home/cluster.json");
     let before = fs::read(&login).unwrap();
 
-    cluster.environment.ok(["member", "remove", "s3"]);
+    cluster.environment.ok(["cluster", "member", "remove", "s3"]);
     wait_for("the agent to hear of it", || agent().0 == 0);
     let answer = over_the_same_connection();
     assert!(!matches!(answer, Ok(200)), "{answer:?}");
     // A client that knows of the removal sends no token to that server any more.
     cluster.environment.ok(["status"]);
     cluster.ended("s3");
-    // An attacker would delete the file that makes a removed server end.
+    // An attacker would delete the marker file that makes a removed server exit.
     fs::remove_file(cluster.data("s3").join("removed")).unwrap();
     cluster.server("s3", &[]);
     wait_for("the false server", || std::net::TcpStream::connect(third.trim_start_matches("https://")).is_ok());
@@ -189,20 +189,20 @@ fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
     let answer = ask(&cluster);
     assert!(answer.stderr.contains("the certificate of server/s3 was revoked"), "{answer:#?}");
     // So is one that has only a token. The false server would not know the newest token, and would refuse it.
-    let viewer = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
+    let viewer = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     let all = [third.clone(), cluster.url("s1"), cluster.url("s2")].join(",");
     let answer = cluster.run_as(&viewer, &["--server", &all, "status", "--stale"]);
     assert_eq!(answer.code, Some(0), "{answer:#?}");
 
     // A machine that has joined without any heartbeat is listed, and can be removed.
     let url = cluster.url("s1");
-    let token = cluster.token(&["join-token", "create", "--node", "n9"]).parse().unwrap();
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n9"]).parse().unwrap();
     let directory = IdentityDirectory::new(cluster.data("n9"));
     run(join(&directory, std::slice::from_ref(&url), &token, Identity::Node(name("n9")).into())).unwrap();
     let plan = format!("{url}/v1/nodes/n9/secrets");
     assert_eq!(get_as(&cluster.data("n9"), &plan).0, 200);
     let listed = cluster.environment.ok(["node", "list"]);
-    assert!(listed.contains("n9") && listed.contains("its agent has not been heard of yet"), "{listed}");
+    assert!(listed.contains("n9") && listed.contains("its agent has not sent a heartbeat yet"), "{listed}");
     assert_eq!(cluster.environment.ok(["node", "remove", "n9"]), "node n9 is removed\n");
     assert_eq!(get_as(&cluster.data("n9"), &plan).0, 401);
     assert!(!cluster.environment.ok(["node", "list"]).contains("n9"));
@@ -213,15 +213,15 @@ fn admin_token(cluster: &SecureCluster) -> String {
 }
 
 #[test]
-fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
+fn a_backup_without_its_key_is_restored_with_a_new_ca() {
     let mut cluster = SecureCluster::start();
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s1"], &["--join", &token]);
     let url = cluster.url("s1");
     wait_for_node(&cluster, "n1", &url);
-    let vera = cluster.token(&["token", "create", "vera", "--role", "viewer"]);
+    let vera = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     let backup = cluster.environment.path("backup");
-    let reported = cluster.environment.ok(["backup", backup.to_str().unwrap()]);
+    let reported = cluster.environment.ok(["cluster", "backup", backup.to_str().unwrap()]);
     assert!(reported.contains("--key-out"), "{reported}");
     cluster.kill("n1");
     cluster.kill("s1");
@@ -229,7 +229,7 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
     let restore = |cluster: &mut SecureCluster, server: &str, more: &[&str]| {
         let address = cluster.address(server);
         let data = cluster.data(server);
-        let arguments = ["restore", backup.to_str().unwrap(), "--name", server, "--listen", &address, "--data"];
+        let arguments = ["cluster", "restore", backup.to_str().unwrap(), "--name", server, "--listen", &address, "--data"];
         cluster.environment.run([&arguments[..], &[data.to_str().unwrap()], more].concat())
     };
     let refused = restore(&mut cluster, "s8", &[]);
@@ -244,7 +244,7 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
     let data = cluster.data("s8");
     let misnamed = ["server", "--name", "s1", "--listen", &address, "--data", data.to_str().unwrap()];
     let misnamed = cluster.environment.run(misnamed);
-    assert!(misnamed.stderr.contains("belongs to server s8, and this is server s1"), "{misnamed:#?}");
+    assert!(misnamed.stderr.contains("belongs to server s8, but this is server s1"), "{misnamed:#?}");
     cluster.server("s8", &[]);
     let url = cluster.url("s8");
     wait_for("its people", || cluster.run_as(&vera, &["--server", &url, "status"]).code == Some(0));
@@ -260,10 +260,10 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
     let token = fs::read_to_string(token).unwrap();
     wait_for("the login", || cluster.environment.run(["login", &url, "--token", token.trim()]).code == Some(0));
     let refused = cluster.run_as(&vera, &["--server", &url, "status"]);
-    assert!(refused.stderr.contains("does not belong to the authority"), "{refused:#?}");
-    let vera = cluster.token(&["token", "rotate", "vera"]);
+    assert!(refused.stderr.contains("not issued by the certificate authority pinned"), "{refused:#?}");
+    let vera = cluster.token(&["auth", "token", "rotate", "vera"]);
     assert_eq!(cluster.run_as(&vera, &["--server", &url, "status"]).code, Some(0));
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s9"], &["--join", &token]);
     wait_for_node(&cluster, "n1", &url);
 }
@@ -271,13 +271,13 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
 #[test]
 fn an_agent_leaves_the_directory_of_a_server_alone() {
     let cluster = SecureCluster::start();
-    let token = cluster.token(&["join-token", "create", "--node", "n1"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     let directory = cluster.data("s1");
     let url = cluster.url("s1");
     let identity = fs::read(directory.join("identity.pem")).unwrap();
     let arguments = ["agent", "--node", "n1", "--address", "127.77.0.1", "--server", &url, "--join", &token, "--data"];
     let refused =
         cluster.environment.run(arguments.into_iter().chain([directory.to_str().unwrap()]).collect::<Vec<_>>());
-    assert!(refused.code == Some(1) && refused.stderr.contains("is the directory of server/s1"), "{refused:#?}");
+    assert!(refused.code == Some(1) && refused.stderr.contains("belongs to server/s1"), "{refused:#?}");
     assert_eq!(fs::read(directory.join("identity.pem")).unwrap(), identity);
 }

@@ -1,4 +1,4 @@
-//! The units on a node match the Nix expression that `icefield show` prints, with the real Nix and the real systemd.
+//! The units on a node match the Nix expression that `icefield node show` prints, with the real Nix and the real systemd.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -21,7 +21,7 @@ service("web",
     replicas = 1, cpu = "50m", memory = "64MiB",
     env = {"GREETING": "50% of $ICEFIELD_SERVICE", "COST": "5$$"},
     ports = {"http": dynamic()},
-    health = http("/", port = "http", every = "200ms"))
+    health = http("/", port = "http", interval = "200ms"))
 "#;
 
 /// Returns the settings of a unit by name. An empty value clears the earlier ones.
@@ -48,7 +48,7 @@ fn words(line: &str) -> Vec<String> {
 }
 
 #[test]
-fn what_is_shown_of_a_node_is_what_its_systemd_runs() {
+fn node_show_matches_the_running_systemd_units() {
     require::program("nix");
     let systemd = Systemd::start();
     let mut environment = TestEnvironment::new();
@@ -65,7 +65,7 @@ fn what_is_shown_of_a_node_is_what_its_systemd_runs() {
     cluster.until("all is healthy", all_healthy);
 
     // Evaluates the whole expression.
-    let shown = environment.ok(["show", "node-a", "--target", "nix"]);
+    let shown = environment.ok(["node", "show", "node-a", "--target", "nix"]);
     for part in shown.split("### ").skip(1) {
         let (path, text) = part.split_once('\n').unwrap();
         environment.write(&format!("shown/{path}"), text);

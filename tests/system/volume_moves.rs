@@ -1,4 +1,4 @@
-//! Data that gets another service, another node, or a file outside of the cluster, without losing anything.
+//! Moving volume data to another service, another node or an export file, without loss.
 
 use std::fs;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ node("n1", cpu = 2, memory = "1GiB")
 node("n2", cpu = 2, memory = "1GiB")
 "#;
 
-/// A database that writes the next number again and again, and needs a moment to end.
+/// A database that keeps appending consecutive numbers, and takes a moment to shut down.
 fn database(name: &str, volume: &str) -> String {
     let program = "cd $VOLUME_DATA; trap 'sleep 0.5; exit 0' TERM; i=$$(cat log 2> /dev/null | wc -l); \
                    while true; do i=$$((i + 1)); echo $$i >> log; sleep 0.01; done";
@@ -108,7 +108,7 @@ fn data_follows_the_service_that_names_it() {
     shop.cluster.environment.write("taken.star", &taken);
     let refused = shop.cluster.environment.run(["check", "taken.star"]);
     assert!(
-        refused.code != Some(0) && refused.stderr.contains("two services claim the data \"orders\""),
+        refused.code != Some(0) && refused.stderr.contains("two services claim the named volume \"orders\""),
         "{refused:#?}"
     );
 }
@@ -119,7 +119,7 @@ fn data_moves_to_another_node_and_into_a_file_without_a_gap() {
     let (home, directory) = shop.home("db");
     let other = if home == "n1" { "n2" } else { "n1" };
     wait_for("some data", || complete(&directory) > 20);
-    for (node, expected) in [("n9", "no node n9 is declared"), (home.as_str(), "already")] {
+    for (node, expected) in [("n9", "node n9 is not declared"), (home.as_str(), "already")] {
         let refused = shop.cluster.environment.run(["volume", "move", "db/0", node, "--yes"]);
         assert!(refused.code == Some(1) && refused.stderr.contains(expected), "{refused:#?}");
     }
@@ -163,7 +163,7 @@ fn a_move_to_a_node_that_dies_leaves_the_data_where_it_was() {
     let mut shop = Shop::start(&database("db", "volume()"));
     let (home, directory) = shop.home("db");
     let other = if home == "n1" { "n2" } else { "n1" };
-    // The database needs half a second to end, so nothing can be copied before this.
+    // The database takes half a second to shut down, so nothing can be copied before this.
     shop.ok(&["volume", "move", "db/0", other, "--yes", "--no-wait"]);
     shop.cluster.kill(other);
     shop.cluster.until("the move is given up", &["volume", "list", "--json"], |list| {
@@ -171,7 +171,7 @@ fn a_move_to_a_node_that_dies_leaves_the_data_where_it_was() {
     });
     assert_eq!(shop.home("db"), (home.clone(), directory.clone()));
     let events = shop.ok(&["events"]);
-    assert!(events.contains(&format!("its volumes stay on {home}: {other} is gone")), "{events}");
+    assert!(events.contains(&format!("move aborted, volumes stay on {home}: {other} is gone")), "{events}");
 
     shop.cluster.agent(other, &["s1"], &[]);
     let is_back = |list: &Value| list["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "ready");
@@ -183,7 +183,7 @@ fn a_move_to_a_node_that_dies_leaves_the_data_where_it_was() {
 }
 
 #[test]
-fn a_database_goes_on_with_its_data_on_another_node() {
+fn a_database_resumes_with_its_data_on_another_node() {
     require::root();
     require::program("psql");
     let node = "node(\"n1\", cpu = 2, memory = \"2GiB\")";

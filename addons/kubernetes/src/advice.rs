@@ -1,4 +1,4 @@
-//! Carries what an Icefield cluster foresees into Kubernetes: nodes that are likely to fail, and load that is to come.
+//! Syncs an Icefield cluster's predictions to Kubernetes: at-risk nodes and forecast load.
 
 use std::collections::BTreeMap;
 
@@ -15,44 +15,44 @@ const RESERVATION: &str = "icefield-reservation";
 /// Its priority. It is the lowest for which the cluster autoscaler still adds nodes.
 const PRIORITY: i32 = -10;
 
-/// The expectations of an Icefield cluster.
+/// Node risks and load forecasts from an Icefield cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Advice {
     /// The level of risk (`raised` or `high`) of each node that it knows, or `None` if the node has none.
     pub risks: BTreeMap<String, Option<&'static str>>,
-    /// The most replicas that each service is expected to need soon.
+    /// The maximum number of replicas that each service is expected to need soon.
     pub replicas: BTreeMap<ServiceName, u32>,
 }
 
-/// Marks the nodes of the same names, and reserves room for the expected replicas. Returns a line for each change.
-pub async fn carry(api: &Kubernetes, scope: &Scope, advice: &Advice) -> Result<Vec<String>, ApiError> {
+/// Marks the nodes of the same names, and reserves capacity for the expected replicas. Returns a line for each change.
+pub async fn sync(api: &Kubernetes, scope: &Scope, advice: &Advice) -> Result<Vec<String>, ApiError> {
     let mut changes = Vec::new();
     for node in api.list("Node", "", "").await? {
         let id = node.id();
         if let Some(risk) = advice.risks.get(&id.name).filter(|risk| **risk != node.annotation(RISK)) {
             api.patch(&id, &json!({ "metadata": { "annotations": { RISK: risk } } })).await?;
-            changes.push(format!("{}: the risk is {}", id.name, risk.unwrap_or("gone")));
+            changes.push(format!("{}: failure risk is {}", id.name, risk.unwrap_or("gone")));
         }
     }
     for rollout in rollouts::read(api, scope).await?.iter().filter(|own| own.live.text("/kind") == "Deployment") {
         let service = &rollout.record.policy.service;
         let count =
             advice.replicas.get(service).map_or(0, |expected| expected.saturating_sub(rollout.counts().desired));
-        let wanted = placeholders(rollout, count);
-        let live = api.get(&wanted.id()).await?;
+        let desired = placeholders(rollout, count);
+        let live = api.get(&desired.id()).await?;
         let is_own = |live: &Object| live.text("/metadata/ownerReferences/0/uid") == rollout.live.text("/metadata/uid");
         if live.as_ref().map_or(count == 0, |live| !is_own(live) || live.count("/spec/replicas") == count) {
             continue;
         }
         let class = json!({ "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": { "name": RESERVATION }, "value": PRIORITY, "preemptionPolicy": "Never" });
         api.apply(&Object(class)).await?;
-        api.apply(&wanted).await?;
-        changes.push(format!("{service}: room for {count} more replicas is reserved"));
+        api.apply(&desired).await?;
+        changes.push(format!("{service}: reserved capacity for {count} more replicas"));
     }
     Ok(changes)
 }
 
-/// Returns a Deployment of pods that do nothing, take the room of a service's replicas, and give way to them.
+/// Returns a Deployment of low-priority pause pods that hold capacity until the service's replicas preempt them.
 fn placeholders(rollout: &Rollout, count: u32) -> Object {
     let ObjectId { namespace, name, .. } = rollout.live.id();
     let pod = &rollout.record.target.0["spec"]["template"]["spec"];

@@ -9,41 +9,41 @@ use serde_json::{Value, json};
 use crate::kinds::{KINDS, Kind};
 use crate::manifests::{Object, ObjectId};
 
-/// The name under which Icefield owns fields.
+/// The field manager name for server-side apply.
 pub(crate) const MANAGER: &str = "icefield";
-/// The most requests of one operation that are under way at a time.
-pub(crate) const PARALLEL: usize = 16;
-/// The longest time for one request, with the repetitions that a busy server asks for.
+/// The maximum number of in-flight requests per operation.
+pub(crate) const MAX_CONCURRENCY: usize = 16;
+/// The timeout of one request, including retries when the API server throttles it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
+const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
 /// The error of a request to Kubernetes.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// There is neither a kubeconfig nor a pod's own token.
+    /// Neither a kubeconfig nor an in-cluster service account token was found.
     #[error("no Kubernetes cluster is configured: {0}")]
     Config(String),
-    /// The server has refused the request.
+    /// The server has rejected the request.
     #[error("{message}")]
     Refused {
-        /// The status of HTTP.
+        /// The HTTP status code.
         status: u16,
         /// The server's reason.
         message: String,
     },
-    /// There was no usable answer.
-    #[error("Kubernetes does not answer: {0}")]
+    /// There was no usable response.
+    #[error("cannot reach the Kubernetes API server: {0}")]
     Unreachable(String),
 }
 
 impl ApiError {
-    /// True if the server has refused the request with this status.
+    /// True if the server has rejected the request with this status.
     pub fn is(&self, wanted: u16) -> bool {
         matches!(self, Self::Refused { status, .. } if *status == wanted)
     }
 }
 
-/// Returns the message of the error that another one goes back to.
+/// Returns the message of the innermost source of an error.
 fn root_cause(mut error: &dyn std::error::Error) -> String {
     while let Some(source) = error.source() {
         error = source;
@@ -60,7 +60,7 @@ impl From<kube::Error> for ApiError {
     }
 }
 
-/// A connection to an API server, for objects as JSON.
+/// A Kubernetes API client that handles objects as untyped JSON.
 #[derive(Clone)]
 pub struct Kubernetes {
     pub(crate) client: kube::Client,
@@ -74,12 +74,12 @@ impl std::fmt::Debug for Kubernetes {
 }
 
 fn encoded(text: &str) -> impl std::fmt::Display {
-    utf8_percent_encode(text, ENCODED)
+    utf8_percent_encode(text, PATH_ENCODE_SET)
 }
 
 /// Returns the path of the objects of a kind: of one namespace, or of all if `namespace` is empty.
 fn collection(kind: &str, namespace: &str) -> Result<String, ApiError> {
-    let unknown = || ApiError::Refused { status: 400, message: format!("Icefield does not know the kind {kind:?}") };
+    let unknown = || ApiError::Refused { status: 400, message: format!("unknown kind {kind:?}") };
     let kind = Kind::named(kind).ok_or_else(unknown)?;
     Ok(match namespace {
         _ if namespace.is_empty() || !kind.is_namespaced => format!("{}/{}", kind.root(), kind.plural),
@@ -92,7 +92,7 @@ pub(crate) fn path(id: &ObjectId) -> Result<String, ApiError> {
 }
 
 impl Kubernetes {
-    /// Connects as kubectl does: by the kubeconfig, with `context` or its current one, or else as the pod that it runs in.
+    /// Connects like kubectl: with `context` or the kubeconfig's current context, falling back to the in-cluster config.
     pub async fn connect(context: Option<&str>) -> Result<Self, ApiError> {
         let options = KubeConfigOptions { context: context.map(str::to_owned), ..Default::default() };
         let config = match kube::Config::from_kubeconfig(&options).await {
@@ -121,8 +121,8 @@ impl Kubernetes {
             None => request.body(Vec::new()),
         };
         let request = request.map_err(|error| ApiError::Unreachable(error.to_string()))?;
-        let text = in_time(self.client.request_text(request)).await?;
-        serde_json::from_str(&text).map_err(|error| ApiError::Unreachable(format!("its answer is not JSON: {error}")))
+        let text = with_timeout(self.client.request_text(request)).await?;
+        serde_json::from_str(&text).map_err(|error| ApiError::Unreachable(format!("invalid JSON in response: {error}")))
     }
 
     /// Returns the release of the server, such as `v1.34.3`.
@@ -130,25 +130,25 @@ impl Kubernetes {
         Ok(self.send(Method::GET, "/version", None).await?.text("/gitVersion").to_owned())
     }
 
-    /// Returns the server's time in seconds since 1970. Deadlines go by it, because a laptop's clock may be wrong.
+    /// Returns the API server's Unix time in seconds. Deadlines use it because the client's clock may be wrong.
     pub async fn now(&self) -> Result<i64, ApiError> {
         let mut request = Request::new(kube::client::Body::empty());
         *request.uri_mut() = http::Uri::from_static("/version");
-        let answer = in_time(self.client.send(request)).await?;
+        let response = with_timeout(self.client.send(request)).await?;
         let date =
-            answer.headers().get(header::DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
+            response.headers().get(header::DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
         Ok(date.and_then(|date| jiff::Timestamp::try_from(date).ok()).unwrap_or_else(jiff::Timestamp::now).as_second())
     }
 
     /// Returns the kinds that the server has, among those that Icefield knows.
     pub async fn kinds(&self) -> Result<BTreeSet<&'static str>, ApiError> {
         let roots: BTreeSet<String> = KINDS.iter().map(|kind| kind.root()).collect();
-        let answers = roots.iter().map(|root| async move {
+        let responses = roots.iter().map(|root| async move {
             let resources = found(self.send(Method::GET, root, None).await)?.unwrap_or(Object(Value::Null));
             let has = |kind: &Kind| resources.items("/resources").iter().any(|own| own["name"] == kind.plural);
             Ok::<_, ApiError>(KINDS.into_iter().filter(|kind| kind.root() == *root && has(kind)).collect::<Vec<_>>())
         });
-        Ok(futures_util::future::try_join_all(answers).await?.into_iter().flatten().map(|kind| kind.name).collect())
+        Ok(futures_util::future::try_join_all(responses).await?.into_iter().flatten().map(|kind| kind.name).collect())
     }
 
     /// Returns an object, if it exists.
@@ -169,7 +169,7 @@ impl Kubernetes {
                 Some(Value::Array(items)) => items,
                 _ => Vec::new(),
             };
-            // The items of a list do not say what they are.
+            // List items omit `kind` and `apiVersion`.
             objects.extend(items.into_iter().map(|item| {
                 let mut object = Object(item);
                 object.set(&["kind"], kind);
@@ -199,12 +199,12 @@ impl Kubernetes {
         }
     }
 
-    /// Applies an object on the server, and takes its fields from whoever had them. A `resourceVersion` in it must be current.
+    /// Server-side applies an object, forcing field conflicts. If it has a `resourceVersion`, that must be current.
     pub async fn apply(&self, object: &Object) -> Result<Object, ApiError> {
         self.apply_with(object, "").await
     }
 
-    /// Returns the object that [`Self::apply`] would make.
+    /// Returns the result of [`Self::apply`] without persisting it.
     pub(crate) async fn dry_run(&self, object: &Object) -> Result<Object, ApiError> {
         self.apply_with(object, "&dryRun=All").await
     }
@@ -214,20 +214,20 @@ impl Kubernetes {
         self.send(Method::PATCH, &path, Some(("application/apply-patch+yaml", &object.0))).await
     }
 
-    /// Creates an object, unless one has its name.
+    /// Creates an object. Fails if it already exists.
     pub(crate) async fn create(&self, object: &Object) -> Result<Object, ApiError> {
         let id = object.id();
-        let path = format!("{}?fieldManager={MANAGER}-bridge", collection(&id.kind, &id.namespace)?);
+        let path = format!("{}?fieldManager={MANAGER}-scheduler", collection(&id.kind, &id.namespace)?);
         self.send(Method::POST, &path, Some(("application/json", &object.0))).await
     }
 
     /// Changes an object by a merge patch (RFC 7386).
     pub(crate) async fn patch(&self, id: &ObjectId, patch: &Value) -> Result<Object, ApiError> {
-        let path = format!("{}?fieldManager={MANAGER}-bridge", path(id)?);
+        let path = format!("{}?fieldManager={MANAGER}-scheduler", path(id)?);
         self.send(Method::PATCH, &path, Some(("application/merge-patch+json", patch))).await
     }
 
-    /// Deletes an object with what it owns, unless it is gone or another one has taken its name.
+    /// Deletes an object and its dependents, with a UID precondition. Does nothing if it is gone or was recreated.
     pub(crate) async fn delete(&self, id: &ObjectId, uid: &str) -> Result<(), ApiError> {
         self.delete_with(id, uid, "Background").await
     }
@@ -241,14 +241,14 @@ impl Kubernetes {
     }
 }
 
-async fn in_time<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
-    let late = |_| ApiError::Unreachable(format!("{} s have passed", REQUEST_TIMEOUT.as_secs()));
+async fn with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
+    let late = |_| ApiError::Unreachable(format!("timed out after {}s", REQUEST_TIMEOUT.as_secs()));
     Ok(tokio::time::timeout(REQUEST_TIMEOUT, request).await.map_err(late)??)
 }
 
-fn found(answer: Result<Object, ApiError>) -> Result<Option<Object>, ApiError> {
-    match answer {
+fn found(response: Result<Object, ApiError>) -> Result<Option<Object>, ApiError> {
+    match response {
         Err(error) if error.is(404) => Ok(None),
-        answer => answer.map(Some),
+        response => response.map(Some),
     }
 }

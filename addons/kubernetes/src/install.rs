@@ -1,33 +1,33 @@
-//! The objects of the bridge itself.
+//! The objects of the Icefield scheduler itself.
 
 use data_encoding::BASE64;
 use icefield_spec::Revision;
 use serde_json::{Value, json};
 
-use crate::controller::free_gated_pods;
+use crate::controller::ungate_pods;
 use crate::kinds::Kind;
 use crate::manifests::{Object, ObjectId, keys};
 use crate::{ApiError, Kubernetes};
 
-/// The namespace of the bridge.
+/// The namespace of the Icefield scheduler.
 pub const NAMESPACE: &str = "icefield-system";
 /// The name of all its objects.
-pub const NAME: &str = "icefield-bridge";
+pub const NAME: &str = "icefield-scheduler";
 /// The port of its webhook in its pods.
 pub const PORT: u16 = 8443;
 
-/// All that the bridge may do in the whole cluster, as (kinds, verbs). It can read no Secret and no ConfigMap, and change no node.
-const CLUSTER_RIGHTS: [(&[&str], &[&str]); 4] = [
+/// The scheduler's ClusterRole rules, as (kinds, verbs). It cannot read Secrets or ConfigMaps, or modify nodes.
+const CLUSTER_ROLE_RULES: [(&[&str], &[&str]); 4] = [
     (&["Pod"], &["list", "watch", "patch", "delete"]),
     (&["Node"], &["list", "watch"]),
     (&["Service", "Job", "StatefulSet", "DaemonSet"], &["list", "patch"]),
     (&["Deployment"], &["list", "patch", "create", "delete"]),
 ];
 
-/// All that it may do with its own objects.
-const OWN_RIGHTS: [(&[&str], &[&str]); 2] = [(&["Lease"], &["get", "patch"]), (&["Secret"], &["get"])];
+/// The Role rules for its own objects.
+const ROLE_RULES: [(&[&str], &[&str]); 2] = [(&["Lease"], &["get", "patch"]), (&["Secret"], &["get"])];
 
-/// The place where the bridge runs.
+/// The place where the Icefield scheduler runs.
 #[derive(Debug, Clone)]
 pub enum Location {
     /// In two pods with this image, whose entry point is `icefield-kubernetes`.
@@ -37,7 +37,7 @@ pub enum Location {
 }
 
 fn object(kind: &str, mut fields: Value) -> Object {
-    let kind = Kind::named(kind).expect("the table has all kinds of the bridge");
+    let kind = Kind::named(kind).expect("KINDS lists every kind that the scheduler installs");
     fields["apiVersion"] = kind.api_version.into();
     fields["kind"] = kind.name.into();
     fields["metadata"] = match kind.name {
@@ -48,8 +48,8 @@ fn object(kind: &str, mut fields: Value) -> Object {
     Object(fields)
 }
 
-fn role(kind: &str, rights: &[(&[&str], &[&str])]) -> [Object; 2] {
-    let rules = rights.iter().flat_map(|(kinds, verbs)| {
+fn role(kind: &str, permissions: &[(&[&str], &[&str])]) -> [Object; 2] {
+    let rules = permissions.iter().flat_map(|(kinds, verbs)| {
         kinds.iter().filter_map(|name| Kind::named(name)).map(move |of| {
             let group = of.api_version.split_once('/').map_or("", |(group, _)| group);
             let mut rule = json!({ "apiGroups": [group], "resources": [of.plural], "verbs": verbs });
@@ -96,9 +96,9 @@ fn pods(image: &str, certificate: &str) -> [Object; 3] {
     let labels = json!({ "app.kubernetes.io/name": NAME });
     let selector = json!({ "matchLabels": labels });
     let container = json!({
-        "name": "bridge",
+        "name": "scheduler",
         "image": image,
-        "args": ["bridge", "run"],
+        "args": ["scheduler", "run"],
         "ports": [{ "name": "https", "containerPort": PORT }],
         "resources": { "requests": { "cpu": "100m", "memory": "256Mi" } },
         "readinessProbe": { "httpGet": { "path": "/healthz", "port": PORT, "scheme": "HTTPS" }, "periodSeconds": 2 },
@@ -125,7 +125,7 @@ fn pods(image: &str, certificate: &str) -> [Object; 3] {
     ]
 }
 
-/// Returns the objects of the bridge in the order in which they are applied, with a new key for its webhook.
+/// Returns the objects of the Icefield scheduler in the order in which they are applied, with a new key for its webhook.
 ///
 /// # Errors
 /// The address is not a valid name for a certificate.
@@ -150,7 +150,7 @@ pub fn objects(location: &Location) -> Result<Vec<Object>, rcgen::Error> {
         "Secret",
         json!({ "type": "kubernetes.io/tls", "data": { "tls.crt": certificate, "tls.key": key } }),
     ));
-    objects.extend(role("ClusterRole", &CLUSTER_RIGHTS).into_iter().chain(role("Role", &OWN_RIGHTS)));
+    objects.extend(role("ClusterRole", &CLUSTER_ROLE_RULES).into_iter().chain(role("Role", &ROLE_RULES)));
     if let Location::Image(image) = location {
         objects.extend(pods(image, &certificate));
     }
@@ -158,7 +158,7 @@ pub fn objects(location: &Location) -> Result<Vec<Object>, rcgen::Error> {
     Ok(objects)
 }
 
-/// Removes the bridge, and lifts the gates that are left. Returns their number. The namespace stays.
+/// Removes the Icefield scheduler, and removes the gates that are left. Returns their number. The namespace stays.
 pub async fn uninstall(api: &Kubernetes) -> Result<usize, ApiError> {
     let kinds = [
         "MutatingWebhookConfiguration",
@@ -178,5 +178,5 @@ pub async fn uninstall(api: &Kubernetes) -> Result<usize, ApiError> {
             api.delete(&id, live.text("/metadata/uid")).await?;
         }
     }
-    free_gated_pods(api, 0).await
+    ungate_pods(api, 0).await
 }

@@ -1,7 +1,7 @@
-//! Takes the steps of rollouts, and reads their status.
+//! Drives rollouts and reads their status.
 //!
-//! The bridge and any number of commands may do this at the same time. Each write names the version that it is based on, so a
-//! process with an old view changes nothing.
+//! The scheduler and any number of CLI commands may do this concurrently. Every write is conditional on `resourceVersion`, so a process
+//! with a stale view changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,20 +14,20 @@ use crate::manifests::rollout::{Observed, Phase, Record, ReplicaCounts, revision
 use crate::manifests::{Object, ObjectId, keys};
 use crate::{ApiError, Kubernetes};
 
-/// The workloads to look at.
+/// A filter for workloads.
 #[derive(Debug, Clone, Default)]
 pub struct Scope {
-    /// The first namespace of their declaration; `None` for all declarations.
-    pub declaration: Option<String>,
-    /// The namespaces to look in if the user may not look in all.
+    /// The first namespace of their stack; `None` for all stacks.
+    pub stack: Option<String>,
+    /// The namespaces to fall back to if the user cannot list cluster-wide.
     pub namespaces: Vec<String>,
 }
 
 impl Scope {
     fn selector(&self) -> String {
-        self.declaration
+        self.stack
             .as_ref()
-            .map_or_else(|| keys::DECLARATION.to_owned(), |name| format!("{}={name}", keys::DECLARATION))
+            .map_or_else(|| keys::STACK.to_owned(), |name| format!("{}={name}", keys::STACK))
     }
 }
 
@@ -38,7 +38,7 @@ pub struct Rollout {
     pub live: Object,
     /// The state of its rollout.
     pub record: Record,
-    /// The Deployment with its pods on trial.
+    /// The Deployment with its candidate pods.
     next: Option<Object>,
     service: Option<Object>,
 }
@@ -67,18 +67,18 @@ pub async fn read(api: &Kubernetes, scope: &Scope) -> Result<Vec<Rollout>, ApiEr
     Ok(rollouts.collect())
 }
 
-/// Returns the scopes of the declarations with a rollout under way.
+/// Returns the scopes of the stacks with a rollout in progress.
 pub(crate) async fn active_scopes(api: &Kubernetes) -> Result<Vec<Scope>, ApiError> {
-    let mut declarations = BTreeSet::new();
+    let mut stacks = BTreeSet::new();
     for kind in WORKLOADS {
         let active = api.list(kind, "", keys::ROLLOUT).await?;
-        declarations.extend(active.iter().filter_map(|live| live.label(keys::DECLARATION).map(str::to_owned)));
+        stacks.extend(active.iter().filter_map(|live| live.label(keys::STACK).map(str::to_owned)));
     }
     // Each scope takes several lists, and anybody who can make a Deployment can add one.
-    if declarations.len() > 4 {
+    if stacks.len() > 4 {
         return Ok(vec![Scope::default()]);
     }
-    Ok(declarations.into_iter().map(|name| Scope { declaration: Some(name), namespaces: Vec::new() }).collect())
+    Ok(stacks.into_iter().map(|name| Scope { stack: Some(name), namespaces: Vec::new() }).collect())
 }
 
 /// Takes one step of each rollout. Returns them as they were before it, each with the error of its step.
@@ -88,8 +88,8 @@ pub async fn advance(api: &Kubernetes, scope: &Scope) -> Result<Vec<(Rollout, Op
     let may_start =
         |rollout: &Rollout, all: &[Rollout]| rollout.record.phase == Phase::Waiting && rollout.awaited(all).is_none();
     // An apply writes dependencies first. Only a list that is newer than the dependent workload is sure to show that.
-    let has_to_confirm = rollouts.iter().any(|own| !own.record.policy.after.is_empty() && may_start(own, &rollouts));
-    let newer = if has_to_confirm { read(api, scope).await? } else { Vec::new() };
+    let must_recheck = rollouts.iter().any(|own| !own.record.policy.after.is_empty() && may_start(own, &rollouts));
+    let newer = if must_recheck { read(api, scope).await? } else { Vec::new() };
     let steps: Vec<_> = rollouts.iter().map(|rollout| rollout.step(api, now, may_start(rollout, &newer))).collect();
     let results: Vec<_> = stream::iter(steps).buffered(PARALLEL).collect().await;
     // After a conflict, the next step starts from a newer view.
@@ -103,7 +103,7 @@ impl Rollout {
         ReplicaCounts::of(&self.live)
     }
 
-    /// Returns the numbers of its pods on trial.
+    /// Returns the numbers of its candidate pods.
     pub fn trial_counts(&self) -> Option<ReplicaCounts> {
         self.next.as_ref().map(ReplicaCounts::of)
     }
@@ -140,14 +140,14 @@ impl Rollout {
             may_start,
         });
         if record.reason != self.record.reason && !record.reason.is_empty() {
-            // The pods that know why are about to be deleted.
-            let trouble = self.trouble(api).await.unwrap_or_default();
-            record.reason += &trouble.map(|trouble| format!(": {trouble}")).unwrap_or_default();
+            // Diagnose now, because the failing pods are about to be deleted.
+            let diagnosis = self.diagnose(api).await.unwrap_or_default();
+            record.reason += &diagnosis.map(|diagnosis| format!(": {diagnosis}")).unwrap_or_default();
         }
         if record != self.record {
             api.apply(&record.main(Some(&self.live))).await?;
         }
-        // The Service comes before the pods on trial, which must get no requests before their time.
+        // Update the Service before creating the candidate pods, so that they get no traffic early.
         if let Some(service) = self.service.as_ref()
             && self.pin() != record.pin.as_deref()
         {
@@ -157,10 +157,10 @@ impl Rollout {
         }
         match (record.next(&self.live), &self.next) {
             // Unlike applying, creating cannot change a Deployment of somebody else.
-            (Some(wanted), None) => api.create(&wanted).await.map(drop),
-            (Some(wanted), Some(next)) if revision_of(&wanted) == revision_of(next) => Ok(()),
+            (Some(desired), None) => api.create(&desired).await.map(drop),
+            (Some(desired), Some(next)) if revision_of(&desired) == revision_of(next) => Ok(()),
             (_, Some(next)) if next.text("/metadata/deletionTimestamp").is_empty() => {
-                // In the foreground, so that it exists for as long as its pods do.
+                // Foreground deletion keeps the Deployment visible until its pods are gone.
                 api.delete_with(&next.id(), next.text("/metadata/uid"), "Foreground").await
             }
             _ => Ok(()),
@@ -168,7 +168,7 @@ impl Rollout {
     }
 
     /// Returns what keeps a pod of the target from being healthy.
-    pub async fn trouble(&self, api: &Kubernetes) -> Result<Option<String>, ApiError> {
+    pub async fn diagnose(&self, api: &Kubernetes) -> Result<Option<String>, ApiError> {
         let selector = format!(
             "{}={},{}={}",
             keys::SERVICE,
@@ -180,11 +180,11 @@ impl Rollout {
         // A quota or an admission rule keeps pods from existing at all.
         let conditions = self.next.iter().chain([&self.live]).flat_map(|workload| workload.items("/status/conditions"));
         let refusal = conditions.filter(|own| own["type"] == "ReplicaFailure").find_map(|own| own["message"].as_str());
-        let trouble = pods.iter().find_map(pod_trouble).or(refusal.map(str::to_owned));
-        Ok(trouble.map(|text| text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(300).collect()))
+        let diagnosis = pods.iter().find_map(diagnose_pod).or(refusal.map(str::to_owned));
+        Ok(diagnosis.map(|text| text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(300).collect()))
     }
 
-    /// Changes the record as a person asks. Returns false if `change` does, and then writes nothing.
+    /// Applies an operator's action to the record. If `change` returns false, writes nothing and returns false.
     pub async fn change(&self, api: &Kubernetes, change: impl Fn(&mut Record, i64) -> bool) -> Result<bool, ApiError> {
         const ATTEMPTS: usize = 20;
         let now = api.now().await?;
@@ -213,7 +213,7 @@ impl Rollout {
 }
 
 /// Describes why a pod is not ready, unless it is, or is just starting.
-fn pod_trouble(pod: &Object) -> Option<String> {
+fn diagnose_pod(pod: &Object) -> Option<String> {
     let name = pod.text("/metadata/name");
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let is_false =
@@ -222,7 +222,7 @@ fn pod_trouble(pod: &Object) -> Option<String> {
         return None;
     }
     if let Some(condition) = is_false("PodScheduled") {
-        return Some(format!("{name} has no node ({})", text(&condition["message"])));
+        return Some(format!("{name} is unschedulable ({})", text(&condition["message"])));
     }
     let containers =
         ["/status/initContainerStatuses", "/status/containerStatuses"].into_iter().flat_map(|list| pod.items(list));
@@ -242,6 +242,6 @@ fn pod_trouble(pod: &Object) -> Option<String> {
         }
         None if waiting["message"].is_string() => format!("{name} cannot start ({})", text(&waiting["message"])),
         None if waiting.is_object() => format!("{name} is starting"),
-        None => format!("{name} does not pass its health check"),
+        None => format!("{name} is failing its readiness probe"),
     })
 }

@@ -16,7 +16,7 @@ use icefield_spec::ServiceName;
 use serde_json::{Value, json};
 
 use crate::client::{Nomad, job_path};
-use crate::jobs::{DECLARATION, DeclaredJob, SERVICE, compile};
+use crate::jobs::{STACK, DeclaredJob, SERVICE, compile};
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
@@ -25,7 +25,7 @@ fn text(value: &Value) -> &str {
 /// The plan for one job.
 struct PlannedJob<'a> {
     declared: &'a DeclaredJob,
-    /// The index that the job must still have when it is registered; `None` if it does not change.
+    /// The modify index for check-and-set registration; `None` if the job is unchanged.
     check_index: Option<u64>,
     is_new: bool,
     /// The reasons why allocations would not be placed.
@@ -40,9 +40,9 @@ async fn plan_job<'a>(
 ) -> Result<PlannedJob<'a>, CommandError> {
     let id = &declared.job.id;
     let live = nomad.get(&job_path(id, "")).await?;
-    if !live.is_null() && live["Meta"][DECLARATION] != cluster && !take_over {
-        return Err(CommandError::new(format!("the job {id} exists, and is not part of this declaration"))
-            .hint("--take-over makes it a part"));
+    if !live.is_null() && live["Meta"][STACK] != cluster && !take_over {
+        return Err(CommandError::new(format!("job {id} already exists and is not part of this stack"))
+            .hint("adopt it with --take-over"));
     }
     let plan = nomad.post(&job_path(id, "/plan"), &json!({ "Job": declared.job, "Diff": true })).await?;
     let metrics = plan["FailedTGAllocs"].as_object().into_iter().flat_map(|groups| groups.values());
@@ -64,11 +64,11 @@ async fn plan_job<'a>(
 /// Returns the jobs that Icefield has registered and that are not stopped, without the runs of scheduled ones.
 async fn own_jobs(nomad: &Nomad) -> Result<Vec<Value>, CommandError> {
     let mut jobs = nomad.list("jobs?meta=true").await?;
-    jobs.retain(|job| job["Meta"][DECLARATION].is_string() && text(&job["ParentID"]).is_empty() && job["Stop"] != true);
+    jobs.retain(|job| job["Meta"][STACK].is_string() && text(&job["ParentID"]).is_empty() && job["Stop"] != true);
     Ok(jobs)
 }
 
-/// Shows the changes that a spec makes, and makes them if that is the intent.
+/// Prints the plan for a spec and, for `apply`, applies it.
 pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result<u8, CommandError> {
     let DeployTask { on, take_over, allow_unplaced, intent, .. } = *task;
     let nomad = Nomad::connect(on)?;
@@ -79,7 +79,7 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
         planned.push(plan_job(&nomad, declared, cluster, take_over).await?);
     }
     let mut stopped = own_jobs(&nomad).await?;
-    stopped.retain(|job| job["Meta"][DECLARATION] == cluster && !jobs.jobs.iter().any(|own| job["ID"] == own.job.id));
+    stopped.retain(|job| job["Meta"][STACK] == cluster && !jobs.jobs.iter().any(|own| job["ID"] == own.job.id));
     let changed = planned.iter().filter(|job| job.check_index.is_some());
     let changes = changed.map(|job| (if job.is_new { "+" } else { "~" }, job.declared.job.id.as_str()));
     let changes: Vec<_> = changes.chain(stopped.iter().map(|job| ("-", text(&job["ID"])))).collect();
@@ -96,8 +96,8 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
         .flat_map(|job| job.obstacles.iter().map(|line| format!("{}: {line}", job.declared.name)))
         .collect();
     if !obstacles.is_empty() && !allow_unplaced {
-        let error = CommandError::new("some replicas fit nowhere; nothing was changed")
-            .hint("--allow-unplaced goes on without them");
+        let error = CommandError::new("some replicas cannot be placed; nothing was changed")
+            .hint("use --allow-unplaced to apply anyway");
         return Err(obstacles.into_iter().fold(error, CommandError::cause));
     }
     let Intent::Apply { yes, follow: limit } = intent else { return Ok(if changes.is_empty() { 0 } else { CHANGES }) };
@@ -105,8 +105,8 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
         ask(yes, &format!("Apply to the namespace {} at {}?", nomad.namespace, nomad.url))?;
     }
     if limit.is_none() && planned.iter().any(|job| job.check_index.is_some() && !job.declared.after.is_empty()) {
-        return Err(CommandError::new("it is this command that keeps the order of `after`, so it must wait")
-            .hint("leave out --no-wait"));
+        return Err(CommandError::new("this command enforces the order of `after` itself, so it must wait")
+            .hint("remove --no-wait"));
     }
     for job in &stopped {
         nomad.send(reqwest::Method::DELETE, &job_path(text(&job["ID"]), ""), None).await?;
@@ -139,15 +139,15 @@ async fn advance(
         };
         if let Some(other) = after.iter().find(is_open) {
             tally.following += 1;
-            tally.waiting.push(format!("{name}: waits for {other}"));
+            tally.waiting.push(format!("{name}: waiting for {other}"));
             continue;
         }
         if let Some(index) = check_index {
-            // Nomad refuses it if somebody has changed the job since the plan.
+            // Nomad rejects it if somebody has changed the job since the plan.
             nomad.post("jobs", &json!({ "Job": job, "EnforceIndex": true, "JobModifyIndex": index })).await?;
         }
         versions.insert(name.clone(), nomad.get(&job_path(&job.id, "")).await?);
-        tally.waiting.push(format!("{name}: begins"));
+        tally.waiting.push(format!("{name}: starting"));
     }
     Ok(view(states.iter().map(|(name, state)| (name.as_str(), state)), tally))
 }
@@ -157,7 +157,7 @@ async fn advance(
 enum JobState {
     Done,
     Waiting(String),
-    NeedsConfirmation,
+    NeedsPromotion,
     Failed(String),
 }
 
@@ -167,8 +167,8 @@ fn view<'a>(states: impl Iterator<Item = (&'a str, &'a JobState)>, mut tally: Ta
         let (word, note) = match state {
             JobState::Done => (style("done").green(), String::new()),
             JobState::Waiting(note) => (style("progressing").yellow(), one_line(note.clone())),
-            JobState::NeedsConfirmation => {
-                (style("progressing").yellow(), format!("`icefield rollout confirm {name} --on nomad` goes on"))
+            JobState::NeedsPromotion => {
+                (style("progressing").yellow(), format!("continue with `icefield rollout promote {name} --on nomad`"))
             }
             JobState::Failed(note) => (style("failed").red(), one_line(note.clone())),
         };
@@ -177,7 +177,7 @@ fn view<'a>(states: impl Iterator<Item = (&'a str, &'a JobState)>, mut tally: Ta
             JobState::Failed(_) => tally.failed.push(format!("{name}: {note}")),
             _ => tally.waiting.push(format!("{name}: {note}")),
         }
-        tally.asking += usize::from(*state == JobState::NeedsConfirmation);
+        tally.asking += usize::from(*state == JobState::NeedsPromotion);
         table.row([name.to_owned(), word.to_string(), note]);
     }
     ProgressView { progress: tally.progress(0), table: table.render() }
@@ -197,12 +197,12 @@ async fn state(nomad: &Nomad, job: &Value) -> Result<JobState, CommandError> {
         let counts = &deployment["TaskGroups"][text(&group["Name"])];
         let [healthy, canaries, desired] =
             ["HealthyAllocs", "DesiredCanaries", "DesiredTotal"].map(|field| counts[field].as_u64().unwrap_or(0));
-        let is_asking =
+        let needs_promotion =
             canaries > 0 && healthy >= canaries && counts["Promoted"] != true && group["Update"]["AutoPromote"] != true;
         return Ok(match text(&deployment["Status"]) {
             "successful" => JobState::Done,
             "failed" | "cancelled" => JobState::Failed(text(&deployment["StatusDescription"]).into()),
-            _ if is_asking => JobState::NeedsConfirmation,
+            _ if needs_promotion => JobState::NeedsPromotion,
             _ => JobState::Waiting(format!("{healthy}/{desired} of version {} healthy", job["Version"])),
         });
     }
@@ -239,8 +239,8 @@ async fn named(nomad: &Nomad, service: &ServiceName) -> Result<Value, CommandErr
     match own[..] {
         [] => Err(unknown_service(service.as_str(), all.iter().map(|job| text(&job["Meta"][SERVICE])))),
         [id] => nomad.get(&job_path(id, "")).await,
-        _ => Err(CommandError::new(format!("several declarations have {service}"))
-            .hint(format!("name its job: {}", own.join(", ")))),
+        _ => Err(CommandError::new(format!("several stacks have {service}"))
+            .hint(format!("specify the job ID: {}", own.join(", ")))),
     }
 }
 
@@ -266,7 +266,7 @@ pub(crate) async fn steer(
     let id = text(&job["ID"]);
     match steering {
         RolloutRequest::Retry => {
-            return Err(unsupported("`rollout retry`", Platform::Nomad).hint("applying the file again does that"));
+            return Err(unsupported("`rollout retry`", Platform::Nomad).hint("apply the file again to retry"));
         }
         RolloutRequest::Undo => {
             let versions = nomad.get(&job_path(id, "/versions")).await?;
@@ -277,7 +277,7 @@ pub(crate) async fn steer(
                 .filter(|own| own["Stable"] == true && own["Version"] != job["Version"]);
             let good = stable.filter_map(|own| own["Version"].as_u64()).max();
             let good =
-                good.ok_or_else(|| CommandError::new(format!("{service} has no earlier revision to go back to")))?;
+                good.ok_or_else(|| CommandError::new(format!("{service} has no earlier revision to roll back to")))?;
             nomad
                 .post(
                     &job_path(id, "/revert"),
@@ -285,9 +285,9 @@ pub(crate) async fn steer(
                 )
                 .await?;
         }
-        RolloutRequest::Confirm => {
+        RolloutRequest::Promote => {
             let found = deployment(&nomad, &job).await?.filter(|own| own["Status"] == "running");
-            let found = found.ok_or_else(|| CommandError::new(format!("{service} waits for no confirmation")))?;
+            let found = found.ok_or_else(|| CommandError::new(format!("{service} is not waiting for promotion")))?;
             let deployment: String =
                 text(&found["ID"]).chars().filter(|own| own.is_ascii_alphanumeric() || *own == '-').collect();
             nomad

@@ -6,7 +6,7 @@ use icefield::{CommandError, output};
 use icefield_lang::PLATFORM_VARIABLE;
 use icefield_spec::ResolvedSpec;
 
-use crate::{Difference, PackageFiles, Refused, program_files, summary};
+use crate::{Difference, PackageFiles, Rejected, program_files, summary};
 
 /// A spec with its closures built and the files of its programs read.
 pub struct LoadedSpec {
@@ -24,21 +24,21 @@ impl LoadedSpec {
     }
 }
 
-impl From<Refused> for CommandError {
-    fn from(Refused(reasons): Refused) -> Self {
-        let error = summary(&reasons).into_iter().fold(Self::new("the file cannot run there as it is"), Self::cause);
-        error.hint(format!("var({PLATFORM_VARIABLE:?}, default = \"icefield\") tells a file where it runs"))
+impl From<Rejected> for CommandError {
+    fn from(Rejected(reasons): Rejected) -> Self {
+        let error = summary(&reasons).into_iter().fold(Self::new("the spec uses features that this platform does not support"), Self::cause);
+        error.hint(format!("use var({PLATFORM_VARIABLE:?}, default = \"icefield\") to vary the spec by platform"))
     }
 }
 
-/// Writes a line for each difference to standard error.
+/// Writes a line for each difference to stderr.
 pub fn report(differences: &[Difference]) {
     for line in summary(differences) {
         warn(&one_line(line));
     }
 }
 
-/// Writes a warning to standard error.
+/// Writes a warning to stderr.
 pub fn warn(text: &str) {
     output::print_to_stderr(&format!("{} {text}\n", style("!").yellow().for_stderr()));
 }

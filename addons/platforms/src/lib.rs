@@ -1,9 +1,9 @@
 //! The library that the Kubernetes and Nomad add-ons share, to compile a spec for their platforms.
 //!
-//! Each setting of a spec has one of three fates. It is translated; or it is reported as a [`Difference`]; or the spec is
-//! refused, because the program could not run or would be less protected than declared. Equal input gives equal output.
+//! Each setting is either translated, reported as a [`Difference`], or rejected because the workload could not run or would be less secure
+//! than declared. Compilation is deterministic.
 //!
-//! # Words
+//! # Terms
 //!
 //! - **difference**: a setting that another platform has no exact counterpart for.
 
@@ -14,5 +14,5 @@ mod program_files;
 #[cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 pub mod workload;
 
-pub use difference::{Difference, Findings, Refused, summary};
+pub use difference::{Difference, Findings, Rejected, summary};
 pub use workload::{PackageFile, PackageFiles};

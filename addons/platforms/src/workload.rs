@@ -17,7 +17,7 @@ pub struct PackageFile {
     pub path: String,
     /// The content.
     pub bytes: Vec<u8>,
-    /// True if it is a program.
+    /// True if the file is executable.
     pub is_executable: bool,
 }
 
@@ -25,7 +25,7 @@ pub struct PackageFile {
 pub type PackageFiles = BTreeMap<StorePath, Vec<PackageFile>>;
 
 impl PackageFile {
-    /// The most bytes of one package. A ConfigMap holds 1 MiB, and its names count too.
+    /// The maximum size of a package. A ConfigMap holds 1 MiB, including its keys.
     pub const MAX_TOTAL: u64 = 900 << 10;
 }
 
@@ -67,8 +67,8 @@ pub fn workloads(spec: &Spec) -> impl Iterator<Item = Workload<'_>> {
     }))
 }
 
-/// Returns the numbers that a program with a network of its own listens on. That of a dynamic port follows from its name, so
-/// that declaring another port changes none of the others.
+/// Returns the ports to listen on in a private network namespace. Dynamic ports are derived from their names, so adding a port does not
+/// renumber the others.
 pub fn listening_ports(unit: &Unit) -> BTreeMap<Name, u16> {
     let published = |name| match &unit.run {
         Run::Container(container) => container.publish.get(name).copied(),
@@ -108,7 +108,7 @@ pub struct Directories {
 pub struct Variables {
     /// The values, in which the platform may still have to replace references.
     pub values: BTreeMap<String, String>,
-    /// The function that keeps the platform from seeing references in a text.
+    /// Escapes a string against the platform's variable interpolation.
     escape: fn(&str) -> String,
     /// The unit's own variables, not yet escaped.
     declared: BTreeMap<String, Vec<Segment>>,
@@ -117,12 +117,12 @@ pub struct Variables {
 #[derive(Clone)]
 enum Segment {
     Literal(String),
-    /// A text in the notation of the platform.
+    /// A string in the platform's interpolation syntax.
     Native(String),
 }
 
 impl Variables {
-    /// Starts with values in the notation of the platform. `escape` keeps the platform from seeing references in a text.
+    /// Starts from values in the platform's syntax. `escape` protects literals from interpolation.
     pub fn new(values: BTreeMap<String, String>, escape: fn(&str) -> String) -> Self {
         Self { values, escape, declared: BTreeMap::new() }
     }
@@ -204,7 +204,7 @@ impl Workload<'_> {
 
     /// Returns the variables that Icefield gives to a replica, and the data for its templates. In both, the host of each used
     /// service is the address of its first peer.
-    pub fn surroundings(
+    pub fn replica_context(
         &self,
         spec: &Spec,
         directories: &Directories,
@@ -240,14 +240,14 @@ impl Workload<'_> {
         (given, data)
     }
 
-    /// Returns the files of a package, or refuses it.
+    /// Returns the files of a package, or rejects it.
     pub fn files<'f>(package: &Package, all: &'f PackageFiles, findings: &mut Findings) -> &'f [PackageFile] {
         let files = package.stored().and_then(|path| all.get(path));
         if files.is_none() {
             let size = PackageFile::MAX_TOTAL >> 10;
-            findings.refuse(
+            findings.reject(
                 "directory()",
-                format!("only plain files of {size} KiB together can be sent; put them in an image"),
+                format!("only regular files up to {size} KiB in total can be embedded; put them in an image"),
             );
         }
         files.map_or(&[], Vec::as_slice)
@@ -263,35 +263,35 @@ impl Workload<'_> {
     }
 }
 
-/// Renders a template once for all replicas. Refuses it unless two replicas that differ as much as they can get the same text.
+/// Renders a template once for all replicas. Rejects it if two maximally different replicas would get different output.
 pub fn render_for_all(path: &str, text: &str, data: [&TemplateData; 2], findings: &mut Findings) -> String {
     let references = icefield_template::references(text).unwrap_or_default();
     let reason = match data.map(|data| icefield_template::render(text, data)) {
         _ if references.iter().any(|reference| matches!(reference, template::Reference::Secret(_))) => {
-            "has a secret, whose value is not known here; give the secret as a variable or as a file of its own".into()
+            "uses a secret, which is not available at compile time; pass the secret as a variable or a separate file".into()
         }
         [Ok(first), Ok(second)] if first == second => return first,
-        [Ok(_), Ok(_)] => "differs from replica to replica, but all get one text; use variables instead".into(),
+        [Ok(_), Ok(_)] => "differs per replica, but is rendered once for all of them; use variables instead".into(),
         [Err(error), _] | [_, Err(error)] => format!("cannot be rendered: {}", error.message),
     };
-    findings.refuse("template()", format!("{path} {reason}"));
+    findings.reject("template()", format!("{path} {reason}"));
     String::new()
 }
 
-/// Returns the closure that all replicas run, with the name of its CPU in Go, which both platforms use.
+/// Returns the closure that all replicas run, with its architecture as `GOARCH`, which both platforms use.
 pub fn closure<'r>(run: &'r Run, findings: &mut Findings) -> Option<(&'static str, &'r StorePath)> {
     let closures = run.closures()?;
     let Some((system, path)) = closures.get_key_value(Machine::DEFAULT_SYSTEM).or(closures.iter().next()) else {
-        findings.refuse("nix()", "it is not built");
+        findings.reject("nix()", "it is not built");
         return None;
     };
     findings.differ([(closures.len() > 1, "nix()", &format!("it runs only on nodes of {system}"))]);
     Some((if system.starts_with("aarch64") { "arm64" } else { "amd64" }, path))
 }
 
-/// Reports the settings of the whole spec that only Icefield's own servers and agents carry out.
-pub fn report_own_features(spec: &Spec, findings: &mut Findings) {
-    // Without `..`, so that a new setting does not compile until it has a place here.
+/// Reports cluster-wide settings that only Icefield's servers and agents implement.
+pub fn report_unsupported_features(spec: &Spec, findings: &mut Findings) {
+    // Destructure exhaustively, so that a new field fails to compile until it is handled here.
     let Spec {
         schema: _,
         cluster: _,
@@ -316,7 +316,7 @@ pub fn report_own_features(spec: &Spec, findings: &mut Findings) {
             "node(), pool()",
             "the platform's own nodes are used, with their labels",
         ),
-        (!bases.is_empty(), "base()", "the systems of nodes are not changed"),
+        (!bases.is_empty(), "base()", "node operating systems are not managed"),
         (lease.is_some(), "lease", "the platform decides when a node is lost"),
         (*policy != Default::default(), "placement()", "it has no effect"),
         (!log_sinks.is_empty(), "log_sink()", "output goes only to the platform's own logs"),
@@ -330,21 +330,21 @@ pub fn report_common(workload: &Workload<'_>, findings: &mut Findings) {
     let Unit { process, autosize, files, .. } = workload.unit;
     findings.differ([
         (autosize.is_some(), "cpu = auto(), memory = auto()", "replicas keep the size that they start with"),
-        (process.umask.is_some(), "umask", "that of the image counts"),
+        (process.umask.is_some(), "umask", "the image's setting applies"),
         (process.nice > 0, "nice", "it has no effect"),
-        (files.values().any(|file| file.reload.is_some()), "reload", "a changed file replaces the replicas"),
+        (files.values().any(|file| file.reload.is_some()), "reload", "changing a file recreates the replicas"),
     ]);
     if let WorkloadKind::Service(service) = workload.kind {
         let has_objectives = service.deadline.is_some() || !service.objectives.is_empty();
         findings.differ([
             (has_objectives, "deadline, slo()", "nothing is measured; `compile --target prometheus` writes rules"),
-            (service.named_volume.is_some(), "volume(name)", "the data belongs to the name of the service"),
+            (service.named_volume.is_some(), "volume(name)", "volumes are identified by the service name"),
             (service.update.traffic.is_some(), "canary(traffic)", "a canary gets as many requests as other replicas"),
         ]);
     }
 }
 
-/// Writes a schedule with plain numbers, because programs differ in the ranges and names that they understand.
+/// Formats a schedule with plain numbers, because cron implementations disagree on ranges and names.
 pub fn plain_cron(schedule: &icefield_spec::Schedule) -> String {
     let Ok(fields) = schedule.timetable().map(|timetable| timetable.fields()) else { return schedule.cron.clone() };
     let field = |values: Vec<u16>| match values.as_slice() {

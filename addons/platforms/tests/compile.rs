@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use icefield_kubernetes::manifests::{self, IstioMode, Manifests, Object, Options};
 use icefield_lang::{DirectoryLoader, Limits, evaluate};
-use icefield_platforms::{PackageFile, PackageFiles, Refused, summary};
+use icefield_platforms::{PackageFile, PackageFiles, Rejected, summary};
 use icefield_spec::{Allow, Package, Permission, ResolvedSpec, ServiceName, Spec, StorePath};
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ fn spec(text: &str) -> Spec {
     spec
 }
 
-fn compile(spec: &ResolvedSpec, istio: Option<IstioMode>) -> Result<Manifests, Refused> {
+fn compile(spec: &ResolvedSpec, istio: Option<IstioMode>) -> Result<Manifests, Rejected> {
     let usual = Options::new("1.34".parse().unwrap(), spec.cluster.clone());
     manifests::compile(spec, &Options { istio, gateway_class: "istio".into(), packages: packages(), ..usual })
 }
@@ -52,21 +52,21 @@ fn everything_has_these_objects_and_differences() {
 
 #[test]
 fn what_would_not_run_or_be_open_to_all_is_refused() {
-    for (declaration, reason) in [
-        (r#"service("a", run = exec(["sleep", "9"]))"#, "does not see the programs of its node"),
-        (r#"service("a", run = container("a", user = "postgres"))"#, "only numbers"),
+    for (starlark, reason) in [
+        (r#"service("a", run = exec(["sleep", "9"]))"#, "cannot run executables installed on the node"),
+        (r#"service("a", run = container("a", user = "postgres"))"#, "requires numeric"),
         (
             r#"service("a", run = container("a"), files = [file("/a", content = template("{{ index }}"))])"#,
-            "differs from replica to replica",
+            "differs per replica",
         ),
         (
             r#"service("a", run = container("a"), files = [file("/a", content = template("{{ secrets.b }}"))])"#,
-            "has a secret",
+            "uses a secret",
         ),
         (r#"service("1a", run = container("a"))"#, "begin with a letter"),
         (
             r#"[service(name, run = container("a"), update = canary()) for name in ["a", "a-next"]]"#,
-            "two objects would be Deployment c/a-next",
+            "two objects would be named Deployment c/a-next",
         ),
         (
             r#"gateway("g", routes = [route("/*", to = redirect("https://a.example"), allow = ["10.0.0.0/8"])])"#,
@@ -78,13 +78,13 @@ fn what_would_not_run_or_be_open_to_all_is_refused() {
         ),
     ] {
         let refused =
-            compile(&spec(&format!("cluster(\"c\")\n{declaration}")).resolve(), None).unwrap_err().to_string();
-        assert!(refused.contains(reason), "{declaration}: {refused}");
+            compile(&spec(&format!("cluster(\"c\")\n{starlark}")).resolve(), None).unwrap_err().to_string();
+        assert!(refused.contains(reason), "{starlark}: {refused}");
     }
 }
 
 #[test]
-fn no_setting_is_lost_in_silence() {
+fn no_setting_is_dropped_silently() {
     const SETTINGS: &str = r#"replicas = 3 | daemon = True | cpu = 2 | cpu = auto() | memory = "1GiB" | resources = {"fpga": 1}
         | replicas = auto(max = 3) | volumes = {"v": volume()} | volumes = {"v": rbd("p", "i")} | env = {"A": "b"} | uses = ["other"]
         | require = {"a": "b"} | prefer = [prefer("a", "b")] | spread = [spread("a")] | affinity = ["other"] | anti_affinity = ["other"]
@@ -164,17 +164,22 @@ proptest! {
 cluster("c"); namespace("x"); namespace("y"); mesh(mtls = "strict")
 for name, space in [("outer", None), ("near", "x"), ("far", "y"), ("api", "x")]:
     service(name, namespace = space, run = container("a", publish = {"http": 81, "http-admin": 91}), ports = {"http": 80, "http-admin": 90})"#));
-        let (callers, ports) = (["outer", "x/near", "y/far", "x/api"].map(|name| name.parse::<ServiceName>().unwrap()), ["http", "http-admin"]);
+        let callers = ["outer", "x/near", "y/far", "x/api"].map(|name| name.parse::<ServiceName>().unwrap());
+        let ports = ["http", "http-admin"];
         let rules = rules.into_iter().map(|(caller, port, methods, paths)| json!({ "caller": callers[caller], "port": port.map(|port| ports[port]), "methods": methods, "paths": paths }));
-        let (mut spec, rules): (Spec, Vec<Allow>) = (BASE.clone(), serde_json::from_value(rules.collect()).unwrap());
+        let mut spec = BASE.clone();
+        let rules: Vec<Allow> = serde_json::from_value(rules.collect()).unwrap();
         spec.services.get_mut("x/api").unwrap().allow.clone_from(&rules);
-        let (spec, caller, name) = (spec.resolve(), &callers[caller], ports[port].parse().unwrap());
+        let spec = spec.resolve();
+        let caller = &callers[caller];
+        let name = ports[port].parse().unwrap();
         let expected = match Allow::permission(&rules, caller, &callers[3], &name) {
             Permission::SomeRequests => rules.iter().any(|rule| rule.is_for(caller, &name) && rule.admits(&method, &path)),
             permission => permission == Permission::Everything,
         };
         let principal = format!("cluster.local/ns/c{}/sa/{}", caller.namespace().map(|own| format!("-{own}")).unwrap_or_default(), caller.name());
-        let (at_service, at_pod) = (Call { port: [80, 90][port], method: &method, path: &path }, Call { port: [81, 91][port], method: &method, path: &path });
+        let at_service = Call { port: [80, 90][port], method: &method, path: &path };
+        let at_pod = Call { port: [81, 91][port], method: &method, path: &path };
         for mode in [IstioMode::Sidecar, IstioMode::Ambient] {
             let objects = compile(&spec, Some(mode)).unwrap().objects.remove("c-x/api").unwrap();
             let policy = |name: &str| objects.iter().find(|own| own.id().kind == "AuthorizationPolicy" && own.id().name == name);

@@ -12,7 +12,7 @@ use crate::gang::Links;
 /// The bytes in each message of a copy.
 const CHUNK: usize = 1 << 20;
 
-/// The most files that a replica reports.
+/// The maximum number of files that a replica reports.
 const MAX_FILES: usize = 1024;
 
 /// The step and the rank that a file belongs to.
@@ -95,7 +95,7 @@ impl<'a> Checkpoints<'a> {
         })
     }
 
-    /// Sends a file. What cannot be read is sent as zeros, which the receiver's check of the hash refuses.
+    /// Sends a file. What cannot be read is sent as zeros, which the receiver's check of the hash rejects.
     fn send(&self, part: Part, to: usize) -> io::Result<()> {
         let mut file = File::open(self.path(part)).ok();
         let length = file.as_ref().and_then(|file| file.metadata().ok()).map_or(0, |data| data.len());
@@ -128,7 +128,7 @@ impl<'a> Checkpoints<'a> {
         connection.map(|()| warn(written) && self.is_intact(part))
     }
 
-    /// Creates a file in one step. `content` always runs to its end, because other replicas wait for what it sends or reads.
+    /// Writes a file atomically. `content` always runs to completion, because other replicas block on its transfers.
     fn write(&self, part: Part, content: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
         let draft = self.directory.join("draft");
         let mut file = DeferredErrorFile(fs::create_dir_all(self.directory).and_then(|()| File::create(&draft)));
@@ -205,10 +205,10 @@ fn chunks(length: u64) -> impl Iterator<Item = usize> {
 
 /// Logs the failure of a write, and returns true if there was none.
 fn warn(written: io::Result<()>) -> bool {
-    written.inspect_err(|error| tracing::warn!(%error, "a checkpoint cannot be written")).is_ok()
+    written.inspect_err(|error| tracing::warn!(%error, "cannot write checkpoint")).is_ok()
 }
 
-/// A file that takes all bytes even after its first error, which it keeps.
+/// A writer that defers its first error and discards later writes.
 struct DeferredErrorFile(io::Result<File>);
 
 impl Write for DeferredErrorFile {

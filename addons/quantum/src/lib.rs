@@ -6,17 +6,17 @@
 //!                                                      gang/   checkpoints
 //! ```
 //!
-//! All replicas of a run get the same [`Task`] and take the same steps in lockstep. Each holds one *shard* of the state vector. If
-//! a connection breaks or a replica moves, all give up their states, connect again, and go on from the newest checkpoint of which
-//! they have every shard between them. [`Replica`] is that loop.
+//! All replicas of a run get the same [`Task`] and take the same steps in lockstep. Each holds one *shard* of the state vector. If a
+//! connection breaks or a replica moves, all give up their states, connect again, and resume from the newest checkpoint of which they have
+//! every shard between them. [`Replica`] is that loop.
 //!
 //! Only `cli` knows the cluster. A replica finds the others in a file of endpoints, and reports its [`RunState`] in a file.
 //!
-//! [`Qaoa`] uses the same library as a solver for `icefield rebalance`.
+//! [`Qaoa`] uses the same library as a solver for `icefield cluster rebalance`.
 //!
-//! # Words
+//! # Terms
 //!
-//! - **run**: one simulation of a quantum circuit: a gang in a declaration of its own. Each replica holds a *shard* of the state vector.
+//! - **run**: one simulation of a quantum circuit: a gang in its own stack. Each replica holds a *shard* of the state vector.
 //!
 //! # Invariants
 //!
@@ -48,4 +48,4 @@ pub use qaoa::{Qaoa, QaoaCircuit};
 pub use qasm::{QasmError, QasmFile};
 pub use replica::{Replica, watch};
 pub use simulation::{SimulationError, simulate};
-pub use task::{Method, Settings, Task, Unsuitable};
+pub use task::{Method, Settings, Task, InvalidTask};

@@ -34,7 +34,7 @@ impl Replica {
     /// Takes part in the run. Replica 0 returns when the run has ended, and has then written its final state for [`watch`]. The
     /// others never return: if replica 0 is lost before its results are read, its successor needs them again.
     ///
-    /// After the time limit, the simulation's thread goes on until the process ends.
+    /// After the time limit, the simulation's thread continues until the process ends.
     ///
     /// # Errors
     /// The port is taken, or the state cannot be written.
@@ -54,8 +54,8 @@ impl Replica {
             }
         }
         let timeout = run.task.settings.timeout;
-        let end = tokio::time::timeout(timeout, run.until_end()).await.unwrap_or_else(|_| {
-            RunState::Failed(format!("the simulation has not ended within {} s", timeout.as_secs_f64()))
+        let end = tokio::time::timeout(timeout, run.until_finished()).await.unwrap_or_else(|_| {
+            RunState::Failed(format!("the simulation timed out after {} s", timeout.as_secs_f64()))
         });
         run.state.write(&end)
     }
@@ -81,7 +81,7 @@ struct Attempts {
 }
 
 impl Attempts {
-    async fn until_end(&self) -> RunState {
+    async fn until_finished(&self) -> RunState {
         let mut interruptions = 0;
         let mut furthest = None;
         loop {
@@ -91,11 +91,11 @@ impl Attempts {
             match result {
                 Ok(outcome) => return RunState::Done(Box::new(outcome)),
                 Err(SimulationError::Interrupted(error)) if interruptions < MAX_INTERRUPTIONS => {
-                    tracing::warn!(%error, "the simulation is interrupted, and goes on from its last checkpoint");
+                    tracing::warn!(%error, "simulation interrupted; resuming from the last checkpoint");
                 }
                 Err(SimulationError::Interrupted(error)) => {
                     return RunState::Failed(format!(
-                        "it was interrupted {interruptions} times in a row; last, {error}"
+                        "interrupted {interruptions} times in a row; last error: {error}"
                     ));
                 }
                 Err(error) => return RunState::Failed(error.to_string()),
@@ -103,7 +103,7 @@ impl Attempts {
         }
     }
 
-    /// Connects and simulates. Returns the result, and the share of the work in the last checkpoint.
+    /// Connects and simulates. Returns the result, and the fraction of the work in the last checkpoint.
     async fn attempt(&self) -> (Result<Outcome, SimulationError>, Option<f64>) {
         self.state.report(&RunState::Connecting);
         let links = Arc::new(match &self.network {

@@ -68,7 +68,7 @@ pub struct Settings {
     pub memory: u64,
     /// The time between checkpoints.
     pub checkpoint: Duration,
-    /// The longest time that the simulation may take.
+    /// The maximum time that the simulation may take.
     pub timeout: Duration,
 }
 
@@ -97,9 +97,9 @@ pub struct Task {
     pub(crate) method: Method,
 }
 
-/// The reason why settings do not suit a program.
+/// The reason why settings are incompatible with a program.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unsuitable {
+pub enum InvalidTask {
     /// The program has no single final state.
     #[error(
         "amplitudes and expectation values need a circuit whose measurements come last; this one gives only counts"
@@ -129,30 +129,30 @@ pub enum Unsuitable {
     TooManyShots(u64),
 }
 
-/// The most bytes of counts as text.
+/// The maximum number of bytes of counts as text.
 const MAX_COUNTS: u64 = 32 << 20;
 
 /// The bytes of an amplitude.
 const AMPLITUDE: u128 = 16;
 
-/// The fewest qubits within a shard, as the library demands.
+/// The minimum number of qubits within a shard, as the library demands.
 const MIN_LOCAL_QUBITS: usize = 10;
 
 impl Task {
     /// The name of the file in which replicas get their task.
     pub const FILE: &str = "task.json";
-    /// The most shots.
+    /// The maximum number of shots.
     pub const MAX_SHOTS: u32 = 10_000_000;
-    /// The most amplitudes that are reported.
+    /// The maximum number of amplitudes that are reported.
     pub const MAX_AMPLITUDES: u32 = 1 << 16;
-    /// The most replicas that a state is split over.
+    /// The maximum number of replicas that a state is split over.
     pub const MAX_REPLICAS: u32 = 256;
 
     /// Chooses the method, and checks that it can give what is asked for.
     ///
     /// # Errors
     /// It cannot.
-    pub fn new(program: Program, settings: Settings) -> Result<Self, Unsuitable> {
+    pub fn new(program: Program, settings: Settings) -> Result<Self, InvalidTask> {
         let has_observables = !settings.observables.is_empty();
         let is_clifford = program.is_clifford && settings.noise.is_none_or(|noise| noise.is_pauli());
         let method = match settings.method {
@@ -163,27 +163,27 @@ impl Task {
             None => Method::Statevector,
         };
         if program.flow != ControlFlow::Unitary && (has_observables || settings.amplitudes > 0) {
-            return Err(Unsuitable::NoFinalState);
+            return Err(InvalidTask::NoFinalState);
         }
         if settings.amplitudes > 0 && (method != Method::Statevector || settings.noise.is_some()) {
-            return Err(Unsuitable::NoAmplitudes);
+            return Err(InvalidTask::NoAmplitudes);
         }
         if has_observables && settings.noise.is_some() && method != Method::DensityMatrix {
-            return Err(Unsuitable::NoisyExpectation);
+            return Err(InvalidTask::NoisyExpectation);
         }
         if method == Method::Clifford && !is_clifford {
-            return Err(Unsuitable::NotClifford);
+            return Err(InvalidTask::NotClifford);
         }
         for observable in &settings.observables {
             if let Some(qubit) = observable.highest_qubit().filter(|qubit| *qubit >= program.qubits) {
                 let observable = observable.as_str().to_owned();
-                return Err(Unsuitable::NoSuchQubit { observable, qubit, last: program.qubits - 1 });
+                return Err(InvalidTask::NoSuchQubit { observable, qubit, last: program.qubits - 1 });
             }
         }
         let task = Self { program, settings, method };
         let (results, bytes) = task.size_of_counts();
         match results * bytes > MAX_COUNTS {
-            true => Err(Unsuitable::TooManyShots(MAX_COUNTS / bytes)),
+            true => Err(InvalidTask::TooManyShots(MAX_COUNTS / bytes)),
             false => Ok(task),
         }
     }

@@ -13,7 +13,7 @@ use crate::{Machine, Network, Shell, wait_for};
 /// The path of the installed program.
 pub(crate) const PROGRAM: &str = "/usr/local/bin/icefield";
 
-/// The cluster of docs/own-machines.md, and its operator's laptop. Each machine is a server, a node and a git endpoint.
+/// The cluster of docs/high-availability.md, and its operator's laptop. Each machine is a server, a node and a git endpoint.
 pub(crate) struct Fleet {
     pub(crate) network: Rc<Network>,
     pub(crate) laptop: Machine,
@@ -65,7 +65,7 @@ impl Fleet {
         let address = self.machines[name].address();
         self.operator().run(&format!("icefield install --on ssh://root@{address} {role} --git --yes"));
         wait_for("the server to vote", || {
-            let Members { servers } = self.operator().query("member list")?;
+            let Members { servers } = self.operator().query("cluster member list")?;
             let votes = servers.iter().any(|server| server.api == server_url(address) && server.voter);
             if votes { Ok(()) } else { Err(format!("{servers:?}")) }
         });
@@ -95,7 +95,7 @@ impl Fleet {
 
     /// Fails unless every machine is a ready node and a voting server, and nothing needs the operator.
     pub(crate) fn check_settled(&self, status: &Status) -> Result<(), String> {
-        if let Some(condition) = status.conditions.iter().find(|condition| !condition.is_about_the_past()) {
+        if let Some(condition) = status.conditions.iter().find(|condition| !condition.is_historical()) {
             return Err(condition.message.clone());
         }
         let urls = self.server_urls();
@@ -110,7 +110,7 @@ impl Fleet {
     }
 
     fn check_servers(&self) -> Result<(), String> {
-        let Members { servers } = self.operator().query("member list")?;
+        let Members { servers } = self.operator().query("cluster member list")?;
         let urls: BTreeSet<String> = servers.iter().map(|server| server.api.clone()).collect();
         if urls == self.server_urls() && servers.iter().all(|server| server.voter && server.reachable) {
             return Ok(());

@@ -41,8 +41,8 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
-    /// Returns true if it tells of something that has failed, which may be over by now.
-    pub(crate) fn is_about_the_past(&self) -> bool {
+    /// Returns true if it reports a past failure, which may be resolved by now.
+    pub(crate) fn is_historical(&self) -> bool {
         ["rollout-failed", "job-failed", "high-error-rate"].contains(&self.kind.as_str())
     }
 }
@@ -92,7 +92,7 @@ pub(crate) struct Node {
     state: String,
 }
 
-/// The output of `icefield member list`.
+/// The output of `icefield cluster member list`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Members {
     pub(crate) servers: Vec<Member>,
@@ -102,7 +102,7 @@ pub(crate) struct Members {
 pub(crate) struct Member {
     pub(crate) api: String,
     pub(crate) voter: bool,
-    #[serde(rename = "answers")]
+    #[serde(rename = "reachable")]
     pub(crate) reachable: bool,
 }
 

@@ -14,7 +14,7 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use serde::Serialize;
 
 use crate::dev_cluster::{DevCluster, all_healthy, kill};
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
 use crate::random::Random;
 use crate::{Common, Failure};
@@ -22,14 +22,14 @@ use crate::{Common, Failure};
 /// The number of services in the zone of the load test. Each has `REPLICAS` replicas.
 const SERVICES: u32 = 1_000;
 const REPLICAS: u32 = 3;
-/// The number of unanswered questions at a time.
+/// The number of queries in flight.
 const WINDOW: usize = 64;
-/// The longest time that a change may take.
+/// The timeout for one change.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The goal, in answers per second.
 const GOAL: f64 = 50_000.0;
 
-/// The speed of DNS answers, and the delay until DNS knows a change.
+/// DNS throughput, and the propagation delay of a change.
 #[derive(Debug, Serialize)]
 pub(crate) struct Dns {
     name: &'static str,
@@ -38,7 +38,7 @@ pub(crate) struct Dns {
     machine: Machine,
 }
 
-/// The load test: questions for addresses over UDP, sent from one core to a server on another core.
+/// The load test: address queries over UDP, sent from one core to a server on another.
 #[derive(Debug, Serialize)]
 struct DnsLoad {
     services: u32,
@@ -90,7 +90,7 @@ fn load(length: Duration) -> Result<DnsLoad, Failure> {
         let endpoints: Result<Vec<Endpoint>, Failure> = ReplicaIndex::first(REPLICAS).map(endpoint).collect();
         zone.set(&format!("service-{service}").parse()?, &endpoints?);
     }
-    // A thread inherits the cores of the thread that starts it.
+    // A thread inherits the CPU affinity of its parent.
     pin(0)?;
     let server =
         DnsServer::start(([127, 0, 0, 1], 0).into(), Arc::new(RwLock::new(zone)), &Forward::To(Vec::new()), 1)?;
@@ -108,25 +108,25 @@ fn load(length: Duration) -> Result<DnsLoad, Failure> {
     socket.recv(&mut answer)?;
     let mut answers = 0_u64;
     let mut lost = 0_u64;
-    let mut under_way = 0_usize;
+    let mut in_flight = 0_usize;
     let began = Instant::now();
     let before = cpu_time()?;
     while began.elapsed() < length {
-        while under_way < WINDOW {
+        while in_flight < WINDOW {
             socket.send(random.one_of(&questions[..]).as_slice())?;
-            under_way += 1;
+            in_flight += 1;
         }
         match socket.recv(&mut answer) {
             Ok(length) => {
                 let message = Message::from_octets(&answer[..length]).map_err(|_| "an answer is too short")?;
                 if message.header_counts().ancount() != u16::try_from(REPLICAS)? {
-                    return Err("an answer has not as many records as there are replicas".into());
+                    return Err("the number of answer records differs from the number of replicas".into());
                 }
                 answers += 1;
-                under_way -= 1;
+                in_flight -= 1;
             }
             // After a second without an answer, all unanswered questions count as lost.
-            Err(_) => lost += u64::try_from(std::mem::take(&mut under_way))?,
+            Err(_) => lost += u64::try_from(std::mem::take(&mut in_flight))?,
         }
     }
     let by_clock = began.elapsed();
@@ -176,7 +176,7 @@ async fn change(common: &Common, runs: usize) -> Result<Change, Failure> {
     let cluster = DevCluster::start(common, "hello")?;
     let running = cluster.processes()?;
     let dns = running["nodes"].as_array().and_then(|nodes| nodes.last()).and_then(|node| node["dns"].as_str());
-    let dns: SocketAddr = dns.ok_or("the dev cluster does not say where DNS is answered")?.parse()?;
+    let dns: SocketAddr = dns.ok_or("the dev cluster reports no DNS address")?.parse()?;
     let mut times = Vec::new();
     for run in 0..runs {
         let status = cluster.until(all_healthy).await?;
@@ -198,15 +198,14 @@ async fn change(common: &Common, runs: usize) -> Result<Change, Failure> {
             let (listed, answered) = tokio::time::timeout(WAIT_TIMEOUT, both).await??;
             times.push(answered.saturating_duration_since(listed));
         }
-        // A replica that ends twice within two seconds is restarted with a backoff, which this figure does not measure.
+        // A replica that exits twice within two seconds is restarted with a backoff, which this benchmark does not measure.
         tokio::time::sleep(Duration::from_millis(700)).await;
     }
-    let measures = "a replica is killed, and returns: the leader's list of endpoints has changed until a node's DNS \
-                    answers so";
+    let measures = "propagation of an endpoint change from the leader to a node's DNS, when a replica is killed and restarts";
     Ok(Change { measures, times: TimeStatistics::new(Duration::from_millis(100), times) })
 }
 
-/// Asks a node's DNS until the replica is in its answer, or no longer is, and returns that time.
+/// Polls a node's DNS until the replica appears in or disappears from the answer, and returns that time.
 async fn answered(dns: SocketAddr, question: &[u8], there: bool) -> Result<Instant, Failure> {
     let socket = tokio::net::UdpSocket::bind(("127.0.0.1", 0)).await?;
     socket.connect(dns).await?;

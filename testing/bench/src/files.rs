@@ -19,17 +19,17 @@ use crate::{Common, Failure};
 /// The number of files in the package.
 const FILES: usize = 50;
 const GOAL_TIMES: f64 = 2.0;
-/// The longest time for all nodes to run the program.
+/// The timeout for all nodes to run the package.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// The amount of data that the servers send until every node runs a program that comes with its own files.
+/// The amount of data that the servers send until every node runs a package.
 #[derive(Debug, Serialize)]
-pub(crate) struct Shipping {
+pub(crate) struct PackageDistribution {
     name: &'static str,
     measures: &'static str,
     nodes: usize,
     package_bytes: u64,
-    /// Everything that the servers sent to agents: the package, plans and answers to heartbeats.
+    /// All bytes sent to agents: the package, node configs and heartbeat responses.
     sent_bytes: u64,
     /// The amount of data that the servers sent, as a multiple of `package_bytes`.
     times: f64,
@@ -41,7 +41,7 @@ pub(crate) struct Shipping {
 }
 
 /// Lets `nodes` real agents run a program with files of `mib` MiB. Their directories are created in `directory`.
-pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory: &Path) -> Result<Shipping, Failure> {
+pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory: &Path) -> Result<PackageDistribution, Failure> {
     let home = tempfile::tempdir_in(directory)?;
     let files = home.path().join("files");
     fs::create_dir(&files)?;
@@ -57,8 +57,8 @@ pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory
         proxies.push(counted(address.clone()).await?);
     }
     let urls: Vec<&str> = proxies.iter().map(|(url, _)| url.as_str()).collect();
-    let request = ApplyRequest::whatever_is_there(spec(nodes, &path)?);
-    servers.client.apply(&ApplyRequest::whatever_is_there(without_service(&request.spec))).await?;
+    let request = ApplyRequest::unconditional(spec(nodes, &path)?);
+    servers.client.apply(&ApplyRequest::unconditional(without_service(&request.spec))).await?;
     let agents = agents(common, nodes, &urls, (home.path(), &servers.token_file()))?;
     until(&servers, |status| status.nodes.iter().all(|node| node.state == icefield_api::NodeState::Ready)).await?;
     let sent = || proxies.iter().map(|(_, sent)| sent.load(Ordering::SeqCst)).sum::<u64>();
@@ -69,15 +69,14 @@ pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory
     until(&servers, |status| !status.services.is_empty() && all_healthy(status)).await?;
     let sent_bytes = sent() - before;
     let seconds = began.elapsed().as_secs_f64();
-    // Replicas outlive their agents, so they must end first.
-    servers.client.apply(&ApplyRequest::whatever_is_there(without_service(&request.spec))).await?;
+    // Replicas outlive their agents, so they must be stopped first.
+    servers.client.apply(&ApplyRequest::unconditional(without_service(&request.spec))).await?;
     until(&servers, |status| status.services.is_empty()).await?;
     drop(agents);
     let times = sent_bytes as f64 / package_bytes as f64;
-    Ok(Shipping {
+    Ok(PackageDistribution {
         name: "files",
-        measures: "all that the servers send to the agents until every node runs a program that comes with its own files; each \
-                   node is an agent in a process of its own",
+        measures: "bytes sent by the servers until every node runs a package; each node is a separate agent process",
         nodes,
         package_bytes,
         sent_bytes,
@@ -91,10 +90,10 @@ pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory
 
 /// Sends the package to the servers, and returns its size in bytes.
 async fn send(servers: &ServerGroup, packages: &Packages, path: &StorePath) -> Result<u64, Failure> {
-    let (file, size) = packages.open_nar(path)?.ok_or("the package is not there")?;
+    let (file, size) = packages.open_nar(path)?.ok_or("package not found")?;
     let mut at = 0;
     loop {
-        let mut part = vec![0; usize::try_from(size - at)?.min(FilePart::LARGEST)];
+        let mut part = vec![0; usize::try_from(size - at)?.min(FilePart::MAX_BYTES)];
         std::os::unix::fs::FileExt::read_exact_at(&file, &mut part, at)?;
         let progress = servers.client.send_package(path.as_str(), size, at, part.into()).await?;
         if progress.stored {
@@ -148,5 +147,5 @@ async fn until(servers: &ServerGroup, condition: impl Fn(&Status) -> bool) -> Re
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    Err("the nodes do not run the program in time".into())
+    Err("timed out waiting for the nodes to run the package".into())
 }

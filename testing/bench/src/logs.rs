@@ -12,19 +12,19 @@ use crate::dev_cluster::{DevCluster, all_healthy};
 use crate::machine::Machine;
 use crate::{Common, Failure};
 
-/// Much output of many replicas on one node.
+/// Log throughput with many replicas on one node.
 #[derive(Debug, Serialize)]
 pub(crate) struct Logs {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
-    /// The measurement, in words.
+    /// A description of what is measured.
     measures: &'static str,
     /// The number of replicas.
     replicas: u32,
     /// The output in millions of bytes per second that the replicas together tried to write.
-    wanted_mb_per_second: f64,
-    /// The output that was taken in.
-    taken_mb_per_second: f64,
+    offered_mb_per_second: f64,
+    /// The rate that was ingested.
+    ingested_mb_per_second: f64,
     /// The number of lines that are missing between the first and the last one that were kept.
     lost_lines: u64,
     /// The number of lines that were checked for this.
@@ -32,11 +32,11 @@ pub(crate) struct Logs {
     /// The peak memory of the largest supervisor, and of the agent, in MiB.
     shim_peak_mib: f64,
     agent_peak_mib: f64,
-    /// The rate that must be taken in.
+    /// The required ingestion rate.
     goal_mb_per_second: f64,
     /// True if the goal is reached and no line is lost.
     met: bool,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct WriterArguments {
     lines: u64,
 }
 
-/// The length of each line, with its end.
+/// The length of each line, including the newline.
 const LINE: u64 = 100;
 
 /// Measures `replicas` replicas that write `rate` million bytes a second together.
@@ -102,21 +102,21 @@ service("web", replicas = {replicas}, cpu = "10m", memory = "16MiB",
         lost_lines += (each * seconds / LINE - 1).abs_diff(before.unwrap_or_default());
     }
     let written = each * seconds / LINE * LINE * u64::from(replicas);
-    let taken_mb_per_second = written as f64 / 1e6 / slowest.as_secs_f64();
+    let ingested_mb_per_second = written as f64 / 1e6 / slowest.as_secs_f64();
     let (shim_peak_mib, agent_peak_mib) = peaks(&cluster)?;
     let goal_mb_per_second = 0.95 * rate as f64;
     Ok(Logs {
         name: "logs",
         measures: "output of many replicas on one node",
         replicas,
-        wanted_mb_per_second: rate as f64,
-        taken_mb_per_second,
+        offered_mb_per_second: rate as f64,
+        ingested_mb_per_second,
         lost_lines,
         kept_lines,
         shim_peak_mib,
         agent_peak_mib,
         goal_mb_per_second,
-        met: taken_mb_per_second >= goal_mb_per_second && lost_lines == 0,
+        met: ingested_mb_per_second >= goal_mb_per_second && lost_lines == 0,
         machine: Machine::this(),
     })
 }
@@ -162,7 +162,7 @@ fn peaks(cluster: &DevCluster) -> Result<(f64, f64), Failure> {
 fn peak_mib(process: &Path) -> Result<f64, Failure> {
     let status = fs::read_to_string(process.join("status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));
-    Ok(line.ok_or("a process does not say how much memory it has had")?.parse::<f64>()? / 1024.0)
+    Ok(line.ok_or("cannot read the peak memory of a process")?.parse::<f64>()? / 1024.0)
 }
 
 /// Writes numbered lines at a given rate, and then the time that it took. If the pipe is full, it waits.
@@ -183,7 +183,7 @@ pub(crate) fn write(writer: WriterArguments) -> Result<(), Failure> {
     let took = began.elapsed().as_millis();
     writeln!(out, "took {took}")?;
     out.flush()?;
-    // The replica goes on, so that its supervisor can be looked at.
+    // Keep the replica running, so that its supervisor can be measured.
     std::thread::sleep(Duration::from_secs(3600));
     Ok(())
 }

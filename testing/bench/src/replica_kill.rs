@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 use icefield_api::{ReplicaState, Status};
 
 use crate::dev_cluster::{DevCluster, all_healthy, kill};
-use crate::figure::Times;
+use crate::statistics::Times;
 use crate::{Common, Failure};
 
 /// Measures the time from `kill -9` of a replica until it is healthy again. The replicas are killed in turn.
@@ -24,7 +24,7 @@ pub(crate) async fn measure(common: &Common, runs: usize) -> Result<Times, Failu
         kill(before)?;
         cluster.until(again).await?;
         times.push(began.elapsed());
-        // A replica that ends twice within two seconds is restarted with a backoff, which this figure does not measure.
+        // A replica that exits twice within two seconds is restarted with a backoff, which this benchmark does not measure.
         tokio::time::sleep(Duration::from_millis(700)).await;
     }
     let measures = "kill -9 of a replica until the status shows it healthy with another process";

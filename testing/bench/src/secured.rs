@@ -10,7 +10,7 @@ use crate::server_group::{reserve_addresses, resident_kib};
 use crate::{Common, Failure};
 
 /// A server with TLS and the agents of its cluster. They are stopped when this value is dropped.
-pub(crate) struct Secured {
+pub(crate) struct SecureCluster {
     binary: PathBuf,
     server: Child,
     agents: Vec<Child>,
@@ -19,7 +19,7 @@ pub(crate) struct Secured {
     home: tempfile::TempDir,
 }
 
-impl Secured {
+impl SecureCluster {
     /// Starts a server, with `open_files` as its limit of open files if that is given.
     pub(crate) async fn start(common: &Common, open_files: Option<u32>) -> Result<Self, Failure> {
         let binary = binary(common)?;
@@ -77,7 +77,7 @@ impl Secured {
 
     /// Starts the agent of a node, and returns the address of the agent's own API.
     pub(crate) fn agent(&mut self, node: &str) -> Result<String, Failure> {
-        let join = self.run(&["join-token", "create", "--node", node])?;
+        let join = self.run(&["auth", "join-token", "create", "--node", node])?;
         let listen = reserve_addresses(1)?.remove(0);
         let mut command = Command::new(&self.binary);
         command.args(["agent", "--node", node, "--address", "127.0.0.1", "--listen", &listen, "--no-peers"]);
@@ -95,7 +95,7 @@ impl Secured {
         Ok(())
     }
 
-    /// Starts the server's git endpoint with SSH at `address`. Returns the process ids of the server and of the endpoint.
+    /// Starts the server's git endpoint with SSH at `address`. Returns the PIDs of the server and of the endpoint.
     pub(crate) fn git_endpoint(&mut self, address: &str) -> Result<[u32; 2], Failure> {
         let mut command = Command::new(&self.binary);
         command
@@ -116,7 +116,7 @@ impl Secured {
     pub(crate) fn write(&self, name: &str, text: &str) -> Result<String, Failure> {
         let path = self.home.path().join(name);
         std::fs::write(&path, text)?;
-        Ok(path.to_str().ok_or("the temporary directory has a strange name")?.to_owned())
+        Ok(path.to_str().ok_or("the path of the temporary directory is not UTF-8")?.to_owned())
     }
 
     pub(crate) fn ended(&mut self) -> bool {
@@ -130,10 +130,10 @@ impl Secured {
     }
 }
 
-impl Drop for Secured {
+impl Drop for SecureCluster {
     fn drop(&mut self) {
         for agent in &mut self.agents {
-            // An agent that gets SIGINT stops its replicas before it ends.
+            // On SIGINT, an agent stops its replicas before it exits.
             let process = rustix::process::Pid::from_child(agent);
             let _ = rustix::process::kill_process(process, rustix::process::Signal::INT);
             let _ = agent.wait();
@@ -144,7 +144,7 @@ impl Drop for Secured {
     }
 }
 
-/// Starts a process that ends when this one does.
+/// Starts a process that exits together with this one.
 fn spawn(mut command: impl std::borrow::BorrowMut<Command>) -> Result<Child, Failure> {
     let command = command.borrow_mut();
     command.args(["--die-with-parent", &std::process::id().to_string()]);

@@ -43,7 +43,7 @@ pub(crate) struct ServerGroup {
 }
 
 impl ServerGroup {
-    /// Starts the servers and waits until one leads.
+    /// Starts the servers, and waits for a leader.
     pub(crate) async fn start(common: &Common) -> Result<Self, Failure> {
         Self::start_with(common, &[]).await
     }
@@ -80,7 +80,7 @@ impl ServerGroup {
     pub(crate) async fn leader(&self) -> Result<String, Failure> {
         let status = self.client.status(None, Duration::ZERO).await?;
         let leads = |server: &&icefield_api::ServerStatus| server.leader;
-        let leader = status.servers.iter().find(leads).ok_or("no server leads")?;
+        let leader = status.servers.iter().find(leads).ok_or("no leader was elected")?;
         Ok(leader.api.trim_start_matches("http://").to_owned())
     }
 
@@ -89,12 +89,12 @@ impl ServerGroup {
         self.home.path().join("token")
     }
 
-    /// Returns the number of servers that have ended.
+    /// Returns the number of servers that have exited.
     pub(crate) fn ended(&mut self) -> usize {
         self.servers.iter_mut().filter_map(|server| server.try_wait().ok().flatten()).count()
     }
 
-    /// Returns the servers' process ids.
+    /// Returns the servers' PIDs.
     pub(crate) fn pids(&self) -> Vec<u32> {
         self.servers.iter().map(Child::id).collect()
     }
@@ -128,5 +128,5 @@ pub(crate) fn resident_kib(pid: u32) -> Result<u64, Failure> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let number = line.and_then(|line| line.trim().strip_suffix(" kB")?.trim().parse().ok());
-    number.ok_or_else(|| format!("/proc/{pid}/status does not say what memory it takes").into())
+    number.ok_or_else(|| format!("cannot read the resident memory from /proc/{pid}/status").into())
 }

@@ -27,8 +27,8 @@ impl Hosts {
     /// # Errors
     /// This process may not create network namespaces, or the program `ip` is missing.
     pub fn new(count: u16) -> io::Result<Self> {
-        static MADE: AtomicU32 = AtomicU32::new(0);
-        let prefix = format!("icf{}-{}-", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
+        static CREATED: AtomicU32 = AtomicU32::new(0);
+        let prefix = format!("icf{}-{}-", std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed));
         let mut hosts = Self { prefix, addresses: BTreeMap::new(), last: 0 };
         ip(&["netns", "add", &hosts.name(0)])?;
         hosts.within(0, &["ip", "link", "add", "br0", "type", "bridge"])?;
@@ -143,7 +143,7 @@ impl Hosts {
         self.within(to, &["nft", &rules])
     }
 
-    /// Cuts a host off from all others, in both directions.
+    /// Partitions a host from all others, in both directions.
     ///
     /// # Errors
     /// The kernel refuses it.
@@ -155,7 +155,7 @@ impl Hosts {
         Ok(())
     }
 
-    /// Undoes all cuts.
+    /// Heals all partitions.
     ///
     /// # Errors
     /// The kernel refuses it.
@@ -194,7 +194,7 @@ impl Drop for Hosts {
     }
 }
 
-/// Returns the name of the bridge's end of a host's cable.
+/// Returns the name of the bridge port of a host.
 fn port(host: u16) -> String {
     format!("port{host}")
 }

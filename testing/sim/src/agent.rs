@@ -21,7 +21,7 @@ use crate::run::Setup;
 use crate::server::{Reply, Server};
 use crate::system::SystemView;
 
-/// A simulated agent with its machine. It carries out its node's generations, reports the state of its replicas, and
+/// A simulated agent with its machine. It executes its node's generations, reports the state of its replicas, and
 /// stops its singletons if it cannot renew its lease.
 #[derive(Debug)]
 pub(crate) struct Agent {
@@ -35,11 +35,11 @@ pub(crate) struct Agent {
 
 impl Agent {
     /// The time from one heartbeat to the next.
-    const EVERY: Duration = Duration::from_millis(250);
+    const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
     /// The timeout of a request.
     const REQUEST_TIMEOUT: Duration = Duration::from_millis(375);
-    /// The pause before another server is asked.
-    const PAUSE: Duration = Duration::from_millis(20);
+    /// The delay before trying another server.
+    const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
     /// Creates the agent of a machine that has no work yet.
     pub(crate) fn new(node: Name, site: Site, named: Vec<String>, setup: Setup) -> Self {
@@ -83,19 +83,19 @@ impl Agent {
                             Some(other) => leader = Some(other),
                             None => current = any(&mut rng),
                         }
-                        sleep_until(sent + Self::PAUSE).await;
+                        sleep_until(sent + Self::RETRY_INTERVAL).await;
                         continue;
                     }
                     Err(_) => {
                         let known = self.servers().urls();
                         let next = known.iter().position(|url| *url == current).map_or(0, |at| at + 1);
                         current = known[next % known.len()].clone();
-                        sleep_until(sent + Self::PAUSE).await;
+                        sleep_until(sent + Self::RETRY_INTERVAL).await;
                         continue;
                     }
                 }
             }
-            sleep_until(sent + Self::EVERY).await;
+            sleep_until(sent + Self::HEARTBEAT_INTERVAL).await;
         }
     }
 
@@ -137,14 +137,14 @@ impl Agent {
             process.pass(may_fenced || !process.is_singleton, now);
         }
         let Machine { disk, generation, processes, .. } = machine;
-        if let Some(Generation { plan, .. }) = generation {
+        if let Some(Generation { config: plan, .. }) = generation {
             let running =
                 processes.iter().filter(|(_, process)| process.is_there()).map(|(replica, _)| replica.clone());
             hub.check(volumes::NAME, disk.write(plan, running, &mut hub.volumes()));
             disk.sync(plan, &mut hub.volumes(), now);
         }
-        let inventory = disk.inventory(generation.as_ref().map(|generation| &generation.plan));
-        let copies = generation.as_ref().map(|generation| disk.failed_copies(&generation.plan)).unwrap_or_default();
+        let inventory = disk.inventory(generation.as_ref().map(|generation| &generation.config));
+        let copies = generation.as_ref().map(|generation| disk.failed_copies(&generation.config)).unwrap_or_default();
         let address: Host = format!("{}.example", self.node).parse().expect("a host name");
         Some(Heartbeat {
             clock: None,
@@ -163,7 +163,7 @@ impl Agent {
             disk: None,
             foreign_ports: Vec::new(),
             killed: Vec::new(),
-            ended_logs: Vec::new(),
+            archived_logs: Vec::new(),
             boot: None,
             directory: None,
             copies,
@@ -181,7 +181,7 @@ impl Agent {
     /// another node already has.
     async fn handle_reply(&self, hub: &Arc<Hub>, server: &str, sent: Instant, reply: Reply) {
         if self.machine().agent == AgentState::Ended {
-            // The agent has ended, but the supervisors of its singletons still use the lease of its last heartbeat.
+            // The agent has exited, but the supervisors of its singletons still use the lease of its last heartbeat.
             let mut machine = self.machine();
             if let Some(fence) = reply.fence
                 && machine.is_up()
@@ -225,7 +225,7 @@ impl Agent {
     fn apply(&self, hub: &Hub, generation: Generation) {
         let mut machine = self.machine();
         if machine.is_up() && generation.number > machine.number() {
-            hub.trace.note(format!("{} takes up generation {}", self.node, generation.number));
+            hub.trace.note(format!("{} applies generation {}", self.node, generation.number));
             machine.generation = Some(generation);
             machine.apply_generation(hub.trace.elapsed());
         }
@@ -246,7 +246,7 @@ impl Agent {
         }
     }
 
-    /// Lets the agent end after its next heartbeat, or starts another agent that takes over.
+    /// Lets the agent exit after its next heartbeat, or starts another agent that takes over.
     pub(crate) fn set_ending(&self, ending: bool) {
         let mut machine = self.machine();
         machine.agent = if ending { AgentState::Ending } else { AgentState::Running };
@@ -256,7 +256,7 @@ impl Agent {
         }
     }
 
-    /// Makes the present step of the system's activation fail.
+    /// Makes the current step of the system's activation fail.
     pub(crate) fn break_down(&self, now: u64) {
         self.machine().system.break_down(now);
     }

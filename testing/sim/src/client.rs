@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use crate::declare::{BASES, SECRETS, SERVICES, SpecVariant, name, node_name, skeleton};
 use crate::history::History;
-use crate::hub::{Hub, NoAnswer};
+use crate::hub::{Hub, NoResponse};
 use crate::network::Site;
 use crate::rng::Rng;
 use crate::server::{Rejection, Server};
@@ -51,9 +51,9 @@ impl Client {
     /// The timeout of a request.
     const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
     /// The number of servers that are tried for one write.
-    const TRIES: usize = 6;
-    /// The pause before the next server is tried.
-    const PAUSE: Duration = Duration::from_millis(50);
+    const MAX_ATTEMPTS: usize = 6;
+    /// The delay before trying the next server.
+    const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
     /// Performs random actions until `over` is true.
     pub(crate) async fn run(mut self, over: Arc<AtomicBool>) {
@@ -89,23 +89,23 @@ impl Client {
     pub(crate) async fn settle(mut self) {
         // Earlier requests without a response may still take effect until a newer command is committed.
         while !self.change_node(0, NodeAction::Uncordon).await {
-            sleep(Self::PAUSE).await;
+            sleep(Self::RETRY_INTERVAL).await;
         }
         while !self.set_secrets().await {
-            sleep(Self::PAUSE).await;
+            sleep(Self::RETRY_INTERVAL).await;
         }
         for node in 0..self.nodes {
             while !self.change_node(node, NodeAction::Uncordon).await {
-                sleep(Self::PAUSE).await;
+                sleep(Self::RETRY_INTERVAL).await;
             }
         }
         loop {
-            // Each attempt needs another spec, because a spec that was refused once must never come into force.
+            // Each attempt needs a different spec, because a spec that was rejected once must never be applied.
             let spec = self.last_spec();
             if self.apply(spec).await {
                 return;
             }
-            sleep(Self::PAUSE).await;
+            sleep(Self::RETRY_INTERVAL).await;
         }
     }
 
@@ -137,7 +137,7 @@ impl Client {
             self.write(&Command::Secret { at: Timestamp::EPOCH, step }).await;
             return false;
         }
-        let ids = SECRETS.map(|secret| secret.parse::<SecretId>().expect("it is written here, and as a name is to be"));
+        let ids = SECRETS.map(|secret| secret.parse::<SecretId>().expect("hard-coded names are valid"));
         for id in &ids {
             if state.secrets.newest(id).is_none_or(|(_, version)| version.sealed.value.ends_with("bad")) {
                 self.set(id.clone(), "").await;
@@ -152,7 +152,7 @@ impl Client {
     async fn rotate(&mut self) {
         let bad = if self.rng.chance(200) { "bad" } else { "" };
         let secret = SECRETS[self.rng.below(SECRETS.len())];
-        self.set(secret.parse().expect("it is written here, and as a name is to be"), bad).await;
+        self.set(secret.parse().expect("hard-coded names are valid"), bad).await;
     }
 
     async fn set(&mut self, id: SecretId, bad: &str) {
@@ -199,7 +199,7 @@ impl Client {
         variant.0.spec(self.nodes)
     }
 
-    /// Applies a spec. Returns true if it is certainly in force.
+    /// Applies a spec. Returns true if it is certainly applied.
     async fn apply(&mut self, spec: Spec) -> bool {
         let revision = spec.revision();
         let floor = self.history.propose(&spec);
@@ -214,7 +214,7 @@ impl Client {
             }
             WriteResult::Done(Applied::Unchanged(_), _) => true,
             WriteResult::Done(other, _) => {
-                self.hub.fail("specs are taken", format!("{other:?}"));
+                self.hub.fail("specs are accepted", format!("{other:?}"));
                 false
             }
             WriteResult::Refused => {
@@ -246,7 +246,7 @@ impl Client {
         let all = [
             RolloutAction::Pause,
             RolloutAction::Resume,
-            RolloutAction::Confirm,
+            RolloutAction::Promote,
             RolloutAction::Undo,
             RolloutAction::Retry,
             RolloutAction::Restart,
@@ -275,8 +275,7 @@ impl Client {
         }
     }
 
-    /// Moves the volumes of the store to a random node, or cancels their move. Deletes those that were left behind, which
-    /// could stand in the way of later moves.
+    /// Moves the volumes of the store to a random node, or cancels their move. Deletes orphaned ones, which could block later moves.
     async fn move_volumes(&mut self) {
         let handle = async |server: Arc<Server>| server.read().await;
         let Ok(Ok(state)) = self.hub.request(self.site, &self.current, Self::REQUEST_TIMEOUT, handle).await else {
@@ -321,7 +320,7 @@ impl Client {
     /// Sends a command to one server after the other, as long as none can have applied it. The command gets the time of
     /// the server's clock.
     async fn write(&mut self, command: &Command) -> WriteResult {
-        for _ in 0..Self::TRIES {
+        for _ in 0..Self::MAX_ATTEMPTS {
             let command = command.clone();
             let handle = async move |server: Arc<Server>| {
                 let at = server.clock.now();
@@ -334,18 +333,18 @@ impl Client {
                     return WriteResult::Unknown;
                 }
                 Ok((Err(refusal), _)) => self.turn(Some(&refusal)),
-                Err(NoAnswer::Refused) => self.turn(None),
-                Err(NoAnswer::Lost) => {
+                Err(NoResponse::Refused) => self.turn(None),
+                Err(NoResponse::Lost) => {
                     self.turn(None);
                     return WriteResult::Unknown;
                 }
             }
-            sleep(Self::PAUSE).await;
+            sleep(Self::RETRY_INTERVAL).await;
         }
         WriteResult::Refused
     }
 
-    /// Chooses the server for the next request: the leader that the refusal names, or a random running one.
+    /// Chooses the server for the next request: the leader that the rejection names, or a random running one.
     fn turn(&mut self, refusal: Option<&Rejection>) {
         if let Some(leader) = refusal.and_then(|refusal| refusal.leader.clone()) {
             self.current = leader;

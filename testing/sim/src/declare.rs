@@ -25,7 +25,7 @@ pub(crate) struct SpecVariant {
     /// The versions of the bases' systems.
     systems: [String; 2],
     /// True if canaries wait for a confirmation.
-    confirms: bool,
+    promotes: bool,
     /// The versions of the secrets that two of the services use, once the secrets are set.
     secrets: Option<[SecretVersion; 2]>,
 }
@@ -35,7 +35,7 @@ impl SpecVariant {
     pub(crate) fn first() -> Self {
         let versions = std::array::from_fn(|_| "v0".to_owned());
         let systems = std::array::from_fn(|_| "v0".to_owned());
-        Self { number: 0, replicas: [2, 1, 2], versions, systems, confirms: false, secrets: None }
+        Self { number: 0, replicas: [2, 1, 2], versions, systems, promotes: false, secrets: None }
     }
 
     /// Makes a random change, and takes a new number.
@@ -49,7 +49,7 @@ impl SpecVariant {
                 let service = rng.below(self.versions.len());
                 self.versions[service] = format!("v{number}{bad}");
             }
-            4 => self.confirms = rng.chance(500),
+            4 => self.promotes = rng.chance(500),
             5..7 => {
                 let bad = ["", "", "", "bad", "stuck", "gone"][rng.below(6)];
                 self.systems[rng.below(BASES.len())] = format!("v{number}{bad}");
@@ -71,7 +71,7 @@ impl SpecVariant {
         self.replicas[0] = self.replicas[0].min(nodes as u32 - 1);
         self.versions = std::array::from_fn(|_| format!("v{number}"));
         self.systems = std::array::from_fn(|_| format!("v{number}"));
-        self.confirms = false;
+        self.promotes = false;
     }
 
     /// Returns the spec for a cluster with this many nodes.
@@ -97,19 +97,19 @@ impl SpecVariant {
         services[0].1.update.max_surge = 1;
         let hold = Wait::Hold(Millis::new(400));
         services[1].1.update.kind = Strategy::BlueGreen { wait: hold, keep: Millis::new(600) };
-        let wait = if self.confirms { Wait::Confirm } else { hold };
+        let wait = if self.promotes { Wait::Promotion } else { hold };
         services[4].1.update.kind = Strategy::Canary { share: Share::Count(1), wait };
         services[4].1.after = vec![Dependency::Service(name("store"))];
         services[0].1.rules.spread = vec![Spread { max: Some(1), ..Spread::over("node") }];
         services[0].1.unit.ports.insert(name("http"), Port::Dynamic);
         services[1].1.rules.require.insert("disk".into(), Condition::one_of(["ssd"]));
-        // These two must never get an extra replica, although the language would ask for one.
+        // These two must never get an extra replica, although the language would request one.
         services[2].1.update.prefer_surge = true;
         services[3].1.update.prefer_surge = true;
         services[2].1.unit.singleton = true;
         services[3].1.unit.volumes.insert(name("data"), Volume::default());
         // An attempt that is lost with its node counts as a retry, and nodes are lost often here.
-        let mut job = Job { retries: 50, pause: Millis::new(200), ..Job::new(unit(&self.versions[5], 500)) };
+        let mut job = Job { retries: 50, backoff: Millis::new(200), ..Job::new(unit(&self.versions[5], 500)) };
         if let Some(versions) = self.secrets {
             for ((secret, service), version) in SECRETS.iter().zip([1, 3]).zip(versions) {
                 let unit = &mut services[service].1.unit;
@@ -133,7 +133,7 @@ impl SpecVariant {
 impl SpecVariant {
     fn bases(&self) -> [Base; 2] {
         let hold = Wait::Hold(Millis::new(300));
-        // Rollouts of services restart replicas meanwhile, and a node can prove itself only between those restarts.
+        // Rollouts of services restart replicas meanwhile, and a node can become ready only between those restarts.
         let update = Update { healthy_for: Millis::new(400), deadline: Millis::new(6_000), ..Base::default().update() };
         let tried = Strategy::Canary { share: Share::Count(1), wait: hold };
         let switched = Update { kind: tried, max_unavailable: 2, ..update.clone() };
@@ -166,7 +166,7 @@ pub(crate) fn node_name(at: usize) -> Name {
 pub(crate) fn system(version: &str) -> StorePath {
     let digits: String = version.chars().filter(char::is_ascii_digit).collect();
     let path = format!("/nix/store/{digits:0>32}-nixos-system-{version}");
-    StorePath::new(&path).expect("it is written here, and as a path is to be")
+    StorePath::new(&path).expect("hard-coded paths are valid")
 }
 
 /// Returns the revision of a spec without the versions of its secrets, which servers fill in.
@@ -191,7 +191,7 @@ pub(crate) fn with_versions(spec: &Spec, versions: [SecretVersion; 2]) -> Spec {
 
 /// Converts a constant of this crate to a name.
 pub(crate) fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N {
-    text.parse().expect("it is written here, and as a name is to be")
+    text.parse().expect("hard-coded names are valid")
 }
 
 pub(crate) fn unit(version: &str, cpu: u64) -> Unit {

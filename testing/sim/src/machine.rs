@@ -22,7 +22,7 @@ pub(crate) struct Machine {
     pub(crate) processes: BTreeMap<ReplicaId, Process>,
     /// The volumes on its disk.
     pub(crate) disk: Disk,
-    /// The end of the lease for singletons.
+    /// The expiry of the singleton lease.
     pub(crate) fence: Option<Instant>,
     pub(crate) system: System,
     pub(crate) contact: Contact,
@@ -32,16 +32,16 @@ pub(crate) struct Machine {
     pub(crate) restarted: Option<Vec<ReplicaId>>,
 }
 
-/// The state of an agent, which may end while its machine keeps running.
+/// The state of an agent, which may exit while its machine keeps running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AgentState {
     Running,
-    /// It will end after its next heartbeat, which announces this.
+    /// It exits after announcing this in its next heartbeat.
     Ending,
     Ended,
 }
 
-/// The time for which one server has answered all heartbeats, in milliseconds since the start of the run.
+/// The span in which one server has acknowledged all heartbeats, in milliseconds since the start of the run.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Contact {
     pub(crate) server: usize,
@@ -92,7 +92,7 @@ impl Machine {
         }
     }
 
-    /// Advances the machine's system to the present time.
+    /// Advances the machine's system to the current time.
     pub(crate) fn pass_system(&mut self, now: u64) {
         let healthy = self.processes.iter().filter(|(_, process)| process.is_healthy());
         let healthy: BTreeSet<ReplicaId> = healthy.map(|(replica, _)| replica.clone()).collect();
@@ -109,7 +109,7 @@ impl Machine {
 
     /// True if its generation names secrets that it does not have.
     pub(crate) fn lacks_secrets(&self) -> bool {
-        let units = self.generation.iter().flat_map(|generation| generation.plan.units.values());
+        let units = self.generation.iter().flat_map(|generation| generation.config.units.values());
         let mut named = units.flat_map(|planned| planned.unit.secrets.values());
         named.any(|number| !self.secrets.contains_key(number))
     }
@@ -117,7 +117,7 @@ impl Machine {
     /// Applies its generation: starts new replicas, stops removed ones, and replaces those with another revision. A
     /// replica whose secrets are missing has to wait.
     pub(crate) fn apply_generation(&mut self, now: u64) {
-        let Some(Generation { plan, .. }) = &self.generation else { return };
+        let Some(Generation { config: plan, .. }) = &self.generation else { return };
         let is_sent = |replica: &ReplicaId| plan.sends.values().any(|send| send.replica == *replica);
         self.processes.retain(|replica, process| {
             let is_of =
@@ -140,10 +140,10 @@ impl Machine {
 }
 
 impl Contact {
-    /// The longest time between two answers that still counts as uninterrupted, in milliseconds.
+    /// The longest time between two responses that still counts as uninterrupted, in milliseconds.
     const GAP: u64 = 700;
 
-    /// Records that `server` has answered at `now`.
+    /// Records that `server` has responded at `now`.
     pub(crate) fn extend(&mut self, server: usize, now: u64) {
         if self.server != server || now.saturating_sub(self.until) > Self::GAP {
             self.since = now;

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::rng::Rng;
 
-/// A place on the network. The servers come first, then the agents, then the clients.
+/// A host on the simulated network. The servers come first, then the agents, then the clients.
 pub(crate) type Site = usize;
 
 /// The network between all sites.
@@ -90,7 +90,7 @@ impl Network {
     }
 
     /// Lets messages from one site to another through again.
-    pub(crate) fn mend(&self, from: Site, to: Site) {
+    pub(crate) fn heal(&self, from: Site, to: Site) {
         self.lock().cut.remove(&(from, to));
     }
 

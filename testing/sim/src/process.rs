@@ -6,10 +6,10 @@ use icefield_spec::{Millis, Revision, SecretVersion, Unit};
 
 /// The time from a process's start until it is healthy, in milliseconds.
 const WARM_UP: u64 = 250;
-/// The time from the start to the end of a version that crashes, in milliseconds.
+/// The time until a crashing version exits, in milliseconds.
 const CRASH_AFTER: u64 = 150;
-/// The time from the end of a process to its next start, in milliseconds.
-const PAUSE: u64 = 300;
+/// The delay between an exit and the restart, in milliseconds.
+const RESTART_BACKOFF: u64 = 300;
 /// The run time of a process that runs once, in milliseconds.
 const RUN: u64 = 600;
 
@@ -100,7 +100,7 @@ impl Process {
             return;
         }
         match self.state {
-            ReplicaState::Failed if may && age >= PAUSE => {
+            ReplicaState::Failed if may && age >= RESTART_BACKOFF => {
                 self.restarts += 1;
                 self.turn(ReplicaState::Starting, now);
             }
@@ -139,7 +139,7 @@ impl Process {
             since: Millis::new(now.saturating_sub(self.since)),
             restarts: self.restarts,
             message: (self.state == ReplicaState::Failed || self.restarts > 0).then(|| "exit status 1".into()),
-            memory_kills: 0,
+            oom_kills: 0,
             crash_loop: false,
             oversized_volume: None,
             exit: self.exit,

@@ -31,7 +31,7 @@ const STEP: u64 = 250;
 /// A replica has run without some of its writes, or does not run again once all faults are over. The text ends with the faults.
 pub fn run(seed: u64) -> Result<Vec<&'static str>, String> {
     let mut fleet = RestoreRun::new(Rng::new(seed, "restores"));
-    let Err(error) = fleet.endure() else { return Ok(fleet.faults) };
+    let Err(error) = fleet.run_faults() else { return Ok(fleet.faults) };
     let volumes = fleet.state.volumes.iter().map(|(owner, record)| format!("{owner}: {record:?}\n"));
     Err(format!("seed {seed}: {error}\n{}{:?}", volumes.collect::<String>(), fleet.faults))
 }
@@ -75,7 +75,7 @@ impl RestoreRun {
         }
     }
 
-    fn endure(&mut self) -> Result<(), String> {
+    fn run_faults(&mut self) -> Result<(), String> {
         self.apply(Spec { services: BTreeMap::new(), ..spec("v1", "data", 2) });
         self.pass(4)?;
         self.backups.push(self.state.clone());
@@ -114,7 +114,7 @@ impl RestoreRun {
         Err("the database does not run again".into())
     }
 
-    /// Causes a random fault, and returns its name if it was not refused.
+    /// Causes a random fault, and returns its name if it was not rejected.
     fn fault(&mut self) -> Option<&'static str> {
         let at = self.time();
         let node = node_name(self.rng.below(NODES));
@@ -173,7 +173,7 @@ impl RestoreRun {
         // The generations of a restored cluster follow from the time, which must pass those of the last restore.
         self.now += 24 * 3_600_000;
         self.state = self.backups[self.rng.below(self.backups.len())].clone();
-        self.state.begin_anew("s1", self.time());
+        self.state.reset_after_restore("s1", self.time());
         self.seen = Observations::new(self.time());
         self.reconciler = Reconciler::new();
         self.shared.deletions.clear();
@@ -248,7 +248,7 @@ impl RestoreRun {
     }
 
     fn propose(&mut self, command: Command) -> bool {
-        !matches!(self.state.apply(self.state.version.next(), command), Applied::Refused(_))
+        !matches!(self.state.apply(self.state.version.next(), command), Applied::Rejected(_))
     }
 
     const fn time(&self) -> Timestamp {
@@ -258,7 +258,7 @@ impl RestoreRun {
 
 impl Host {
     fn running(&self) -> impl Iterator<Item = &ReplicaId> {
-        let plans = self.generation.iter().map(|generation| &generation.plan);
+        let plans = self.generation.iter().map(|generation| &generation.config);
         plans.flat_map(|plan| plan.replicas.keys().filter(|replica| self.disk.is_ready(plan, replica)))
     }
 
@@ -269,7 +269,7 @@ impl Host {
     }
 
     fn work(&mut self, shared: &mut SharedVolumes, now: u64) -> Result<(), String> {
-        let Some(Generation { plan, .. }) = &self.generation else { return Ok(()) };
+        let Some(Generation { config: plan, .. }) = &self.generation else { return Ok(()) };
         if self.unmounted.is_none() {
             self.disk.sync(plan, shared, now);
         }
@@ -279,14 +279,14 @@ impl Host {
     fn receive(&mut self, offered: Option<Generation>) {
         let is_newer = |offered: &Generation| self.generation.as_ref().is_none_or(|own| own.number < offered.number);
         let Some(mut offered) = offered.filter(is_newer) else { return };
-        if offered.plan.recovering {
-            offered.plan.keep_stateful_replicas(self.generation.as_ref().map(|own| &own.plan));
+        if offered.config.recovering {
+            offered.config.keep_stateful_replicas(self.generation.as_ref().map(|own| &own.config));
         }
         self.generation = Some(offered);
     }
 
     fn heartbeat(&self, now: u64) -> Heartbeat {
-        let plan = self.generation.as_ref().map(|generation| &generation.plan);
+        let plan = self.generation.as_ref().map(|generation| &generation.config);
         let report = |replica: &ReplicaId| {
             let planned = &plan?.replicas[replica];
             Some(ReplicaReport {
@@ -298,7 +298,7 @@ impl Host {
                 since: Millis::new(60_000),
                 restarts: 0,
                 message: None,
-                memory_kills: 0,
+                oom_kills: 0,
                 crash_loop: false,
                 oversized_volume: None,
                 exit: None,

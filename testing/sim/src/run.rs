@@ -22,7 +22,7 @@ use crate::server::server_name;
 use crate::world::World;
 
 /// The time between two checks of the invariants.
-const LOOK: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The time in which the cluster must converge after the last fault.
 const BOUND: Duration = Duration::from_secs(60);
@@ -32,9 +32,9 @@ const BOUND: Duration = Duration::from_secs(60);
 pub struct Setup {
     /// True if disks really sync the data that they report as synced.
     pub honest_disks: bool,
-    /// True if a server confirms that it still leads before it answers a read.
+    /// True if a server confirms its leadership before it serves a read.
     pub confirmed_reads: bool,
-    /// True if servers wait until the leases of singletons that they have promised to a node are over.
+    /// True if servers wait for the singleton leases that they have granted to expire.
     pub kept_promises: bool,
     /// True if agents report the real progress of their node's system. Otherwise they report success as soon as they
     /// begin.
@@ -64,7 +64,7 @@ impl Default for Setup {
 /// If the async runtime cannot be created.
 pub fn run(seed: u64, setup: Setup) -> Outcome {
     seed_elections(seed);
-    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime is made");
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("the runtime starts");
     let outcome = catch_unwind(AssertUnwindSafe(|| runtime.block_on(simulate(seed, setup))));
     outcome.unwrap_or_else(|_| Outcome::panicked(seed))
 }
@@ -149,12 +149,12 @@ impl Watch<'_> {
         let until = bound.map(|bound| Instant::now() + bound);
         while !tasks.iter().all(JoinHandle::is_finished) && self.step().await {
             if until.is_some_and(|until| until <= Instant::now()) {
-                self.world.hub.fail(convergence::NAME, "the servers agree on nothing");
+                self.world.hub.fail(convergence::NAME, "the servers commit nothing");
             }
         }
         for task in tasks {
             if task.is_finished() && task.await.is_err() {
-                self.world.hub.fail("the simulation runs", "a part of it has panicked");
+                self.world.hub.fail("the simulation runs", "a task panicked");
             }
         }
     }
@@ -172,8 +172,8 @@ impl Watch<'_> {
 
     /// Lets a moment pass. Returns true if all invariants still hold.
     async fn step(&mut self) -> bool {
-        sleep(LOOK).await;
-        self.observer.look(self.world, self.history).await;
+        sleep(CHECK_INTERVAL).await;
+        self.observer.observe(self.world, self.history).await;
         self.world.hub.failure().is_none()
     }
 }

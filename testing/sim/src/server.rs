@@ -11,7 +11,7 @@ use icefield_cluster::{Applied, Command, State, view};
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_raft::{Disk, Group, GroupConfig, Leader, Member, MembershipError, Message, ProposeError, Start, Timings};
 use icefield_secrets::SealedClusterKey;
-use icefield_server::roster::{Members, PeerReports, Search, stay_known};
+use icefield_server::members::{Members, PeerReports, Search, announce_address};
 use icefield_server::{Clock, LeaderState};
 use icefield_spec::{Name, Revision, SecretVersion, Timestamp};
 use parking_lot::Mutex;
@@ -64,11 +64,11 @@ pub(crate) struct Reply {
     pub(crate) fence: Option<Duration>,
     /// The revision of its list of servers.
     pub(crate) servers: Revision,
-    /// The number of the server that answers.
+    /// The number of the responding server.
     pub(crate) server: usize,
 }
 
-/// The reason why a server did not carry out a request.
+/// The reason why a server did not execute a request.
 #[derive(Debug, Clone)]
 pub(crate) struct Rejection {
     pub(crate) error: ProposeError,
@@ -99,13 +99,13 @@ impl Server {
         let failing = Arc::clone(hub);
         tasks.spawn(async move {
             let reason = watched.failed().await;
-            failing.fail("servers go on", format!("{} has stopped by itself: {reason}", watched.name()));
+            failing.fail("servers keep running", format!("{} stopped unexpectedly: {reason}", watched.name()));
         });
         let watched = Arc::clone(&group);
         let leaving = Arc::clone(hub);
         tasks.spawn(async move {
             watched.removed().await;
-            leaving.trace.note(format!("{} was removed and ends", watched.name()));
+            leaving.trace.note(format!("{} was removed and exits", watched.name()));
             leaving.set_incarnation(number, 0);
             if let Some(server) = leaving.set_server(number, None) {
                 server.end();
@@ -113,7 +113,7 @@ impl Server {
         });
         let requester = Requester { hub: Arc::clone(hub), site: number };
         let api = hub.address(number);
-        tasks.spawn(stay_known(Arc::clone(&group), api.clone(), {
+        tasks.spawn(announce_address(Arc::clone(&group), api.clone(), {
             let requester = requester.clone();
             move |others| {
                 let requester = requester.clone();
@@ -125,7 +125,7 @@ impl Server {
                         let api = api.clone();
                         async move { server.change(server.group.relocate(&name, &api).await) }
                     };
-                    let reply = requester.ask_leader(&others, handle).await.ok_or("no leader answers")?;
+                    let reply = requester.ask_leader(&others, handle).await.ok_or("no leader is reachable")?;
                     reply.map_err(|error| error.to_string())
                 }
             }
@@ -145,11 +145,11 @@ impl Server {
         tokio::spawn(async move { group.shutdown().await });
     }
 
-    /// Answers a Raft message of the server `from`, if this server knows it as a member of the group. There are no
-    /// certificates here, so there is no key to compare.
+    /// Handles a Raft RPC from the server `from`, if it is a known member. The simulation has no certificates, so there is no key to
+    /// compare.
     pub(crate) async fn answer(&self, from: &Name, message: &Message, body: Bytes) -> Result<Bytes, String> {
-        if !self.peer_reports.may_speak(&self.group, from, Timestamp::EPOCH, None).await {
-            return Err("this is for the servers of the group alone".into());
+        if !self.peer_reports.accepts_peer(&self.group, from, Timestamp::EPOCH, None).await {
+            return Err("restricted to members of the Raft group".into());
         }
         let answer = self.group.answer(message.rpc, &message.group, &message.to.name, body).await;
         answer.map(Bytes::from).map_err(|error| error.to_string())
@@ -179,7 +179,7 @@ impl Server {
         Ok(admitted.map(|number| (number, self.group.group_name().to_owned())))
     }
 
-    /// Returns the result of a membership change, or a refusal if another server leads.
+    /// Returns the result of a membership change, or a rejection if another server is the leader.
     pub(crate) fn change<T>(
         &self,
         changed: Result<T, MembershipError>,
@@ -200,8 +200,8 @@ impl Server {
         Ok(Reply { generation, fence, servers: self.roster().await.revision, server: self.number })
     }
 
-    /// Returns the time for which a node that was just heard of may run its singletons. If `kept_promises` is false,
-    /// this is much longer than the server will wait.
+    /// Returns the singleton lease for a node that has just sent a heartbeat. If `kept_promises` is false, this is much longer than the
+    /// server will wait.
     async fn promise(&self, node: &Name) -> Option<Duration> {
         let fence = self.leading.promise(node).await.ok()?.fence;
         let more = if self.setup.kept_promises { 1 } else { 100 };
@@ -213,14 +213,14 @@ impl Server {
         Ok(self.read().await?.offered_plan(node))
     }
 
-    /// Returns the values of the secrets that a node's plan names, by version number. They are not encrypted here.
+    /// Returns the values of the secrets in a node's config, by version. They are not encrypted here.
     pub(crate) async fn secrets(&self, node: &Name) -> Result<BTreeMap<SecretVersion, String>, Rejection> {
         let state = self.read().await?;
         let given = view::secrets_of(&state, node).into_iter();
         Ok(given.map(|(number, (_, version))| (number, version.sealed.value.clone())).collect())
     }
 
-    /// Returns the present state, by a linearizable read.
+    /// Returns the current state, by a linearizable read.
     pub(crate) async fn read(&self) -> Result<Arc<State>, Rejection> {
         self.state(self.setup.confirmed_reads).await
     }
@@ -238,7 +238,7 @@ impl Server {
         self.group.propose(command.clone()).await.map_err(|error| self.refusal(error))
     }
 
-    /// True if this server believes that it leads.
+    /// True if this server believes that it is the leader.
     pub(crate) fn leads(&self) -> bool {
         matches!(*self.group.leader().borrow(), Leader::Me(_))
     }
@@ -246,7 +246,7 @@ impl Server {
     fn refusal(&self, error: ProposeError) -> Rejection {
         let leader = match &*self.group.leader().borrow() {
             Leader::Other(member) => Some(member.api.clone()),
-            Leader::Me(_) | Leader::Nobody => None,
+            Leader::Me(_) | Leader::Unknown => None,
         };
         Rejection { error, leader }
     }

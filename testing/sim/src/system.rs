@@ -18,7 +18,7 @@ const CONTACT: u64 = 1_000;
 /// The number of power losses after which a switch that is not confirmed yet is undone.
 const TRIES: u32 = 3;
 
-/// The NixOS system of a machine, which is changed to the wanted one or back. Its state survives on the machine's disk.
+/// The NixOS system of a machine, which is changed to the desired one or back. Its state survives on the machine's disk.
 ///
 /// The system's name decides the result: one that ends with "stuck" is never fetched completely, one with "gone" does
 /// not exist, and one with "bad" never becomes healthy.
@@ -44,13 +44,13 @@ pub(crate) struct System {
 /// The state of a machine's system, as tests of the invariants see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SystemView {
-    /// True if the machine has begun to switch, and has neither confirmed the new system nor gone back yet.
+    /// True if the machine has begun to switch, and has neither confirmed the new system nor rolled back yet.
     pub(crate) is_changing: bool,
     /// True if the last request is finished, with success or without.
     pub(crate) is_settled: bool,
-    /// True if the machine runs the requested system and has proved itself with it.
+    /// True if the machine runs the requested system and has become ready.
     pub(crate) is_active: bool,
-    /// The time of the last request that it has taken up.
+    /// The time of the last request that it has applied.
     pub(crate) asked: Timestamp,
     pub(crate) running: StorePath,
 }
@@ -83,8 +83,8 @@ impl System {
         }
     }
 
-    /// Advances the system to the time `now`. `healthy` has the healthy replicas, and `heard` is the time of the last
-    /// answer from a server.
+    /// Advances the system to the time `now`. `healthy` has the healthy replicas, and `heard` is the time of the last response from a
+    /// server.
     pub(crate) fn pass(
         &mut self,
         newest: Option<&Generation>,
@@ -92,8 +92,8 @@ impl System {
         heard: u64,
         now: u64,
     ) -> Power {
-        if let Some((newest, wanted)) = newest.and_then(|newest| Some((newest, newest.plan.nixos.as_ref()?))) {
-            self.take_up(wanted, newest.number, now);
+        if let Some((newest, wanted)) = newest.and_then(|newest| Some((newest, newest.config.nixos.as_ref()?))) {
+            self.apply_request(wanted, newest.number, now);
         }
         let Some(wanted) = self.wanted.clone() else { return Power::Stays };
         let is = |word: &str| wanted.path.as_str().ends_with(word);
@@ -116,16 +116,16 @@ impl System {
                 let in_contact = heard >= self.since && now.saturating_sub(heard) <= CONTACT;
                 // Replicas that have been moved to another node say nothing about this one.
                 let is_planned =
-                    |replica: &&ReplicaId| newest.is_some_and(|one| one.plan.replicas.contains_key(*replica));
+                    |replica: &&ReplicaId| newest.is_some_and(|one| one.config.replicas.contains_key(*replica));
                 let serves = self.served.iter().filter(is_planned).all(|replica| healthy.contains(replica));
-                let does_well = in_contact && !is("bad") && serves;
-                self.well = if does_well { self.well.or(Some(now)) } else { None };
+                let is_healthy = in_contact && !is("bad") && serves;
+                self.well = if is_healthy { self.well.or(Some(now)) } else { None };
                 if self.well.is_some_and(|well| now.saturating_sub(well) >= wanted.healthy_for.get()) {
                     self.end(SystemState::Active, "", now);
                 } else if now >= self.deadline {
                     let unwell = self.served.iter().find(|replica| is_planned(replica) && !healthy.contains(*replica));
-                    let unwell = unwell.map_or(String::new(), |replica| format!(": {replica} does not do well"));
-                    self.go_back(&format!("not confirmed in time{unwell}"), now);
+                    let unwell = unwell.map_or(String::new(), |replica| format!(": {replica} is unhealthy"));
+                    self.roll_back(&format!("not confirmed in time{unwell}"), now);
                 }
             }
             SystemState::RollingBack if age >= SWITCH => {
@@ -138,15 +138,15 @@ impl System {
         Power::Stays
     }
 
-    /// Takes up a request. If the last change is not confirmed yet, it is undone first.
-    fn take_up(&mut self, wanted: &PlannedSystem, generation: GenerationNumber, now: u64) {
+    /// Applies a request. An unconfirmed earlier switch is rolled back first.
+    fn apply_request(&mut self, wanted: &PlannedSystem, generation: GenerationNumber, now: u64) {
         if let Some(current) = self.wanted.as_mut().filter(|current| current.asked == wanted.asked) {
             current.clone_from(wanted);
             return;
         }
         match self.state {
             SystemState::Switching | SystemState::Confirming => {
-                return self.go_back("another system was asked for", now);
+                return self.roll_back("another system was requested", now);
             }
             SystemState::Rebooting | SystemState::RollingBack => return,
             _ => {}
@@ -164,7 +164,7 @@ impl System {
         self.well = None;
         match self.state {
             SystemState::Switching | SystemState::Confirming if self.tries >= TRIES => {
-                self.go_back("the machine was restarted too often before it was confirmed", now);
+                self.roll_back("the machine was restarted too often before it was confirmed", now);
             }
             SystemState::Rebooting => self.since = now.saturating_sub(RESTART),
             _ => self.since = now,
@@ -172,11 +172,11 @@ impl System {
         self.deadline = now + self.wanted.as_ref().map_or(0, |wanted| wanted.confirm.get());
     }
 
-    /// Makes the present step fail.
+    /// Makes the current step fail.
     pub(crate) fn break_down(&mut self, now: u64) {
         match self.state {
             SystemState::Fetching | SystemState::NeedsReboot => self.end(SystemState::Failed, "it broke", now),
-            SystemState::Switching | SystemState::Confirming => self.go_back("it broke", now),
+            SystemState::Switching | SystemState::Confirming => self.roll_back("it broke", now),
             _ => {}
         }
     }
@@ -228,7 +228,7 @@ impl System {
         self.turn(SystemState::Confirming, now);
     }
 
-    fn go_back(&mut self, reason: &str, now: u64) {
+    fn roll_back(&mut self, reason: &str, now: u64) {
         self.message = reason.to_owned();
         self.turn(SystemState::RollingBack, now);
     }
@@ -248,13 +248,13 @@ impl System {
 mod tests {
     use std::collections::BTreeMap;
 
-    use icefield_plan::{NodePlan, PLAN_SCHEMA};
+    use icefield_plan::{NodeConfig, NODE_CONFIG_SCHEMA};
     use icefield_spec::Millis;
 
     use super::*;
 
     /// Returns the final state of a system with this name, the changes of power on the way, and the time that it took.
-    fn fate(version: &str, reboot: bool) -> (SystemState, Vec<Power>, u64) {
+    fn outcome(version: &str, reboot: bool) -> (SystemState, Vec<Power>, u64) {
         let mut system = System::new(true);
         let mut powers = Vec::new();
         let wanted = PlannedSystem {
@@ -266,8 +266,8 @@ mod tests {
             confirm: Millis::new(3_000),
             health: None,
         };
-        let plan = NodePlan {
-            schema: PLAN_SCHEMA,
+        let plan = NodeConfig {
+            schema: NODE_CONFIG_SCHEMA,
             cluster: declare::name("sim"),
             node: declare::name("n1"),
             address: String::new(),
@@ -299,11 +299,11 @@ mod tests {
 
     #[test]
     fn what_becomes_of_a_system_follows_from_its_name() {
-        assert_eq!(fate("v1", false), (SystemState::Active, vec![], 850));
-        assert_eq!(fate("v1", true).0, SystemState::Active);
-        assert_eq!(fate("v1", true).1, [Power::GoesDown, Power::ComesBack]);
-        assert_eq!(fate("v1bad", false).0, SystemState::RolledBack);
-        assert_eq!(fate("v1gone", false).0, SystemState::Failed);
-        assert_eq!(fate("v1stuck", false).0, SystemState::Fetching);
+        assert_eq!(outcome("v1", false), (SystemState::Active, vec![], 850));
+        assert_eq!(outcome("v1", true).0, SystemState::Active);
+        assert_eq!(outcome("v1", true).1, [Power::GoesDown, Power::ComesBack]);
+        assert_eq!(outcome("v1bad", false).0, SystemState::RolledBack);
+        assert_eq!(outcome("v1gone", false).0, SystemState::Failed);
+        assert_eq!(outcome("v1stuck", false).0, SystemState::Fetching);
     }
 }

@@ -26,7 +26,7 @@ builtins.mapAttrs (_: unit: unit.serviceConfig.ExecStart) config.systemd.service
 /// The last host, on which the commands run.
 const OPERATOR: u16 = 5;
 
-/// A machine. All its processes end with it.
+/// A simulated machine. Dropping it kills all its processes.
 struct KubernetesMachine(Child);
 
 impl Drop for KubernetesMachine {
@@ -107,7 +107,7 @@ fn workers_register_under_the_names_of_their_seeds() {
     environment.write("icefield.star", &format!("{file}{lured}"));
     environment.ok(["compile", "--target", "nix", "--out", "out"]);
     let seed = |pool| ["machine", "seed", pool, "--file", ".", "--out", "seeds"];
-    assert!(environment.run(seed("workers")).stderr.contains("the control plane's seed comes first"));
+    assert!(environment.run(seed("workers")).stderr.contains("create the control plane's seed first"));
     environment.ok(seed("control"));
     environment.ok(seed("workers"));
     let read = |node: &str| fs::read_to_string(environment.path(&format!("seeds/{node}/seed.json"))).unwrap();
@@ -115,12 +115,12 @@ fn workers_register_under_the_names_of_their_seeds() {
     assert!(read("workers-2").len() < 2_000 && worker["kubernetes"].get("control-plane").is_none());
     output(environment.command().args(seed("lured")).env("ICEFIELD_SECRET_T", worker["token"].as_str().unwrap()));
 
-    // The worker is there before its control plane.
+    // The worker boots before its control plane.
     let _worker = boot(&environment, (&hosts, 2), programs, "workers-2");
     let _control = boot(&environment, (&hosts, 1), programs, "control-1");
     until_logged(&environment, "control-1", "exit code 6");
     let _lured = boot(&environment, (&hosts, 3), programs, "lured-1");
-    until_logged(&environment, "workers-2", "this machine is workers-2 of Kubernetes");
+    until_logged(&environment, "workers-2", "this machine is Kubernetes node workers-2");
     until_logged(&environment, "lured-1", "none of the public keys");
 
     // kubeadm is done when the kubelet has its certificate, which is a moment before it registers.
@@ -130,10 +130,10 @@ fn workers_register_under_the_names_of_their_seeds() {
     assert_eq!([&control["metadata"]["name"], &worker["metadata"]["name"]], ["control-1", "workers-2"]);
     assert_eq!([&worker["metadata"]["labels"]["pool"], &worker["metadata"]["labels"]["disk"]], ["workers", "ssd"]);
     assert!(worker["status"]["nodeInfo"]["containerRuntimeVersion"].as_str().unwrap().starts_with("containerd://"));
-    a_later_worker_from_a_cloud_comes_and_goes(&environment, &hosts, programs, &file);
+    a_cloud_worker_is_added_and_removed_later(&environment, &hosts, programs, &file);
 }
 
-fn a_later_worker_from_a_cloud_comes_and_goes(
+fn a_cloud_worker_is_added_and_removed_later(
     environment: &TestEnvironment,
     hosts: &Hosts,
     programs: &Path,

@@ -19,21 +19,21 @@ def system(name, state = "fine", **more):
 system("spread", replicas = 4, spread = [spread("zone")])
 system("daemon", daemon = True)
 system("rolling", "new" if step >= 1 else "old", replicas = 2)
-system("switch", "new" if step >= 1 else "old", replicas = 2, update = blue_green(keep = "1s"))
+system("switch", "new" if step >= 1 else "old", replicas = 2, update = blue_green(scale_down_delay = "1s"))
 system("scaled", replicas = 3 if step >= 1 else 2)
 system("ruled", require = {"tier": "any"} if step >= 1 else {})
 if step == 0:
     system("removed")
 system("faulty", "broken" if step == 2 else "fine", replicas = 2, update = rolling(deadline = "8s" if step == 2 else "1m"))
-system("canary", "new" if step >= 3 else "old", replicas = 3, update = canary(confirm = True))
+system("canary", "new" if step >= 3 else "old", replicas = 3, update = canary(manual_promotion = True))
 "#;
 
 const RUN: &str = "#!/bin/sh\ntest \"$STATE\" != broken && exec sleep 100000\n";
 
-/// A healthy replica: something that a new process does not share with it, and its node.
+/// A healthy replica: an ID that changes when it restarts, and its node.
 type Replica = (String, String);
 
-/// The things that are done differently on each platform.
+/// The platform-specific operations.
 trait Cluster {
     /// Runs a command, and returns its exit code.
     fn run(&self, command: &str) -> i32;
@@ -79,7 +79,7 @@ impl Cluster for KubernetesLab {
     }
 
     fn lose_node(&self, node: &str) {
-        // Kubernetes evicts the pods of a silent node by such a taint, too, but only after five minutes.
+        // Kubernetes also evicts pods from an unreachable node with such a taint, but only after five minutes.
         let taints = json!([{ "key": "lost", "effect": "NoExecute" }]);
         self.api.ok("PATCH", &format!("/api/v1/nodes/{node}"), &json!({ "spec": { "taints": taints } }));
     }
@@ -122,7 +122,7 @@ fn observe(cluster: &impl Cluster) -> Observations {
     let before = cluster.replicas("canary");
     let code = apply(3);
     seen.push(("a canary that waits for a person", format!("exit code {code}; {}", change(&before, "canary"))));
-    assert_eq!([cluster.run("rollout confirm canary"), apply(3)], [0, 0]);
+    assert_eq!([cluster.run("rollout promote canary"), apply(3)], [0, 0]);
     seen.push(("the same, confirmed", change(&before, "canary")));
 
     let before = cluster.replicas("spread");
@@ -149,7 +149,7 @@ fn declare(environment: &TestEnvironment) {
 }
 
 #[test]
-fn kills_and_updates_end_alike() {
+fn kills_and_updates_have_the_same_outcome_on_both_platforms() {
     let lab = KubernetesLab::start(&[("n1", "a", "any"), ("n2", "a", "any"), ("n3", "b", "any")]);
     let environment = TestEnvironment::new();
     [&environment, &lab.environment].into_iter().for_each(declare);

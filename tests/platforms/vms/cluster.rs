@@ -39,14 +39,14 @@ impl Cluster {
         cluster
     }
 
-    /// Makes a guest a node by `icefield install`.
+    /// Joins a guest to the cluster with `icefield install`.
     pub(crate) fn join(&self, guest: &Guest, node: &str) {
         self.join_as(guest, node, "root");
     }
 
     /// Like [`join`](Self::join), with an agent that runs as this user of the guest.
     pub(crate) fn join_as(&self, guest: &Guest, node: &str, user: &str) {
-        let token = self.environment.ok(["join-token", "create", "--node", node]);
+        let token = self.environment.ok(["auth", "join-token", "create", "--node", node]);
         let address = guest.address();
         let url = &self.url;
         let token = token.trim();

@@ -53,7 +53,7 @@ fn an_image_in_qemu_conforms() {
     let mut node = node(51);
     node.join(&[]);
     let run = format!("container(archive(\"image.tar\"), {COMMAND}, isolation = \"vm\")");
-    conform(&mut node, &Subject { run: &run, memory: 160, reports_end: true, has_limits: true });
+    conform(&mut node, &Subject { run: &run, memory: 160, reports_exit: true, has_limits: true });
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn a_kernel_with_a_root_in_qemu_conforms() {
     let mut node = node(52);
     node.join(&[]);
     let run = "microvm(kernel = \"kernel\", initrd = \"initrd\", root = directory(\"root\"))";
-    conform(&mut node, &Subject { run, memory: 160, reports_end: false, has_limits: false });
+    conform(&mut node, &Subject { run, memory: 160, reports_exit: false, has_limits: false });
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_kernel_with_a_root_in_firecracker_conforms() {
     let has_firecracker = Command::new("firecracker").arg("--version").output().is_ok();
     if has_firecracker && fs::File::options().read(true).write(true).open("/dev/kvm").is_ok() {
         environment.set("ICEFIELD_NO_KVM", "0");
-        // Firecracker has no power to cut, and ends when its guest restarts.
+        // Firecracker does not support power-off; it exits when its guest reboots.
         write_busybox_root(&environment.path("root"), &INIT.replace("poweroff", "reboot"));
     } else {
         // The users of services may not be able to reach the target directory.
@@ -84,12 +84,12 @@ fn a_kernel_with_a_root_in_firecracker_conforms() {
     node.open_tun();
     node.join(&[]);
     let run = "microvm(kernel = \"vmlinux\", initrd = \"initrd\", root = directory(\"root\"), vmm = \"firecracker\")";
-    conform(&mut node, &Subject { run, memory: 160, reports_end: false, has_limits: false });
+    conform(&mut node, &Subject { run, memory: 160, reports_exit: false, has_limits: false });
 }
 
 const FAILURES: &str = r#"
 def one(name, run):
-    service(name, run = run, memory = "160MiB", restart = restart(pause = "1h", max_pause = "1h"), update = rolling(deadline = "1h"))
+    service(name, run = run, memory = "160MiB", restart = restart(backoff = "1h", max_backoff = "1h"), update = rolling(deadline = "1h"))
 one("garbage", microvm(kernel = "image.tar", initrd = "initrd"))
 one("panic", microvm(kernel = "kernel", root = "image.tar"))
 one("silent", microvm(kernel = "kernel", initrd = "initrd", root = directory("root"), ready = "never", boot_timeout = "1s"))
@@ -100,13 +100,13 @@ service("twin", replicas = 2, memory = "160MiB", update = rolling(deadline = "1h
 "#;
 
 #[test]
-fn guests_that_do_not_boot_say_why_and_those_from_a_snapshot_differ() {
+fn boot_failures_are_explained_and_snapshot_clones_are_unique() {
     let mut node = node(54);
     node.join(&[]);
     node.declare(FAILURES);
     node.apply(&[]);
     node.says("garbage", "the virtual machine has failed: qemu");
-    node.says("panic", "the guest's kernel has panicked: VFS: Unable to mount root");
+    node.says("panic", "guest kernel panic: VFS: Unable to mount root");
     node.says("silent", "the guest is not ready after 1s (\"never\" on its console)");
     node.says("missing", "cannot execute nope");
     let lines = |replica: &str| {
@@ -122,10 +122,10 @@ fn guests_that_do_not_boot_say_why_and_those_from_a_snapshot_differ() {
     assert!(now.abs_diff(first[2].parse().unwrap()) < 300, "{first:?}");
     node.declare("");
     node.apply(&[]);
-    node.await_nothing_left();
+    node.wait_for_cleanup();
 }
 
-/// Plays the function of nixpkgs that evaluates modules. Its system is a script from the store, and it only parses Icefield's module.
+/// A stub of nixpkgs' `eval-config.nix`. Its system is a script from the store, and it only parses Icefield's module.
 const EVAL_CONFIG: &str = r#"{ system, modules, ... }:
 let
   make = name: script: derivation { inherit name system; builder = "/bin/sh"; args = [ "-c" "PATH=/usr/bin:/bin; ${script}" ]; };
@@ -193,9 +193,9 @@ fn the_mixed_example_serves_from_each_kind_and_heals_it() {
     let _cluster = DevCluster::running_already(&environment);
     let said = environment.ok(["dev".as_ref(), example("mixed").as_os_str(), "--detach".as_ref()]);
     for line in [
-        "closure is left out: it needs Nix",
-        "container is left out: it needs Podman",
-        "machine is left out: it needs Podman, QEMU",
+        "closure is skipped: it needs Nix",
+        "container is skipped: it needs Podman",
+        "machine is skipped: it needs Podman, QEMU",
     ] {
         assert!(said.contains(line), "{said}");
     }

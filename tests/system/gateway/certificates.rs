@@ -3,7 +3,7 @@ use std::process::{Child, Command, Stdio};
 
 use icefield_lab::require;
 
-use super::{Entrance, declare};
+use super::{Ingress, declare};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, kill};
 
@@ -22,14 +22,14 @@ fn self_signed(environment: &TestEnvironment, name: &str, subject: &str) -> Stri
 fn a_certificate_from_a_secret_is_replaced_without_a_restart() {
     require::programs(&["curl", "openssl"]);
     let environment = TestEnvironment::new();
-    let declaration = r#"gateway("public", http = dynamic(), https = dynamic(), tls = secret("site"), routes = [route("a.test", to = "web")])"#;
-    let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
-    let gateways = Entrance::all(&cluster, "public");
-    let cause = "it has no certificate as PEM";
+    let starlark = r#"gateway("public", http = dynamic(), https = dynamic(), tls = secret("site"), routes = [route("a.test", to = "web")])"#;
+    let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
+    let gateways = Ingress::all(&cluster, "public");
+    let cause = "no PEM certificate found";
     wait_for("the condition", || environment.ok(["status"]).contains(cause));
     for name in ["first", "second"] {
         let certificate = self_signed(&environment, name, "DNS:a.test");
-        let is_served = |gateway: &Entrance| gateway.curl("https://a.test/", &["--cacert", &certificate]).status == 200;
+        let is_served = |gateway: &Ingress| gateway.curl("https://a.test/", &["--cacert", &certificate]).status == 200;
         assert!(!gateways.iter().any(is_served));
         let both =
             ["crt", "key"].map(|end| std::fs::read_to_string(environment.path(&format!("{name}.{end}"))).unwrap());
@@ -47,10 +47,10 @@ fn a_certificate_from_a_secret_is_replaced_without_a_restart() {
     let file = environment.write("both", &mismatched.concat());
     let refused = environment.run(["secret", "set", "site", "--file", file.to_str().unwrap()]);
     assert!(
-        refused.code == Some(1) && refused.stderr.contains("does not belong to its first certificate"),
+        refused.code == Some(1) && refused.stderr.contains("does not match the first certificate"),
         "{refused:#?}"
     );
-    assert_eq!(Entrance::of(&cluster, "public").replica["pid"], gateways[0].replica["pid"]);
+    assert_eq!(Ingress::of(&cluster, "public").replica["pid"], gateways[0].replica["pid"]);
     cluster.stop();
 }
 
@@ -70,7 +70,7 @@ impl Drop for Running {
     }
 }
 
-/// Uses Pebble, the CA that Let's Encrypt makes for tests. It checks all challenges for real.
+/// Uses Pebble, the test CA of Let's Encrypt, which really validates all challenges.
 #[test]
 fn certificates_are_ordered_by_all_challenges_shared_and_renewed() {
     require::programs(&["pebble", "curl"]);
@@ -109,7 +109,7 @@ exec curl -qsf --noproxy '*' -d "{{\"host\": \"$2\", \"value\": \"$3\"}}" http:/
     environment.set("PATH", format!("{}:{}", environment.path("bin").display(), std::env::var("PATH").unwrap()));
     environment.set("NIX_SSL_CERT_FILE", own);
 
-    let declaration = format!(
+    let starlark = format!(
         r#"def site(name, host, challenge, http = dynamic(), https = dynamic()):
     tls = acme("ops@example.com", challenge = challenge, directory = "https://127.0.0.1:{acme}/dir")
     gateway(name, routes = [route(host, to = "web")], tls = tls, http = http, https = https)
@@ -118,16 +118,16 @@ site("by-tls", "two.localhost", "tls-alpn", https = {https})
 site("by-dns", "*.three.test", command(["set-record"]))
 site("elsewhere", "four.test", "http")"#
     );
-    let cluster = DevCluster::start(&environment, &declare(&environment, &declaration), None);
+    let cluster = DevCluster::start(&environment, &declare(&environment, &starlark), None);
     let events = || environment.ok(["events", "--kind", "trust"]);
     for (name, host) in [("by-http", "one.localhost"), ("by-tls", "two.localhost"), ("by-dns", "www.three.test")] {
-        let gateways = Entrance::all(&cluster, name);
+        let gateways = Ingress::all(&cluster, name);
         assert_eq!(gateways.len(), 2);
         let is_served =
-            |gateway: &Entrance| gateway.curl(&format!("https://{host}/"), &["--cacert", &root]).status == 200;
+            |gateway: &Ingress| gateway.curl(&format!("https://{host}/"), &["--cacert", &root]).status == 200;
         wait_for(host, || {
             assert!(
-                events().lines().all(|line| !line.contains("no certificate") || line.contains("four.test")),
+                events().lines().all(|line| !line.contains("cannot obtain a certificate") || line.contains("four.test")),
                 "{}",
                 events()
             );
@@ -135,7 +135,7 @@ site("elsewhere", "four.test", "http")"#
         });
     }
     wait_for("the reason of the failure", || {
-        events().contains("no certificate for four.test; the next attempt is in 1 min: the authority says")
+        events().contains("cannot obtain a certificate for four.test, retrying in 1 min: the ACME server returned an error")
     });
 
     // The next leader renews them with the same account.

@@ -7,7 +7,7 @@ use icefield_lab::require;
 use serde_json::{Value, json};
 
 use super::routes::ROUTES;
-use super::{Entrance, declare, talk};
+use super::{Ingress, declare, talk};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment};
 
@@ -20,7 +20,7 @@ impl Drop for Running {
     }
 }
 
-/// The requests that both proxies must answer alike, each with the options of curl.
+/// Requests that both proxies must handle identically, each with its curl options.
 const REQUESTS: &[(&str, &[&str])] = &[
     (
         "http://a.test/x?y=1",
@@ -60,8 +60,8 @@ const REQUESTS: &[(&str, &[&str])] = &[
     ("http://a.test/mine/x", &["-H", "X-User: root", "-H", "X_User: root", "-b", "session=anna"]),
 ];
 
-/// Returns what a client and a service can see of a request, except the words of a proxy's own refusals.
-fn observe(proxy: &Entrance, url: &str, options: &[&str]) -> Value {
+/// Returns what the client and the upstream observe of a request, except the wording of a proxy's own errors.
+fn observe(proxy: &Ingress, url: &str, options: &[&str]) -> Value {
     let answer = proxy.curl(url, options);
     let is_refusal = answer.status >= 300 && !answer.body.contains("Back soon");
     let is_compared = |line: &&str| {
@@ -80,7 +80,7 @@ fn observe(proxy: &Entrance, url: &str, options: &[&str]) -> Value {
 }
 
 #[test]
-fn envoy_answers_like_the_own_proxy_and_follows_the_cluster() {
+fn envoy_matches_the_builtin_proxy_and_receives_updates() {
     require::programs(&["envoy", "curl"]);
     let environment = TestEnvironment::new();
     let routes = ROUTES.replace("http = dynamic(), https = dynamic()", "http = 7080, https = 7443");
@@ -109,12 +109,12 @@ fn envoy_answers_like_the_own_proxy_and_follows_the_cluster() {
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
 
     // Both have the same ports, at the addresses of two nodes.
-    let own = Entrance::of(&cluster, "public");
+    let own = Ingress::of(&cluster, "public");
     let inner =
         cluster.status()["nodes"].as_array().unwrap().iter().find(|node| node["name"] == "inner").unwrap()["address"]
             .clone();
-    let other = Entrance { address: inner.as_str().unwrap().into(), replica: own.replica.clone() };
-    let xds = ["xds", "public", "--address", &other.address, "--listen", &format!("{}:7800", other.address)];
+    let other = Ingress { address: inner.as_str().unwrap().into(), replica: own.replica.clone() };
+    let xds = ["cluster", "xds", "public", "--address", &other.address, "--listen", &format!("{}:7800", other.address)];
     environment.write("bootstrap.json", &environment.ok([&xds[..], &["--bootstrap"]].concat()));
     let server = Running(environment.command().args(xds).spawn().unwrap());
     let mut envoy =
@@ -145,7 +145,7 @@ fn envoy_answers_like_the_own_proxy_and_follows_the_cluster() {
     cluster.stop();
 }
 
-fn streams(envoy: &Entrance) {
+fn streams(envoy: &Ingress) {
     assert_eq!(talk(&mut envoy.websocket(), "hello\n", "\n"), "HELLO\n");
     for host in ["a.test:80:80", "a.test..", "u@a.test", "a%2etest", "a.test,b"] {
         let answer = talk(&mut envoy.connect("http"), &format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n"), "\r\n");

@@ -3,18 +3,18 @@ use std::net::TcpStream;
 
 use icefield_lab::require;
 
-use super::{Entrance, declare, talk};
+use super::{Ingress, declare, talk};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment};
 
 #[test]
-fn hostile_clients_and_services_harm_nobody() {
+fn malicious_clients_and_upstreams_do_not_affect_others() {
     require::programs(&["curl", "openssl"]);
     let environment = TestEnvironment::new();
-    let declaration = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), connections = 200, routes = [
+    let starlark = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), connections = 200, routes = [
     route("a.test", to = "web"), route("a.test/admin/*", to = "web", allow = [])])"#;
-    let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
-    let gateway = Entrance::of(&cluster, "public");
+    let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
+    let gateway = Ingress::of(&cluster, "public");
     let is_served = || gateway.curl("http://a.test/", &["--interface", "127.8.8.8"]).status == 200;
     wait_for("the service", is_served);
     let mut slow = gateway.connect("http");
@@ -24,7 +24,7 @@ fn hostile_clients_and_services_harm_nobody() {
     let flood = format!("GET / HTTP/1.1\r\nHost: a.test\r\n{}\r\n", "A: b\r\n".repeat(5_000));
     assert!(talk(&mut gateway.connect("http"), &flood, "\r\n").starts_with("HTTP/1.1 431"));
     assert_eq!(gateway.curl("http://a.test/garbage", &[]).status, 502);
-    // A service that agrees to another protocol than a WebSocket would get requests that no route has seen.
+    // An upstream that upgrades to a protocol other than WebSocket would get requests that bypass routing.
     assert_eq!(gateway.curl("http://a.test/socket", &["-H", "Connection: Upgrade", "-H", "Upgrade: h2c"]).status, 502);
     resets(&gateway);
     assert!(is_served());
@@ -34,7 +34,7 @@ fn hostile_clients_and_services_harm_nobody() {
     assert!(is_served(), "one client has crowded out the others");
     drop(crowd);
 
-    // It goes on sending, but never completes its head.
+    // Slowloris: the client keeps sending, but never completes its headers.
     let start = std::time::Instant::now();
     while slow.write_all(b"x").is_ok() {
         assert!(start.elapsed().as_secs() < 100, "a slow client is served for ever");
@@ -47,9 +47,9 @@ fn hostile_clients_and_services_harm_nobody() {
 fn clients_that_fill_the_memory_are_evicted_and_the_others_stay() {
     require::programs(&["curl", "openssl"]);
     let environment = TestEnvironment::new();
-    let declaration = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), memory = "60MiB", routes = [route("a.test", to = "web")])"#;
-    let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
-    let gateway = Entrance::of(&cluster, "public");
+    let starlark = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), memory = "60MiB", routes = [route("a.test", to = "web")])"#;
+    let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
+    let gateway = Ingress::of(&cluster, "public");
     wait_for("the service", || gateway.curl("http://a.test/", &[]).status == 200);
     let mut bystander = gateway.websocket();
     // Together, these unfinished heads are 60 MB. They stay until the first is cut off, because the gateway may be slow to read them.
@@ -65,19 +65,19 @@ try: held[0].recv(1)
 except ConnectionResetError: pass"#;
     assert!(std::process::Command::new("python3").args(["-c", flood, &gateway.at("http")]).status().unwrap().success());
     assert_eq!(talk(&mut bystander, "still here\n", "\n"), "STILL HERE\n");
-    wait_for("the warning", || environment.ok(["logs", "public"]).contains("are cut off, such as 127.8.8.9"));
+    wait_for("the warning", || environment.ok(["logs", "public"]).contains("use the most, such as 127.8.8.9"));
     drop(bystander);
     cluster.stop();
 }
 
 #[test]
-fn connections_that_a_replica_has_spoilt_fail_no_other_request() {
+fn poisoned_upstream_connections_fail_no_other_request() {
     require::programs(&["curl", "openssl"]);
     let environment = TestEnvironment::new();
-    let declaration =
+    let starlark =
         r#"gateway("public", on = {"role": "edge"}, http = dynamic(), routes = [route("a.test", to = "api")])"#;
-    let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
-    let gateway = Entrance::of(&cluster, "public");
+    let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
+    let gateway = Ingress::of(&cluster, "public");
     wait_for("the service", || gateway.curl("http://a.test/", &[]).status == 200);
 
     assert_eq!(gateway.curl("http://a.test/late-body", &["--head"]).status, 200);
@@ -99,7 +99,7 @@ fn connections_that_a_replica_has_spoilt_fail_no_other_request() {
     cluster.stop();
 }
 
-fn smuggling(gateway: &Entrance) {
+fn smuggling(gateway: &Ingress) {
     let hidden = "GET /admin/x HTTP/1.1\r\nHost: a.test\r\n\r\n";
     let length = hidden.len();
     for (lengths, body) in [
@@ -119,14 +119,14 @@ fn smuggling(gateway: &Entrance) {
             assert!(answers.starts_with("HTTP/1.1 ") && !answers.contains("/admin"), "{request}\n{answers}");
         }
     }
-    // A response to a hidden request would reach the next client on that connection.
+    // A response to a smuggled request would reach the next client on that connection.
     for _ in 0..10 {
         assert_eq!(gateway.curl("http://a.test/mine", &[]).seen()["path"], "/mine");
     }
 }
 
-/// Opens streams of HTTP/2 and resets each at once, until the gateway ends the connection.
-fn resets(gateway: &Entrance) {
+/// Rapid reset: opens HTTP/2 streams and resets each immediately, until the gateway closes the connection.
+fn resets(gateway: &Ingress) {
     let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
         [&[0, 0, payload.len() as u8, kind, flags], &stream.to_be_bytes()[..], payload].concat()
     };

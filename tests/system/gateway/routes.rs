@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use icefield_lab::require;
 
-use super::{Entrance, declare, talk};
+use super::{Ingress, declare, talk};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, example};
 
@@ -28,17 +28,17 @@ gateway("public", on = {"role": "edge"}, http = dynamic(), https = dynamic(), tl
 ])"#;
 
 #[test]
-fn requests_go_where_their_routes_lead() {
+fn requests_are_routed_to_the_matching_service() {
     require::programs(&["curl", "openssl"]);
     let environment = TestEnvironment::new();
     let cluster = DevCluster::start(&environment, &declare(&environment, ROUTES), None);
-    assert_eq!(Entrance::all(&cluster, "public").len(), 1);
-    let gateway = Entrance::of(&cluster, "public");
+    assert_eq!(Ingress::all(&cluster, "public").len(), 1);
+    let gateway = Ingress::of(&cluster, "public");
     wait_for("the services", || {
         ["http://a.test/", "http://a.test/api/"].iter().all(|url| gateway.curl(url, &[]).status == 200)
     });
     protocols(&gateway);
-    answers_of_its_own(&gateway);
+    direct_responses(&gateway);
     limits(&environment, &gateway);
     logins(&environment, &gateway);
     streams(&gateway);
@@ -50,7 +50,7 @@ fn requests_go_where_their_routes_lead() {
     cluster.stop();
 }
 
-fn protocols(gateway: &Entrance) {
+fn protocols(gateway: &Ingress) {
     for (scheme, option, version) in [
         ("http", "--http1.1", "http/1.1"),
         ("http", "--http2-prior-knowledge", "http/2"),
@@ -87,19 +87,19 @@ fn protocols(gateway: &Entrance) {
     assert_eq!(names.len(), 2);
 }
 
-fn answers_of_its_own(gateway: &Entrance) {
+fn direct_responses(gateway: &Ingress) {
     let moved = gateway.curl("http://www.a.test/x?y", &[]);
     assert!(moved.status == 301 && moved.head.contains("location: https://a.test/x?y"), "{moved:?}");
     let page = gateway.curl("http://off.test/", &[]);
     assert!(page.status == 503 && page.head.contains("text/html") && page.body == "<h1>Back soon</h1>", "{page:?}");
-    assert_eq!(gateway.curl("http://off.test/bare", &[]).body, "the service cannot be reached\n");
+    assert_eq!(gateway.curl("http://off.test/bare", &[]).body, "upstream unreachable\n");
     assert_eq!(gateway.curl("http://other.test/robots.txt", &[]).body, "Disallow: /");
     assert_eq!(gateway.curl("http://other.test/", &[]).status, 404);
     let head = gateway.curl("https://other.test/robots.txt", &["-kI", "--http2", "-w", "%{exitcode}"]);
     assert!(head.head.contains("content-length: 11") && head.body == "0", "{head:?}");
 }
 
-fn limits(environment: &TestEnvironment, gateway: &Entrance) {
+fn limits(environment: &TestEnvironment, gateway: &Ingress) {
     let status = |url: &str, options: &[&str]| gateway.curl(url, options).status;
     let large = "x".repeat(1_025);
     assert_eq!(status("http://a.test/api/", &["-d", &large[1..]]), 200);
@@ -120,7 +120,7 @@ fn limits(environment: &TestEnvironment, gateway: &Entrance) {
     assert_eq!(status("http://office.test/", &["--interface", "127.9.9.9", "-H", "X-Forwarded-For: 127.0.0.1"]), 403);
 }
 
-fn logins(environment: &TestEnvironment, gateway: &Entrance) {
+fn logins(environment: &TestEnvironment, gateway: &Ingress) {
     let admin = |login: &str| gateway.curl("http://a.test/admin/x", &["-u", login]);
     let users = environment.write("users", "anna:one\nben:two\n");
     environment.ok(["secret", "set", "staff", "--file", users.to_str().unwrap()]);
@@ -143,7 +143,7 @@ fn logins(environment: &TestEnvironment, gateway: &Entrance) {
     assert!(seen["headers"]["x-user"] == "anna" && seen["headers"]["x_user"].is_null() && seen["body"] == 3, "{seen}");
 }
 
-fn streams(gateway: &Entrance) {
+fn streams(gateway: &Ingress) {
     assert_eq!(talk(&mut gateway.websocket(), "hello\n", "\n"), "HELLO\n");
     let events = talk(
         &mut gateway.connect("http"),
@@ -164,15 +164,15 @@ fn streams(gateway: &Entrance) {
 }
 
 #[test]
-fn calls_of_grpc_keep_their_protocol_and_their_trailers() {
+fn grpc_calls_keep_their_protocol_and_trailers() {
     require::programs(&["nghttp", "/usr/sbin/nghttpd"]);
     let environment = TestEnvironment::new();
-    let declaration = r#"
+    let starlark = r#"
 service("rpc", run = exec(["/usr/sbin/nghttpd", "--no-tls", "--echo-upload", "--trailer=grpc-status: 0", "-a", "$ICEFIELD_ADDRESS", "$PORT_RPC"]),
     ports = {"rpc": dynamic()}, health = tcp("rpc"))
 gateway("public", http = dynamic(), https = dynamic(), tls = "self-signed", routes = [route("/*", to = "rpc")])"#;
-    let cluster = DevCluster::start(&environment, &declare(&environment, declaration), None);
-    let url = format!("https://{}/shop.Orders/Place", Entrance::of(&cluster, "public").at("https"));
+    let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
+    let url = format!("https://{}/shop.Orders/Place", Ingress::of(&cluster, "public").at("https"));
     let message = environment.write("message", &"an order ".repeat(100_000));
     let mut said = String::new();
     wait_for("an answer", || {
@@ -192,7 +192,7 @@ fn the_shop_is_reached_by_name_over_https() {
     let cluster = DevCluster::running_already(&environment);
     let said = environment.ok(["dev", example("shop").to_str().unwrap(), "--detach", "-D", "site=shop.example.com"]);
     assert!(said.contains("https://shop.example.com:8443/"), "{said}");
-    let gateway = Entrance::of(&cluster, "public");
+    let gateway = Ingress::of(&cluster, "public");
     wait_for("the shop", || gateway.curl("https://shop.example.com/", &["-k"]).body.contains("The Icefield Shop"));
     let plain = gateway.curl("http://shop.example.com/orders?a", &[]);
     assert!(
@@ -205,23 +205,23 @@ fn the_shop_is_reached_by_name_over_https() {
 }
 
 #[test]
-fn mistakes_in_routes_are_refused_by_check() {
+fn check_rejects_invalid_routes() {
     let environment = TestEnvironment::new();
     for (arguments, expected) in [
         (r#"[route("a.test", to = "wbe")]"#, "did you mean \"web\"?"),
         (r#"[route("a.test", to = "web:admin")]"#, "web has no port \"admin\""),
         (r#"[route("a.test", to = "g")]"#, "is a gateway"),
         (r#"[route("https://a.test", to = "web")]"#, "without https://"),
-        (r#"[route("a.test/a*", to = "web")]"#, "is not a path of a route"),
+        (r#"[route("a.test/a*", to = "web")]"#, "invalid route path"),
         (r#"[route("a.test/api/*", to = "web", strip = "/ap")]"#, "write strip = \"/api\""),
-        (r#"[route("a.test", to = "web"), route("A.test/*", to = "api")]"#, "a route for a.test/* already"),
-        (r#"[route("53/udp", to = "web", compress = True)]"#, "no options but allow and deny"),
-        (r#"[route("a.test", to = "web", allow = ["10.0.0.0/33"])]"#, "is not an address"),
-        (r#"[route("a.test", to = "web", request_headers = {"A": "b\r\nC: d"})]"#, "the header A must be"),
-        (r#"[route("a.test", to = "web", auth = basic_auth(secret("icefield-acme")))]"#, "belongs to the servers"),
-        (r#"[route("*.a.test", to = "web")], tls = acme("a@a.test")"#, "can only be had by DNS"),
+        (r#"[route("a.test", to = "web"), route("A.test/*", to = "api")]"#, "duplicate route for a.test/*"),
+        (r#"[route("53/udp", to = "web", compress = True)]"#, "only supports allow and deny"),
+        (r#"[route("a.test", to = "web", allow = ["10.0.0.0/33"])]"#, "expected an IP address"),
+        (r#"[route("a.test", to = "web", request_headers = {"A": "b\r\nC: d"})]"#, "header A must be"),
+        (r#"[route("a.test", to = "web", auth = basic_auth(secret("icefield-acme")))]"#, "reserved for the servers"),
+        (r#"[route("*.a.test", to = "web")], tls = acme("a@a.test")"#, "requires the DNS-01 challenge"),
         (r#"[route("a.test", to = redirect("https://"))]"#, "is not a URL"),
-        (r#"[route("a.test", to = "web", deny = ["::ffff:10.0.0.1"])]"#, "known by their IPv4 address"),
+        (r#"[route("a.test", to = "web", deny = ["::ffff:10.0.0.1"])]"#, "use the IPv4 address"),
         ("[]", "0 routes"),
     ] {
         let file = declare(&environment, &format!("gateway(\"g\", routes = {arguments})"));

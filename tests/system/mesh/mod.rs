@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, kill, request};
-use crate::system::gateway::{Entrance, StopOnDrop};
+use crate::system::gateway::{Ingress, StopOnDrop};
 
 /// Writes a file in which `web` and `other` on the node `n1` can call `api` and `db` on `n2`, and which has `more`.
 fn declare(environment: &TestEnvironment, more: &str) {
@@ -26,7 +26,7 @@ for name in ["web", "other"]:
 def backend(name, says, **more):
     service(name, run = exec(["python3", {backend:?}, says]), health = tcp("http"), require = {{"side": "serves"}}, tolerate = ["data"], **more)
 backend("api", var("says", default = "api"), replicas = 3, ports = {{"http": dynamic()}},
-    update = canary(traffic = 5, confirm = True, healthy_for = "0s"))
+    update = canary(traffic = 5, manual_promotion = True, healthy_for = "0s"))
 backend("db", "db", ports = {{"http": 7432}}, volumes = {{"data": volume()}})
 {more}
 "#
@@ -39,7 +39,7 @@ mesh(rules = var("rules", default = "enforce"), exclude = ["web", "other"])
 allow("web", to = "api", methods = ["GET", "POST"], paths = [var("path", default = "/v1/*")])
 allow("web", to = "db")"#;
 
-/// Has the caller at `address` make calls; see `caller.py`. Returns the status and the text of each response.
+/// Sends requests from the caller at `address`; see `caller.py`. Returns the status and the body of each response.
 fn calls(address: &str, order: &Value) -> Vec<(u16, String)> {
     serde_json::from_str(&request(&format!("http://{address}/"), "POST", &order.to_string()).1).unwrap()
 }
@@ -70,7 +70,7 @@ fn calls_follow_the_rules_and_the_weights_without_root() {
     let environment = TestEnvironment::new();
     declare(&environment, RULES);
     let cluster = DevCluster::start(&environment, &environment.path("icefield.star"), None);
-    let [web, other] = ["web", "other"].map(|name| Entrance::of(&cluster, name).at("orders"));
+    let [web, other] = ["web", "other"].map(|name| Ingress::of(&cluster, name).at("orders"));
     check_rules(&web, &other);
     wait_for("the events", || {
         let events = environment.ok(["events", "--kind", "mesh"]);
@@ -82,7 +82,7 @@ fn calls_follow_the_rules_and_the_weights_without_root() {
     assert!(seen.contains("192.0.2.1") && seen.contains("x-request-timeout-ms"), "{seen}");
 
     // Not even a request with a body is lost to a replica that was dead before it.
-    let victim = Entrance::of(&cluster, "api").replica["pid"].clone();
+    let victim = Ingress::of(&cluster, "api").replica["pid"].clone();
     kill(&victim);
     wait_for("its end", || !std::path::Path::new(&format!("/proc/{victim}")).exists());
     let orders = calls(&web, &json!({"to": "api", "method": "POST", "path": "/v1/a", "times": 30}));
@@ -95,7 +95,7 @@ fn calls_follow_the_rules_and_the_weights_without_root() {
     let hasty = json!({"to": "api", "path": "/slow", "headers": {"X-Request-Timeout-Ms": "100"}});
     assert_eq!(status(&other, hasty), 504);
 
-    // A rule that goes takes its WebSockets with it.
+    // Removing a rule closes its WebSockets.
     environment.ok(["apply", "--yes", "-D", "path=/socket"]);
     wait_for("the new rule", || status(&web, json!({"to": "api", "path": "/v1/a"})) == 403);
     std::thread::scope(|scope| {
@@ -117,7 +117,7 @@ fn calls_follow_the_rules_and_the_weights_without_root() {
 
     // Without the mesh, programs get the replicas' own addresses again, and keep running.
     let pids =
-        |name| Entrance::all(&cluster, name).into_iter().map(|one| one.replica["pid"].clone()).collect::<Vec<_>>();
+        |name| Ingress::all(&cluster, name).into_iter().map(|one| one.replica["pid"].clone()).collect::<Vec<_>>();
     let before: BTreeMap<_, _> = ["web", "db"].map(|name| (name, pids(name))).into();
     for more in ["", RULES] {
         // `icefield dev` applies it.
@@ -136,9 +136,9 @@ fn no_new_connection_fails_while_proxies_without_a_firewall_are_replaced() {
     let environment = TestEnvironment::new();
     declare(&environment, RULES);
     let cluster = DevCluster::start(&environment, &environment.path("icefield.star"), None);
-    let [web, other] = ["web", "other"].map(|name| Entrance::of(&cluster, name).at("orders"));
+    let [web, other] = ["web", "other"].map(|name| Ingress::of(&cluster, name).at("orders"));
     check_rules(&web, &other);
-    let proxies = Entrance::all(&cluster, "mesh");
+    let proxies = Ingress::all(&cluster, "mesh");
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..4 {
@@ -166,7 +166,7 @@ fn measured_traffic_counts_for_placement() {
     let caller = environment.path("caller.py");
     let more = format!(
         r#"mesh(locality = True)
-telemetry(every = "1s")
+telemetry(interval = "1s")
 for name in ["loud", "quiet"]:
     service(name, run = exec(["python3", {caller:?}]), ports = {{"orders": dynamic()}}, health = tcp("orders"), uses = ["api"],
         require = {{"side": "serves"}}, tolerate = ["data"])
@@ -174,7 +174,7 @@ for name in ["loud", "quiet"]:
     );
     declare(&environment, &more);
     let cluster = DevCluster::start(&environment, &environment.path("icefield.star"), None);
-    let [loud, quiet] = ["loud", "quiet"].map(|name| Entrance::of(&cluster, name).at("orders"));
+    let [loud, quiet] = ["loud", "quiet"].map(|name| Ingress::of(&cluster, name).at("orders"));
     let counts = |service| environment.ok(["explain", service]).contains("traffic with api");
     wait_for("the first call", || status(&quiet, json!({"to": "api"})) == 200);
     assert!(!counts("loud"));
@@ -201,10 +201,10 @@ allow("teller", to = "bank/vault", paths = ["/open"])"#
     );
     declare(&environment, &bank);
     let cluster = DevCluster::start(&environment, &environment.path("icefield.star"), None);
-    let teller = Entrance::of(&cluster, "teller").at("orders");
+    let teller = Ingress::of(&cluster, "teller").at("orders");
     wait_for("a call through the mesh", || status(&teller, json!({"to": "bank.vault", "path": "/open"})) == 200);
     assert_eq!(status(&teller, json!({"to": "bank.vault", "path": "/closed"})), 403);
-    // A proxy would remove the header that the connection names.
+    // A proxy would strip the hop-by-hop header that `Connection` names.
     let headers = json!({"Connection": "x-direct", "X-Direct": "yes"});
     wait_for("a direct call", || {
         calls(&teller, &json!({"to": "api", "headers": headers}))[0].1.contains(r#""x-direct": "yes""#)
@@ -213,20 +213,20 @@ allow("teller", to = "bank/vault", paths = ["/open"])"#
 }
 
 #[test]
-fn mistakes_in_the_mesh_are_refused_by_check() {
+fn check_rejects_invalid_mesh_config() {
     let environment = TestEnvironment::new();
     for (more, expected) in [
-        (r#"allow("web", to = "api")"#, "api is in no mesh"),
+        (r#"allow("web", to = "api")"#, "api is not in the mesh"),
         (r#"mesh(); allow("wbe", to = "api")"#, "did you mean \"web\"?"),
         (r#"mesh(); allow("web", to = "aip")"#, "did you mean \"api\"?"),
         (r#"mesh(); allow("web", to = "api", port = "admin")"#, "api has no port \"admin\""),
         (r#"mesh(); allow("web", to = "api", methods = ["get"])"#, "is not a method"),
         (r#"mesh(); allow("web", to = "api", paths = [])"#, "the list is empty"),
-        (r#"mesh(); allow("web", to = "api", paths = ["/v1*"])"#, "is not a path of a rule"),
+        (r#"mesh(); allow("web", to = "api", paths = ["/v1*"])"#, "invalid rule path"),
         (r#"mesh(); allow("other", to = "web", methods = ["GET"])"#, "only for ports that speak HTTP"),
         (r#"mesh(); allow("db", to = "api")"#, "db does not use api"),
-        (r#"mesh(); mesh()"#, "was called already"),
-        (r#"mesh(exclude = ["nobody"])"#, "there is no service nobody"),
+        (r#"mesh(); mesh()"#, "was already called"),
+        (r#"mesh(exclude = ["nobody"])"#, "unknown service nobody"),
         (r#"mesh(); service("dns", run = exec(["x"]), ports = {"dns": "53/udp"})"#, "mesh(exclude = [\"dns\"])"),
         (
             r#"mesh(); allow("web", to = "api"); gateway("g", routes = [route("/*", to = "api")])"#,

@@ -38,7 +38,7 @@ fn apply_builds_a_system_and_rolls_it_out_through_the_clusters_cache() {
     cluster.environment.write("shop/icefield.star", FILE);
     cluster.nixos_agent("n1", &[]);
     cluster.nixos_agent("n2", &[]);
-    cluster.until_heard(&["n1", "n2"]);
+    cluster.wait_for_heartbeat(&["n1", "n2"]);
     let environment = &cluster.environment;
     let installed = || {
         ["n1", "n2"].map(|node| {
@@ -61,7 +61,7 @@ fn apply_builds_a_system_and_rolls_it_out_through_the_clusters_cache() {
 
     declare(&cluster, r#"htop = package "htop-3.4"; failure = package "failure";"#);
     let failed = environment.run(["apply", "shop", "--yes"]);
-    assert!(failed.code != Some(0) && !failed.stdout.contains("as declared"), "{failed:#?}");
+    assert!(failed.code != Some(0) && !failed.stdout.contains("rollout complete"), "{failed:#?}");
     assert_eq!(installed(), ["htop-3.3"; 2]);
 
     declare(&cluster, r#"htop = package "htop-3.4";"#);
@@ -71,7 +71,7 @@ fn apply_builds_a_system_and_rolls_it_out_through_the_clusters_cache() {
     // This is what `nixos-rebuild switch --rollback` does.
     let script = "ln -sfn system-1-link n1-profiles/system; ln -sfn $0 n1-run/current-system";
     output(Command::new("sh").args(["-ec", script]).arg(first).current_dir(environment.path("")));
-    wait_for("the drift", || environment.run(["status"]).stdout.contains("n1 was switched by hand"));
+    wait_for("the drift", || environment.run(["status"]).stdout.contains("n1 was switched manually"));
     environment.ok(["rollout", "retry", "base/std"]);
     environment.ok(["apply", "shop", "--yes"]);
     assert_eq!(installed(), ["htop-3.4"; 2]);

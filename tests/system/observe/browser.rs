@@ -1,4 +1,4 @@
-//! The dashboard in a real Chromium. The scripts of `crates/control/dashboard/tests` do what a person does.
+//! The dashboard in a real Chromium, driven by the scripts in `crates/control/dashboard/tests`.
 
 use std::path::Path;
 use std::process::Command;
@@ -46,10 +46,10 @@ fn the_command_line_logs_in_by_browser_device_code_and_id_token() {
 }
 
 #[test]
-fn people_log_in_get_their_roles_and_run_no_script_of_a_tenant() {
+fn users_log_in_get_their_roles_and_are_safe_from_tenant_xss() {
     let mut cluster = cluster_for_sso();
     cluster.join(&["n1"]);
-    run_script("people.mjs", &cluster.environment, &[&cluster.url("s1")]);
+    run_script("users.mjs", &cluster.environment, &[&cluster.url("s1")]);
 }
 
 mod platforms {
@@ -61,8 +61,8 @@ mod platforms {
         let environment = TestEnvironment::new();
         for file in std::fs::read_dir(example("shop")).unwrap().flatten().filter(|entry| entry.path().is_file()) {
             let text = std::fs::read_to_string(file.path()).unwrap();
-            // The charts are to have some points within the time of a test.
-            let faster = text.replace("cluster(\"shop\")", "cluster(\"shop\")\ntelemetry(every = \"2s\")");
+            // Sample faster, so that the charts get some points during the test.
+            let faster = text.replace("cluster(\"shop\")", "cluster(\"shop\")\ntelemetry(interval = \"2s\")");
             // A busy machine must not use up the error budget.
             let lenient = faster.replace(", latency = \"300ms\"", "");
             environment.write(&format!("shop/{}", file.file_name().display()), &lenient);
@@ -72,7 +72,7 @@ mod platforms {
         let after = |words: &str| {
             printed.lines().find_map(|line| line.trim().strip_prefix(words)).unwrap_or_else(|| panic!("{printed}"))
         };
-        let web = format!("http://{}/", crate::system::gateway::Entrance::of(&cluster, "web").at("http"));
+        let web = format!("http://{}/", crate::system::gateway::Ingress::of(&cluster, "web").at("http"));
         run_script("shop.mjs", &environment, &[after("dashboard: "), &web]);
         cluster.stop();
     }

@@ -1,8 +1,8 @@
-//! Services whose metrics are meant to harm.
+//! Services that expose malicious metrics.
 
 use icefield_lab::require;
 
-use super::{busy_service, kpis};
+use super::{busy_service, slos};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, all_healthy, request_with};
 
@@ -34,41 +34,41 @@ Server((os.environ["ICEFIELD_ADDRESS"], int(os.environ["PORT_HTTP"])), Metrics).
 "##;
 
 #[test]
-fn hostile_metrics_are_named_and_harm_nobody() {
+fn malicious_metrics_are_reported_and_contained() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let program = environment.write("hostile.py", HOSTILE);
     let web = busy_service(&environment, "");
-    let declaration = format!(
+    let starlark = format!(
         r#"cluster("c")
 node("n1", cpu = 4, memory = "4GiB")
-telemetry(every = "1s", alerts = [webhook("http://127.0.0.1:1", headers = {{"Key": secret("made-up")}})])
+telemetry(interval = "1s", alerts = [webhook("http://127.0.0.1:1", headers = {{"Key": secret("made-up")}})])
 for kind in ["large", "endless", "many", "page", "fickle"]:
     service(kind, run = exec(["/usr/bin/python3", {program:?}, kind]), cpu = "100m", memory = "64MiB", ports = {{"http": dynamic()}},
         health = tcp("http"), drain = "0s", metrics = http("/metrics", port = "http"), deadline = "1s")
 {web}"#
     );
-    let cluster = DevCluster::start(&environment, &environment.write("icefield.star", &declaration), None);
+    let cluster = DevCluster::start(&environment, &environment.write("icefield.star", &starlark), None);
     let problems = [
-        ("large", "more than 4 MiB"),
-        ("endless", "not complete after 3 s"),
+        ("large", "exceeds 4 MiB"),
+        ("endless", "timed out after 3 s"),
         ("many", "more than 20000 series"),
         ("page", "line 1"),
         ("fickle", "no histogram http_request_duration_seconds"),
     ];
     for (service, problem) in problems {
         wait_for(problem, || {
-            kpis(&environment, service)["problem"].as_str().is_some_and(|said| said.contains(problem))
+            slos(&environment, service)["problem"].as_str().is_some_and(|said| said.contains(problem))
         });
     }
-    let refused = environment.run(["metrics", "show", "page"]);
+    let refused = environment.run(["cluster", "metrics", "show", "page"]);
     assert!(refused.stdout.is_empty() && refused.stderr.contains("line 1"), "{refused:#?}");
     wait_for("the metric that stays the same", || {
         cluster.get("/v1/series?service=fickle").is_some_and(|series| series.contains("own.steady"))
     });
-    let requests = kpis(&environment, "web")["requests"].as_f64().unwrap_or(0.0);
+    let requests = slos(&environment, "web")["requests"].as_f64().unwrap_or(0.0);
     wait_for("more requests of the honest service", || {
-        kpis(&environment, "web")["requests"].as_f64() > Some(requests + 400.0)
+        slos(&environment, "web")["requests"].as_f64() > Some(requests + 400.0)
     });
     assert!(all_healthy(&cluster.status()));
 

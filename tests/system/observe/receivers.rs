@@ -10,12 +10,12 @@ use icefield_lab::require;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::{busy_service, kpis};
-use crate::common::log_server::{LogServer, Mood};
+use super::{busy_service, slos};
+use crate::common::log_server::{LogServer, SinkBehavior};
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment};
 
-/// Starts a mail server that accepts everything. Returns its address, and all that it is told.
+/// Starts an SMTP server that accepts everything. Returns its address and a transcript of its input.
 fn mail_server() -> (SocketAddr, Arc<Mutex<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let told = Arc::new(Mutex::new(String::new()));
@@ -46,7 +46,7 @@ fn mail_server() -> (SocketAddr, Arc<Mutex<String>>) {
 }
 
 #[test]
-fn an_objective_in_danger_alerts_by_webhook_mail_and_command() {
+fn an_slo_at_risk_alerts_by_webhook_mail_and_command() {
     require::program("python3");
     let mut cluster = SecureCluster::start();
     let hook = LogServer::start();
@@ -56,10 +56,10 @@ fn an_objective_in_danger_alerts_by_webhook_mail_and_command() {
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
     cluster.terminate("s1");
     cluster.server("s1", &["--alert-programs", program.parent().unwrap().to_str().unwrap()]);
-    let declaration = format!(
+    let starlark = format!(
         r#"cluster("c")
 node("n1", cpu = 2, memory = "1GiB")
-telemetry(every = "1s", alerts = [
+telemetry(interval = "1s", alerts = [
     webhook("http://{}/hook", headers = {{"Authorization": secret("key")}}),
     email("ops@example.org", sender = "ice@example.org", server = "smtp://{mail_address}", login = secret("key")),
     command(["keep", {piped:?}]),
@@ -70,7 +70,7 @@ telemetry(every = "1s", alerts = [
         cluster.environment.path("forbidden"),
         busy_service(&cluster.environment, "")
     );
-    let file = cluster.environment.write("icefield.star", &declaration).display().to_string();
+    let file = cluster.environment.write("icefield.star", &starlark).display().to_string();
     wait_for("the server", || cluster.environment.run(["status"]).code == Some(0));
     assert!(cluster.environment.run(["apply", "--yes", &file]).stderr.contains("icefield secret set key"));
     cluster.environment.ok([
@@ -83,17 +83,17 @@ telemetry(every = "1s", alerts = [
     cluster.join(&["n1"]);
     let environment = &cluster.environment;
     environment.ok(["apply", "--yes", &file]);
-    wait_for("requests", || kpis(environment, "web")["requests"].as_f64() > Some(100.0));
+    wait_for("requests", || slos(environment, "web")["requests"].as_f64() > Some(100.0));
     assert!(hook.accepted().is_empty());
 
-    hook.set(Mood::Busy);
+    hook.set(SinkBehavior::Busy);
     environment.write("errors", "0.5");
     wait_for("the failure of the webhook", || {
         environment
             .ok(["events", "--kind", "alert"])
-            .contains(&format!("by the webhook at {} has failed", hook.address))
+            .contains(&format!("cannot deliver an alert via the webhook at {}", hook.address))
     });
-    hook.set(Mood::Kind);
+    hook.set(SinkBehavior::Healthy);
     let find = |list: &str| {
         let is_page =
             |one: &Value| one["kind"] == "error-budget-burn" && (list == "resolved" || one["severity"] == "page");
@@ -103,28 +103,28 @@ telemetry(every = "1s", alerts = [
     let (head, alert) = find("firing").unwrap();
     assert!(
         head.contains("authorization: anna:hunter2")
-            && alert["text"].as_str().unwrap().contains("its objective checkout (99%)"),
+            && alert["text"].as_str().unwrap().contains("its SLO checkout (99%)"),
         "{alert}"
     );
     wait_for("the mail", || mail.lock().contains("Subject: [c] page: error-budget-burn"));
     assert!(mail.lock().contains("AUTH PLAIN AGFubmEAaHVudGVyMg=="));
     wait_for("the command", || fs::read_to_string(&piped).is_ok_and(|text| text.contains(r#""severity":"page""#)));
-    assert!(environment.ok(["kpi", "web"]).contains("page"));
+    assert!(environment.ok(["service", "slo", "web"]).contains("page"));
 
     environment.write("errors", "0");
     wait_for("the end of the alert", || find("resolved").is_some());
     let events = environment.ok(["events"]);
-    assert!(events.contains("is back on course") && events.contains("touch is not among the programs"), "{events}");
+    assert!(events.contains("is back on track") && events.contains("touch is not an allowed executable"), "{events}");
     assert!(!environment.path("forbidden").exists() && !events.contains("hunter2"));
 }
 
 #[test]
-fn a_crash_loop_alerts_without_an_objective_and_a_dead_mans_switch_is_called() {
+fn a_crash_loop_alerts_without_an_slo_and_a_dead_mans_switch_is_pinged() {
     let environment = TestEnvironment::new();
     let hook = LogServer::start();
     let switch = LogServer::start();
     let broken = environment.path("broken");
-    let declaration = format!(
+    let starlark = format!(
         r#"cluster("c")
 node("n1", cpu = 2, memory = "1GiB")
 telemetry(alerts = [webhook("http://{}/")], dead_mans_switch = webhook("http://{}/"))
@@ -133,7 +133,7 @@ service("web", run = exec(["sh", "-c", "while ! test -e {}; do sleep 0.1; done; 
         switch.address,
         broken.display()
     );
-    let cluster = DevCluster::start(&environment, &environment.write("icefield.star", &declaration), None);
+    let cluster = DevCluster::start(&environment, &environment.write("icefield.star", &starlark), None);
     wait_for("the dead man's switch", || !switch.accepted().is_empty());
     fs::write(&broken, "").unwrap();
     let has = |list: &str| hook.accepted().iter().any(|(_, alert)| alert[list][0]["kind"] == "crash-loop");
@@ -151,7 +151,7 @@ fn a_collector_gets_metrics_and_the_trace_of_an_apply_down_to_the_process() {
     let environment = TestEnvironment::new();
     let collector = LogServer::start();
     let fleet = format!(
-        "cluster(\"c\")\nnode(\"n1\", cpu = 2, memory = \"1GiB\")\ntelemetry(every = \"2s\", export = otlp(\"http://{}\"))",
+        "cluster(\"c\")\nnode(\"n1\", cpu = 2, memory = \"1GiB\")\ntelemetry(interval = \"2s\", export = otlp(\"http://{}\"))",
         collector.address
     );
     let file = environment.write("icefield.star", &format!("{fleet}{}", busy_service(&environment, "")));
@@ -176,7 +176,7 @@ fn a_collector_gets_metrics_and_the_trace_of_an_apply_down_to_the_process() {
         wait_for(metric, || bodies("/v1/metrics").iter().any(has));
     }
 
-    // A server that does not lead passes the trace on.
+    // A follower propagates the trace context.
     let leader = cluster.status()["leader"].clone();
     let running = cluster.running();
     let follower = running["servers"].as_array().unwrap().iter().find(|server| server["name"] != leader).unwrap();
@@ -204,10 +204,10 @@ fn a_collector_gets_metrics_and_the_trace_of_an_apply_down_to_the_process() {
     }
     let printed = || environment.ok(["logs", "web/1", "-n", "1"]);
     assert_eq!(printed(), format!("trace 00-{trace}-{}-01\n", parent.as_str().unwrap()));
-    environment.ok(["restart", "web/1"]);
+    environment.ok(["service", "restart", "web/1"]);
     wait_for("a process outside of the trace", || printed() == "trace None\n");
 
-    collector.set(Mood::Busy);
-    wait_for("the event", || environment.ok(["events"]).contains("metrics do not reach the collector"));
+    collector.set(SinkBehavior::Busy);
+    wait_for("the event", || environment.ok(["events"]).contains("cannot export metrics to the collector"));
     cluster.stop();
 }

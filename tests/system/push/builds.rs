@@ -11,7 +11,7 @@ use crate::common::git::{NIX_IN_SANDBOX, Pusher, example_flake, nixpkgs};
 use crate::common::secure::wait_for;
 use crate::common::{TestEnvironment, get};
 
-const DECLARATION: &str =
+const STARLARK: &str =
     "service(\"web\", run = nix(nix_file(\"web.nix\"), [\"web\"]), update = rolling(healthy_for = \"0s\"))";
 
 /// Commits a service whose build runs `script` first. Its program prints its own path.
@@ -23,7 +23,7 @@ fn commit_build(pusher: &Pusher, script: &str) {
             mkdir -p $out/bin; printf '#!/bin/sh\nls %s; exec sleep 1000' $out/bin/web > $out/bin/web; chmod +x $out/bin/web
         '' ]; }}"#
     );
-    pusher.commit(&[("icefield.star", DECLARATION), ("web.nix", &package)]);
+    pusher.commit(&[("icefield.star", STARLARK), ("web.nix", &package)]);
 }
 
 fn with_nix() -> TestEnvironment {
@@ -62,10 +62,10 @@ fn nix_builds_in_a_sandbox_within_its_limits() {
 
     let token = cluster.directory().join("token");
     anna.commit(&[
-        ("icefield.star", DECLARATION),
+        ("icefield.star", STARLARK),
         ("web.nix", &format!("throw (builtins.readFile {})", token.display())),
     ]);
-    let said = anna.refused("shop", "main", "the build has failed");
+    let said = anna.refused("shop", "main", "the build failed");
     assert!(!said.contains(fs::read_to_string(token).unwrap().trim()), "{said}");
     for (script, reason) in [
         ("echo main.c:3: no such type; exit 1", "main.c:3: no such type"),
@@ -89,7 +89,7 @@ fn nix_builds_in_a_sandbox_within_its_limits() {
 }
 
 #[test]
-fn ctrl_c_ends_the_build() {
+fn ctrl_c_cancels_the_build() {
     require::program("nix");
     let environment = with_nix();
     let mut anna = Pusher::new(&environment, "anna");
@@ -133,7 +133,7 @@ fn a_flake_may_not_set_the_operators_options() {
 }
 
 #[test]
-fn a_dockerfile_and_a_compose_file_are_built_without_the_servers_rights() {
+fn dockerfile_and_compose_builds_run_without_the_servers_privileges() {
     require::programs(&["podman", "/bin/busybox"]);
     let registry = TestRegistry::start();
     registry.push("library/busybox", "1.37", &TestImage::busybox());

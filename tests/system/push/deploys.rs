@@ -21,7 +21,7 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
     let said = anna.push("shop", "main");
     assert_has(
         &said,
-        &["found icefield.star", "left out", "place on node-", "✓ shop/web/0 is healthy", "✓ shop is as declared"],
+        &["found icefield.star", "ignored because", "place on node-", "✓ shop/web/0 is healthy", "✓ shop is deployed"],
     );
     anna.push("shop", "-o set=mark=-one main:feature/X");
     assert_eq!([log("shop/web"), log("shop-feature-x/web")], ["production\n", "feature-x-one\n"]);
@@ -35,11 +35,11 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
     let said = anna.refused(
         "shop",
         &format!("{crashing}:main {good}:feature/X {mistaken}:refs/heads/typo"),
-        "the rollout has failed",
+        "the rollout failed",
     );
     assert_has(
         &said,
-        &["icefield.star:1", "typo (the declaration cannot be used)", "shop/web/1> no database", "going back"],
+        &["icefield.star:1", "typo (cannot evaluate the config)", "shop/web/1> no database", "rolling back to"],
     );
     let branches = ["main", "feature/X", "typo"].map(|branch| anna.branch("shop", branch));
     assert_eq!(branches, [Some(first.clone()), Some(good.clone()), None]);
@@ -47,17 +47,17 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
     anna.commit(&[("icefield.star", &declaring("x").replace("16MiB", "64GiB"))]);
     anna.refused("shop", "main", "64GiB");
 
-    assert_has(&anna.push("shop", &format!("-o no-wait {good}:main")), &["goes on by itself"]);
+    assert_has(&anna.push("shop", &format!("-o no-wait {good}:main")), &["continues in the background"]);
     assert_has(
         &anna.ssh(&[], "status").stdout,
         &[&format!("shop · commit {}", &good[..8]), "mark=-one", "shop-feature-x/web/0"],
     );
     cluster.until("it is rolled out", |status| status["services"][1]["rollout"]["state"] == "done");
-    assert_has(&anna.ssh(&[], "rollback shop").stdout, &["✓ shop is back at its earlier release"]);
+    assert_has(&anna.ssh(&[], "rollback shop").stdout, &["✓ shop is rolled back"]);
     assert_eq!((anna.branch("shop", "main"), log("shop/web")), (Some(first), "production\n".into()));
     assert_has(&anna.ssh(&[], "rollback shop").stderr, &["no earlier release"]);
 
-    anna.refused("shop", "-o force :main", "there is no option");
+    anna.refused("shop", "-o force :main", "unknown push option");
     anna.refused("shop", ":main :feature/X", "-o confirm");
     assert_eq!(cluster.status()["services"].as_array().unwrap().len(), 1, "only the environment is gone");
     anna.push("shop", "-o confirm :main");
@@ -66,7 +66,7 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
 }
 
 #[test]
-fn a_repository_without_a_declaration_gets_one_that_can_be_committed() {
+fn a_repository_without_a_config_gets_one_that_can_be_committed() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let mut anna = Pusher::new(&environment, "anna");
@@ -86,34 +86,34 @@ fn a_repository_without_a_declaration_gets_one_that_can_be_committed() {
             said.split("┈┈┈").nth(1).unwrap().lines().skip(1).map(|line| line.trim_start_matches("remote:").trim_end());
         let shown: Vec<&str> = shown.map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
         anna.commit(&[&files[..], &[("icefield.star", &shown.join("\n"))]].concat());
-        assert_has(&anna.push(name, "main"), &["found icefield.star", "nothing changes"]);
+        assert_has(&anna.push(name, "main"), &["found icefield.star", "no changes"]);
     }
     anna.commit(&[("package.json", r#"{"scripts": {"start": "node ."}, "dependencies": {"express": "5"}}"#)]);
     assert_has(&anna.push("node", "-o dry-run main"), &["npm install && npm start", "+ service node/web"]);
     let further = anna.push("static/blog", "-o dry-run -o set=colour=red main");
-    assert_has(&further, &["+ service static/blog", "-D colour=red is read by no file"]);
+    assert_has(&further, &["+ service static/blog", "-D colour=red is not used by any file"]);
     for (app, command) in [
         ("api=FastAPI()", "requirements.txt uvicorn && python3 -m uvicorn"),
         ("site: Flask = flask.Flask (__name__)", "$$PORT app:site"),
         ("def create_app():\n    app = Flask(__name__)", "'app:create_app()'"),
     ] {
         anna.commit(&[("app.py", app), ("requirements.txt", "flask")]);
-        assert_has(&anna.push("framework", "-o dry-run main:master"), &[command, "production is the branch main"]);
+        assert_has(&anna.push("framework", "-o dry-run main:master"), &[command, "production deploys from branch main"]);
     }
     anna.commit(&[("README", "nothing")]);
-    anna.refused("empty", "main", "nothing says how this runs");
+    anna.refused("empty", "main", "cannot detect how to run this repository");
     cluster.stop();
 }
 
 #[test]
-fn a_canary_that_waits_for_a_person_goes_on_with_confirm() {
+fn a_pushed_canary_continues_after_manual_promotion() {
     let environment = TestEnvironment::new();
     let mut anna = Pusher::new(&environment, "anna");
     let cluster = anna.start_dev(&environment, &["--servers", "1"]);
     let canary =
-        |version| declaring(version).replace("update = rolling(", "replicas = 2, update = canary(confirm = True, ");
+        |version| declaring(version).replace("update = rolling(", "replicas = 2, update = canary(manual_promotion = True, ");
     for (version, options, expected) in
-        [("a", "", "is as declared"), ("b", "-o confirm", "confirmed the canary"), ("c", "", "rollout confirm")]
+        [("a", "", "is deployed"), ("b", "-o confirm", "promoted the canary"), ("c", "", "rollout promote")]
     {
         let commit = anna.commit(&[("icefield.star", &canary(version))]);
         assert_has(&anna.push("shop", &format!("{options} main")), &[expected]);
@@ -123,7 +123,7 @@ fn a_canary_that_waits_for_a_person_goes_on_with_confirm() {
 }
 
 #[test]
-fn many_pushes_and_shallow_ones_leave_a_whole_repository() {
+fn repeated_and_shallow_pushes_leave_the_repository_intact() {
     let environment = TestEnvironment::new();
     let mut anna = Pusher::new(&environment, "anna");
     let cluster = anna.start_dev(&environment, &["--servers", "1"]);

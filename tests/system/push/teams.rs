@@ -39,16 +39,16 @@ fn endpoint(cluster: &mut SecureCluster, server: &str) -> [u16; 2] {
     [ssh, https].map(|address| address.rsplit_once(':').unwrap().1.parse().unwrap())
 }
 
-/// Creates a user with a key. Returns the person and the token.
+/// Creates a user with a key. Returns the user and their token.
 fn user(cluster: &SecureCluster, name: &str, rights: &[&str], port: u16) -> (Pusher, String) {
     let mut pusher = Pusher::new(&cluster.environment, name);
     pusher.port = port;
-    let token = cluster.token(&[&["token", "create", name, "--ssh-key", &pusher.public_key()], rights].concat());
+    let token = cluster.token(&[&["auth", "token", "create", name, "--ssh-key", &pusher.public_key()], rights].concat());
     (pusher, token)
 }
 
 #[test]
-fn no_team_reaches_another() {
+fn teams_are_isolated_from_each_other() {
     let mut cluster = cluster("namespace(\"shop\", replicas = 2)\npush(repositories = 1, storage = \"100KiB\")\n");
     let [port, _] = endpoint(&mut cluster, "s1");
     let (anna, annas) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], port);
@@ -70,46 +70,46 @@ fn no_team_reaches_another() {
 
     assert_eq!(set("shop-qa-one"), Some(0));
     let capturing =
-        cluster.environment.run(["token", "create", "fred", "--role", "deployer", "--namespace", "shop-qa"]);
+        cluster.environment.run(["auth", "token", "create", "fred", "--role", "deployer", "--namespace", "shop-qa"]);
     assert_has(&capturing.stderr, &["shop-qa-one, an environment of shop"]);
 
     anna.commit(&[("icefield.star", &declaring("a"))]);
-    anna.refused("shop-eu", "main:other", "may use the namespaces");
-    anna.refused("shop", "main:eu main:eu-x", "another team's");
-    assert_has(&anna.git(&["fetch", &anna.url("shop-eu")]).stderr, &["may use the namespaces"]);
+    anna.refused("shop-eu", "main:other", "may only use namespaces");
+    anna.refused("shop", "main:eu main:eu-x", "belongs to another team");
+    assert_has(&anna.git(&["fetch", &anna.url("shop-eu")]).stderr, &["may only use namespaces"]);
     for command in ["logs shop-eu/web", "status shop-eu", "rollback shop-eu"] {
         let outcome = anna.ssh(&[], command);
         assert!(outcome.code == Some(1) && outcome.stdout.is_empty(), "{outcome:#?}");
     }
     assert!(!anna.ssh(&[], "status").stdout.contains("shop-eu"));
     anna.commit(&[("icefield.star", &declaring("a").replace("cpu =", "namespace = \"shop-eu\", cpu ="))]);
-    anna.refused("shop", "main", "declares only what is in shop");
+    anna.refused("shop", "main", "is restricted to namespace shop");
     vera.commit(&[("icefield.star", "")]);
     vera.refused("shop", "main", "has the role viewer");
     assert_has(&vera.ssh(&[], "status").stdout, &["shop-eu/web"]);
 
     anna.commit(&[("icefield.star", &declaring("a").replace("cpu =", "replicas = 2, cpu ="))]);
     anna.refused("shop", "main", "quota of shop");
-    anna.refused("shop/second", "main", "1 repositories, which is your quota");
+    anna.refused("shop/second", "main", "quota of 1 repositories reached");
     let noise: String = (0..20_000_u64)
         .map(|number| {
             format!("{:x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(17).wrapping_mul(number | 1))
         })
         .collect();
     anna.commit(&[("icefield.star", ""), ("noise", &noise)]);
-    anna.refused("shop", "main", "100KiB, which is your quota");
+    anna.refused("shop", "main", "exceeds your quota of 100KiB");
 
-    assert_has(&cluster.environment.ok(["audit"]), &["repository shop, branch staging", "user anna"]);
+    assert_has(&cluster.environment.ok(["cluster", "audit"]), &["repository shop, branch staging", "user anna"]);
     assert_has(
-        &cluster.environment.run(["token", "keys", "vera", &anna.public_key()]).stderr,
-        &["anna has this SSH key"],
+        &cluster.environment.run(["auth", "token", "keys", "vera", &anna.public_key()]).stderr,
+        &["SSH key already belongs to anna"],
     );
-    cluster.environment.ok(["token", "revoke", "anna"]);
+    cluster.environment.ok(["auth", "token", "revoke", "anna"]);
     assert_has(&anna.ssh(&[], "status").stderr, &["Permission denied"]);
 }
 
 #[test]
-fn a_push_whose_endpoint_dies_is_taken_back() {
+fn a_push_whose_endpoint_dies_is_rolled_back() {
     let mut cluster = cluster("");
     let [port, _] = endpoint(&mut cluster, "s1");
     let (anna, _) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], port);
@@ -125,25 +125,25 @@ fn a_push_whose_endpoint_dies_is_taken_back() {
     cluster.kill("git-s1");
     assert!(!push.wait().unwrap().success());
 
-    // The next push waits until the leader has gone back, and so its own way back leads to the good release.
+    // The next push waits until the leader has rolled back, so its own rollback target is the good release.
     endpoint(&mut cluster, "s1");
     assert_eq!(anna.branch("shop", "main"), Some(good));
     anna.commit(&[("icefield.star", &declaring("good")), ("README", "")]);
-    assert_has(&anna.push("shop", "-o dry-run main"), &["nothing changes"]);
+    assert_has(&anna.push("shop", "-o dry-run main"), &["no changes"]);
     wait_for("the old release", || runs(&cluster, "good"));
 }
 
 #[test]
-fn a_push_survives_its_server_and_any_other_one_goes_on() {
+fn a_push_survives_the_loss_of_its_server() {
     let mut cluster = cluster("");
     for server in ["s2", "s3"] {
-        let token = cluster.token(&["join-token", "create", "--as-server"]);
+        let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
         cluster.server(server, &["--join", &cluster.url("s1"), "--token", &token]);
     }
     let voters = |answer: &serde_json::Value| {
         answer["servers"].as_array().unwrap().iter().filter(|server| server["voter"] == true).count()
     };
-    cluster.until("all servers vote", &["member", "list", "--json"], |answer| voters(answer) == 3);
+    cluster.until("all servers vote", &["cluster", "member", "list", "--json"], |answer| voters(answer) == 3);
     let ports: BTreeMap<&str, [u16; 2]> =
         ["s1", "s2", "s3"].map(|server| (server, endpoint(&mut cluster, server))).into();
     let (mut anna, token) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], ports["s3"][0]);
@@ -185,7 +185,7 @@ fn a_push_survives_its_server_and_any_other_one_goes_on() {
 
     let authority = cluster.environment.path("authority.pem");
     let port = ports["s3"][1];
-    fs::write(&authority, cluster.environment.ok(["git", "authority", "--server", &cluster.url("s2")])).unwrap();
+    fs::write(&authority, cluster.environment.ok(["git", "ca", "--server", &cluster.url("s2")])).unwrap();
     let settings = [
         format!("http.sslCAInfo={}", authority.display()),
         format!("http.curloptResolve=server.icefield:{port}:127.0.0.1"),
@@ -197,12 +197,12 @@ fn a_push_survives_its_server_and_any_other_one_goes_on() {
     };
     anna.commit(&[("icefield.star", &declaring("by-https"))]);
     assert_has(&by_https("guess", &["push", "main"]).stderr, &["Authentication failed"]);
-    assert_has(&by_https(&token, &["push", "main"]).stderr, &["✓ shop is as declared", "main -> main"]);
+    assert_has(&by_https(&token, &["push", "main"]).stderr, &["✓ shop is deployed", "main -> main"]);
     assert_eq!(by_https(&token, &["clone", "../other"]).code, Some(0));
 }
 
 #[test]
-fn the_systems_sshd_passes_users_on_by_their_keys() {
+fn the_system_sshd_forwards_users_by_their_keys() {
     require::root();
     require::program("sshd");
     let mut cluster = cluster("");
@@ -233,9 +233,9 @@ fn the_systems_sshd_passes_users_on_by_their_keys() {
     wait_for("sshd", || TcpStream::connect(&address).is_ok());
     let url = |repository| format!("ssh://root@{address}/{repository}");
     let commit = anna.commit(&[("icefield.star", &declaring("a"))]);
-    assert_has(&anna.git(&["push", &url("shop"), "main"]).stderr, &["✓ shop is as declared"]);
+    assert_has(&anna.git(&["push", &url("shop"), "main"]).stderr, &["✓ shop is deployed"]);
     assert_has(&anna.ok(&["ls-remote", &url("shop")]), &[&commit]);
-    assert_has(&anna.git(&["push", &url("bank"), "main"]).stderr, &["may use the namespaces shop alone"]);
+    assert_has(&anna.git(&["push", &url("bank"), "main"]).stderr, &["may only use namespaces shop"]);
     assert_has(&anna.ssh(&["-l", "root"], "id").stderr, &["unrecognized subcommand"]);
     let stranger = Pusher::new(&cluster.environment, "stranger");
     assert_has(&stranger.git(&["ls-remote", &url("shop")]).stderr, &["Permission denied"]);

@@ -1,4 +1,4 @@
-//! A structure-aware fuzzer: it mutates the JSON of a valid declaration, and applies it to a live server and agent as a tenant.
+//! A structure-aware fuzzer: it mutates the JSON of a valid spec, and applies it to a live server and agent as a tenant.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -13,7 +13,7 @@ use super::{CANARY, Fleet};
 use crate::common::secure::wait_for;
 use crate::common::service;
 
-/// The declaration that is mutated. Its programs print whatever they can read.
+/// The config to mutate. Its services print whatever they can read.
 const SEED: &str = r#"
 shared = dict(stop_grace = "100ms", drain = "0s", volumes = {"data": "1MiB"}, update = rolling(healthy_for = "100ms"))
 READ = ["sh", "-c", "cat $$TARGET $$TARGET/* ./* /mnt/* $$VOLUME_DATA/*; echo > $$TARGET; exec sleep 9999"]
@@ -134,11 +134,11 @@ fn fuzz(seed: u64, mut continues: impl FnMut(usize) -> bool) {
     while continues(statuses.values().sum()) {
         let mut mutated = spec.clone();
         (0..=mutator.below(2)).for_each(|_| mutator.mutate(&mut mutated));
-        // Most mutations end at the parser, and a few of those are enough.
+        // The parser rejects most mutations, and a few of those are enough.
         if serde_json::from_value::<icefield_spec::Spec>(mutated.clone()).is_err() && mutator.below(20) > 0 {
             continue;
         }
-        let request = json!({"spec": mutated, "declaration": {"name": "shop"}, "allow_unplaced": true});
+        let request = json!({"spec": mutated, "stack": {"name": "shop"}, "allow_unplaced": true});
         let (status, body) = fleet.request("shop", "/v1/apply", Some(&request));
         let is_rejected = (400..500).contains(&status) && body.contains("\"message\"");
         assert!(status == 200 || is_rejected, "seed {seed}: {status} {body} for {request}");
@@ -160,13 +160,13 @@ fn fuzz(seed: u64, mut continues: impl FnMut(usize) -> bool) {
     eprintln!("seed {seed}: responses by status: {statuses:?}");
     assert!(statuses.contains_key(&200) && statuses.len() > 1);
     assert_eq!(untouched(&fleet), before, "seed {seed}");
-    fleet.ok("bank", &["restart", "db/0", "--timeout=1m"]);
+    fleet.ok("bank", &["service", "restart", "db/0", "--timeout=1m"]);
     wait_for("a working agent", || fleet.exec("bank", "db", "cat $VOLUME_DATA/rows") == CANARY);
     assert!(!["s1", "n1"].iter().any(|name| fleet.cluster.read_log(name).contains("panicked")), "seed {seed}");
 }
 
 #[test]
-fn mutated_specs_harm_nobody() {
+fn mutated_specs_do_not_affect_other_tenants() {
     fuzz(1, |requests| requests < 40);
 }
 
@@ -174,7 +174,7 @@ mod platforms {
     use super::*;
 
     #[test]
-    fn ten_minutes_of_fresh_mutations_harm_nobody() {
+    fn ten_minutes_of_fresh_mutations_do_not_affect_other_tenants() {
         let mut start = None;
         let seed = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
         fuzz(seed, |_| start.get_or_insert_with(Instant::now).elapsed() < Duration::from_secs(600));

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{Outcome, assert_has, volume_data};
 
-/// A text that only `bank` and the operators may see.
+/// A string that only `bank` and the operators may see.
 const CANARY: &str = "classified";
 
 /// The functions that the teams' files use.
@@ -59,11 +59,11 @@ impl Fleet {
         agent.args(["unshare", "--mount", "sh", "-ec", &format!("{script}\nexec \"$@\""), "sh"]);
         agent.arg(cluster.environment.command().get_program()).args(["agent", "--node", "n1"]);
         agent.args(["--address", &Self::node().to_string(), "--server", &cluster.url("s1")]);
-        agent.args(["--join", &cluster.token(&["join-token", "create"]), "--data"]).arg(cluster.data("n1"));
+        agent.args(["--join", &cluster.token(&["auth", "join-token", "create"]), "--data"]).arg(cluster.data("n1"));
         cluster.start_process("n1", &mut agent, &BTreeMap::new());
-        cluster.until_heard(&["n1"]);
+        cluster.wait_for_heartbeat(&["n1"]);
         TestImage::busybox().write_archive(&cluster.environment.path("image.tar"));
-        let token = |team| (team, cluster.token(&["token", "create", team, "--role", "deployer", "--namespace", team]));
+        let token = |team| (team, cluster.token(&["auth", "token", "create", team, "--role", "deployer", "--namespace", team]));
         let fleet = Self { tokens: ["shop", "bank"].map(token).into(), cluster, hosts };
         fleet.declare(more);
         fleet
@@ -73,7 +73,7 @@ impl Fleet {
         Hosts::address(Self::NODE)
     }
 
-    /// Applies the fleet's declaration as an admin.
+    /// Applies the fleet's stack as an admin.
     fn declare(&self, more: &str) {
         let text = format!("cluster(\"c\")\nnode(\"n1\", cpu = 8, memory = \"8GiB\")\n{PRELUDE}{more}\n");
         self.cluster.environment.write("icefield.star", &text);
@@ -93,17 +93,17 @@ impl Fleet {
 
     fn try_apply(&self, team: &str, text: &str, option: &str) -> Outcome {
         self.cluster.environment.write("team.star", &format!("{PRELUDE}{text}\n"));
-        self.run(team, &["apply", "-d", team, "team.star", "--yes", option])
+        self.run(team, &["apply", "-s", team, "team.star", "--yes", option])
     }
 
-    /// Applies a team's declaration, and waits until it runs.
+    /// Applies a team's stack, and waits until it runs.
     #[track_caller]
     fn apply(&self, team: &str, text: &str) {
         let outcome = self.try_apply(team, text, "--timeout=3m");
         assert_eq!(outcome.code, Some(0), "{outcome:#?}");
     }
 
-    /// Applies the declaration of `shop`, which may never become ready.
+    /// Applies the stack of `shop`, which may never become ready.
     #[track_caller]
     fn submit(&self, text: &str) {
         let outcome = self.try_apply("shop", text, "--no-wait");
@@ -117,7 +117,7 @@ impl Fleet {
         assert_has(&outcome.stderr, &[reason]);
     }
 
-    /// Runs a script beside the first replica of a service, and returns all its output.
+    /// Runs a script in the first replica of a service with `exec`, and returns all its output.
     fn exec(&self, team: &str, service: &str, script: &str) -> String {
         let outcome = self.run(team, &["exec", &format!("{team}/{service}/0"), "--", "sh", "-c", script]);
         outcome.stdout + &outcome.stderr
@@ -140,7 +140,7 @@ impl Fleet {
         curl
     }
 
-    /// Sends a request past the checks of the command line. Returns the status, which is 0 without a response, and the body.
+    /// Sends a request that bypasses the CLI's validation. Returns the status (0 without a response) and the body.
     fn request(&self, team: &str, path: &str, body: Option<&Value>) -> (u16, String) {
         let mut curl = self.curl(team, path);
         if let Some(body) = body {
@@ -157,7 +157,7 @@ impl Fleet {
         unit["cpu"] = "10m".into();
         unit["memory"] = "64MiB".into();
         let spec = json!({"schema": 1, "cluster": "c", "services": {"shop/web": {"namespace": "shop", "replicas": 1, "unit": unit}}});
-        self.request("shop", "/v1/apply", Some(&json!({"spec": spec, "declaration": {"name": "shop"}})))
+        self.request("shop", "/v1/apply", Some(&json!({"spec": spec, "stack": {"name": "shop"}})))
     }
 
     fn spec(&self, team: &str) -> Value {

@@ -40,7 +40,7 @@ fn a_container_cannot_claim_the_address_of_its_node() {
     );
     let run = format!(r#"container(archive("image.tar"), ["busybox", "unshare", "-Urn", "sh", "-c", "{script}"])"#);
     fleet.apply("shop", &format!(r#"service("a", run = {run}, ports = {{"p": 8300}}, stop_grace = "1s")"#));
-    // A change of the plan makes the agent look at all containers again.
+    // A change of the node config makes the agent inspect all containers again.
     fleet.apply("bank", r#"program("db", ports = {"p": 8200})"#);
     TcpStream::connect((Fleet::node(), 22)).unwrap();
     assert_has(&fleet.ok("shop", &["logs", "a"]), &["claimed"]);
@@ -78,8 +78,8 @@ fn a_udp_port_gives_no_access_to_the_tcp_port_of_the_same_number() {
     ]);
     forward.env("ICEFIELD_TOKEN", &fleet.tokens["shop"]).env("ICEFIELD_SERVER", fleet.cluster.url("s1"));
     forward.env("ICEFIELD_HOME", fleet.cluster.environment.path("home"));
-    assert_has(&Outcome::from(forward.output().unwrap()).stderr, &["has declared no TCP port p"]);
-    fleet.assert_rejected(r#"program("a", ports = {"p": "8200/udp"}, health = tcp("p"))"#, "the check needs TCP");
+    assert_has(&Outcome::from(forward.output().unwrap()).stderr, &["has no TCP port p"]);
+    fleet.assert_rejected(r#"program("a", ports = {"p": "8200/udp"}, health = tcp("p"))"#, "the health check needs TCP");
 }
 
 #[test]

@@ -51,14 +51,14 @@ fn a_tenant_cannot_publish_an_input_addressed_path() {
     let contents = json!({"nar_hash": format!("sha256:{}", "0".repeat(52)), "nar_size": 120, "references": []});
     let response =
         Fleet::start("").request("shop", "/v1/closures", Some(&json!({"root": path, "paths": {path: contents}})));
-    assert!(response.0 == 403 && response.1.contains("deploy by `git push`"), "{response:?}");
+    assert!(response.0 == 403 && response.1.contains("deploy with `git push`"), "{response:?}");
 }
 
 #[test]
 fn a_restarted_container_is_reachable_on_a_node_without_shared_mounts() {
     let fleet = Fleet::start_after("", "while umount -l /run/netns; do :; done");
     fleet.apply("shop", r#"boxed("web", ports = {"http": 8081}, drain = "0s")"#);
-    fleet.ok("shop", &["restart", "web"]);
+    fleet.ok("shop", &["service", "restart", "web"]);
     fleet.exec("shop", "web", "busybox httpd -p 8081 >/dev/null 2>&1");
     std::net::TcpStream::connect((Fleet::node(), 8081)).unwrap();
 }
@@ -87,7 +87,7 @@ fn an_import_writes_through_no_symlink() {
     environment.write("in/two", "");
     symlink("..", environment.path("in/data/up")).unwrap();
     output(Command::new("tar").args(["-cf", "../up.tar", "data", "data/up/two"]).current_dir(environment.path("in")));
-    assert_has(&fleet.run("shop", &["volume", "import", "db/0", "up.tar"]).stderr, &["through a symlink"]);
+    assert_has(&fleet.run("shop", &["volume", "import", "db/0", "up.tar"]).stderr, &["traverses a symlink"]);
 }
 
 #[test]

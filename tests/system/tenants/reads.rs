@@ -1,4 +1,4 @@
-//! Attempts to read what belongs to others.
+//! Attempts to read other tenants' data.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{CANARY, Fleet};
 
 /// The operations that may name the services of others.
-const DISCOVERY: [&str; 4] = ["spec", "past-spec", "endpoints", "endpoints-of-all"];
+const DISCOVERY: [&str; 4] = ["spec", "past-spec", "endpoints", "all-endpoints"];
 
 /// Returns the path of an operation, with parameters that name what `bank` has.
 fn aimed_at_bank(path: &str, version: &str) -> String {
@@ -29,7 +29,7 @@ fn aimed_at_bank(path: &str, version: &str) -> String {
 #[test]
 fn no_operation_shows_a_tenant_what_belongs_to_another() {
     let fleet = Fleet::start(&format!(r#"program("shared", env = {{"KEY": "{CANARY}"}})"#));
-    let version = fleet.cluster.environment.json(["history", "--json"])["entries"][0]["version"].to_string();
+    let version = fleet.cluster.environment.json(["cluster", "history", "--json"])["entries"][0]["version"].to_string();
     let secret = json!({"name": CANARY, "namespace": "bank", "value": "YQ=="});
     assert_eq!(fleet.request("bank", "/v1/secrets", Some(&secret)).0, 200);
     fleet.apply(
@@ -74,8 +74,8 @@ fn the_hash_of_anothers_image_is_not_enough_to_run_it() {
     fleet.apply("bank", r#"boxed("db", replicas = 0)"#);
     let unit = fleet.spec("bank")["services"]["bank/db"]["unit"].take();
     let (status, body) = fleet.apply_unit(unit.clone());
-    assert!(status == 403 && body.contains("you have not sent"), "{status}: {body}");
-    // Whoever has the same files may send them.
+    assert!(status == 403 && body.contains("you have not uploaded"), "{status}: {body}");
+    // A tenant that has the same files may upload them.
     fleet.apply("shop", r#"boxed("web", replicas = 0)"#);
     assert_eq!(fleet.apply_unit(unit).0, 200);
 }

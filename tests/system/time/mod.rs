@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{TestEnvironment, replicas};
-use crate::system::observe::{busy_service, kpis};
+use crate::system::observe::{busy_service, slos};
 
 /// Waits until the line of a node in `node list --clocks` has all these parts.
 #[track_caller]
@@ -28,7 +28,7 @@ fn until_listed(environment: &TestEnvironment, node: &str, parts: &[&str]) {
     });
 }
 
-/// Returns a server that is right, and admits to an error of 60 ms. Busy CPUs do not change the grade of such a clock.
+/// Returns an accurate time server that advertises an error of 60 ms. CPU load does not change the grade of such a clock.
 fn rough_server() -> (TimeServer, ServerFaults) {
     let faults = ServerFaults { dispersion: 0.06, ..ServerFaults::default() };
     (TimeServer::start(faults), faults)
@@ -39,20 +39,20 @@ cluster("c")
 base("timed", unmanaged = True, time = ntp(["10.0.0.1"]))
 node("n1", base = "timed", cpu = 2, memory = "1GiB")
 node("n2", base = "timed", cpu = 2, memory = "1GiB")
-telemetry(every = "1s")
+telemetry(interval = "1s")
 "#;
 
-/// Lets a node join whose agent asks the chrony at `address`.
+/// Joins a node whose agent queries the chrony at `address`.
 fn join(cluster: &mut SecureCluster, node: &str, address: std::net::SocketAddr) {
-    let token = cluster.token(&["join-token", "create", "--node", node]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", node]);
     let segment = cluster.environment.path(node);
     let segment = segment.join("shm0").display().to_string();
     cluster.agent(node, &["s1"], &["--join", &token, "--chrony", &address.to_string(), "--clockbound", &segment]);
-    cluster.until_heard(&[node]);
+    cluster.wait_for_heartbeat(&[node]);
 }
 
 #[test]
-fn a_service_runs_only_where_the_time_is_good() {
+fn a_service_runs_only_on_nodes_with_an_accurate_clock() {
     require::program("chronyd");
     let mut cluster = SecureCluster::start();
     let (first, faults) = rough_server();
@@ -63,7 +63,7 @@ fn a_service_runs_only_where_the_time_is_good() {
     let behind = Chrony::start(two, &late.line(), &[]);
     cluster.terminate("s1");
     cluster.server("s1", &["--chrony", &one.to_string()]);
-    cluster.until("the server is back", &["member", "list", "--json"], |_| true);
+    cluster.until("the server is back", &["cluster", "member", "list", "--json"], |_| true);
     join(&mut cluster, "n1", one);
     join(&mut cluster, "n2", two);
     until_listed(&cluster.environment, "n1", &["synchronised", " 100ms"]);
@@ -82,7 +82,7 @@ fn a_service_runs_only_where_the_time_is_good() {
     // Neither a new agent nor a new chrony is a reason to move.
     cluster.terminate("n1");
     cluster.agent("n1", &["s1"], &["--chrony", &one.to_string(), "--clockbound", "/dev/null/shm0"]);
-    wait_for("the new agent's first bound", || cluster.read_log("n1").contains("the clock's bound is not published"));
+    wait_for("the new agent's first bound", || cluster.read_log("n1").contains("cannot publish the clock error bound"));
     drop(chrony);
     until_listed(&cluster.environment, "n1", &["no chrony", " 100ms"]);
     // A node has this file from chrony's last run. Without it, the first bound would grow by a second in each second.
@@ -106,7 +106,7 @@ fn a_service_runs_only_where_the_time_is_good() {
 }
 
 #[test]
-fn logs_and_deadlines_say_what_the_clocks_leave_open() {
+fn logs_and_deadlines_report_clock_uncertainty() {
     require::program("chronyd");
     let mut cluster = SecureCluster::start();
     let (server, _) = rough_server();
@@ -122,11 +122,11 @@ fn logs_and_deadlines_say_what_the_clocks_leave_open() {
     cluster.environment.write("icefield.star", &format!("{TWO_NODES}{web}{tick}"));
     cluster.environment.ok(["apply", "--yes"]);
     wait_for("the three answers", || {
-        let kpis = kpis(&cluster.environment, "web");
-        let [met, unknowable] = ["in_time", "unknowable"].map(|share| kpis[share].as_f64().unwrap_or(0.0));
-        met > 0.5 && unknowable > 0.09 && met + unknowable > 0.999
+        let slos = slos(&cluster.environment, "web");
+        let [met, indeterminate] = ["in_time", "indeterminate"].map(|share| slos[share].as_f64().unwrap_or(0.0));
+        met > 0.5 && indeterminate > 0.09 && met + indeterminate > 0.999
     });
-    assert!(cluster.environment.ok(["kpi", "web"]).contains("% unknowable"));
+    assert!(cluster.environment.ok(["service", "slo", "web"]).contains("% indeterminate"));
     let logs = cluster.environment.ok(["logs", "tick"]);
     assert!(logs.starts_with("  tick/") && logs.contains("\n~ tick/"), "{logs}");
     assert_eq!(cluster.environment.json(["logs", "tick", "-n", "1", "--json"])["error"], "100ms");
@@ -139,10 +139,10 @@ fn a_clock_that_runs_fast_raises_an_alarm() {
     cluster.join(&["n1"]);
     let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
     let fast = BTreeMap::from([("LD_PRELOAD".to_owned(), library), ("FAKETIME".to_owned(), "+0 x1.015".to_owned())]);
-    let token = cluster.token(&["join-token", "create", "--node", "n2"]);
+    let token = cluster.token(&["auth", "join-token", "create", "--node", "n2"]);
     cluster.agent_in("n2", &["s1"], &["--join", &token], &fast);
     until_listed(&cluster.environment, "n2", &["% faster than its server's"]);
-    wait_for("its event", || cluster.environment.ok(["events"]).contains("leases allow for 2%"));
+    wait_for("its event", || cluster.environment.ok(["events"]).contains("leases tolerate 2% drift"));
     assert_eq!(cluster.environment.json(["status", "--json"])["conditions"][0]["kind"], "clock-skew");
 }
 

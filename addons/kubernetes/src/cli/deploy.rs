@@ -37,16 +37,16 @@ impl From<DeployError> for CommandError {
     fn from(error: DeployError) -> Self {
         let message = Self::new(error.to_string());
         match error {
-            DeployError::Refused(refused) => refused.into(),
+            DeployError::Rejected(refused) => refused.into(),
             DeployError::Api(error) => error.into(),
             DeployError::Foreign(_) => {
-                message.hint("--take-over makes it a part; --namespace NAME uses another namespace")
+                message.hint("adopt it with --take-over, or use another namespace with --namespace NAME")
             }
             DeployError::Unmeshed(_) => message.hint("apply the file with mesh(mtls = \"permissive\") first"),
             DeployError::Object(id, error) if error.to_string().contains("spec.selector: Invalid value") => {
                 let delete = format!("kubectl -n {} delete {} {}", id.namespace, id.kind.to_lowercase(), id.name);
-                Self::new(format!("{id} selects its pods by other labels, which Kubernetes cannot change")).hint(
-                    format!("`{delete}` ends its pods; or apply with --namespace NAME beside it, and switch over"),
+                Self::new(format!("cannot update {id}: its selector differs, and selectors are immutable")).hint(
+                    format!("run `{delete}`, which terminates its pods; or apply a second copy with --namespace NAME and switch over"),
                 )
             }
             DeployError::Object(id, error)
@@ -54,13 +54,13 @@ impl From<DeployError> for CommandError {
             {
                 let delete = format!("kubectl -n {} delete statefulset {} --cascade=orphan", id.namespace, id.name);
                 Self::new(format!("the volumes of {id} cannot be changed"))
-                    .hint(format!("resize its claims, run `{delete}`, and apply again"))
+                    .hint(format!("resize its PersistentVolumeClaims, run `{delete}`, and apply again"))
             }
             DeployError::Secrets(missing) => {
                 let variables: std::collections::BTreeSet<_> =
                     missing.iter().map(|(_, name)| secret_variable(name)).collect();
                 let lines = missing.iter().map(|(namespace, name)| {
-                    format!("no Secret {namespace}/{name} has the key {:?}", keys::SECRET_VALUE)
+                    format!("Secret {namespace}/{name} with key {:?} not found", keys::SECRET_VALUE)
                 });
                 lines
                     .fold(message, Self::cause)
@@ -73,22 +73,22 @@ impl From<DeployError> for CommandError {
 
 fn scope(on: &OnArgs) -> Scope {
     let namespace = on.namespace.as_ref().map(ToString::to_string);
-    Scope { declaration: namespace.clone(), namespaces: namespace.into_iter().collect() }
+    Scope { stack: namespace.clone(), namespaces: namespace.into_iter().collect() }
 }
 
-/// Shows the changes that a spec makes, and makes them if that is the intent.
+/// Prints the plan for a spec and, for `apply`, applies it.
 pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result<u8, CommandError> {
     let DeployTask { on, intent, .. } = *task;
     let api = connect(on).await?;
     let request = request(&api, task, loaded).await?;
-    let declaration = request.options.namespace.to_string();
+    let stack = request.options.namespace.to_string();
     let plan = deploy::plan(&api, &loaded.spec, request).await?;
     if matches!(intent, Intent::Plan { json: true }) {
         let changes: Vec<_> =
             plan.changes.iter().map(|(id, action)| json!({ "object": id, "action": action })).collect();
         output::json(&json!({ "schema": 1, "changes": changes, "differences": summary(&plan.differences) }))?;
     } else {
-        // They were shown when the objects were made, and would hide the response.
+        // The warnings were shown by the original apply, and would bury "No changes".
         if !plan.changes.is_empty() || matches!(intent, Intent::Plan { .. }) {
             report(&plan.differences);
         }
@@ -96,12 +96,12 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
     }
     let Intent::Apply { yes, follow } = intent else { return Ok(if plan.changes.is_empty() { 0 } else { CHANGES }) };
     if !plan.changes.is_empty() {
-        ask(yes, &format!("Apply to the namespace {declaration} at {}?", api.url()))?;
+        ask(yes, &format!("Apply to the namespace {stack} at {}?", api.url()))?;
         plan.apply(&api)
             .await
-            .map_err(|error| CommandError::from(error).hint("a part may be applied; applying again does the rest"))?;
+            .map_err(|error| CommandError::from(error).hint("the change may be partially applied; apply again to complete it"))?;
     }
-    let scope = Scope { declaration: Some(declaration), namespaces: plan.namespaces.clone() };
+    let scope = Scope { stack: Some(stack), namespaces: plan.namespaces.clone() };
     let code = follow_rollouts(&api, &scope, &plan.revisions, follow, false).await?;
     if code == 0 && follow.is_some() {
         plan.finish(&api).await?;
@@ -112,13 +112,13 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
 async fn request(api: &Kubernetes, task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result<Request, CommandError> {
     let DeployTask { on, kubernetes: arguments, take_over, .. } = *task;
     let version =
-        api.version().await?.parse().map_err(|error| CommandError::caused_by("the cluster is too old", &error))?;
+        api.version().await?.parse().map_err(|error| CommandError::caused_by("unsupported Kubernetes version", &error))?;
     let mut options = options(arguments, loaded, version, on.namespace.as_ref());
     let kinds = api.kinds().await?;
     // Forgetting the option once would otherwise prune the policies, and switch the encryption off.
     if loaded.spec.mesh.is_some() && arguments.istio.is_none() && kinds.contains("PeerAuthentication") {
         return Err(
-            CommandError::new("the file has a mesh, and the cluster has Istio").hint("--istio sidecar, ambient or off")
+            CommandError::new("--istio is required: the spec declares a mesh and the cluster has Istio").hint("--istio sidecar, ambient or off")
         );
     }
     if kinds.contains("GatewayClass")
@@ -177,14 +177,13 @@ fn changes(plan: &Plan) -> String {
     let made = number(|action| *action == Action::Create);
     let changed = number(|action| matches!(action, Action::Update(_)));
     format!(
-        "{}{made} to make, {changed} to change, {} to delete.\n",
+        "{}{made} to create, {changed} to change, {} to delete.\n",
         table.render(),
         plan.changes.len() - made - changed
     )
 }
 
-/// Takes the steps of rollouts until the workloads in `revisions` have those, or are back if `is_undo`. Without a `limit`, it
-/// takes the first steps only.
+/// Drives rollouts until the workloads reach `revisions`, or have rolled back if `is_undo`. Without a `limit`, only starts them.
 async fn follow_rollouts(
     api: &Kubernetes,
     scope: &Scope,
@@ -202,19 +201,19 @@ async fn follow_rollouts(
         None => look().await.and_then(|_| output::line("applied")).map(|()| 0),
     };
     let is_unattended =
-        |own: &Rollout| own.record.is_active() && own.record.phase != Phase::Failed && !own.record.needs_confirmation();
+        |own: &Rollout| own.record.is_active() && own.record.phase != Phase::Failed && !own.record.needs_promotion();
     let check = async {
         rollouts::read(api, scope).await.is_ok_and(|all| all.iter().any(is_unattended)) && !has_leader(api).await
     };
     if tokio::time::timeout(Duration::from_secs(3), check).await == Ok(true) {
         warn(
-            "no bridge runs, so rollouts take their next step only while `icefield apply --on kubernetes` follows them",
+            "the Icefield scheduler is not running, so rollouts only advance while `icefield apply --on kubernetes` is running",
         );
     }
     result
 }
 
-/// Returns the rollouts of a service, which must be of one declaration.
+/// Returns the rollouts of a service. Fails if it exists in several stacks.
 fn named(mut all: Vec<Rollout>, service: &ServiceName) -> Result<Rollout, CommandError> {
     let (mut own, others): (Vec<_>, Vec<_>) =
         all.drain(..).partition(|rollout| rollout.record.policy.service == *service);
@@ -228,7 +227,7 @@ fn named(mut all: Vec<Rollout>, service: &ServiceName) -> Result<Rollout, Comman
         [only] => Ok(only.clone()),
         _ => Err(ambiguous(
             service.as_str(),
-            &own.iter().filter_map(|own| own.live.label(keys::DECLARATION)).collect::<Vec<_>>(),
+            &own.iter().filter_map(|own| own.live.label(keys::STACK)).collect::<Vec<_>>(),
         )),
     }
 }
@@ -241,7 +240,7 @@ pub(crate) async fn status(on: &OnArgs, service: Option<&ServiceName>, json: boo
     match (json, rows.is_empty()) {
         (true, _) => output::json(&json!({ "schema": 1, "services": rows })),
         (false, true) => {
-            output::line(&format!("Nothing was found at {} that `icefield apply` has put there.", api.url()))
+            output::line(&format!("No workloads managed by Icefield found at {}.", api.url()))
         }
         (false, false) => output::print(&progress::table(&rows)),
     }
@@ -258,19 +257,19 @@ pub(crate) async fn steer(
     let rollout = named(rollouts::read(&api, &scope(on)).await?, service)?;
     let (is_done, refusal) = match steering {
         RolloutRequest::Undo => (
-            rollout.change(&api, |record, now| record.go_back("it was undone", now)).await?,
-            "has no earlier revision to go back to",
+            rollout.change(&api, |record, now| record.roll_back("it was undone", now)).await?,
+            "has no earlier revision to roll back to",
         ),
         RolloutRequest::Retry if rollout.counts().failure.is_some() => (rollout.rerun(&api).await.map(|()| true)?, ""),
         RolloutRequest::Retry => {
             (rollout.change(&api, |record, now| record.retry(now)).await?, "has neither failed nor been rolled back")
         }
-        RolloutRequest::Confirm => {
-            let confirm = |record: &mut crate::manifests::rollout::Record, _| {
-                record.is_confirmed = record.phase == Phase::Holding;
-                record.is_confirmed
+        RolloutRequest::Promote => {
+            let promote = |record: &mut crate::manifests::rollout::Record, _| {
+                record.is_promoted = record.phase == Phase::Holding;
+                record.is_promoted
             };
-            (rollout.change(&api, confirm).await?, "waits for no confirmation")
+            (rollout.change(&api, promote).await?, "is not waiting for promotion")
         }
     };
     if !is_done {
@@ -278,7 +277,7 @@ pub(crate) async fn steer(
     }
     let id = rollout.live.id();
     let scope = Scope {
-        declaration: rollout.live.label(keys::DECLARATION).map(str::to_owned),
+        stack: rollout.live.label(keys::STACK).map(str::to_owned),
         namespaces: vec![id.namespace.clone()],
     };
     let revisions = [(id, revision_of(&rollout.record.target).to_owned())].into();

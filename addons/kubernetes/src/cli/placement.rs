@@ -21,7 +21,7 @@ pub(crate) async fn explain(
     json: bool,
 ) -> Result<u8, CommandError> {
     let snapshot = Snapshot::read(&connect(on).await?).await?;
-    // `batch/worker` is in the namespace batch, or in the one that a declaration has for it.
+    // `batch/worker` is in the namespace `batch`, or in the namespace that a stack maps it to.
     let fits = |namespace: &&str| match (on.namespace.as_ref().map(|own| own.as_str()), service.namespace()) {
         (Some(first), Some(own)) => *namespace == format!("{first}-{own}"),
         (Some(first), None) => *namespace == first,
@@ -29,7 +29,7 @@ pub(crate) async fn explain(
         (None, None) => true,
     };
     let mut namespaces: Vec<&str> = snapshot.namespaces_with(service.name()).into_iter().filter(fits).collect();
-    // kubectl shows the names of pods, so those are taken too.
+    // Pod names are accepted too, since that is what kubectl shows.
     let is_named = |pod: &PodFacts| pod.id.name == service.name() && fits(&pod.id.namespace.as_str());
     let named: Vec<_> = snapshot.pods.iter().filter(|pod| namespaces.is_empty() && is_named(pod)).collect();
     namespaces.extend(named.iter().map(|pod| pod.id.namespace.as_str()));
@@ -37,7 +37,7 @@ pub(crate) async fn explain(
     let mut explained = match namespaces[..] {
         [] => {
             return Err(CommandError::new(format!(
-                "there is no pod {service}, and no service or controller of that name has pods"
+                "no pods found for pod, service or controller {service}"
             )));
         }
         [only] => snapshot.explain(only, group),
@@ -53,7 +53,7 @@ pub(crate) async fn explain(
     let replicas = explained.into_iter().map(|(pod, mut explanation)| {
         explanation.replica.service = service.clone();
         pods.row([explanation.replica.to_string(), format!("{}/{}", pod.id.namespace, pod.id.name)]);
-        let decided = pod.reason.clone().unwrap_or_else(|| "Kubernetes has placed it by itself".into());
+        let decided = pod.reason.clone().unwrap_or_else(|| "scheduled by kube-scheduler".into());
         ExplainedReplica { decided: Some(icefield::paint::one_line(decided)), lost: false, explanation }
     });
     let answer = ServiceExplanation { schema: 1, service: service.clone(), replicas: replicas.collect(), stale: None };
@@ -65,11 +65,11 @@ pub(crate) async fn explain(
     .map(|()| 0)
 }
 
-/// Searches for `time`, and proposes at most `most` evictions.
+/// Searches for `time`, and proposes at most `max` evictions.
 pub(crate) async fn rebalance(
     on: &OnArgs,
     time: Duration,
-    most: Option<u32>,
+    max: Option<u32>,
     intent: Intent,
 ) -> Result<u8, CommandError> {
     let api = connect(on).await?;
@@ -78,7 +78,7 @@ pub(crate) async fn rebalance(
     let start = Instant::now();
     let stop = || start.elapsed() >= time;
     let spent = || start.elapsed().div_duration_f64(time);
-    let moves = Some(most.map_or((snapshot.pods.len() / 10).max(10), |most| most as usize));
+    let moves = Some(max.map_or((snapshot.pods.len() / 10).max(10), |max| max as usize));
     let (found, moves) = snapshot
         .improve(&is_in_scope, &Effort { seed: 1, threads: 1, steps: None, moves, stop: &stop, spent: Some(&spent) });
     let before = found.before.points();
@@ -88,7 +88,7 @@ pub(crate) async fn rebalance(
         return output::json(&json!({ "schema": 1, "before": before, "after": after, "moves": moves })).map(|()| 0);
     };
     if moves.is_empty() {
-        return output::line(&format!("No better layout was found. The present one costs {before:.2} points."))
+        return output::line(&format!("No better placement found. The current one costs {before:.2} points."))
             .map(|()| 0);
     }
     let mut table = Table::new(["POD", "TO", "BECAUSE"]);
@@ -97,22 +97,22 @@ pub(crate) async fn rebalance(
     }
     let evictions = count(moves.len() as u64, "eviction");
     output::print(&format!(
-        "{}\nThe layout costs {before:.2} points; {evictions} would make that {after:.2}.\n",
+        "{}\nThe current placement costs {before:.2} points; {evictions} would reduce that to {after:.2}.\n",
         table.render()
     ))?;
     if !has_leader(&api).await {
-        return Err(CommandError::new("no bridge runs that would lead the new pods to these nodes")
-            .hint("`icefield bridge install`"));
+        return Err(CommandError::new("cannot steer replacement pods to these nodes: the Icefield scheduler is not running")
+            .hint("`icefield kubernetes scheduler install`"));
     }
-    let limit = follow.ok_or_else(|| CommandError::new("it is this command that evicts the pods, so it must wait"))?;
-    ask(yes, "Evict them, one after the other?")?;
+    let limit = follow.ok_or_else(|| CommandError::new("--no-wait is not supported: this command performs the evictions itself"))?;
+    ask(yes, "Evict these pods one at a time?")?;
     let deadline = tokio::time::Instant::now() + limit;
     for own in &moves {
         let late = |_| {
-            let message = format!("{} was not replaced in time; its disruption budget may not allow it", own.pod.id);
+            let message = format!("timed out waiting for {} to be replaced; its PodDisruptionBudget may be blocking the eviction", own.pod.id);
             CommandError::new(message).code(UNFINISHED)
         };
-        tokio::time::timeout_at(deadline, crate::rebalance::carry_out(&api, own)).await.map_err(late)??;
+        tokio::time::timeout_at(deadline, crate::rebalance::execute(&api, own)).await.map_err(late)??;
         output::line(&format!("{} is replaced", own.pod.id.name))?;
     }
     Ok(0)

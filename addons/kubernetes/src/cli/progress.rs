@@ -1,4 +1,4 @@
-//! Rollouts on Kubernetes in the words of Icefield's own.
+//! Presents Kubernetes rollouts in the same form as native ones.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,8 @@ use crate::manifests::rollout::{Phase, ReplicaCounts, revision_of};
 use crate::rollouts::Rollout;
 use crate::{ApiError, Kubernetes};
 
-/// The most workloads whose pods are asked for their trouble at one time. No more lines are shown.
-const EXAMINED: usize = 12;
+/// The maximum number of workloads whose pods are diagnosed at once. The display has no more lines than this.
+const MAX_DIAGNOSED: usize = 12;
 
 /// The status of one workload.
 #[derive(Serialize)]
@@ -27,7 +27,7 @@ pub(super) struct WorkloadRow {
     desired: u32,
     revision: String,
     rollout: RolloutState,
-    /// The cause of its wait or its failure; empty if it is as declared.
+    /// The reason it is waiting or has failed; empty if it is up to date.
     note: String,
 }
 
@@ -39,9 +39,9 @@ pub(super) async fn rows(api: &Kubernetes, shown: &[Rollout], all: &[Rollout]) -
         let record = &rollout.record;
         let counts = rollout.counts();
         let (mut note, has_slow_pods) = note(rollout, &counts, all);
-        if has_slow_pods && examined < EXAMINED {
+        if has_slow_pods && examined < MAX_DIAGNOSED {
             examined += 1;
-            note.extend(rollout.trouble(api).await.ok().flatten().map(|trouble| format!(", {trouble}")));
+            note.extend(rollout.diagnose(api).await.ok().flatten().map(|diagnosis| format!(", {diagnosis}")));
         }
         rows.push(WorkloadRow {
             name: record.policy.service.clone(),
@@ -64,26 +64,26 @@ pub(super) async fn rows(api: &Kubernetes, shown: &[Rollout], all: &[Rollout]) -
     rows
 }
 
-/// Says what a rollout waits for, and returns true with it if that is pods.
+/// Describes what a rollout is waiting for. The flag is true if it is waiting for pods.
 fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, bool) {
     let record = &rollout.record;
     let target = revision_of(&rollout.record.target);
     let note = match record.phase {
-        _ if record.earlier.is_some() => "waits for the last rollout, which has switched already, to end".into(),
-        Phase::Waiting if rollout.trial_counts().is_some() => "waits for the pods of the last trial to end".into(),
-        Phase::Waiting => rollout.awaited(all).map_or("begins".into(), |name| format!("waits for {name}")),
+        _ if record.earlier.is_some() => "waiting for the previous rollout to finish; it has already switched traffic".into(),
+        Phase::Waiting if rollout.trial_counts().is_some() => "waiting for the previous candidate pods to terminate".into(),
+        Phase::Waiting => rollout.awaited(all).map_or("begins".into(), |name| format!("waiting for {name}")),
         Phase::Trying => {
             let healthy = rollout.trial_counts().map_or(0, |trial| trial.healthy_new());
-            return (format!("{healthy}/{} of {target} on trial healthy", record.trial.unwrap_or(0)), true);
+            return (format!("{healthy}/{} candidate replicas of {target} healthy", record.trial.unwrap_or(0)), true);
         }
-        Phase::Holding if record.needs_confirmation() => {
-            format!("{target} is healthy; `icefield rollout confirm {} --on kubernetes` goes on", record.policy.service)
+        Phase::Holding if record.needs_promotion() => {
+            format!("{target} is healthy; continue with `icefield rollout promote {} --on kubernetes`", record.policy.service)
         }
-        Phase::Holding => format!("{target} is healthy, and must stay so for a while"),
-        Phase::Switched => format!("switched to {target}; the old replicas are kept for a while"),
+        Phase::Holding => format!("{target} is healthy; waiting for the bake time to elapse"),
+        Phase::Switched => format!("switched to {target}; waiting to scale down the old replicas"),
         Phase::Done if counts.is_complete() => String::new(),
         Phase::Rolling | Phase::Done if counts.is_job => return ("runs".into(), true),
-        Phase::Rolling | Phase::Done if !counts.is_current => "waits for Kubernetes to take up the change".into(),
+        Phase::Rolling | Phase::Done if !counts.is_current => "waiting for Kubernetes to observe the change".into(),
         Phase::Rolling | Phase::Done => {
             return (format!("{}/{} of {target} healthy", counts.healthy_new(), counts.desired), true);
         }
@@ -131,7 +131,7 @@ pub(super) async fn view(
     if followed.len() < revisions.len() {
         return ProgressView { progress: Progress::Superseded, table: String::new() };
     }
-    tally.asking = followed.iter().filter(|own| own.record.needs_confirmation()).count();
+    tally.asking = followed.iter().filter(|own| own.record.needs_promotion()).count();
     tally.following =
         followed.iter().filter(|own| own.record.phase == Phase::Waiting && own.awaited(&all).is_some()).count();
     let rows = rows(api, &followed, &all).await;

@@ -1,12 +1,11 @@
-//! The bridge: a controller that has Icefield's engine place the pods of a Kubernetes cluster, and that takes the steps of
-//! rollouts.
+//! The Icefield scheduler: a Kubernetes controller that places pods with Icefield's engine and drives rollouts.
 //!
-//! 1. The webhook gives a new pod a scheduling gate (KEP-3521), but only while some instance leads.
-//! 2. The leader places all gated pods together. One update narrows each pod's node affinity and lifts its gate (KEP-3838).
-//! 3. The scheduler of Kubernetes checks the fit, and binds the pod.
+//! 1. The webhook gives a new pod a scheduling gate (KEP-3521), but only while some instance is the leader.
+//! 2. The leader places all gated pods together. One update narrows each pod's node affinity and removes its gate (KEP-3838).
+//! 3. kube-scheduler checks the fit, and binds the pod.
 //!
-//! No pod waits for long because of the bridge. If the leader dies, another instance takes its Lease. If the leader hangs, any
-//! instance lifts gates that are too old. If the scheduler refuses the chosen node, the pod is replaced by one without a choice.
+//! The scheduler fails open. If the leader dies, another instance acquires the Lease. If the leader hangs, any instance removes overdue
+//! gates. If kube-scheduler rejects the chosen node, the pod is recreated and scheduled normally.
 
 mod cache;
 mod election;
@@ -25,13 +24,13 @@ use self::cache::Cache;
 use self::election::Election;
 pub use self::election::has_leader;
 use self::metrics::Metrics;
-pub(crate) use self::placer::free_gated_pods;
+pub(crate) use self::placer::ungate_pods;
 use crate::{ApiError, Kubernetes, rollouts};
 
 /// The label of pods with the gate, by which they can be found without a watch.
 const GATED: &str = "icefield.dev/gated";
-/// The time after which any instance lifts a gate, in seconds.
-const LONGEST_WAIT: i64 = 30;
+/// The age in seconds after which any instance removes a scheduling gate.
+const MAX_GATE_WAIT: i64 = 30;
 
 /// The state that the tasks of an instance share.
 struct Bridge {
@@ -39,14 +38,14 @@ struct Bridge {
     cache: Cache,
     election: Election,
     metrics: Metrics,
-    /// The errors of the last steps of rollouts, which are not logged again.
+    /// The most recent rollout errors, kept to avoid logging duplicates.
     rollout_errors: Mutex<BTreeSet<String>>,
 }
 
 /// Runs an instance until `end`. `identity` is its name in the Lease.
 ///
 /// # Errors
-/// The bridge is not installed, or its certificate cannot be read.
+/// The Icefield scheduler is not installed, or its certificate cannot be read.
 pub async fn run(
     api: Kubernetes,
     identity: String,
@@ -54,7 +53,7 @@ pub async fn run(
     end: impl Future<Output = ()>,
 ) -> Result<(), ApiError> {
     let tls = webhook::tls(&api).await?;
-    let bridge = Arc::new(Bridge {
+    let scheduler = Arc::new(Bridge {
         api,
         cache: Cache::default(),
         election: Election::new(identity),
@@ -63,36 +62,36 @@ pub async fn run(
     });
     let work = async {
         tokio::join!(
-            webhook::serve(listener, tls, Arc::clone(&bridge)),
-            bridge.cache.follow(&bridge.api, &bridge.metrics),
-            bridge.campaign(),
-            bridge.place(),
-            bridge.repeat(Duration::from_secs(1), async || bridge.advance_rollouts().await),
-            bridge.repeat(Duration::from_secs(5), async || bridge.sweep().await),
+            webhook::serve(listener, tls, Arc::clone(&scheduler)),
+            scheduler.cache.watch(&scheduler.api, &scheduler.metrics),
+            scheduler.campaign(),
+            scheduler.place(),
+            scheduler.repeat(Duration::from_secs(1), async || scheduler.advance_rollouts().await),
+            scheduler.repeat(Duration::from_secs(5), async || scheduler.sweep().await),
         )
     };
     tokio::select! {
         _ = work => {}
         () = end => {}
     }
-    // This may be the last instance, after which nobody would lift a gate.
-    if bridge.resign().await {
-        free_gated_pods(&bridge.api, 0).await?;
+    // This may be the last instance, after which nobody would remove a gate.
+    if scheduler.resign().await {
+        ungate_pods(&scheduler.api, 0).await?;
     }
     Ok(())
 }
 
 impl Bridge {
-    /// Runs a task for ever. After each failure in a row, the pause doubles, up to 16 times its length.
-    async fn repeat(&self, pause: Duration, task: impl AsyncFn() -> Result<(), ApiError>) {
+    /// Runs a task in a loop. Consecutive failures back off exponentially, up to 16 times the interval.
+    async fn repeat(&self, interval: Duration, task: impl AsyncFn() -> Result<(), ApiError>) {
         let mut failures = 0;
         loop {
             failures = task().await.map_or_else(|error| self.report(&error, failures), |()| 0);
-            tokio::time::sleep(pause * (1 << failures.min(4))).await;
+            tokio::time::sleep(interval * (1 << failures.min(4))).await;
         }
     }
 
-    /// Logs and counts an error. Returns the number of failures in a row with it.
+    /// Logs and counts an error. Returns the new number of consecutive failures.
     fn report(&self, error: &ApiError, failures: u32) -> u32 {
         tracing::warn!("{error}");
         self.metrics.errors.inc();
@@ -117,7 +116,7 @@ impl Bridge {
     }
 
     async fn sweep(&self) -> Result<(), ApiError> {
-        let freed = free_gated_pods(&self.api, LONGEST_WAIT).await?;
+        let freed = ungate_pods(&self.api, MAX_GATE_WAIT).await?;
         self.metrics.overdue.inc_by(freed as u64);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Lifts the gates of pods.
+//! Assigns nodes to gated pods and removes their scheduling gates.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,28 +14,28 @@ use crate::manifests::{ObjectId, keys};
 use crate::model::{CHOSEN_NODE, Decision, PodFacts, REASON, Snapshot};
 use crate::{ApiError, Kubernetes};
 
-/// The time for which pods are collected, so that those of one rollout are placed together.
+/// The batching window, so that the pods of one rollout are placed together.
 const BATCH: Duration = Duration::from_millis(25);
-/// The time for which a pod waits for one that it must be near.
+/// The time a pod waits for the target of its pod affinity to appear.
 const AFFINITY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time for which the scheduler may refuse the chosen node. Room may be about to become free.
+/// The grace period during which kube-scheduler may reject the chosen node, since capacity may be about to free up.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time for which the pods of a controller get no node after such a refusal.
-const HANDS_OFF: Duration = Duration::from_secs(300);
+/// After such a rejection, the controller's pods are delegated to kube-scheduler for this long.
+const DELEGATION_PERIOD: Duration = Duration::from_secs(300);
 
-/// The times that the leader remembers between its rounds.
+/// Timestamps that the leader keeps between scheduling rounds.
 #[derive(Default)]
 struct Timers {
-    /// The first time at which a gated pod lacked its partner, by UID.
+    /// The time each gated pod started waiting for its affinity target, by UID.
     waiting: HashMap<String, Instant>,
-    /// The first time at which the scheduler refused a pod's node, by UID.
+    /// The first time at which kube-scheduler rejected a pod's node, by UID.
     refused: HashMap<String, Instant>,
     /// The last time at which a pod was replaced for that, by the UID of its controller.
-    hands_off: HashMap<String, Instant>,
+    delegated: HashMap<String, Instant>,
 }
 
 impl Bridge {
-    /// Places pods for ever, while this instance leads.
+    /// Runs the scheduling loop, which only acts while this instance is the leader.
     pub(super) async fn place(&self) {
         let mut timers = Timers::default();
         let mut failures = 0;
@@ -45,7 +45,7 @@ impl Bridge {
             if let Some(snapshot) = self.cache.snapshot()
                 && self.election.leads()
             {
-                let replaced = self.replace_refused(&snapshot, &mut timers).await;
+                let replaced = self.replace_rejected(&snapshot, &mut timers).await;
                 let result = self.round(snapshot, &mut timers).await.and(replaced);
                 failures = result.map_or_else(|error| self.report(&error, failures), |()| 0);
             }
@@ -59,7 +59,7 @@ impl Bridge {
         }
         let start = Instant::now();
         let mut decisions = tokio::task::spawn_blocking(move || snapshot.decide()).await.unwrap_or_else(|_| {
-            let reason = "left to Kubernetes, because the engine has failed";
+            let reason = "delegated to kube-scheduler because the placement engine failed";
             gated.into_iter().map(|pod| Decision { pod, node: None, reason: reason.into(), may_wait: false }).collect()
         });
         self.metrics.rounds.observe(start.elapsed().as_secs_f64());
@@ -70,14 +70,14 @@ impl Bridge {
             timers.waiting.get(&decision.pod.uid).is_none_or(|since| since.elapsed() > AFFINITY_TIMEOUT)
         });
         for decision in &mut decisions {
-            if decision.pod.owner.as_ref().is_some_and(|(_, uid)| timers.hands_off.contains_key(uid)) {
+            if decision.pod.owner.as_ref().is_some_and(|(_, uid)| timers.delegated.contains_key(uid)) {
                 decision.node = None;
-                decision.reason = "left to Kubernetes, which has refused an earlier choice".into();
+                decision.reason = "delegated to kube-scheduler because it rejected an earlier assignment".into();
             }
         }
         // A pod that an admission rule keeps from being updated must not hold up the others.
         let results: Vec<_> =
-            stream::iter(decisions).map(|decision| self.carry_out(decision)).buffer_unordered(PARALLEL).collect().await;
+            stream::iter(decisions).map(|decision| self.execute(decision)).buffer_unordered(PARALLEL).collect().await;
         let has_progress = results.iter().any(Result::is_ok);
         results.into_iter().find_map(Result::err).map_or(Ok(()), |error| {
             if !has_progress {
@@ -88,19 +88,19 @@ impl Bridge {
         })
     }
 
-    async fn carry_out(&self, Decision { pod, node, reason, .. }: Decision) -> Result<(), ApiError> {
+    async fn execute(&self, Decision { pod, node, reason, .. }: Decision) -> Result<(), ApiError> {
         if !self.election.leads() {
             return Ok(());
         }
         let target = (&pod.id, pod.uid.as_str());
         let reason = reason.chars().take(500).collect::<String>();
         let node = match node {
-            None => hand_over(&self.api, target, &reason).await.map(|()| None)?,
+            None => delegate_to_kube_scheduler(&self.api, target, &reason).await.map(|()| None)?,
             Some(node) => {
                 let annotations = json!({ CHOSEN_NODE: node, REASON: reason });
-                match lift_gate(&self.api, target, annotations, Some(narrowed(&pod, &node))).await {
-                    Err(error) if is_refusal(&error) => {
-                        hand_over(&self.api, target, "left to Kubernetes, which does not take the affinity").await?;
+                match remove_gate(&self.api, target, annotations, Some(narrowed(&pod, &node))).await {
+                    Err(error) if is_rejection(&error) => {
+                        delegate_to_kube_scheduler(&self.api, target, "delegated to kube-scheduler because the API server rejected the node affinity").await?;
                         None
                     }
                     result => result.map(|()| Some(node))?,
@@ -112,8 +112,8 @@ impl Bridge {
         Ok(())
     }
 
-    /// Deletes pods that the scheduler does not bind to their node. Their affinity can never be widened again.
-    async fn replace_refused(&self, snapshot: &Snapshot, timers: &mut Timers) -> Result<(), ApiError> {
+    /// Deletes pods that kube-scheduler does not bind to their node. Their affinity can never be widened again.
+    async fn replace_rejected(&self, snapshot: &Snapshot, timers: &mut Timers) -> Result<(), ApiError> {
         let now = Instant::now();
         let is_emptying =
             |node: &str| snapshot.pods.iter().any(|pod| pod.is_terminating && pod.node.as_deref() == Some(node));
@@ -123,13 +123,13 @@ impl Bridge {
         let refused: Vec<_> = snapshot.pods.iter().filter(is_refused).collect();
         timers.refused =
             refused.iter().map(|pod| (pod.uid.clone(), timers.refused.get(&pod.uid).copied().unwrap_or(now))).collect();
-        timers.hands_off.retain(|_, since| since.elapsed() < HANDS_OFF);
+        timers.delegated.retain(|_, since| since.elapsed() < DELEGATION_PERIOD);
         for pod in refused {
-            let patience =
+            let timeout =
                 if pod.place().is_some_and(is_emptying) { 6 * SCHEDULING_TIMEOUT } else { SCHEDULING_TIMEOUT };
-            if timers.refused[&pod.uid].elapsed() > patience {
-                tracing::info!("replacing {}, whose node the scheduler refuses", pod.id);
-                timers.hands_off.extend(pod.owner.as_ref().map(|(_, uid)| (uid.clone(), now)));
+            if timers.refused[&pod.uid].elapsed() > timeout {
+                tracing::info!("replacing {}: kube-scheduler rejected its assigned node", pod.id);
+                timers.delegated.extend(pod.owner.as_ref().map(|(_, uid)| (uid.clone(), now)));
                 self.api.delete(&pod.id, &pod.uid).await?;
                 self.metrics.replaced.inc();
             }
@@ -138,34 +138,34 @@ impl Bridge {
     }
 }
 
-/// Returns the node affinity that leads a pod to a node. For a pod that nobody would replace, it is only a preference.
+/// Returns the node affinity that steers a pod to a node. It is only a preference if no controller would recreate the pod.
 fn narrowed(pod: &PodFacts, node: &str) -> Value {
     let own = json!(pod.node_affinity.clone().unwrap_or_default());
     let fields = json!([{ "key": "metadata.name", "operator": "In", "values": [node] }]);
     if !pod.is_replaceable() {
-        let mut wishes = own["preferredDuringSchedulingIgnoredDuringExecution"].as_array().cloned().unwrap_or_default();
-        wishes.push(json!({ "weight": 100, "preference": { "matchFields": fields } }));
-        return json!({ "preferredDuringSchedulingIgnoredDuringExecution": wishes });
+        let mut preferences = own["preferredDuringSchedulingIgnoredDuringExecution"].as_array().cloned().unwrap_or_default();
+        preferences.push(json!({ "weight": 100, "preference": { "matchFields": fields } }));
+        return json!({ "preferredDuringSchedulingIgnoredDuringExecution": preferences });
     }
     let mut term = own["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"][0].clone();
     term["matchFields"] = fields;
     json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } })
 }
 
-/// True if a policy of the cluster or a limit of the pod forbids a change.
-fn is_refusal(error: &ApiError) -> bool {
+/// True if an admission policy or a size limit rejected the update.
+fn is_rejection(error: &ApiError) -> bool {
     error.is(400) || error.is(403) || error.is(422)
 }
 
-/// Lifts the gate of a pod without choosing a node. The reason is left out if the pod has no room for another annotation.
-async fn hand_over(api: &Kubernetes, pod: (&ObjectId, &str), reason: &str) -> Result<(), ApiError> {
-    match lift_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: reason }), None).await {
-        Err(error) if is_refusal(&error) => lift_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: null }), None).await,
+/// Removes a pod's gate without choosing a node. Omits the reason if the pod is at its annotation size limit.
+async fn delegate_to_kube_scheduler(api: &Kubernetes, pod: (&ObjectId, &str), reason: &str) -> Result<(), ApiError> {
+    match remove_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: reason }), None).await {
+        Err(error) if is_rejection(&error) => remove_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: null }), None).await,
         result => result,
     }
 }
 
-async fn lift_gate(
+async fn remove_gate(
     api: &Kubernetes,
     (id, uid): (&ObjectId, &str),
     annotations: Value,
@@ -177,15 +177,15 @@ async fn lift_gate(
     }
     let patch =
         json!({ "metadata": { "uid": uid, "labels": { GATED: null }, "annotations": annotations }, "spec": spec });
-    let path = format!("{}?fieldManager={MANAGER}-bridge", path(id)?);
+    let path = format!("{}?fieldManager={MANAGER}-scheduler", path(id)?);
     match api.send(Method::PATCH, &path, Some(("application/strategic-merge-patch+json", &patch))).await {
         Err(error) if !error.is(404) => Err(error),
         _ => Ok(()),
     }
 }
 
-/// Lifts the gates of all pods that are at least `age` seconds old, without choosing nodes. Returns their number.
-pub(crate) async fn free_gated_pods(api: &Kubernetes, age: i64) -> Result<usize, ApiError> {
+/// Removes the gates of all pods that are at least `age` seconds old, without choosing nodes. Returns their number.
+pub(crate) async fn ungate_pods(api: &Kubernetes, age: i64) -> Result<usize, ApiError> {
     let mut pods = api.list("Pod", "", GATED).await?;
     if !pods.is_empty() && age > 0 {
         let now = api.now().await?;
@@ -194,7 +194,7 @@ pub(crate) async fn free_gated_pods(api: &Kubernetes, age: i64) -> Result<usize,
         });
     }
     let lifts = pods.iter().map(async |pod| {
-        hand_over(api, (&pod.id(), pod.text("/metadata/uid")), "left to Kubernetes, because the bridge was away").await
+        delegate_to_kube_scheduler(api, (&pod.id(), pod.text("/metadata/uid")), "delegated to kube-scheduler because the Icefield scheduler was unavailable").await
     });
     let results: Vec<_> = stream::iter(lifts.collect::<Vec<_>>()).buffer_unordered(PARALLEL).collect().await;
     results.into_iter().try_fold(0, |count, result| result.map(|()| count + 1))

@@ -1,4 +1,4 @@
-//! Variables, and the names of other services in them.
+//! Imports environment variables, and rewrites Service host names in them.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use super::network::main_container;
 use super::workload::WorkloadReader;
 use super::{Imported, Project};
 
-/// The longest value after its references are replaced. Linux passes no longer one to a program.
-const LONGEST_VALUE: usize = 128 << 10;
+/// The maximum length of an expanded value, which is Linux's limit for `execve`.
+const MAX_VALUE_LEN: usize = 128 << 10;
 
 /// The text that `$(NAME)` stands for; `None` for a secret.
 pub(super) type KnownVariables = BTreeMap<String, Option<String>>;
 
-/// Keeps Icefield from seeing references in a text.
+/// Escapes a string so that Icefield does not expand variables in it.
 pub(super) fn literal(text: &str) -> String {
     text.replace('$', "$$")
 }
@@ -28,7 +28,7 @@ fn is_variable(name: &str) -> bool {
 }
 
 impl Project<'_> {
-    /// Splits a text into the host names of Services, each with its workload, and what is between them.
+    /// Splits a string into the host names of Services, each with its workload, and what is between them.
     ///
     /// A bare name may be any word, so it counts only in a URL, before a port, or in a variable whose name says so.
     pub(super) fn hosts<'t>(
@@ -63,7 +63,7 @@ impl Project<'_> {
         pieces
     }
 
-    /// True if some workload names this one.
+    /// True if another workload refers to this one by host name.
     pub(super) fn is_called(&self, workload: &Imported<'_>) -> bool {
         self.called.contains(&(workload.manifest.namespace.clone(), workload.name.clone()))
     }
@@ -101,13 +101,13 @@ impl WorkloadReader<'_, '_> {
             })
     }
 
-    /// Converts a text without references. The names of Services become `${NAME_HOST}`.
+    /// Converts a string without references. The names of Services become `${NAME_HOST}`.
     fn with_hosts(&mut self, text: &str, variable: &str) -> String {
         let mut result = String::new();
         for (piece, workload) in self.project.hosts(text, self.namespace(), variable) {
             let Some(workload) = workload else {
                 if piece.contains(".svc") {
-                    self.note(format!("nothing answers for the name {piece}"));
+                    self.note(format!("host name {piece} will not resolve"));
                 }
                 result += &literal(piece);
                 continue;
@@ -128,19 +128,19 @@ impl WorkloadReader<'_, '_> {
         let mut result = String::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('$')
-            && result.len() < LONGEST_VALUE
+            && result.len() < MAX_VALUE_LEN
         {
             result += &self.with_hosts(before, variable);
             let reference = after.strip_prefix('(').and_then(|inner| inner.split_once(')'));
             let (replacement, after) = match reference.and_then(|(name, after)| Some((name, known.get(name)?, after))) {
                 Some((name, None, after)) if is_argument => {
-                    self.note(format!("an argument cannot contain the secret in {name}; ONLY A SHELL replaces it now"));
+                    self.note(format!("arguments cannot contain the secret in {name}; it is now expanded ONLY BY A SHELL"));
                     (format!("$${{{name}}}"), after)
                 }
                 Some((name, _, after)) if is_argument => (format!("${{{name}}}"), after),
                 Some((_, Some(value), after)) => (value.clone(), after),
                 Some((name, None, after)) => {
-                    self.note(format!("{variable} cannot contain the secret in {name}; make all of it a secret"));
+                    self.note(format!("{variable} cannot embed the secret in {name}; store the whole value as a secret"));
                     (format!("$$({name})"), after)
                 }
                 None => ("$$".into(), after.strip_prefix('$').unwrap_or(after)),
@@ -165,7 +165,7 @@ impl WorkloadReader<'_, '_> {
             let name = source.at(field).as_text();
             let Some(object) = self.project.find(kind, namespace, name) else {
                 self.note(format!(
-                    "the variables of the {kind} {name} are left out, because it is not among the objects"
+                    "skipped variables from {kind} {name}: not found in the input"
                 ));
                 continue;
             };
@@ -192,7 +192,7 @@ impl WorkloadReader<'_, '_> {
             let Some((source, text)) = converted else {
                 // Icefield sets its own variables anyway.
                 if !name.starts_with("ICEFIELD_") {
-                    self.note(format!("the variable {name} is left out"));
+                    self.note(format!("skipped variable {name}"));
                 }
                 continue;
             };
@@ -228,7 +228,7 @@ impl WorkloadReader<'_, '_> {
             (_, "spec.nodeName") => "${ICEFIELD_NODE}".into(),
             (_, "status.podIP" | "status.hostIP") => {
                 self.note(format!(
-                    "{name} is the address to listen on, which others cannot connect to unless network = \"host\""
+                    "{name} is the listen address, which is not routable unless network = \"host\""
                 ));
                 "${ICEFIELD_ADDRESS}".into()
             }

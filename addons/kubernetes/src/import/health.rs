@@ -19,7 +19,7 @@ impl WorkloadReader<'_, '_> {
             }
             match self.check(probe, &[readiness, liveness, startup]) {
                 Some(check) => rest.set(setting, check),
-                None => self.note("its probe is left out, because it is for a port that it does not declare"),
+                None => self.note("skipped a probe for an undeclared port"),
             }
         }
     }
@@ -62,7 +62,7 @@ impl WorkloadReader<'_, '_> {
         let field = |probe: &Yaml, name: &str, usual: u32| {
             number(probe.at(name)).filter(|value| *value > 0).unwrap_or(usual).min(3600)
         };
-        arguments.set("every", time(field(probe, "periodSeconds", 10)));
+        arguments.set("interval", time(field(probe, "periodSeconds", 10)));
         Some(field(probe, "timeoutSeconds", 1))
             .filter(|seconds| *seconds > 1)
             .into_iter()
@@ -71,12 +71,12 @@ impl WorkloadReader<'_, '_> {
             .filter(|count| *count != 3)
             .into_iter()
             .for_each(|count| arguments.set("threshold", count.min(100)));
-        let patience = |probe: &Yaml| {
+        let timeout = |probe: &Yaml| {
             field(probe, "initialDelaySeconds", 0)
                 + field(probe, "periodSeconds", 10) * field(probe, "failureThreshold", 3)
         };
         let grace =
-            probes.iter().copied().filter(|probe| !is_empty(probe)).map(patience).max().filter(|seconds| *seconds > 30);
+            probes.iter().copied().filter(|probe| !is_empty(probe)).map(timeout).max().filter(|seconds| *seconds > 30);
         grace.into_iter().for_each(|seconds| arguments.set("grace", time(seconds.min(3600))));
         Some(enclose(function, &arguments.0, ")"))
     }
@@ -100,7 +100,7 @@ impl WorkloadReader<'_, '_> {
             let share = |percent: &str| {
                 percent.parse::<u32>().ok().map(|percent| percent.saturating_mul(replicas).div_ceil(100))
             };
-            // A running cluster shows the default, which nobody has chosen.
+            // Live objects have the default filled in, so it is not an explicit choice.
             if text != "25%" { text.strip_suffix('%').map_or_else(|| text.parse().ok(), share) } else { None }
         };
         let mut arguments = SourceList::default();
@@ -121,7 +121,7 @@ impl WorkloadReader<'_, '_> {
         rest.group("update", "rolling(", &arguments.0, ")");
         match self.drain_seconds() {
             Some(seconds) => rest.set("drain", time(seconds)),
-            None if !is_empty(self.container.at("lifecycle.preStop")) => self.note("lifecycle.preStop is left out"),
+            None if !is_empty(self.container.at("lifecycle.preStop")) => self.note("skipped lifecycle.preStop"),
             None => {}
         }
         let annotation = |name: &str| {

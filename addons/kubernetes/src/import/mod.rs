@@ -1,4 +1,4 @@
-//! Turns objects of Kubernetes into a declaration: manifests, the output of Helm, or a list from a running cluster.
+//! Converts Kubernetes objects to Starlark: manifests, Helm output, or objects from a live cluster.
 //!
 //! A workload becomes a service with the name of its Service, so that others still find it. ConfigMaps become variables and
 //! files, and Ingresses and HTTPRoutes one gateway. The values of Secrets are never written.
@@ -15,7 +15,7 @@ mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield::platform::LARGEST_INPUT;
+use icefield::platform::MAX_INPUT_SIZE;
 use icefield_compose::starlark::{SourceList, comment, enclose, one_line, quote, unique_name, valid_name};
 use icefield_compose::yaml::Yaml;
 use icefield_spec::{Bytes, Revision};
@@ -24,8 +24,8 @@ use self::network::Exposure;
 use self::workload::WorkloadReader;
 use crate::manifests::quantity::{parse_cpu, parse_whole};
 
-/// The most objects. Finding those that belong together takes time for each pair.
-const MOST_OBJECTS: usize = 5_000;
+/// The maximum number of objects, since matching related objects is quadratic.
+const MAX_OBJECTS: usize = 5_000;
 
 /// The kinds that are read from a running cluster.
 pub const LIVE_KINDS: [&str; 16] = [
@@ -59,8 +59,8 @@ const WORKLOADS: [(&str, &str); 8] = [
     ("Pod", ""),
 ];
 
-/// The other kinds that are carried over, or that Icefield needs nothing for.
-const UNDERSTOOD: [&str; 13] = [
+/// The other kinds that are imported or can safely be ignored.
+const SUPPORTED_KINDS: [&str; 13] = [
     "Service",
     "ConfigMap",
     "Secret",
@@ -80,22 +80,22 @@ const UNDERSTOOD: [&str; 13] = [
 #[derive(Debug)]
 pub struct ManifestConversion {
     /// The text of `icefield.star`. It has the notes as comments.
-    pub declaration: String,
+    pub starlark: String,
     /// The differences from the manifests, each in one line.
     pub notes: Vec<String>,
 }
 
-/// The reason why manifests have no declaration.
+/// An error importing manifests.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
-    /// A text is not YAML, or its aliases or its depth exceed the parser's budget.
-    #[error("it cannot be read as YAML: {0}")]
+    /// A string is not YAML, or its aliases or its depth exceed the parser's budget.
+    #[error("invalid YAML: {0}")]
     Syntax(String),
     /// No object runs a container.
-    #[error("it has no Deployment, StatefulSet, DaemonSet, Job, CronJob or Pod with an image")]
+    #[error("found no Deployment, StatefulSet, DaemonSet, Job, CronJob or Pod with an image")]
     NoWorkloads,
-    /// The input or the declaration exceeds a limit.
-    #[error("it is too large; import one namespace at a time")]
+    /// The input or the generated file is too large.
+    #[error("input is too large; import one namespace at a time")]
     TooLarge,
 }
 
@@ -107,7 +107,7 @@ struct Manifest {
     yaml: Yaml,
 }
 
-/// A workload with its place in the declaration.
+/// A workload and the name it is imported under.
 struct Imported<'a> {
     manifest: &'a Manifest,
     template: &'a Yaml,
@@ -120,7 +120,7 @@ struct Imported<'a> {
 struct Project<'a> {
     manifests: &'a [Manifest],
     workloads: Vec<Imported<'a>>,
-    /// True if the workloads are in several namespaces, which the declaration then has too.
+    /// True if the workloads span several namespaces, which the output then preserves.
     has_namespaces: bool,
     /// The workload behind each Service, by the Service's namespace and name.
     services: BTreeMap<(&'a str, &'a str), usize>,
@@ -130,7 +130,7 @@ struct Project<'a> {
     routed: BTreeSet<(String, String)>,
 }
 
-/// The parts of a declaration that several services share.
+/// Definitions shared by several services in the generated file.
 #[derive(Default)]
 struct SharedParts {
     /// The name and the source of each constant, by what it is made of.
@@ -157,7 +157,7 @@ impl SharedParts {
 }
 
 fn manifests(texts: &[String]) -> Result<Vec<Manifest>, ManifestError> {
-    if texts.iter().map(String::len).sum::<usize>() > LARGEST_INPUT {
+    if texts.iter().map(String::len).sum::<usize>() > MAX_INPUT_SIZE {
         return Err(ManifestError::TooLarge);
     }
     let mut all = Vec::new();
@@ -166,7 +166,7 @@ fn manifests(texts: &[String]) -> Result<Vec<Manifest>, ManifestError> {
             let is_list = document.at("kind").as_text().ends_with("List");
             all.extend(if is_list { document.take("items").items() } else { vec![document] });
         }
-        if all.len() > MOST_OBJECTS {
+        if all.len() > MAX_OBJECTS {
             return Err(ManifestError::TooLarge);
         }
     }
@@ -175,7 +175,7 @@ fn manifests(texts: &[String]) -> Result<Vec<Manifest>, ManifestError> {
             ["kind", "metadata.namespace", "metadata.name"].map(|path| yaml.at(path).as_text().to_owned());
         let is_test =
             yaml.at("metadata.annotations").get("helm.sh/hook").is_some_and(|hook| hook.as_text().starts_with("test"));
-        // A controller has made it from another object.
+        // Skip objects that a controller generated.
         let is_derived = kind != "Secret" && !yaml.at("metadata.ownerReferences").as_list().is_empty();
         (!name.is_empty() && !is_test && !is_derived).then_some(Manifest { kind, namespace, name, yaml })
     });
@@ -191,7 +191,7 @@ fn manifests(texts: &[String]) -> Result<Vec<Manifest>, ManifestError> {
     Ok(manifests)
 }
 
-/// Converts the objects in `texts`. The cluster is called `cluster`, else like their namespace, else like `origin`.
+/// Converts the objects in `strings`. The cluster is called `cluster`, else like their namespace, else like `origin`.
 pub fn convert(texts: &[String], origin: &str, cluster: Option<&str>) -> Result<ManifestConversion, ManifestError> {
     let manifests = manifests(texts)?;
     let project = Project::new(&manifests);
@@ -211,7 +211,7 @@ pub fn convert(texts: &[String], origin: &str, cluster: Option<&str>) -> Result<
         let call = reader.call();
         if append(&workload.name, reader.notes, call)
             + shared.constants.values().map(|(_, text)| text.len()).sum::<usize>()
-            > LARGEST_INPUT
+            > MAX_INPUT_SIZE
         {
             return Err(ManifestError::TooLarge);
         }
@@ -220,16 +220,16 @@ pub fn convert(texts: &[String], origin: &str, cluster: Option<&str>) -> Result<
         append("gateway", own, call);
     }
     let general = project.general_notes(&shared);
-    let mut declaration = String::from("# Imported from Kubernetes.\n");
-    declaration.extend(general.iter().map(|note| comment(note)));
-    declaration += &format!(
+    let mut starlark = String::from("# Imported from Kubernetes.\n");
+    starlark.extend(general.iter().map(|note| comment(note)));
+    starlark += &format!(
         "\ncluster({})\n{}",
         quote(&valid_name(cluster.or(namespace).unwrap_or(origin))),
         project.namespaces()
     );
-    declaration.extend(shared.constants.values().map(|(name, value)| format!("\n{name} = {value}\n")));
+    starlark.extend(shared.constants.values().map(|(name, value)| format!("\n{name} = {value}\n")));
     Ok(ManifestConversion {
-        declaration: declaration + &body,
+        starlark: starlark + &body,
         notes: [general.iter().map(|note| one_line(note)).collect(), notes].concat(),
     })
 }
@@ -302,7 +302,7 @@ impl<'a> Project<'a> {
         let whole = format!("{own}-{key_name}");
         let name = match key {
             "value" | ".dockerconfigjson" => own,
-            // Cutting the name could give two keys the same secret.
+            // Truncating the name could map two keys to one secret.
             _ if whole != valid_name(&whole) => {
                 format!("{}-{}", valid_name(&key_name[..key_name.len().min(44)]), Revision::of(&(secret, key)).short())
             }
@@ -348,49 +348,49 @@ impl<'a> Project<'a> {
     }
 
     fn general_notes(&self, shared: &SharedParts) -> Vec<String> {
-        let mut notes = vec![format!("declare your machines by node() or pool(); {}", self.nodes_needed())];
+        let mut notes = vec![format!("declare your machines with node() or pool(); {}", self.nodes_needed())];
         notes.extend(shared.secrets.iter().cloned());
         if self
             .workloads
             .iter()
             .any(|own| network::main_container(own.template).at("resources.limits").get("cpu").is_some())
         {
-            notes.push("limits for CPU are left out; a replica may use what others leave".into());
+            notes.push("skipped CPU limits; replicas can burst into idle CPU".into());
         }
-        let is_understood = |own: &Manifest| match own.kind.as_str() {
+        let is_supported = |own: &Manifest| match own.kind.as_str() {
             "ResourceQuota" => self.has_namespaces,
             "Service" => self.services.contains_key(&(own.namespace.as_str(), own.name.as_str())),
             kind => {
-                UNDERSTOOD.contains(&kind) || self.workloads.iter().any(|workload| std::ptr::eq(workload.manifest, own))
+                SUPPORTED_KINDS.contains(&kind) || self.workloads.iter().any(|workload| std::ptr::eq(workload.manifest, own))
             }
         };
-        let mut left_out: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        let mut skipped: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         self.manifests
             .iter()
-            .filter(|own| !is_understood(own))
-            .for_each(|own| left_out.entry(&own.kind).or_default().push(&own.name));
-        notes.extend(left_out.into_iter().map(|(kind, names)| {
+            .filter(|own| !is_supported(own))
+            .for_each(|own| skipped.entry(&own.kind).or_default().push(&own.name));
+        notes.extend(skipped.into_iter().map(|(kind, names)| {
             let more = match kind {
                 "NetworkPolicy" | "AuthorizationPolicy" => {
-                    "; all can call each other until you declare mesh() and allow()"
+                    "; all traffic is allowed until you declare mesh() and allow()"
                 }
-                "Role" | "ClusterRole" => "; a program that needs the API of Kubernetes will not find it",
+                "Role" | "ClusterRole" => "; workloads will have no Kubernetes API to call",
                 _ => "",
             };
-            format!("{kind} is left out ({}){more}", names.join(", "))
+            format!("skipped {kind} ({}){more}", names.join(", "))
         }));
         notes
     }
 }
 
-/// Converts a quantity to the source of an amount of CPU.
+/// Converts a CPU quantity to a Starlark literal.
 fn cpu(text: &str) -> Option<String> {
     let millis = parse_cpu(text)?.millis();
     (millis > 0)
         .then(|| if millis.is_multiple_of(1000) { (millis / 1000).to_string() } else { format!("\"{millis}m\"") })
 }
 
-/// Converts a quantity to the source of a size.
+/// Converts a byte quantity to a Starlark literal.
 fn size(text: &str) -> Option<String> {
     parse_whole(text).filter(|bytes| *bytes > 0).map(|bytes| quote(&Bytes::new(bytes).to_string()))
 }

@@ -25,8 +25,8 @@ impl<'a> WorkloadReader<'_, 'a> {
                 .find(|own| own.at("name").as_text() == name)
                 .unwrap_or(&Yaml::Null);
             let template = claims.iter().find(|claim| claim.at("metadata.name").as_text() == name);
-            if let Some(source) = self.lasting(volume, template) {
-                // Parts of one volume become volumes of their own, so that none shows the files of another.
+            if let Some(source) = self.persistent_volume(volume, template) {
+                // Each `subPath` becomes a separate volume, so that mounts do not see each other's files.
                 let name = valid_name(&format!("{name}-{}", mount.at("subPath").as_text()));
                 if !volumes.0.iter().any(|entry| entry.starts_with(&quote(&name))) {
                     volumes.entry(&name, source);
@@ -45,7 +45,7 @@ impl<'a> WorkloadReader<'_, 'a> {
                 for source in sources {
                     match self.files(source, path, mount.at("subPath").as_text()) {
                         Some(own) => files.extend(own),
-                        None => self.note(format!("the volume {name} at {path} is left out")),
+                        None => self.note(format!("skipped volume {name} at {path}")),
                     }
                 }
             }
@@ -56,8 +56,8 @@ impl<'a> WorkloadReader<'_, 'a> {
         rest.group("files", "[", &files, "]");
     }
 
-    /// Returns the source of a volume that outlives its pod.
-    fn lasting(&mut self, volume: &Yaml, template: Option<&Yaml>) -> Option<String> {
+    /// Returns the Starlark expression for a persistent volume.
+    fn persistent_volume(&mut self, volume: &Yaml, template: Option<&Yaml>) -> Option<String> {
         if let Some(nfs) = volume.get("nfs") {
             let [server, path] = ["server", "path"].map(|field| quote(nfs.at(field).as_text()));
             // Virtual machines get a volume as a disk, which they cannot share.
@@ -79,10 +79,10 @@ impl<'a> WorkloadReader<'_, 'a> {
             super::number(self.workload.manifest.yaml.at("spec.replicas")).is_some_and(|count| count > 1);
         if template.is_none() && (has_replicas || self.project.workloads.iter().filter(uses_it).count() > 1) {
             self.note(format!(
-                "the claim {name} was shared, but now each replica has its own data; nfs(shared = True) shares"
+                "PVC {name} was shared, but each replica now has its own volume; use nfs(shared = True) to share data"
             ));
         }
-        self.note("its volumes begin empty; `icefield volume import` fills them");
+        self.note("its volumes start empty; copy data in with `icefield volume import`");
         Some(
             claim
                 .and_then(|claim| size(claim.at("spec.resources.requests.storage").as_text()))
@@ -137,7 +137,7 @@ impl<'a> WorkloadReader<'_, 'a> {
         (!files.is_empty()).then_some(files)
     }
 
-    /// Returns the source of a file's text, in which Services have their short names. A text of several lines is a constant.
+    /// Returns the source of a file's text, in which Services have their short names. A string of several lines is a constant.
     fn content(&mut self, key: &str, text: &str) -> String {
         let mut converted = String::new();
         for (piece, workload) in self.project.hosts(text, self.namespace(), "") {
@@ -145,7 +145,7 @@ impl<'a> WorkloadReader<'_, 'a> {
                 Some(workload) if workload.manifest.namespace == self.namespace() => converted += &workload.name,
                 _ => {
                     if workload.is_some() || piece.contains(".svc") {
-                        self.note(format!("nothing answers for the name {piece} in {key}"));
+                        self.note(format!("host name {piece} in {key} will not resolve"));
                     }
                     converted += piece;
                 }

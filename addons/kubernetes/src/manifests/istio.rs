@@ -1,8 +1,8 @@
 //! The mesh as objects of Istio.
 //!
-//! All authorization policies are ALLOW, which refuses whatever it does not name. There is never a DENY: in ambient mode,
-//! ztunnel skips one that has only attributes of HTTP, and the call passes. Rules for methods and paths go to a waypoint there,
-//! and the pods refuse their callers' direct connections.
+//! All authorization policies are ALLOW, which rejects whatever it does not name. There is never a DENY: in ambient mode, ztunnel skips one
+//! that has only attributes of HTTP, and the call passes. Rules for methods and paths go to a waypoint there, and the pods reject their
+//! callers' direct connections.
 
 use std::collections::BTreeMap;
 
@@ -25,15 +25,15 @@ fn principal(namespace: &str, account: &str) -> String {
 }
 
 impl Compiler<'_> {
-    /// Gives a pod a proxy. Callers need one for their identity, even if they are no members.
+    /// Adds a pod to the Istio data plane. Callers need this for their identity, even if they are excluded from the mesh.
     pub(super) fn join_mesh(&mut self, workload: &Workload<'_>, pod: &mut PodDraft) {
         let (Some(mode), Some(_)) = (self.options.istio, &self.spec.mesh) else { return };
         if matches!(&workload.unit.run, Run::Container(container) if container.host_network) {
             match self.spec.mesh_member(workload.name) {
                 Some(_) => {
-                    self.findings.refuse("network = \"host\"", "Istio cannot protect it; exclude it from the mesh")
+                    self.findings.reject("network = \"host\"", "Istio cannot protect it; exclude it from the mesh")
                 }
-                None => self.findings.differs("network = \"host\"", "it has no identity, so strict services refuse it"),
+                None => self.findings.differs("network = \"host\"", "it has no mesh identity, so services with strict mTLS reject it"),
             }
             return;
         }
@@ -42,11 +42,11 @@ impl Compiler<'_> {
             return;
         }
         pod.labels.insert(keys::MESH[0].into(), "true".into());
-        // An ordinary sidecar starts beside the program instead of before it, and keeps a job from ending.
+        // Use a native sidecar: a regular one races the main container at startup and keeps Jobs from completing.
         if self.options.version.0 >= 29 {
             pod.annotations.insert("sidecar.istio.io/nativeSidecar".into(), "true".into());
         } else {
-            self.findings.refuse("--istio sidecar", "it needs Kubernetes 1.29, or programs start before their proxy");
+            self.findings.reject("--istio sidecar", "requires Kubernetes 1.29; otherwise containers start before their sidecar");
         }
     }
 
@@ -78,13 +78,13 @@ impl Compiler<'_> {
         let policy = json!({ "selector": pods, "action": "ALLOW", "rules": rules });
         let mut policy = Object::custom(SECURITY, "AuthorizationPolicy", &meta, policy);
         if mesh.report_only {
-            self.findings.differs("mesh(report)", "calls without a rule are only in the logs of sidecars");
+            self.findings.differs("mesh(report)", "calls that match no rule only appear in sidecar logs");
             policy.set(&["metadata", "annotations", "istio.io/dry-run"], "true");
         }
         self.emit(policy);
     }
 
-    /// Leads the calls of a service through its namespace's waypoint, which checks their requests.
+    /// Routes a service's traffic through its namespace's waypoint, which enforces L7 policy.
     fn waypoint(&mut self, name: &ServiceName, service: &Service, mesh: &Mesh, object: &mut core::Service) {
         let listener = json!({ "name": "mesh", "port": 15008, "protocol": "HBONE" });
         let gateway = json!({ "gatewayClassName": "istio-waypoint", "listeners": [listener] });
@@ -134,7 +134,7 @@ impl Compiler<'_> {
     fn paths(&mut self, pattern: &str) -> Vec<String> {
         let prefix = pattern.strip_suffix("/*");
         if prefix.unwrap_or(pattern).contains(['*', '{', '}']) {
-            self.findings.refuse("allow(paths)", format!("Istio would take a part of {pattern} for a wildcard"));
+            self.findings.reject("allow(paths)", format!("Istio would interpret part of {pattern} as a wildcard"));
         }
         prefix.filter(|prefix| !prefix.is_empty()).into_iter().chain([pattern]).map(str::to_owned).collect()
     }
@@ -144,13 +144,13 @@ impl Compiler<'_> {
             return principal(&self.namespace_of(name), name.name());
         }
         let class = &self.options.gateway_class;
-        self.findings.differ([(class != "istio", "allow()", "only a gateway of the class istio has an identity")]);
+        self.findings.differ([(class != "istio", "allow()", "only gateways of class istio have a mesh identity")]);
         // Istio names the ServiceAccount of a gateway like this. No service may take its identity.
         let account = format!("{}-{class}", name.name());
         principal(&self.namespace_of(name), &account)
     }
 
-    /// Prefers near replicas, and takes those out that fail.
+    /// Configures locality-aware load balancing and outlier detection.
     fn balance(&mut self, name: &ServiceName, service: &Service, sees_requests: bool, object: &mut core::Service) {
         if !MeshTarget::of(name, service).is_balanced {
             return;
@@ -160,13 +160,13 @@ impl Compiler<'_> {
                 Some(spec) if self.options.version.0 >= 31 => spec.traffic_distribution = Some("PreferClose".into()),
                 _ => self
                     .findings
-                    .differs("mesh()", "before Kubernetes 1.31, ambient mode does not prefer near replicas"),
+                    .differs("mesh()", "before Kubernetes 1.31, ambient mode has no locality-aware routing"),
             }
         }
         if !sees_requests {
             return self
                 .findings
-                .differs("mesh()", "without a waypoint, replicas that answer with errors keep their share");
+                .differs("mesh()", "without a waypoint there is no outlier detection, so failing replicas keep receiving traffic");
         }
         let policy = json!({
             "loadBalancer": { "simple": "LEAST_REQUEST", "localityLbSetting": { "enabled": true } },

@@ -1,4 +1,4 @@
-//! A spec as objects of Kubernetes, of the Gateway API and of Istio.
+//! Compiles a spec to Kubernetes, Gateway API and Istio objects.
 //!
 //! | file | purpose |
 //! |---|---|
@@ -24,8 +24,8 @@ mod storage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
-use icefield_platforms::workload::{report_own_features, workloads};
-use icefield_platforms::{Difference, Findings, PackageFiles, Refused};
+use icefield_platforms::workload::{report_unsupported_features, workloads};
+use icefield_platforms::{Difference, Findings, PackageFiles, Rejected};
 use icefield_spec::{Name, Quota, ResolvedSpec, ServiceName, Spec};
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota, ResourceQuotaSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -37,18 +37,18 @@ pub use self::scheduling::PlacementHints;
 /// The image of a container that does nothing. Every node has it.
 pub const PAUSE_IMAGE: &str = "registry.k8s.io/pause:3.10";
 
-/// A release of Kubernetes, by its minor number: 34 for 1.34.
+/// A Kubernetes minor version: 34 for 1.34.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version(u16);
 
 impl Version {
-    /// The oldest release that objects are written for.
+    /// The oldest supported version.
     pub const OLDEST: Self = Self(28);
 }
 
-/// The error for a text that is not a supported [`Version`].
+/// An error parsing a supported [`Version`].
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} is not a release of Kubernetes from 1.{oldest} on", oldest = Version::OLDEST.0)]
+#[error("invalid Kubernetes version {0:?}: must be 1.{oldest} or later", oldest = Version::OLDEST.0)]
 pub struct InvalidVersion(String);
 
 impl FromStr for Version {
@@ -62,16 +62,16 @@ impl FromStr for Version {
     }
 }
 
-/// The way in which Istio reaches the pods.
+/// The Istio data plane mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IstioMode {
     /// Each pod has a proxy.
     Sidecar,
-    /// Each node has a proxy for connections (ztunnel), and a namespace may have one for requests (a waypoint).
+    /// An L4 proxy per node (ztunnel), and optionally an L7 proxy per namespace (a waypoint).
     Ambient,
 }
 
-/// The facts about a cluster that a spec does not have.
+/// Settings of the target cluster that are not part of the spec.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The release of the cluster.
@@ -104,7 +104,7 @@ impl Options {
         }
     }
 
-    /// Returns the namespace of Kubernetes for one of Icefield, or for none.
+    /// Maps an Icefield namespace to a Kubernetes namespace.
     pub fn namespace_for(&self, namespace: Option<&str>) -> String {
         namespace.map_or_else(|| self.namespace.to_string(), |namespace| format!("{}-{namespace}", self.namespace))
     }
@@ -115,7 +115,7 @@ impl Options {
 pub enum SecretKind {
     /// A variable or a file, under the key [`keys::SECRET_VALUE`].
     Value,
-    /// The login for a registry.
+    /// Image pull credentials.
     RegistryLogin,
     /// The certificates and the key of a gateway.
     Certificate,
@@ -124,7 +124,7 @@ pub enum SecretKind {
 /// The objects of a spec.
 #[derive(Debug, Clone, Default)]
 pub struct Manifests {
-    /// The objects by the path of their file, without its ending.
+    /// The objects by output path, without the file extension.
     pub objects: BTreeMap<String, Vec<Object>>,
     /// The settings for updating the objects that run pods.
     pub rollouts: BTreeMap<ObjectId, rollout::Policy>,
@@ -150,7 +150,7 @@ impl Manifests {
 ///
 /// # Errors
 /// A program cannot run on Kubernetes, or would be less protected than declared.
-pub fn compile(spec: &ResolvedSpec, options: &Options) -> Result<Manifests, Refused> {
+pub fn compile(spec: &ResolvedSpec, options: &Options) -> Result<Manifests, Rejected> {
     let mut compiler = Compiler {
         spec,
         options,
@@ -159,7 +159,7 @@ pub fn compile(spec: &ResolvedSpec, options: &Options) -> Result<Manifests, Refu
         file: String::new(),
         emitted: BTreeSet::new(),
     };
-    report_own_features(spec, &mut compiler.findings);
+    report_unsupported_features(spec, &mut compiler.findings);
     compiler.namespace(None, &Quota::default());
     for (name, quota) in &spec.namespaces {
         compiler.namespace(Some(name.as_str()), quota);
@@ -193,7 +193,7 @@ impl Compiler<'_> {
         self.file = format!("{}/{}", self.namespace_of(name), name.name());
         // Kubernetes appends up to eleven characters, and a Service must begin with a letter.
         if name.name().len() > 52 || name.name().starts_with(|first: char| first.is_ascii_digit()) {
-            self.findings.refuse("name", "on Kubernetes it must begin with a letter, and have at most 52 characters");
+            self.findings.reject("name", "on Kubernetes it must begin with a letter, and have at most 52 characters");
         }
     }
 
@@ -201,9 +201,9 @@ impl Compiler<'_> {
         self.options.namespace_for(name.namespace())
     }
 
-    /// Returns the metadata of an object, with the labels that make it part of this declaration.
+    /// Returns the metadata of an object, with the labels that make it part of this stack.
     fn meta(&self, namespace: Option<String>, name: impl Into<String>) -> ObjectMeta {
-        let labels = [(keys::DECLARATION, &self.options.namespace), (keys::CLUSTER, &self.spec.cluster)];
+        let labels = [(keys::STACK, &self.options.namespace), (keys::CLUSTER, &self.spec.cluster)];
         let labels = labels.map(|(key, name)| (key.to_owned(), name.to_string()));
         ObjectMeta { name: Some(name.into()), namespace, labels: Some(labels.into()), ..Default::default() }
     }
@@ -215,10 +215,10 @@ impl Compiler<'_> {
         meta
     }
 
-    /// Takes a name, so that no other object can have it.
+    /// Reserves an object name, to detect collisions.
     fn claim(&mut self, id: ObjectId) {
         if !self.emitted.insert(id.clone()) {
-            self.findings.refuse("name", format!("two objects would be {id}; choose another name"));
+            self.findings.reject("name", format!("two objects would be named {id}; choose another name"));
         }
     }
 
@@ -237,7 +237,7 @@ impl Compiler<'_> {
     fn need_secret(&mut self, user: &ServiceName, secret: &Name, kind: SecretKind) {
         let key = (self.namespace_of(user), secret.clone());
         if *self.manifests.secrets.entry(key).or_insert(kind) != kind {
-            self.findings.refuse("secret()", format!("{secret} has two kinds of use, which need two Secrets"));
+            self.findings.reject("secret()", format!("{secret} is used as two different Secret types; use two secrets"));
         }
     }
 
@@ -258,7 +258,7 @@ impl Compiler<'_> {
         let name = self.options.namespace_for(own);
         self.findings.about(own.unwrap_or_default());
         if name.len() > Name::MAX_LEN {
-            self.findings.refuse("namespace()", format!("{name} has more than 63 characters"));
+            self.findings.reject("namespace()", format!("{name} has more than 63 characters"));
         }
         self.emit_shared(Object::new(&Namespace { metadata: self.meta(None, &name), ..Default::default() }));
         let mut hard = BTreeMap::new();
@@ -269,7 +269,7 @@ impl Compiler<'_> {
             hard.insert(format!("requests.{}", keys::resource(resource)), quantity::amount(*amount));
         }
         if !hard.is_empty() {
-            self.findings.differs("quota", "a replica beyond it is refused and tried again, whatever its priority");
+            self.findings.differs("quota", "pods over quota are rejected and retried, regardless of priority");
             let spec = Some(ResourceQuotaSpec { hard: Some(hard), ..Default::default() });
             let metadata = self.meta(Some(name), "icefield");
             self.emit_shared(Object::new(&ResourceQuota { metadata, spec, ..Default::default() }));

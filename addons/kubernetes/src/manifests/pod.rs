@@ -1,4 +1,4 @@
-//! The template of a pod, put together from its parts.
+//! Builds pod templates.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(super) const DIRECTORIES: Directories = Directories {
     files: "/icefield/files",
 };
 
-/// A pod with one container, while it is put together.
+/// A single-container pod under construction.
 #[derive(Default)]
 pub(super) struct PodDraft {
     pub(super) labels: BTreeMap<String, String>,
@@ -34,12 +34,12 @@ impl Compiler<'_> {
     pub(super) fn pod_template(&mut self, workload: &Workload<'_>) -> core::PodTemplateSpec {
         let Workload { name, unit, .. } = *workload;
         let mut pod = PodDraft { labels: keys::main_selector(name), ..Default::default() };
-        pod.labels.insert(keys::DECLARATION.into(), self.options.namespace.to_string());
+        pod.labels.insert(keys::STACK.into(), self.options.namespace.to_string());
         pod.labels.insert("app.kubernetes.io/name".into(), name.name().into());
         pod.container.name = name.name().into();
-        let surroundings =
-            [0, 1].map(|index| workload.surroundings(self.spec, &DIRECTORIES, &self.facts(workload, index)));
-        let [(given, data), (_, other_data)] = surroundings;
+        let replica_context =
+            [0, 1].map(|index| workload.replica_context(self.spec, &DIRECTORIES, &self.facts(workload, index)));
+        let [(given, data), (_, other_data)] = replica_context;
         let variables = self.environment(workload, given, &mut pod);
         self.program(workload, &variables, &mut pod);
         self.storage(workload, [&data, &other_data], &mut pod);
@@ -57,7 +57,7 @@ impl Compiler<'_> {
         core::PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) }
     }
 
-    /// Returns the facts of a made-up replica. Each used service has one endpoint, which is its Service.
+    /// Returns the facts of a synthetic replica. Each used service has one endpoint, which is its Service.
     fn facts(&self, workload: &Workload<'_>, index: u32) -> ReplicaFacts {
         let node = |name: &str| Name::new(name).unwrap_or_else(|_| self.spec.cluster.clone());
         let peers = workload.unit.peers().into_iter().filter_map(|written| {
@@ -117,7 +117,7 @@ impl Compiler<'_> {
             value_from: None,
         }));
         pod.container.env = Some(env);
-        // Their variables would hide ours: a Service `db` makes `DB_PORT`.
+        // Service link variables would shadow ours: a Service `db` defines `DB_PORT`.
         pod.spec.enable_service_links = Some(false);
         let namespace = self.namespace_of(workload.name);
         let versions = unit.secret_names().into_iter().filter_map(|secret| {
@@ -125,9 +125,9 @@ impl Compiler<'_> {
         });
         let versions = unless_empty(versions.collect());
         pod.annotations.extend(versions.map(|versions| (keys::SECRET_VERSION.into(), versions.join(","))));
-        let effect = "it is the name of the pod, which is no number";
+        let effect = "holds the pod name instead of a number";
         self.findings.differ([(!has_index, "$ICEFIELD_INDEX", effect)]);
-        let effect = "endpoints have one address, that of a Service, which chooses a replica for each connection";
+        let effect = "endpoints list only the Service address, which load-balances connections across replicas";
         self.findings.differ([(!unit.peers().is_empty(), "uses", effect)]);
         variables
     }
@@ -136,7 +136,7 @@ impl Compiler<'_> {
         let mut limits = BTreeMap::from([("memory".to_owned(), quantity::bytes(unit.memory))]);
         for (resource, amount) in &unit.resources {
             let counterpart = keys::resource(resource);
-            self.findings.differs("resources", format!("nodes must offer {resource} as {counterpart}"));
+            self.findings.differs("resources", format!("nodes must advertise {resource} as {counterpart}"));
             limits.insert(counterpart, quantity::amount(*amount));
         }
         let requests = limits.clone().into_iter().chain([("cpu".to_owned(), quantity::cpu(unit.cpu))]).collect();
@@ -157,13 +157,13 @@ impl Compiler<'_> {
             .windows(2)
             .any(|two| (two[0].container_port, &two[0].protocol) == (two[1].container_port, &two[1].protocol))
         {
-            self.findings.refuse("publish", "two ports have the same number in the container");
+            self.findings.reject("publish", "two ports have the same number in the container");
         }
         pod.container.ports = unless_empty(ports);
     }
 
     fn lifecycle(&mut self, workload: &Workload<'_>, pod: &mut PodDraft) {
-        // Without `..`, so that a new setting does not compile until it has a place.
+        // Destructure exhaustively, so that a new field fails to compile until it is handled here.
         let Unit {
             restart,
             drain,
@@ -193,9 +193,9 @@ impl Compiler<'_> {
         let drains = !ports.is_empty() && drain.get() > 0;
         let can_sleep = self.options.version.0 >= 30;
         self.findings.differ([
-            (!restart.is_default(), "restart", "replicas are always restarted, after ten seconds to five minutes"),
-            (stop.is_some(), "stop", "the first process gets the image's stop signal"),
-            (drains && !can_sleep, "drain", "before Kubernetes 1.30, replicas end while requests may still arrive"),
+            (!restart.is_default(), "restart", "replicas are always restarted, with a backoff of ten seconds to five minutes"),
+            (stop.is_some(), "stop", "PID 1 receives the image's stop signal"),
+            (drains && !can_sleep, "drain", "before Kubernetes 1.30, replicas terminate without draining"),
         ]);
         let drain = if drains && can_sleep { seconds(*drain) } else { 0 };
         if drain > 0 {
@@ -206,7 +206,7 @@ impl Compiler<'_> {
         pod.spec.termination_grace_period_seconds = Some(i64::from(drain) + i64::from(seconds(*stop_grace)));
         pod.container.termination_message_policy = Some("FallbackToLogsOnError".into());
         if matches!(&workload.unit.run, Run::Container(container) if container.host_network) && !ports.is_empty() {
-            self.findings.differs("network = \"host\"", "all replicas have the same ports, so a node has at most one");
+            self.findings.differs("network = \"host\"", "all replicas use the same host ports, so at most one runs per node");
         }
         match workload.kind {
             WorkloadKind::Job(_) => pod.spec.restart_policy = Some("Never".into()),
@@ -219,13 +219,13 @@ impl Compiler<'_> {
         }
     }
 
-    /// Gives the pod an identity of its own, without a token for the API.
+    /// Gives the pod its own ServiceAccount, without mounting a token.
     fn account(&mut self, name: &ServiceName, pod: &mut PodDraft) {
         let metadata = self.meta_of(name, "");
         let account =
             core::ServiceAccount { metadata, automount_service_account_token: Some(false), ..Default::default() };
         if ["default", super::istio::WAYPOINT].contains(&name.name()) {
-            self.findings.refuse("name", "the ServiceAccount of this name is the identity of other pods");
+            self.findings.reject("name", "other pods already use the ServiceAccount of this name");
         }
         self.emit(Object::new(&account));
         pod.spec.service_account_name = Some(name.name().into());

@@ -9,10 +9,10 @@ use super::pod::{DIRECTORIES, PodDraft};
 use super::storage::host_path;
 use super::{Compiler, Object, PAUSE_IMAGE, SecretKind, unless_empty};
 
-/// The user of programs that have no image to name one. Distroless images call it `nonroot`.
+/// The UID for workloads without their own image. Distroless images call it `nonroot`.
 const NONROOT: i64 = 65_532;
 
-/// The directories in which NixOS and the installer of Nix put its programs.
+/// The `PATH` entries where NixOS and the Nix installer put the Nix binaries.
 const NIX_PROGRAMS: &str = "/nix/var/nix/profiles/system/sw/bin:/nix/var/nix/profiles/default/bin";
 
 impl Compiler<'_> {
@@ -30,13 +30,13 @@ impl Compiler<'_> {
                 pod.container.args = Some(expand(command));
                 self.closure(unit, pod);
             }
-            Run::Exec { .. } => self.findings.refuse(
+            Run::Exec { .. } => self.findings.reject(
                 "exec()",
-                "a pod does not see the programs of its node; give it package = directory(…), or use nix() or container()",
+                "pods cannot run executables installed on the node; add package = directory(…), or use nix() or container()",
             ),
-            Run::Nixos(_) => self.findings.refuse("nixos()", "a pod cannot run its own systemd"),
+            Run::Nixos(_) => self.findings.reject("nixos()", "a pod cannot run its own systemd"),
             Run::Microvm(_) => {
-                self.findings.refuse("microvm()", "a pod cannot boot a system; use container(isolation = \"vm\")");
+                self.findings.reject("microvm()", "a pod cannot boot a system; use container(isolation = \"vm\")");
             }
             Run::Gateway {} | Run::Mesh {} => {}
         }
@@ -44,7 +44,7 @@ impl Compiler<'_> {
     }
 
     fn container(&mut self, workload: &Workload<'_>, container: &Container, pod: &mut PodDraft) {
-        // Without `..`, so that a new setting does not compile until it has a place.
+        // Destructure exhaustively, so that a new field fails to compile until it is handled here.
         let Container {
             image,
             host_network,
@@ -64,13 +64,13 @@ impl Compiler<'_> {
         match image {
             Image::Registry(reference) => pod.container.image = Some(reference.clone()),
             Image::Nix { .. } => self.closure(workload.unit, pod),
-            Image::Archive { .. } | Image::Dockerfile(_) => self.findings.refuse(
+            Image::Archive { .. } | Image::Dockerfile(_) => self.findings.reject(
                 "archive(), dockerfile()",
-                "nodes get images only from registries; push it to one, and name it there",
+                "nodes only pull images from registries; push the image and use its reference",
             ),
         }
         if matches!(image, Image::Registry(reference) if !reference.contains('@')) {
-            self.findings.differs("image", "each node looks up the tag by itself; a digest makes them agree");
+            self.findings.differs("image", "each node resolves the tag independently; pin a digest for consistency");
         }
         if let Some(secret) = credentials {
             self.need_secret(workload.name, secret, SecretKind::RegistryLogin);
@@ -81,9 +81,9 @@ impl Compiler<'_> {
             pod.spec.dns_policy = Some("ClusterFirstWithHostNet".into());
         }
         if !devices.is_empty() {
-            self.findings.refuse("devices", "only a device plugin can give one to a pod; ask for it under resources");
+            self.findings.reject("devices", "pods only get devices from a device plugin; request the device in resources");
         }
-        // The pause container then is the first process, and reaps orphans.
+        // The pause container becomes PID 1 and reaps zombies.
         pod.spec.share_process_namespace = init.then_some(true);
         if let Some(vm) = vm {
             let handler = if vm.vmm == Vmm::Qemu { "kata-qemu" } else { "kata-fc" };
@@ -92,7 +92,7 @@ impl Compiler<'_> {
                 RuntimeClass { metadata: self.meta(None, &name), handler: handler.into(), ..Default::default() };
             self.emit_shared(Object::new(&class));
             pod.spec.runtime_class_name = Some(name);
-            let effect = format!("nodes need Kata Containers as the runtime {handler}, whose settings count");
+            let effect = format!("nodes need Kata Containers as runtime handler {handler}, whose settings apply");
             self.findings.differs("isolation = \"vm\"", effect);
         }
     }
@@ -107,7 +107,7 @@ impl Compiler<'_> {
                 *program = format!("{}/{path}", DIRECTORIES.package);
             }
         }
-        self.findings.differs("exec()", format!("its files run in the image {}", self.options.base_image));
+        self.findings.differs("exec()", format!("the package runs in the base image {}", self.options.base_image));
         pod.container.image = Some(self.options.base_image.clone());
         pod.container.command = Some(command);
         pod.container.working_dir = Some(DIRECTORIES.package.into());
@@ -173,8 +173,8 @@ impl Compiler<'_> {
                 (user.map(|user| self.account_id(user)), group.map(|group| self.account_id(group)))
             }
             _ => {
-                // Nothing but the kubelet could give the directory on the node to another user, and it does not.
-                let is_on_node = unit.is_tied() && matches!(workload.kind, WorkloadKind::Service(own) if own.daemon);
+                // The kubelet does not chown hostPath volumes, and nothing else can.
+                let is_on_node = unit.is_pinned() && matches!(workload.kind, WorkloadKind::Service(own) if own.daemon);
                 let effect = "a daemon with a volume runs as root, without capabilities";
                 self.findings.differ([(is_on_node && unit.user.is_none(), "user", effect)]);
                 let usual = if is_on_node { 0 } else { NONROOT };
@@ -183,7 +183,7 @@ impl Compiler<'_> {
             }
         };
         let groups = groups.iter().map(|group| self.account_id(group.as_str())).collect();
-        let has_volumes = unit.is_tied();
+        let has_volumes = unit.is_pinned();
         pod.spec.security_context = Some(core::PodSecurityContext {
             run_as_user: user,
             run_as_group: group,
@@ -206,8 +206,8 @@ impl Compiler<'_> {
         })
         .filter(|context| *context != Default::default());
         self.findings.differ([
-            (!limits.is_empty(), "limits", "those of the container runtime count"),
-            (!capabilities.is_empty() && user != Some(0), "capabilities", "only a program that runs as root gets them"),
+            (!limits.is_empty(), "limits", "the container runtime's defaults apply"),
+            (!capabilities.is_empty() && user != Some(0), "capabilities", "only effective for processes that run as root"),
         ]);
         if let Some(workdir) = workdir.as_deref().map(|workdir| variables.expand(workdir)) {
             let is_own = !workdir.starts_with('/');
@@ -219,12 +219,12 @@ impl Compiler<'_> {
         }
     }
 
-    /// Returns the number of a user or a group, or refuses its name.
+    /// Returns a numeric UID or GID. Rejects names.
     fn account_id(&mut self, account: &str) -> i64 {
         let number = if account == "root" { Some(0) } else { account.parse::<i32>().ok().filter(|id| *id >= 0) };
         if number.is_none() {
             self.findings
-                .refuse("user", format!("Kubernetes takes only numbers for users and groups, not {account:?}"));
+                .reject("user", format!("Kubernetes requires numeric user and group IDs, not {account:?}"));
         }
         number.unwrap_or_default().into()
     }

@@ -1,8 +1,8 @@
 //! Rollouts on Kubernetes: dependencies, canaries, blue/green and rollbacks.
 //!
-//! The whole state of a rollout is a [`Record`] in an annotation of its workload, so any process can take the next step. The
-//! record says what must exist: the workload itself ([`Record::main`]), a second Deployment with the pods on trial
-//! ([`Record::next`]), and the revision that the Service selects ([`Record::pin`]).
+//! The whole state of a rollout is a [`Record`] in an annotation of its workload, so any process can take the next step. The record says
+//! what must exist: the workload itself ([`Record::main`]), a second Deployment with the candidate pods ([`Record::next`]), and the
+//! revision that the Service selects ([`Record::pin`]).
 //!
 //! ```text
 //! Waiting ─▶ Trying ─▶ Holding ─▶ Switched ─▶ Rolling ─▶ Done      (rolling updates skip the middle, canaries skip Switched)
@@ -27,7 +27,7 @@ pub struct Policy {
     pub service: ServiceName,
     /// The strategy and its limits.
     pub update: Update,
-    /// The fewest and the most replicas; `None` for daemons and jobs.
+    /// The minimum and maximum replica count; `None` for daemons and jobs.
     pub replicas: Option<[u32; 2]>,
     /// The namespace and the name of each service or job that must be done first.
     pub after: Vec<(String, String)>,
@@ -38,12 +38,12 @@ impl Policy {
         Self { service: name.clone(), update: Update::default(), replicas: None, after: Vec::new() }
     }
 
-    /// True if Kubernetes alone does not do all that it says.
+    /// True if the policy needs more than the built-in Kubernetes controllers provide.
     pub fn needs_controller(&self) -> bool {
         !self.after.is_empty() || self.update.kind != Strategy::Rolling || self.update.rollback
     }
 
-    /// True if the service is switched off.
+    /// True if the service is scaled to zero.
     fn is_off(&self) -> bool {
         self.replicas == Some([0, 0])
     }
@@ -54,27 +54,27 @@ impl Policy {
     }
 }
 
-/// The step that a rollout is at.
+/// The phase of a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
     /// Dependencies are not done, or the workload is not yet back at its good revision.
     Waiting,
-    /// The pods on trial are starting.
+    /// The candidate pods are starting.
     Trying,
-    /// The pods on trial are healthy, and wait for a time or a person.
+    /// The candidate pods are healthy, and wait for the bake time or manual promotion.
     Holding,
-    /// The Service selects the pods on trial, and the old ones are kept.
+    /// The Service selects the candidate pods, and the old ones are kept.
     Switched,
     /// Kubernetes replaces the workload's own pods.
     Rolling,
-    /// All pods are of the target.
+    /// All pods run the target revision.
     Done,
     /// The workload returns to its good revision.
     RollingBack,
     /// The workload is at its good revision again.
     RolledBack,
-    /// The target has failed, and stays.
+    /// The rollout failed and was not rolled back.
     Failed,
 }
 
@@ -85,15 +85,15 @@ pub struct Record {
     pub policy: Policy,
     /// The declared workload.
     pub target: Object,
-    /// The last workload before it whose rollout was done.
+    /// The last successfully rolled-out workload.
     pub good: Option<Object>,
     /// The step.
     pub phase: Phase,
-    /// The time of the last progress by the API server's clock, in seconds since 1970.
+    /// The time of the last progress by the API server's clock, in seconds since the Unix epoch.
     pub since: i64,
-    /// The most healthy new pods that this step has had.
+    /// The highest count of healthy new pods in this phase.
     pub progress: u32,
-    /// The number of pods on trial, while there are any.
+    /// The number of candidate pods, while there are any.
     pub trial: Option<u32>,
     /// The only revision that the Service selects.
     pub pin: Option<String>,
@@ -101,8 +101,8 @@ pub struct Record {
     pub is_first: bool,
     /// True if the rollout was done without any replica, which proves nothing about the target.
     pub is_untried: bool,
-    /// True if a person has confirmed the pods on trial.
-    pub is_confirmed: bool,
+    /// True if an operator has promoted the candidate pods.
+    pub is_promoted: bool,
     /// The reason for a failure or a rollback.
     pub reason: String,
     /// A blue/green rollout that had switched when this one was applied. It is finished first, because its pods have the requests.
@@ -110,14 +110,14 @@ pub struct Record {
     pub earlier: Option<Box<Self>>,
 }
 
-/// The state of a workload's surroundings.
+/// The observed cluster state that a rollout step depends on.
 #[derive(Debug, Clone, Default)]
 pub struct Observed {
-    /// The time by the API server's clock, in seconds since 1970.
+    /// The time by the API server's clock, in seconds since the Unix epoch.
     pub now: i64,
     /// The pods of the workload.
     pub main: ReplicaCounts,
-    /// The pods on trial, if their Deployment exists.
+    /// The candidate pods, if their Deployment exists.
     pub next: Option<ReplicaCounts>,
     /// True if the Service selects what the record says, or does not exist.
     pub is_pinned: bool,
@@ -134,7 +134,7 @@ impl Record {
         serde_json::from_str(live.annotation(keys::ROLLOUT)?).ok()
     }
 
-    /// Returns the record for applying `target` to `live`. With the same revision as before, the rollout goes on where it is.
+    /// Returns the record for applying `target` to `live`. With the same revision as before, the rollout continues where it is.
     pub fn start(target: Object, policy: Policy, live: Option<&Object>, now: i64) -> Self {
         let before = live.and_then(Self::of).map(|before| match before.earlier {
             // A rollout that has not begun is simply replaced.
@@ -188,7 +188,7 @@ impl Record {
             pin,
             is_first,
             is_untried: false,
-            is_confirmed: false,
+            is_promoted: false,
             reason,
             earlier: earlier.map(Box::new),
         }
@@ -213,7 +213,7 @@ impl Record {
         let Self { earlier, target, policy, .. } = record;
         let mut record = Self::after(earlier.map(|earlier| *earlier), target, policy, true, observed.now);
         if self.phase == Phase::RollingBack {
-            record.go_back(&self.reason, observed.now);
+            record.roll_back(&self.reason, observed.now);
         }
         record
     }
@@ -226,7 +226,7 @@ impl Record {
             time.get() == 0 || now.saturating_sub(self.since).saturating_mul(1000) > time.get().cast_signed()
         };
         let is_late = has_passed(self.policy.update.deadline);
-        // Deleted pods get no requests, but those on a dead node never end. So they hold up a step only until the deadline.
+        // Terminating pods get no traffic, but on a dead node they never finish. So they only block a step until the deadline.
         let is_cleared = next.is_none() || self.trial.is_none() && is_late;
         let is_tidy = is_cleared && *is_pinned;
         match self.phase {
@@ -239,15 +239,15 @@ impl Record {
             Phase::Waiting => self.begin(main, is_late, *now),
             Phase::Trying if trial.is_some_and(ReplicaCounts::is_complete) => self.enter(Phase::Holding, *now),
             Phase::Trying if is_late && next.is_some() && trial.is_none() => {
-                self.fail("the pods of the last trial do not end; `kubectl get pods` shows them as terminating", *now);
+                self.fail("the previous candidate pods are stuck terminating; see `kubectl get pods`", *now);
             }
             Phase::Trying => self.watch(trial.map_or(0, ReplicaCounts::healthy_new), is_late, *now),
             Phase::Holding | Phase::Switched if !trial.is_some_and(ReplicaCounts::is_complete) => {
-                self.fail("a replica on trial is no longer healthy", *now);
+                self.fail("a candidate replica became unhealthy", *now);
             }
             Phase::Holding => match self.policy.update.kind {
                 Strategy::Canary { wait, .. } | Strategy::BlueGreen { wait, .. }
-                    if !self.is_confirmed && !matches!(wait, Wait::Hold(time) if has_passed(time)) => {}
+                    if !self.is_promoted && !matches!(wait, Wait::Hold(time) if has_passed(time)) => {}
                 Strategy::BlueGreen { .. } => {
                     self.pin = Some(target);
                     self.enter(Phase::Switched, *now);
@@ -313,7 +313,7 @@ impl Record {
         self.progress = 0;
     }
 
-    /// Restarts the deadline with each further healthy pod, and fails when it has passed.
+    /// Enforces the progress deadline, which resets whenever another pod becomes healthy.
     fn watch(&mut self, healthy: u32, is_late: bool, now: i64) {
         if healthy > self.progress {
             self.progress = healthy;
@@ -324,9 +324,9 @@ impl Record {
     }
 
     fn fail(&mut self, reason: &str, now: i64) {
-        if !(self.policy.update.rollback && self.go_back(reason, now)) {
+        if !(self.policy.update.rollback && self.roll_back(reason, now)) {
             self.reason = reason.to_owned();
-            // Without a rollback, the workload keeps its template. Pods on trial stay only if it is the good one.
+            // Without a rollback, the workload keeps its template. Candidate pods stay only if it is the good one.
             if self.runs_target() {
                 self.trial = None;
                 self.pin = None;
@@ -336,7 +336,7 @@ impl Record {
     }
 
     /// Returns to the good revision. Returns false if there is none.
-    pub fn go_back(&mut self, reason: &str, now: i64) -> bool {
+    pub fn roll_back(&mut self, reason: &str, now: i64) -> bool {
         let Some(good) = &self.good else { return false };
         if !matches!(self.phase, Phase::RollingBack | Phase::RolledBack) {
             if self.earlier.is_none() {
@@ -358,7 +358,7 @@ impl Record {
                 self.trial = None;
                 self.pin = self.pin.as_ref().and(self.good.as_ref()).map(|good| revision_of(good).to_owned());
             }
-            self.is_confirmed = false;
+            self.is_promoted = false;
             self.reason = String::new();
             self.enter(phase, now);
         }
@@ -374,16 +374,16 @@ impl Record {
         }
     }
 
-    /// True if the rollout waits for `icefield rollout confirm`.
-    pub fn needs_confirmation(&self) -> bool {
+    /// True if the rollout waits for `icefield rollout promote`.
+    pub fn needs_promotion(&self) -> bool {
         let asks = matches!(
             self.policy.update.kind,
-            Strategy::Canary { wait: Wait::Confirm, .. } | Strategy::BlueGreen { wait: Wait::Confirm, .. }
+            Strategy::Canary { wait: Wait::Promotion, .. } | Strategy::BlueGreen { wait: Wait::Promotion, .. }
         );
-        asks && self.phase == Phase::Holding && !self.is_confirmed
+        asks && self.phase == Phase::Holding && !self.is_promoted
     }
 
-    /// True if a controller has to look at the workload again.
+    /// True if the workload still needs reconciling.
     pub fn is_active(&self) -> bool {
         !matches!(self.phase, Phase::Done | Phase::RolledBack)
     }

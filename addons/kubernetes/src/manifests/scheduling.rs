@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::pod::PodDraft;
 use super::{Compiler, Object, int, keys, unless_empty};
 
-/// The placement rules that a pod's own fields cannot express. The bridge reads them from [`keys::PLACEMENT`].
+/// The placement rules that a pod's own fields cannot express. The Icefield scheduler reads them from [`keys::PLACEMENT`].
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlacementHints {
@@ -41,8 +41,8 @@ fn requirements(label: &str, condition: &Condition) -> Vec<core::NodeSelectorReq
         any_of.clone().map(|values| ("In", values)),
         unless_empty(none_of.clone()).map(|values| ("NotIn", values)),
         exists.map(|exists| (if exists { "Exists" } else { "DoesNotExist" }, Vec::new())),
-        at_least.map(|least| ("Gt", vec![least.saturating_sub(1).to_string()])),
-        at_most.map(|most| ("Lt", vec![most.saturating_add(1).to_string()])),
+        at_least.map(|min| ("Gt", vec![min.saturating_sub(1).to_string()])),
+        at_most.map(|max| ("Lt", vec![max.saturating_add(1).to_string()])),
     ];
     all.into_iter().flatten().map(|(operator, values)| requirement(label, operator, values)).collect()
 }
@@ -106,33 +106,33 @@ impl Compiler<'_> {
         pod.spec.tolerations = unless_empty(tolerate.iter().map(toleration).collect());
         pod.spec.priority_class_name = self.priority_class(workload.priority);
 
-        let only_bridge = "only the bridge goes by it";
+        let needs_scheduler = "only honored by the Icefield scheduler";
         self.findings.differ([
             (
                 !require.is_empty() || !affinity.is_empty(),
                 "require, affinity",
-                "a rule is checked only when a replica starts, and changing one replaces all replicas",
+                "rules are only checked at scheduling time, and changing one replaces all replicas",
             ),
             (
                 spread.iter().any(|rule| rule.max.is_some_and(|max| max > 1)),
                 "spread(max)",
-                "above 1, it is only a wish, which the bridge follows",
+                "values above 1 are only a preference, honored by the Icefield scheduler",
             ),
-            (spread.iter().any(|rule| rule.weight.is_some()), "spread(weight)", only_bridge),
+            (spread.iter().any(|rule| rule.weight.is_some()), "spread(weight)", needs_scheduler),
             (
                 spread.iter().any(|rule| rule.min_domains.is_some() && rule.max_skew.is_none()),
                 "spread(min_domains)",
-                "max_skew = 1 holds, too",
+                "also implies max_skew = 1",
             ),
             (
                 require.contains_key(icefield_spec::CLOCK_LABEL),
                 "require clock",
-                "only nodes that run `icefield bridge clock` have one",
+                "only nodes that run `icefield kubernetes scheduler clock` have one",
             ),
-            (*layout != Layout::Balanced, "layout", only_bridge),
+            (*layout != Layout::Balanced, "layout", needs_scheduler),
             (!talks_to.is_empty(), "talks_to", "it has no effect"),
-            (move_cost.is_some(), "move_cost", only_bridge),
-            (*gang, "gang", "pods are placed one by one"),
+            (move_cost.is_some(), "move_cost", needs_scheduler),
+            (*gang, "gang", "pods are scheduled individually"),
         ]);
         if !matches!(workload.kind, WorkloadKind::Service(service) if service.daemon) {
             let spread =
@@ -149,7 +149,7 @@ impl Compiler<'_> {
     fn affinity_term(&mut self, own: &ServiceName, Affinity { service, label }: &Affinity) -> core::PodAffinityTerm {
         if self.spec.services.get(service).is_some_and(|other| other.unit.run.is_proxy()) {
             self.findings
-                .refuse("affinity, anti_affinity", format!("{service} has no pods of Icefield's on Kubernetes"));
+                .reject("affinity, anti_affinity", format!("{service} has no Icefield-managed pods on Kubernetes"));
         }
         core::PodAffinityTerm {
             label_selector: selector(keys::selector(service)),

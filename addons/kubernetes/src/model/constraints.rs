@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use crate::manifests::{PlacementHints, keys};
 
-/// The most rules of a pod. Anybody who can make a pod chooses them, and each costs time for every node.
+/// The maximum number of rules per pod. They are untrusted input, and each is evaluated forevery node.
 const MAX_RULES: usize = 64;
 
 /// The rules of a pod.
@@ -19,13 +19,13 @@ pub(super) struct Constraints {
     pub(super) tolerations: Vec<Toleration>,
     pub(super) near: Vec<PodTerm>,
     pub(super) far: Vec<PodTerm>,
-    /// The pods that count for each limit of the skew.
+    /// The pod selector of each `maxSkew` constraint.
     pub(super) counted: Vec<LabelSelector>,
-    /// The reason why only the scheduler of Kubernetes can tell where the pod fits.
+    /// The reason why only kube-scheduler can tell where the pod fits.
     pub(super) unsupported: Option<&'static str>,
 }
 
-/// A set of pods, and the label of nodes that says which are near each other.
+/// A pod affinity term: a pod selector and a topology key.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct PodTerm {
     pub(super) namespaces: Vec<String>,
@@ -97,12 +97,12 @@ impl Constraints {
             spread.weight = hint.weight;
         }
         for rule in spec.topology_spread_constraints.iter().flatten().take(MAX_RULES) {
-            own.refuse_if(!selects(rule.label_selector.as_ref(), labels), "it is spread together with other pods");
+            own.unsupported_if(!selects(rule.label_selector.as_ref(), labels), "its topology spread constraint selects other pods");
             let spread = own.spread(&rule.topology_key);
             if rule.when_unsatisfiable == "DoNotSchedule" {
                 spread.max_skew = u32::try_from(rule.max_skew).ok();
-                // With one node left to it, the scheduler would see a single domain, and refuse the pod.
-                own.refuse_if(rule.min_domains.is_some(), "it needs a least number of domains");
+                // With one node left to it, kube-scheduler would see a single domain, and reject the pod.
+                own.unsupported_if(rule.min_domains.is_some(), "it uses minDomains");
                 let mut selector = rule.label_selector.clone().unwrap_or_default();
                 let keys = rule.match_label_keys.iter().flatten().filter_map(|key| labels.get_key_value(key));
                 selector
@@ -112,8 +112,8 @@ impl Constraints {
                 own.counted.push(selector);
             }
         }
-        // The scheduler spreads the pods of a controller unless they say otherwise, and their authors rely on that.
-        if spec.topology_spread_constraints.is_none() && !labels.contains_key(keys::DECLARATION) {
+        // kube-scheduler spreads the pods of a controller unless they say otherwise, and their authors rely on that.
+        if spec.topology_spread_constraints.is_none() && !labels.contains_key(keys::STACK) {
             own.spread(keys::HOSTNAME).weight.get_or_insert(16);
             own.spread(keys::node_label("zone")).weight.get_or_insert(8);
         }
@@ -135,11 +135,11 @@ impl Constraints {
                 own.spread(&wish.pod_affinity_term.topology_key);
             }
         }
-        own.check_the_rest(spec);
+        own.check_unsupported(spec);
         own
     }
 
-    fn refuse_if(&mut self, is_so: bool, reason: &'static str) {
+    fn unsupported_if(&mut self, is_so: bool, reason: &'static str) {
         self.unsupported = self.unsupported.or(is_so.then_some(reason));
     }
 
@@ -154,7 +154,7 @@ impl Constraints {
     }
 
     fn term(&mut self, term: &PodAffinityTerm, namespace: &str) -> PodTerm {
-        self.refuse_if(term.namespace_selector.is_some(), "its affinity selects namespaces by their labels");
+        self.unsupported_if(term.namespace_selector.is_some(), "its affinity uses a namespaceSelector");
         let namespaces =
             term.namespaces.clone().filter(|all| !all.is_empty()).unwrap_or_else(|| vec![namespace.into()]);
         PodTerm { namespaces, selector: term.label_selector.clone(), label: topology(&term.topology_key) }
@@ -165,14 +165,14 @@ impl Constraints {
         match terms.map_or(&[][..], |own| &own.node_selector_terms) {
             [] => {}
             [term] => {
-                // Once the gate is lifted, the fields are the bridge's own choice.
+                // Once the gate is removed, the fields are the Icefield scheduler's own choice.
                 let is_gated = spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty());
-                self.refuse_if(is_gated && term.match_fields.is_some(), "it names its nodes");
+                self.unsupported_if(is_gated && term.match_fields.is_some(), "it selects nodes by name");
                 for rule in term.match_expressions.iter().flatten() {
                     narrow(self.rules.require.entry(label(&rule.key)).or_default(), rule);
                 }
             }
-            _ => self.refuse_if(true, "its node affinity has alternatives"),
+            _ => self.unsupported_if(true, "its node affinity has multiple terms"),
         }
         for wish in affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten() {
             let Some([rule]) = wish.preference.match_expressions.as_deref() else { continue };
@@ -186,15 +186,15 @@ impl Constraints {
         }
     }
 
-    fn check_the_rest(&mut self, spec: &PodSpec) {
+    fn check_unsupported(&mut self, spec: &PodSpec) {
         let has_claims =
             spec.volumes.iter().flatten().any(|own| own.persistent_volume_claim.is_some() || own.ephemeral.is_some());
-        self.refuse_if(has_claims, "its volumes decide where it can run");
+        self.unsupported_if(has_claims, "its volumes constrain where it can run");
         let mut ports = spec.containers.iter().flat_map(|container| container.ports.iter().flatten());
-        self.refuse_if(ports.any(|port| port.host_port.is_some()), "it needs ports of its node");
-        self.refuse_if(spec.resource_claims.is_some(), "it claims devices");
+        self.unsupported_if(ports.any(|port| port.host_port.is_some()), "it uses host ports");
+        self.unsupported_if(spec.resource_claims.is_some(), "it has resource claims");
         let has_other_gates = spec.scheduling_gates.iter().flatten().any(|gate| gate.name != keys::PLACEMENT);
-        self.refuse_if(has_other_gates, "another controller decides when it starts");
+        self.unsupported_if(has_other_gates, "it has other scheduling gates");
         let Rules { require, prefer, spread, .. } = &self.rules;
         if require.len() + prefer.len() + spread.len() + self.near.len() + self.far.len() > MAX_RULES {
             *self = Self { unsupported: Some("it has too many rules"), ..Self::default() };

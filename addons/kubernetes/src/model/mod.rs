@@ -1,7 +1,7 @@
 //! The pods and nodes of a cluster as input of the placement engine.
 //!
-//! The pods of one service or controller are one service of the engine. Pods that must stay are tied to their nodes, where
-//! they take room and attract or repel others.
+//! The pods of one service or controller map to one engine service. Pods that must not move are pinned to their nodes, where they consume
+//! capacity and count for affinity rules.
 
 mod constraints;
 mod node;
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_placement::{
-    Acceptance, Assignment, ChangeKind, Demand, Effort, Engine, Explanation, Host, Improvement, Placement, ReplicaId,
+    Schedulability, Assignment, ChangeKind, Demand, Effort, Engine, Explanation, Host, Improvement, Placement, ReplicaId,
     Solution,
 };
 use icefield_spec::{Affinity, Amount, Bytes, Cpu, Name, Prefer, ReplicaIndex, Revision, Rules, ServiceName};
@@ -26,7 +26,7 @@ pub use self::pod::PodFacts;
 use crate::manifests::keys;
 use crate::{ApiError, Kubernetes};
 
-/// The annotation of a pod with the node that the bridge has chosen.
+/// The annotation of a pod with the node that the Icefield scheduler has chosen.
 pub(crate) const CHOSEN_NODE: &str = "icefield.dev/node";
 /// The annotation of a pod with the reason for that choice, or for leaving it to Kubernetes.
 pub(crate) const REASON: &str = "icefield.dev/reason";
@@ -35,16 +35,16 @@ pub(crate) const MOVE_TO: &str = "icefield.dev/move-to";
 /// The engine's label of nodes that are to be avoided.
 const AVOIDED: &str = "at-risk";
 
-/// The steps of the search for a better layout of new pods: for each of them, and at most.
+/// The optimizer's step budget: per new pod, and in total.
 const STEPS_PER_POD: u64 = 1_000;
-const MOST_STEPS: u64 = 1_000_000;
+const MAX_STEPS: u64 = 1_000_000;
 
 /// The nodes and pods of a cluster at one moment.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
     /// The nodes.
     pub nodes: Vec<Arc<NodeFacts>>,
-    /// The pods that have not ended.
+    /// The pods that have not terminated.
     pub pods: Vec<Arc<PodFacts>>,
 }
 
@@ -52,10 +52,10 @@ pub struct Snapshot {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Decision {
     pub(crate) pod: Arc<PodFacts>,
-    /// The node; `None` leaves the pod to the scheduler of Kubernetes.
+    /// The node; `None` leaves the pod to kube-scheduler.
     pub(crate) node: Option<String>,
     pub(crate) reason: String,
-    /// True if a pod that it must be near may still appear.
+    /// True if the target of its pod affinity may still appear.
     pub(crate) may_wait: bool,
 }
 
@@ -71,14 +71,14 @@ pub struct Move {
 }
 
 /// An engine that was fed with a snapshot.
-struct FedEngine {
+struct LoadedEngine {
     engine: Engine,
     pods: BTreeMap<ReplicaId, Arc<PodFacts>>,
     /// The names of nodes in Kubernetes, by those in the engine.
     nodes: BTreeMap<Name, String>,
 }
 
-/// Returns a valid name that is like `text`, and that no other text gets.
+/// Derives a valid, collision-free name from `text`.
 fn engine_name(text: &str) -> Name {
     Name::new(text).unwrap_or_else(|_| {
         let plain =
@@ -89,8 +89,8 @@ fn engine_name(text: &str) -> Name {
 }
 
 fn service_of(pod: &PodFacts) -> ServiceName {
-    // A pod that is ending takes room, but is no replica any more.
-    let group = if pod.is_terminating { "ending pods" } else { &pod.group };
+    // A terminating pod still consumes capacity, but no longer counts as a replica.
+    let group = if pod.is_terminating { "terminating pods" } else { &pod.group };
     ServiceName::new(Some(&engine_name(&pod.id.namespace)), &engine_name(group))
 }
 
@@ -111,14 +111,14 @@ fn host(node: &NodeFacts, may_empty: bool) -> Host {
     let (cpu, memory, resources) = resources(&node.allocatable);
     let labels = node.labels.iter().map(|(key, value)| (constraints::label(key), value.clone()));
     let own = [("node".to_owned(), name.to_string()), (AVOIDED.to_owned(), node.is_avoided.to_string())];
-    let acceptance = match node {
-        NodeFacts { is_failing: true, .. } if may_empty => Acceptance::Evicting,
-        NodeFacts { is_failing: false, is_open: true, .. } => Acceptance::Ready,
-        _ => Acceptance::Cordoned,
+    let schedulability = match node {
+        NodeFacts { is_failing: true, .. } if may_empty => Schedulability::Evicting,
+        NodeFacts { is_failing: false, is_schedulable: true, .. } => Schedulability::Ready,
+        _ => Schedulability::Cordoned,
     };
     let labels = labels.chain(own).collect();
     let taints = node.taints.iter().map(taint_name).collect();
-    Host { resources, labels, taints, acceptance, ..Host::new(name, cpu, memory) }
+    Host { resources, labels, taints, schedulability, ..Host::new(name, cpu, memory) }
 }
 
 /// The facts about a whole snapshot that the demand of each pod depends on.
@@ -190,7 +190,7 @@ impl SnapshotContext<'_> {
                     privileges: Vec::new(),
                     priority: pod.priority,
                     namespace: None,
-                    ties: BTreeMap::new(),
+                    pins: BTreeMap::new(),
                     survives_loss: false,
                     beside: is_beside(pod),
                     optional: false,
@@ -204,7 +204,7 @@ impl SnapshotContext<'_> {
             if let Some(node) = pod.place()
                 && !is_free(pod)
             {
-                demand.ties.insert(index, engine_name(node));
+                demand.pins.insert(index, engine_name(node));
             }
         }
         classes.into_iter().map(|(_, demand)| demand).collect()
@@ -227,12 +227,12 @@ impl Snapshot {
         Ok(Self { nodes: nodes.map(Arc::new).collect(), pods: pods.map(Arc::new).collect() })
     }
 
-    /// Feeds an engine with the pods that are free to be placed, and those that take room.
-    fn feed(&self, is_free: &dyn Fn(&PodFacts) -> bool, may_empty: bool) -> FedEngine {
+    /// Loads an engine with the pods to place and the pods that already consume capacity.
+    fn feed(&self, is_free: &dyn Fn(&PodFacts) -> bool, may_empty: bool) -> LoadedEngine {
         let nodes = self.nodes.iter().map(|node| (engine_name(&node.name), node.name.clone())).collect();
-        let mut fed = FedEngine { engine: Engine::new(), pods: BTreeMap::new(), nodes };
+        let mut fed = LoadedEngine { engine: Engine::new(), pods: BTreeMap::new(), nodes };
         self.nodes.iter().for_each(|node| fed.engine.set_host(host(node, may_empty)));
-        let mut surroundings = SnapshotContext {
+        let mut replica_context = SnapshotContext {
             taints: self.nodes.iter().flat_map(|node| &node.taints).map(|taint| (taint_name(taint), taint)).collect(),
             has_avoided_nodes: self.nodes.iter().any(|node| node.is_avoided),
             by_namespace: BTreeMap::new(),
@@ -240,7 +240,7 @@ impl Snapshot {
         let mut services: BTreeMap<ServiceName, Vec<&Arc<PodFacts>>> = BTreeMap::new();
         for pod in self.pods.iter().filter(|pod| is_free(pod) || pod.place().is_some()) {
             services.entry(service_of(pod)).or_default().push(pod);
-            surroundings
+            replica_context
                 .by_namespace
                 .entry(&pod.id.namespace)
                 .or_default()
@@ -249,7 +249,7 @@ impl Snapshot {
         let mut placement = Placement::default();
         for (service, mut pods) in services {
             pods.sort_by_key(|pod| (pod.created, pod.is_gated, &pod.id));
-            fed.engine.set_service(service.clone(), surroundings.demands(&pods, is_free));
+            fed.engine.set_service(service.clone(), replica_context.demands(&pods, is_free));
             for (index, pod) in ReplicaIndex::all().zip(pods) {
                 let replica = ReplicaId::new(service.clone(), index);
                 // The replacement of an evicted pod is tried where the rebalancing wants it, and moved if it does not fit.
@@ -266,8 +266,8 @@ impl Snapshot {
 
     /// Returns the reason why the engine must not choose a pod's node.
     ///
-    /// The scheduler does not notice a broken limit of the skew: it compares only the domains that the pod's affinity admits,
-    /// and then that is one. So the engine must count exactly the pods that the scheduler would.
+    /// kube-scheduler cannot catch a `maxSkew` violation here: it only compares domains that match the pod's node affinity, which we narrow
+    /// to one. So the engine must count exactly the pods that kube-scheduler would.
     fn obstacle(&self, pod: &PodFacts) -> Option<&'static str> {
         let differs = |selector| {
             let mut others =
@@ -275,23 +275,23 @@ impl Snapshot {
             others.any(|other| selects(Some(selector), &other.labels) != pod.is_spread_with(other))
         };
         let is_mixed =
-            || pod.constraints.counted.iter().any(differs).then_some("its spread counts other pods than its peers");
+            || pod.constraints.counted.iter().any(differs).then_some("its topology spread counts pods of other workloads");
         pod.constraints.unsupported.or_else(is_mixed)
     }
 
-    /// Places the gated pods together. The decisions are in the order in which the scheduler should see the pods.
+    /// Places the gated pods together. The decisions are in the order in which kube-scheduler should see the pods.
     pub(crate) fn decide(&self) -> Vec<Decision> {
         let is_waiting = |pod: &PodFacts| pod.is_gated && !pod.is_terminating;
         let waiting = self.pods.iter().filter(|pod| is_waiting(pod));
         let obstacles: BTreeMap<&str, &str> =
             waiting.filter_map(|pod| Some((pod.uid.as_str(), self.obstacle(pod)?))).collect();
         let is_free = |pod: &PodFacts| is_waiting(pod) && !obstacles.contains_key(pod.uid.as_str());
-        let FedEngine { mut engine, pods, nodes } = self.feed(&is_free, false);
+        let LoadedEngine { mut engine, pods, nodes } = self.feed(&is_free, false);
         // The search must not undo a rebalancing, which has looked at more than these pods.
         let free = self.pods.iter().filter(|pod| is_free(pod));
         let count = if free.clone().any(|pod| pod.move_to.is_some()) { 0 } else { free.count() as u64 };
         let solution = if count > 1 {
-            let steps = Some((count * STEPS_PER_POD).min(MOST_STEPS));
+            let steps = Some((count * STEPS_PER_POD).min(MAX_STEPS));
             let effort = Effort { seed: 1, threads: 1, steps, moves: None, stop: &|| false, spent: None };
             let Improvement { changes, unplaced, .. } = engine.improve(&effort, &mut |_| {});
             Solution { changes, unplaced }
@@ -307,7 +307,7 @@ impl Snapshot {
         };
         for pod in self.pods.iter().filter(|pod| is_waiting(pod)) {
             match obstacles.get(pod.uid.as_str()) {
-                Some(reason) => decide(pod, None, format!("left to Kubernetes, because {reason}")),
+                Some(reason) => decide(pod, None, format!("delegated to kube-scheduler because {reason}")),
                 None => decide(pod, pod.move_to.clone(), "moved by a rebalancing".into()),
             }
         }
@@ -321,7 +321,7 @@ impl Snapshot {
             decide(
                 &pods[&unplaced.replica],
                 None,
-                format!("left to Kubernetes, because no node fits: {}", rules.join(", ")),
+                format!("delegated to kube-scheduler because no node fits: {}", rules.join(", ")),
             );
         }
         let mut decisions: Vec<Decision> = decisions.into_values().collect();
@@ -334,7 +334,7 @@ impl Snapshot {
     /// Explains the pods of a service or controller, from the oldest to the newest.
     pub fn explain(&self, namespace: &str, group: &str) -> Vec<(Arc<PodFacts>, Explanation)> {
         let is_free = |pod: &PodFacts| pod.id.namespace == namespace && pod.group == group && !pod.is_terminating;
-        let FedEngine { mut engine, pods, .. } = self.feed(&is_free, false);
+        let LoadedEngine { mut engine, pods, .. } = self.feed(&is_free, false);
         let explanations =
             engine.explain_service(&ServiceName::new(Some(&engine_name(namespace)), &engine_name(group)));
         let explained = explanations.into_iter().map(|mut explanation| {
@@ -351,7 +351,7 @@ impl Snapshot {
         explained.collect()
     }
 
-    /// Searches for a better layout of the pods that the bridge has placed or could have.
+    /// Searches for a better layout of the pods that the Icefield scheduler has placed or could have.
     pub fn improve(&self, is_in_scope: &dyn Fn(&PodFacts) -> bool, effort: &Effort<'_>) -> (Improvement, Vec<Move>) {
         let unsupported: BTreeSet<&str> =
             self.pods.iter().filter(|pod| self.obstacle(pod).is_some()).map(|pod| pod.uid.as_str()).collect();
@@ -360,7 +360,7 @@ impl Snapshot {
             let is_movable = pod.is_replaceable() && !pod.is_terminating && !unsupported.contains(pod.uid.as_str());
             is_managed && is_movable && pod.node.is_some() && is_in_scope(pod)
         };
-        let FedEngine { mut engine, pods, nodes } = self.feed(&is_free, true);
+        let LoadedEngine { mut engine, pods, nodes } = self.feed(&is_free, true);
         let mut improvement = engine.improve(effort, &mut |_| {});
         let moves = improvement.changes.drain(..).filter_map(|change| {
             let (ChangeKind::Move { to, .. }, pod) = (change.kind, &pods[&change.replica]) else { return None };
@@ -381,7 +381,7 @@ impl Snapshot {
     }
 }
 
-/// Converts an object by way of its text, which the watchers need anyway. Each other way would compile the huge types again.
+/// Deserializes through a JSON string, as the watchers do. Any other deserializer would instantiate these huge types again.
 fn typed<T: serde::de::DeserializeOwned>(object: &serde_json::Value) -> Option<T> {
     serde_json::from_str(&object.to_string()).ok()
 }

@@ -8,7 +8,7 @@ use super::{CHOSEN_NODE, MOVE_TO, REASON};
 use crate::manifests::quantity::{parse_cpu, parse_whole};
 use crate::manifests::{ObjectId, keys};
 
-/// Amounts by the names of resources: thousandths of a core for `cpu`, and otherwise bytes or pieces.
+/// Quantities by resource name: millicores for `cpu`, otherwise bytes or a count.
 pub(super) type Amounts = BTreeMap<String, u64>;
 
 /// The facts about a pod that placement depends on.
@@ -26,19 +26,19 @@ pub struct PodFacts {
     pub(crate) chosen: Option<String>,
     /// The node that a rebalancing wants its replacement on.
     pub(crate) move_to: Option<String>,
-    /// The reason that the bridge gave for its node.
+    /// The reason that the Icefield scheduler gave for its node.
     pub reason: Option<String>,
-    /// True while it has the bridge's scheduling gate.
+    /// True while it has the Icefield scheduler's scheduling gate.
     pub(crate) is_gated: bool,
     pub(crate) is_terminating: bool,
-    /// True if the scheduler has found no node, and preempts nothing to make room.
+    /// True if kube-scheduler has found no node, and preempts nothing to make room.
     pub(crate) is_unschedulable: bool,
     /// Its own affinity, which narrowing must keep.
     pub(crate) node_affinity: Option<NodeAffinity>,
     /// The name that it shares with the other replicas of its service.
     pub group: String,
     pub(super) revision: String,
-    /// The time of its creation in seconds since 1970.
+    /// The time of its creation in seconds since the Unix epoch.
     pub(crate) created: i64,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) requests: Amounts,
@@ -61,7 +61,7 @@ fn merge(into: &mut Amounts, from: &Amounts, combine: fn(u64, u64) -> u64) {
     }
 }
 
-/// Adds up the requests as the scheduler does (KEP-753): sidecars run beside all that starts after them, and other init
+/// Adds up the requests as kube-scheduler does (KEP-753): sidecars run beside all that starts after them, and other init
 /// containers alone.
 fn requests(spec: &PodSpec) -> Amounts {
     let of = |container: &Container| amounts(container.resources.as_ref().and_then(|own| own.requests.as_ref()));
@@ -84,7 +84,7 @@ fn requests(spec: &PodSpec) -> Amounts {
 }
 
 impl PodFacts {
-    /// Reads a pod. Returns `None` if it has ended.
+    /// Reads a pod. Returns `None` if it has terminated.
     pub fn of(pod: &Pod) -> Option<Self> {
         let meta = &pod.metadata;
         let spec = pod.spec.as_ref()?;
@@ -125,7 +125,7 @@ impl PodFacts {
         })
     }
 
-    /// Returns the node that it takes room on.
+    /// Returns the node whose capacity it consumes.
     pub(crate) fn place(&self) -> Option<&str> {
         if self.is_gated { self.node.as_deref() } else { self.node.as_deref().or(self.chosen.as_deref()) }
     }
@@ -139,7 +139,7 @@ impl PodFacts {
             && (self.revision == other.revision || has_limit())
     }
 
-    /// True if deleting it loses nothing, because its controller makes another one.
+    /// True if it is safe to delete, because its controller recreates it.
     pub(crate) fn is_replaceable(&self) -> bool {
         self.owner.as_ref().is_some_and(|(kind, _)| kind == "ReplicaSet" || kind == "StatefulSet")
     }

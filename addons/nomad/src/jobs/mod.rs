@@ -1,12 +1,12 @@
-//! A spec as jobs of Nomad: one for each service and job, with one group and one main task.
+//! Compiles a spec to Nomad jobs: one per service or job, each with one group and one main task.
 
 mod api;
 mod task;
 
 use icefield_platforms::workload::{
-    Workload, WorkloadKind, listening_ports, plain_cron, report_common, report_own_features, workloads,
+    Workload, WorkloadKind, listening_ports, plain_cron, report_common, report_unsupported_features, workloads,
 };
-use icefield_platforms::{Difference, Findings, PackageFiles, Refused};
+use icefield_platforms::{Difference, Findings, PackageFiles, Rejected};
 use icefield_spec::{
     Condition, Health, Millis, Name, Probe, ResolvedSpec, Rules, Run, Service, ServiceName, Spec, Strategy, Wait,
 };
@@ -14,7 +14,7 @@ use icefield_spec::{
 pub use self::api::{Job, PeriodicConfig};
 
 /// The key of a job's `Meta` with the name of its cluster. Only jobs with it are changed or stopped.
-pub const DECLARATION: &str = "icefield_declaration";
+pub const STACK: &str = "icefield_stack";
 /// The key of a job's `Meta` with the name of its service or job.
 pub const SERVICE: &str = "icefield_service";
 
@@ -55,24 +55,24 @@ pub fn job_id(cluster: &Name, name: &ServiceName) -> String {
 ///
 /// # Errors
 /// A program cannot run on Nomad.
-pub fn compile(spec: &ResolvedSpec, packages: &PackageFiles) -> Result<Jobs, Refused> {
+pub fn compile(spec: &ResolvedSpec, packages: &PackageFiles) -> Result<Jobs, Rejected> {
     let mut writer = JobWriter { spec, packages, findings: Findings::default() };
-    report_own_features(spec, &mut writer.findings);
+    report_unsupported_features(spec, &mut writer.findings);
     let has_quota = spec
         .namespaces
         .values()
         .any(|own| own.replicas.is_some() || own.cpu.is_some() || own.memory.is_some() || !own.resources.is_empty());
     writer.findings.differ([
         (true, "cpu", "a core counts as 1,000 MHz"),
-        (has_quota, "namespace()", "its limits do not hold"),
+        (has_quota, "namespace()", "quotas are not enforced"),
         (spec.mesh.is_some(), "mesh(), allow()", "calls are NEITHER ENCRYPTED NOR CHECKED"),
-        (spec.gateways().next().is_some(), "gateway()", "it is left out"),
+        (spec.gateways().next().is_some(), "gateway()", "not supported, so it is skipped"),
     ]);
     let mut jobs: Vec<DeclaredJob> = workloads(spec).map(|workload| writer.job(&workload)).collect();
     jobs.sort_by(|a, b| a.job.id.cmp(&b.job.id));
     for same in jobs.windows(2).filter(|two| two[0].job.id == two[1].job.id) {
         writer.findings.about(&same[1].name);
-        writer.findings.refuse("name", format!("{} would be the job {}, too", same[0].name, same[0].job.id));
+        writer.findings.reject("name", format!("{} also maps to job ID {}", same[0].name, same[0].job.id));
     }
     Ok(Jobs { jobs, differences: writer.findings.finish()? })
 }
@@ -88,7 +88,7 @@ const fn nanos(time: Millis) -> u64 {
     time.get() * 1_000_000
 }
 
-/// Returns the attribute of nodes for a label.
+/// Maps a node label to a Nomad node attribute.
 fn attribute(label: &str) -> String {
     match label {
         "node" => "${node.unique.name}".to_owned(),
@@ -120,21 +120,21 @@ impl JobWriter<'_> {
         self.tasks(workload, &mut group);
         if unit.is_singleton() {
             group.disconnect = Some(api::DisconnectStrategy { replace: false });
-            self.findings.differs("singleton", "it leaves a lost node only when a person stops it there");
+            self.findings.differs("singleton", "only rescheduled off a lost node once an operator stops the allocation");
         }
-        let effect = "it becomes 50 more, but stays between 1 and 100; only a difference above 10 preempts";
+        let effect = "offset by 50 and clamped to 1-100; preemption needs a difference above 10";
         self.findings.differ([(priority != 0, "priority", effect)]);
         let (kind, periodic) = match workload.kind {
             WorkloadKind::Service(service) => (self.service(service, &mut group), None),
             WorkloadKind::Job(job) => {
                 self.findings.differ([
-                    (true, "job(deadline)", "a run is not ended when it is over"),
-                    (job.schedule.is_some() && !job.after.is_empty(), "after", "scheduled runs wait for nothing"),
+                    (true, "job(deadline)", "runs that exceed it are not stopped"),
+                    (job.schedule.is_some() && !job.after.is_empty(), "after", "scheduled runs ignore dependencies"),
                 ]);
                 let interval =
-                    nanos(job.deadline).max(nanos(job.pause) * u64::from(job.retries + 1)).max(5_000_000_000);
+                    nanos(job.deadline).max(nanos(job.backoff) * u64::from(job.retries + 1)).max(5_000_000_000);
                 group.restart_policy =
-                    api::RestartPolicy { attempts: job.retries, interval, delay: nanos(job.pause), mode: "fail" };
+                    api::RestartPolicy { attempts: job.retries, interval, delay: nanos(job.backoff), mode: "fail" };
                 group.reschedule_policy = Some(api::ReschedulePolicy::default());
                 let periodic = job.schedule.as_ref().map(|schedule| PeriodicConfig {
                     enabled: true,
@@ -152,7 +152,7 @@ impl JobWriter<'_> {
             r#type: kind,
             priority: (50 + priority).clamp(1, 100),
             datacenters: vec!["*"],
-            meta: [(DECLARATION, self.spec.cluster.to_string()), (SERVICE, name.to_string())].into(),
+            meta: [(STACK, self.spec.cluster.to_string()), (SERVICE, name.to_string())].into(),
             periodic,
             task_groups: vec![group],
         };
@@ -167,17 +167,17 @@ impl JobWriter<'_> {
     fn service(&mut self, service: &Service, group: &mut api::TaskGroup) -> &'static str {
         let update = &service.update;
         let restart = &service.unit.restart;
-        let delay = nanos(restart.pause).max(1_000_000_000);
+        let delay = nanos(restart.backoff).max(1_000_000_000);
         let attempts = restart.attempts.unwrap_or(10);
         let mode = if restart.attempts.is_some() { "fail" } else { "delay" };
-        let interval = (delay * u64::from(attempts + 1)).max(nanos(restart.max_pause)).max(5_000_000_000);
+        let interval = (delay * u64::from(attempts + 1)).max(nanos(restart.max_backoff)).max(5_000_000_000);
         group.restart_policy = api::RestartPolicy { attempts, interval, delay, mode };
         self.findings.differ([
-            (!restart.is_default(), "restart", "the pause does not grow, and a replica that gives up is placed anew"),
-            (service.autoscale.is_some(), "replicas = auto()", "the least number runs"),
-            (service.metrics.is_some(), "metrics", "nothing reads them"),
-            (service.daemon, "update", "Nomad's own settings for system jobs count"),
-            (update.max_surge > 0, "max_surge", "old replicas end before new ones start"),
+            (!restart.is_default(), "restart", "the backoff is constant, and a replica that exhausts its attempts is rescheduled"),
+            (service.autoscale.is_some(), "replicas = auto()", "fixed at the minimum replica count"),
+            (service.metrics.is_some(), "metrics", "they are not scraped"),
+            (service.daemon, "update", "Nomad's defaults for system jobs apply"),
+            (update.max_surge > 0, "max_surge", "old replicas stop before new ones start"),
         ]);
         if service.daemon {
             return "system";
@@ -211,7 +211,7 @@ impl JobWriter<'_> {
             progress_deadline: healthy_deadline + 1_000_000_000,
             canary,
             auto_revert: update.rollback,
-            auto_promote: canary > 0 && wait != Some(Wait::Confirm),
+            auto_promote: canary > 0 && wait != Some(Wait::Promotion),
         });
         "service"
     }
@@ -237,12 +237,12 @@ impl JobWriter<'_> {
         }
         let is_limited = spread.iter().any(|rule| rule.max_skew.is_some() || rule.min_domains.is_some());
         self.findings.differ([
-            (!require.is_empty() || !prefer.is_empty(), "require, prefer", "labels are the meta of Nomad's clients"),
+            (!require.is_empty() || !prefer.is_empty(), "require, prefer", "labels map to Nomad client metadata"),
             (require.contains_key(icefield_spec::CLOCK_LABEL), "require clock", "nothing sets meta.clock-error-ns"),
-            (is_limited, "spread(max_skew, min_domains)", "they are only wishes"),
-            (!affinity.is_empty() || !anti_affinity.is_empty(), "affinity, anti_affinity", "they DO NOT HOLD"),
+            (is_limited, "spread(max_skew, min_domains)", "treated as preferences only"),
+            (!affinity.is_empty() || !anti_affinity.is_empty(), "affinity, anti_affinity", "NOT ENFORCED"),
             (!tolerate.is_empty(), "tolerate", "nodes have no taints"),
-            (*layout != Default::default(), "layout", "the cluster's scheduler algorithm counts"),
+            (*layout != Default::default(), "layout", "the cluster's scheduler algorithm applies instead"),
             (!talks_to.is_empty(), "talks_to", "it has no effect"),
             (move_cost.is_some(), "move_cost", "it has no effect"),
             (*gang, "gang", "allocations are placed one by one"),
@@ -288,7 +288,7 @@ impl JobWriter<'_> {
     fn registered(&mut self, service: &ServiceName, port: &Name) -> String {
         let name = format!("{}-{port}", job_id(&self.spec.cluster, service));
         if name.len() > Name::MAX_LEN {
-            self.findings.refuse("name", format!("{name} has more than 63 characters"));
+            self.findings.reject("name", format!("{name} has more than 63 characters"));
         }
         name
     }
@@ -304,7 +304,7 @@ impl JobWriter<'_> {
         self.findings.differ([(
             matches!(health.probe, Probe::Grpc { .. }),
             "grpc()",
-            "only the connection is checked",
+            "falls back to a TCP check",
         )]);
         let Probe::Http { path, http, .. } = &health.probe else { return check };
         let looks_closer = !http.status.is_empty() || http.contains.is_some();

@@ -27,12 +27,12 @@ fn template(dest_path: String, embedded_tmpl: String, change_mode: &'static str)
     api::Template { dest_path, embedded_tmpl, left_delim, right_delim, perms, change_mode, envvars: false }
 }
 
-/// Returns a template that gives `text` as it is, because its delimiter is not in the text.
+/// Returns a template that renders `text` verbatim, by choosing a delimiter that does not occur in it.
 fn literal(dest_path: String, text: &str, mode: u32) -> api::Template {
     let mark = Revision::of(text).short();
     let left_delim = format!("<{mark}");
     let right_delim = format!("{mark}>");
-    // Nomad refuses an empty template.
+    // Nomad rejects an empty template.
     let text = if text.is_empty() { format!("{left_delim} \"\" {right_delim}") } else { text.to_owned() };
     api::Template { left_delim, right_delim, perms: format!("{mode:04o}"), ..template(dest_path, text, "restart") }
 }
@@ -63,7 +63,7 @@ impl JobWriter<'_> {
             task.resources.devices.push(api::RequestedDevice { name: name.clone(), count: amount.get() });
         }
         let [(given, data), (_, other_data)] =
-            [0, 1].map(|index| workload.surroundings(self.spec, &DIRECTORIES, &self.facts(workload, index)));
+            [0, 1].map(|index| workload.replica_context(self.spec, &DIRECTORIES, &self.facts(workload, index)));
         let variables = self.environment(workload, given, &mut task);
         self.files(workload, [&data, &other_data], &mut task);
         group.tasks.extend(self.program(unit, &variables, &mut task));
@@ -82,7 +82,7 @@ impl JobWriter<'_> {
         }
         for (name, volume) in &unit.volumes {
             let source = format!("{}-{name}", job_id(&self.spec.cluster, workload.name));
-            self.findings.differs("volumes", format!("make the dynamic host volume {source}, one for each replica"));
+            self.findings.differs("volumes", format!("create the dynamic host volume {source}, one per replica"));
             let request = api::VolumeRequest {
                 name: name.to_string(),
                 r#type: "host",
@@ -98,7 +98,7 @@ impl JobWriter<'_> {
         group.tasks.push(task);
     }
 
-    /// Returns the facts of a made-up replica. All that Nomad decides differs with `index`.
+    /// Returns the facts of a synthetic replica. All that Nomad decides differs with `index`.
     fn facts(&self, workload: &Workload<'_>, index: u16) -> ReplicaFacts {
         let node = Name::new(&format!("node-{index}")).unwrap_or_else(|_| self.spec.cluster.clone());
         let is_inside = has_own_network(&workload.unit.run);
@@ -146,7 +146,8 @@ impl JobWriter<'_> {
                 continue;
             };
             let effect =
-                "endpoints have only the port http or the first one, also of unhealthy replicas; …_HOST is one replica";
+                "endpoints list only the http port (or the first port) and include unhealthy replicas; …_HOST points to a single \
+                 replica";
             self.findings.differs("uses", effect);
             let registered = self.registered(name, port);
             let entry = format!(
@@ -179,7 +180,7 @@ impl JobWriter<'_> {
     /// Returns the template for a secret. Every job may read the Nomad variable with its own name.
     fn secret(&mut self, workload: &Workload<'_>, secret: &Name, filter: &str) -> String {
         let path = format!("nomad/jobs/{}", job_id(&self.spec.cluster, workload.name));
-        self.findings.differs("secret()", format!("it waits for `nomad var put {path} {secret}=…`"));
+        self.findings.differs("secret()", format!("the task blocks until you run `nomad var put {path} {secret}=…`"));
         format!(r#"{{{{with nomadVar "{path}"}}}}{{{{(index . "{secret}").Value{filter}}}}}{{{{end}}}}"#)
     }
 
@@ -204,7 +205,7 @@ impl JobWriter<'_> {
             let Ok(text) = std::str::from_utf8(&file.bytes) else {
                 return self
                     .findings
-                    .refuse("directory()", format!("a job can carry only text, which {} is not", file.path));
+                    .reject("directory()", format!("cannot embed binary file {} in a job", file.path));
             };
             task.templates.push(literal(
                 format!("{directory}/{}", file.path),
@@ -214,12 +215,12 @@ impl JobWriter<'_> {
         }
     }
 
-    /// Sets the driver and its settings. Returns a task that must run before.
+    /// Sets the task driver and its config. Returns a prestart task if one is needed.
     fn program(&mut self, unit: &Unit, variables: &Variables, task: &mut api::Task) -> Option<api::Task> {
         let process = &unit.process;
         self.findings.differ([
-            (process.group.is_some() || !process.groups.is_empty(), "group, groups", "those of the user count"),
-            (!process.limits.is_empty(), "limits", "those of the driver count"),
+            (process.group.is_some() || !process.groups.is_empty(), "group, groups", "the user's own groups apply"),
+            (!process.limits.is_empty(), "limits", "the task driver's defaults apply"),
             (
                 process.read_only_root && !matches!(unit.run, Run::Container(_)),
                 "read_only_root",
@@ -279,7 +280,7 @@ impl JobWriter<'_> {
                     ..Default::default()
                 });
             }
-            _ => self.findings.refuse("nixos(), microvm()", "Nomad has no driver for them"),
+            _ => self.findings.reject("nixos(), microvm()", "Nomad has no driver for them"),
         }
         let (command, args) = words.split_first()?;
         task.config.extend([("command", json!(command)), ("args", json!(args))]);
@@ -291,10 +292,10 @@ impl JobWriter<'_> {
         let Image::Registry(image) = &container.image else {
             return self
                 .findings
-                .refuse("image", "clients get images only from registries; push it to one, and name it there");
+                .reject("image", "clients only pull images from registries; push the image and use its reference");
         };
         self.findings.differ([
-            (container.credentials.is_some(), "credentials", "the logins of the clients' Docker count"),
+            (container.credentials.is_some(), "credentials", "the Docker credentials of the Nomad clients apply"),
             (container.vm.is_some(), "isolation = \"vm\"", "Docker needs Kata Containers as the runtime kata"),
         ]);
         task.driver = "docker";

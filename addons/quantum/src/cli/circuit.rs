@@ -15,7 +15,7 @@ use super::package::own_binary;
 use crate::{Method, Noise, Observable, Program, QasmError, QasmFile, Settings, Task};
 
 /// The limits of the process that reads a circuit. A few lines with loops can unroll to any length.
-const READING: Limits = Limits { memory: 3 << 30, time: Duration::from_secs(120), answer: 256 << 20 };
+const PARSE_LIMITS: Limits = Limits { memory: 3 << 30, time: Duration::from_secs(120), answer: 256 << 20 };
 
 /// A circuit, and the results that are asked for.
 #[derive(Debug, Args)]
@@ -25,7 +25,7 @@ pub(super) struct CircuitArgs {
     /// The value of an `input` of the circuit
     #[arg(long, value_name = "NAME=VALUE", value_parser = input)]
     input: Vec<(String, f64)>,
-    /// Leave out measurements of undeclared registers and gates that name a qubit twice, with a warning
+    /// Skip measurements of undeclared registers and gates that name a qubit twice, with a warning
     #[arg(long)]
     lenient: bool,
     /// The number of shots
@@ -59,7 +59,7 @@ pub(super) struct CircuitArgs {
     /// The time between two checkpoints
     #[arg(long, value_name = "TIME", default_value = "1m", help_heading = "Simulation")]
     checkpoint: Millis,
-    /// The longest time that the simulation may take
+    /// The maximum time that the simulation may take
     #[arg(long, value_name = "TIME", default_value = "1h", help_heading = "Simulation")]
     timeout: Millis,
 }
@@ -67,12 +67,12 @@ pub(super) struct CircuitArgs {
 fn input(text: &str) -> Result<(String, f64), &'static str> {
     let (name, value) = text.split_once('=').unwrap_or_default();
     let value = value.parse::<f64>().ok().filter(|value| value.is_finite());
-    Ok((name.to_owned(), value.ok_or("write a name and a number, like theta=0.5")?))
+    Ok((name.to_owned(), value.ok_or("expected NAME=NUMBER, like theta=0.5")?))
 }
 
 fn method() -> impl TypedValueParser<Value = Method> {
     let find =
-        |name: String| Method::ALL.into_iter().find(|method| method.name() == name).ok_or("there is no such method");
+        |name: String| Method::ALL.into_iter().find(|method| method.name() == name).ok_or("unknown method");
     PossibleValuesParser::new(Method::ALL.map(Method::name)).try_map(find)
 }
 
@@ -109,7 +109,7 @@ impl CircuitArgs {
 fn read(file: &QasmFile) -> Result<Program, CommandError> {
     let mut worker = Command::new(own_binary());
     worker.arg("read");
-    let answer = run_worker(worker, std::iter::once(file), &READING);
+    let answer = run_worker(worker, std::iter::once(file), &PARSE_LIMITS);
     let unreadable = |cause: &dyn std::error::Error| {
         CommandError::caused_by(format!("{} cannot be read", file.path.display()), cause)
     };

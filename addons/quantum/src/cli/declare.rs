@@ -1,22 +1,44 @@
-//! A run as a declaration: one service, this program as its package, and its task and its key as secrets.
+//! Defines a run as a stack: one service, with this binary as its package and the task and key as secrets.
 
 use std::collections::BTreeMap;
 use std::path::Path;
-
 use icefield::CommandError;
 use icefield::packages;
-use icefield_command::client::in_force;
+use icefield_command::client::applied_spec;
 use icefield_api::operations::GetCaller;
-use icefield_api::{ApplyRequest, Declaration, SecretRequest, SecretValue};
+use icefield_api::ApplyRequest;
+use icefield_api::Stack;
+use icefield_api::SecretRequest;
+use icefield_api::SecretValue;
 use icefield_client::Client;
-use icefield_spec::{
-    Affinity, Allow, Bytes, ConfigFile, Cpu, DeclarationName, FileContent, FileMode, Millis, Name, Port, Prefer,
-    RepositoryName, Rules, Run, Service, ServiceName, Spec, Spread, Unit,
-};
-
+use icefield_spec::Affinity;
+use icefield_spec::Allow;
+use icefield_spec::Bytes;
+use icefield_spec::ConfigFile;
+use icefield_spec::Cpu;
+use icefield_spec::StackName;
+use icefield_spec::FileContent;
+use icefield_spec::FileMode;
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use icefield_spec::Port;
+use icefield_spec::Prefer;
+use icefield_spec::RepositoryName;
+use icefield_spec::Rules;
+use icefield_spec::Run;
+use icefield_spec::Service;
+use icefield_spec::ServiceName;
+use icefield_spec::Spec;
+use icefield_spec::Spread;
+use icefield_spec::Unit;
 use super::circuit::random;
-use super::{package, systems};
-use crate::{Gang, RunKey, Task};
+use super::package;
+use super::systems;
+use crate::Gang;
+use crate::RunKey;
+use crate::Task;
+
+
 
 /// The command of a replica. It also tells runs from other services.
 const COMMAND: [&str; 2] = [package::PROGRAM, "replica"];
@@ -30,29 +52,29 @@ pub(super) const TIMEOUT: &str = "QUANTUM_TIMEOUT";
 /// The file of a replica with the run's key.
 pub(super) const KEY: &str = "key.pem";
 
-/// The replicas of a run.
+/// The replica count, size and locality of a run.
 #[derive(Debug, Clone)]
 pub(super) struct Shape {
     pub(super) replicas: u32,
     /// The memory of each.
     pub(super) memory: Bytes,
-    pub(super) nearness: Locality,
+    pub(super) locality: Locality,
 }
 
-/// The rule that keeps the replicas of a run near each other.
+/// The co-location rule for a run's replicas.
 #[derive(Debug, Clone)]
 pub(super) enum Locality {
     Anywhere,
     /// Their nodes must share the value of this label.
     Within(String),
-    /// They prefer this label and value, and go elsewhere if a lost node leaves no room there.
+    /// They prefer this label and value, and go elsewhere if a lost node leaves no capacity there.
     Preferably(String, String),
 }
 
 /// A run whose shape is yet to be chosen.
 pub(super) struct Draft {
     pub(super) name: ServiceName,
-    declaration: DeclarationName,
+    stack: StackName,
     /// The name without the namespace.
     short: Name,
     /// The spec with one replica.
@@ -69,7 +91,7 @@ impl Draft {
         namespace: Option<Name>,
         cpu: Cpu,
     ) -> Result<Self, CommandError> {
-        let invalid = |error: icefield_spec::InvalidName| CommandError::caused_by("the run cannot be named", &error);
+        let invalid = |error: icefield_spec::InvalidName| CommandError::caused_by("invalid run name", &error);
         let namespace = match namespace {
             Some(namespace) => namespace,
             None => match Vec::from_iter(client.call(GetCaller, [], &()).await?.namespaces).as_slice() {
@@ -80,12 +102,12 @@ impl Draft {
         };
         let short = Name::new(&format!("{}-{:08x}", stem(file), random())).map_err(invalid)?;
         let name = ServiceName::new(Some(&namespace), &short);
-        let fleet = in_force(client).await?;
+        let fleet = applied_spec(client).await?;
         let require = systems::require(&fleet, &format!("{}-linux", std::env::consts::ARCH))?;
 
         // Runs whose task fits in a secret all have the same package, so the program is uploaded and stored only once.
         let json = serde_json::to_vec(task).map_err(std::io::Error::from)?;
-        let (package, small_task) = if json.len() <= SecretValue::LARGEST {
+        let (package, small_task) = if json.len() <= SecretValue::MAX_BYTES {
             (package::pack(None)?, Some(json))
         } else {
             (package::pack(Some(&json))?, None)
@@ -102,14 +124,14 @@ impl Draft {
             .insert(name.clone(), Service { namespace: Some(namespace.clone()), rules, ..Service::new(1, unit) });
 
         let repository = RepositoryName { team: namespace, name: Some(short.clone()) };
-        Ok(Self { name, declaration: DeclarationName { repository, branch: None }, short, spec, small_task })
+        Ok(Self { name, stack: StackName { repository, branch: None }, short, spec, small_task })
     }
 
     /// Returns the request that declares the run, without its secrets, so that it can be planned before they exist.
     pub(super) fn request(&self, shape: &Shape) -> Result<ApplyRequest, CommandError> {
         let mut spec = self.spec.clone();
         let port =
-            Name::new(Gang::PORT).map_err(|error| CommandError::caused_by("the port cannot be named", &error))?;
+            Name::new(Gang::PORT).map_err(|error| CommandError::caused_by("invalid port name", &error))?;
         for service in spec.services.values_mut() {
             service.replicas = shape.replicas;
             service.unit.memory = shape.memory;
@@ -121,9 +143,9 @@ impl Draft {
             service.unit.ports = BTreeMap::from([(port.clone(), Port::Dynamic)]);
             service.unit.uses = vec![ServiceName::new(None, &self.short).into()];
             service.allow = vec![Allow::everything(self.name.clone())];
-            // Only replicas on different nodes keep each other's checkpoints. Nearness weighs more.
+            // Checkpoints are only redundant across nodes, so spread weakly. Locality has a higher weight.
             service.rules.spread = vec![Spread { weight: Some(5), ..Spread::over(Affinity::same_node()) }];
-            match shape.nearness.clone() {
+            match shape.locality.clone() {
                 Locality::Anywhere => {}
                 Locality::Within(label) => {
                     service.rules.affinity = vec![Affinity { service: self.name.clone(), label }]
@@ -131,8 +153,8 @@ impl Draft {
                 Locality::Preferably(label, value) => service.rules.prefer = vec![Prefer { label, value, weight: 100 }],
             }
         }
-        let declaration = Some(Declaration::new(self.declaration.clone()));
-        Ok(ApplyRequest { declaration, ..ApplyRequest::whatever_is_there(spec) })
+        let stack = Some(Stack::new(self.stack.clone()));
+        Ok(ApplyRequest { stack, ..ApplyRequest::unconditional(spec) })
     }
 
     /// Uploads the package, unless the cluster has it.
@@ -161,7 +183,7 @@ impl Draft {
     /// Stores the content of a replica's file as a secret, and returns the file's declaration.
     async fn secret_file(&self, client: &Client, file: &str, content: Vec<u8>) -> Result<ConfigFile, CommandError> {
         let secret = secret_name(&self.name, file)?;
-        let namespace = Some(self.declaration.team().clone());
+        let namespace = Some(self.stack.team().clone());
         client.set_secret(&SecretRequest { name: secret.clone(), namespace, value: content.into() }).await?;
         Ok(ConfigFile { content: FileContent::Secret { secret }, mode: FileMode::SECRET, reload: None })
     }
@@ -170,7 +192,7 @@ impl Draft {
 /// Returns the name of the secret behind one of a run's files, such as `grover-9ba08ba0-key`.
 fn secret_name(run: &ServiceName, file: &str) -> Result<Name, CommandError> {
     Name::new(&format!("{}-{}", run.name(), stem(file.as_ref())))
-        .map_err(|error| CommandError::caused_by(format!("cannot name the secrets of {run}"), &error))
+        .map_err(|error| CommandError::caused_by(format!("cannot derive secret names for {run}"), &error))
 }
 
 /// Returns the letters and digits at the start of a file's name.
@@ -183,30 +205,30 @@ fn stem(file: &Path) -> String {
 /// True if `name` is a run that `icefield quantum run` has declared.
 pub(super) fn is_run(spec: &Spec, name: &ServiceName) -> bool {
     spec.services.get(name).is_some_and(|service| service.unit.run.command() == COMMAND)
-        && declaration_of(name).is_some_and(|own| spec.declared_by.get(name) == Some(&own))
+        && stack_of(name).is_some_and(|own| spec.declared_by.get(name) == Some(&own))
 }
 
-fn declaration_of(run: &ServiceName) -> Option<DeclarationName> {
+fn stack_of(run: &ServiceName) -> Option<StackName> {
     run.namespace().and_then(|_| run.as_str().parse().ok())
 }
 
 /// Returns the full name of a run, which may be given without its namespace.
 pub(super) fn find(spec: &Spec, given: &ServiceName) -> Result<ServiceName, CommandError> {
     let is_meant = |name: &&ServiceName| (*name == given || name.name() == given.as_str()) && is_run(spec, name);
-    let missing = || CommandError::new(format!("there is no run {given}")).hint("`icefield quantum list` shows them");
+    let missing = || CommandError::new(format!("run {given} not found")).hint("`icefield quantum list` shows them");
     spec.services.keys().find(is_meant).cloned().ok_or_else(missing)
 }
 
 /// Removes a run with its checkpoints and its secrets.
 pub(super) async fn remove(client: &Client, run: &ServiceName) -> Result<(), CommandError> {
-    let Some(declaration) = declaration_of(run) else { return Ok(()) };
+    let Some(stack) = stack_of(run) else { return Ok(()) };
     let removal = async {
-        let spec = in_force(client).await?;
+        let spec = applied_spec(client).await?;
         if is_run(&spec, run) {
-            let empty = ApplyRequest::whatever_is_there(Spec::empty(spec.cluster));
-            client.apply(&ApplyRequest { declaration: Some(Declaration::new(declaration.clone())), ..empty }).await?;
+            let empty = ApplyRequest::unconditional(Spec::empty(spec.cluster));
+            client.apply(&ApplyRequest { stack: Some(Stack::new(stack.clone())), ..empty }).await?;
         }
-        let namespace = Some(declaration.team());
+        let namespace = Some(stack.team());
         let secrets = client.secrets().await?.secrets;
         for file in [Task::FILE, KEY] {
             let name = secret_name(run, file)?;
@@ -219,5 +241,5 @@ pub(super) async fn remove(client: &Client, run: &ServiceName) -> Result<(), Com
     };
     removal
         .await
-        .map_err(|error| error.hint(format!("{run} keeps its room until `icefield quantum stop {run}` succeeds")))
+        .map_err(|error| error.hint(format!("{run} holds its resources until `icefield quantum stop {run}` succeeds")))
 }

@@ -3,19 +3,28 @@
 use icefield::CommandError;
 use icefield::connect;
 use icefield::render::count;
-use icefield_command::client::in_force;
-use icefield_api::{NodeState, NodeStatus, Status, UnplacedReason};
+use icefield_command::client::applied_spec;
+use icefield_api::NodeState;
+use icefield_api::NodeStatus;
+use icefield_api::Status;
+use icefield_api::UnplacedReason;
 use icefield_client::Client;
-use icefield_spec::{Bytes, Name};
-
-use super::declare::{Draft, Locality, Shape, is_run};
+use icefield_spec::Bytes;
+use icefield_spec::Name;
+use super::declare::Draft;
+use super::declare::Locality;
+use super::declare::Shape;
+use super::declare::is_run;
 use super::render::memory;
-use crate::{ControlFlow, Method, Task};
+use crate::ControlFlow;
+use crate::Method;
+use crate::Task;
 
-/// The labels that make nodes near each other, the nearest first.
-const NEARNESS: [&str; 2] = ["rack", "zone"];
 
-struct Fitting<'a> {
+/// Topology labels, from narrowest to widest.
+const LOCALITY_LABELS: [&str; 2] = ["rack", "zone"];
+
+struct ShapeSearch<'a> {
     client: &'a Client,
     draft: &'a Draft,
     task: &'a Task,
@@ -24,13 +33,13 @@ struct Fitting<'a> {
     labels: Vec<Option<String>>,
     /// True if the user demands the label.
     is_demanded: bool,
-    /// The memory that the namespace may have in all. The servers refuse a larger replica without a plan.
+    /// The memory that the namespace may have in all. The servers reject a larger replica without a plan.
     quota: Option<Bytes>,
-    /// The rules that have refused the first shape that was planned.
+    /// The rules that have rejected the first shape that was planned.
     obstacles: Vec<UnplacedReason>,
 }
 
-/// Returns the shape with the fewest and nearest replicas that the cluster has room for, and the node of each replica.
+/// Returns the shape with the fewest and nearest replicas that the cluster has capacity for, and the node of each replica.
 pub(super) async fn choose(
     client: &Client,
     draft: &Draft,
@@ -57,14 +66,14 @@ pub(super) async fn choose(
     let labels = match within {
         Some(label) => vec![Some(label.to_owned())],
         None => {
-            let known = NEARNESS.into_iter().filter(|label| nodes.iter().any(|node| node.labels.contains_key(*label)));
+            let known = LOCALITY_LABELS.into_iter().filter(|label| nodes.iter().any(|node| node.labels.contains_key(*label)));
             known.map(|label| Some(label.to_owned())).chain([None]).collect()
         }
     };
-    let spec = in_force(client).await?;
+    let spec = applied_spec(client).await?;
     let quota = draft.name.namespace().and_then(|namespace| spec.namespaces.get(namespace)?.memory);
     let mut fitting =
-        Fitting { client, draft, task, nodes, labels, is_demanded: within.is_some(), quota, obstacles: Vec::new() };
+        ShapeSearch { client, draft, task, nodes, labels, is_demanded: within.is_some(), quota, obstacles: Vec::new() };
     let counts = task.replica_counts(qubits).filter(|count| replicas.is_none_or(|replicas| replicas == *count));
     match fitting.first(qubits, counts).await? {
         Some(found) => Ok(found),
@@ -72,18 +81,18 @@ pub(super) async fn choose(
             let mut error = fitting.refusal(replicas).await?;
             if spec.services.keys().any(|name| is_run(&spec, name)) {
                 error = error
-                    .hint("other runs keep their room until their results are fetched; see `icefield quantum list`");
+                    .hint("other runs hold their resources until their results are fetched; see `icefield quantum list`");
             }
             if !reservations.is_empty() {
-                error = error.hint("some room is reserved for expected load; see `icefield status`");
+                error = error.hint("some capacity is reserved for forecast load; see `icefield status`");
             }
             Err(error)
         }
     }
 }
 
-impl Fitting<'_> {
-    /// Returns the first shape with one of `counts` replicas that has room, if the circuit had `qubits` qubits.
+impl ShapeSearch<'_> {
+    /// Returns the first shape with one of `counts` replicas that has capacity, if the circuit had `qubits` qubits.
     async fn first(
         &mut self,
         qubits: usize,
@@ -106,7 +115,7 @@ impl Fitting<'_> {
                 let shape = Shape {
                     replicas,
                     memory: Bytes::new(bytes),
-                    nearness: within.clone().map_or(Locality::Anywhere, Locality::Within),
+                    locality: within.clone().map_or(Locality::Anywhere, Locality::Within),
                 };
                 let nodes = match self.plan(&shape).await? {
                     Ok(nodes) => nodes,
@@ -127,7 +136,7 @@ impl Fitting<'_> {
                     .iter()
                     .find(|own| nodes.first() == Some(&own.name) && nodes.iter().any(|node| *node != own.name));
                 let Some(value) = first.and_then(|node| node.labels.get(&label)).cloned() else { continue };
-                let shape = Shape { nearness: Locality::Preferably(label, value), ..shape };
+                let shape = Shape { locality: Locality::Preferably(label, value), ..shape };
                 if let Ok(nodes) = self.plan(&shape).await? {
                     return Ok(Some((shape, nodes)));
                 }
@@ -145,7 +154,7 @@ impl Fitting<'_> {
         })
     }
 
-    /// Explains that the circuit does not fit, and finds the most qubits that would.
+    /// Explains that the circuit does not fit, and finds the maximum number of qubits that would.
     async fn refusal(mut self, replicas: Option<u32>) -> Result<CommandError, CommandError> {
         let task = self.task;
         let obstacles = std::mem::take(&mut self.obstacles);
@@ -164,7 +173,7 @@ impl Fitting<'_> {
         let mut error =
             CommandError::new(format!("a circuit of {} does not fit on {on}", count(qubits as u64, "qubit"))).cause(
                 format!(
-                    "the method {} needs {}, and the nodes have {} free in all",
+                    "the method {} needs {}, but the nodes have {} free in total",
                     task.method(),
                     memory(task.memory(qubits, 1)),
                     memory(free.sum()),
@@ -178,7 +187,7 @@ impl Fitting<'_> {
         }
         Ok(match (fits, task.method()) {
             (0, Method::Mps | Method::TensorNetwork | Method::Sparse) => error.hint("lower --memory or --cpu"),
-            (0, _) => error.hint("there is no room for any circuit; lower --cpu, or make room"),
+            (0, _) => error.hint("no capacity for any circuit; lower --cpu, or free up resources"),
             _ if fits == qubits => error.hint("it fits without --replicas"),
             (_, Method::Statevector) => error
                 .cause(format!("{} would fit", count(fits as u64, "qubit")))

@@ -1,24 +1,30 @@
-//! Following a run. Its states come from a command beside its first replica, so they take the same way and need the same rights as
-//! `icefield exec`.
+//! Follows a run by executing a command in its first replica. This uses the same path and permissions as `icefield exec`.
 
 use std::cell::RefCell;
-use std::time::{Duration, Instant};
-
+use std::time::Duration;
+use std::time::Instant;
 use console::Term;
 use futures_util::StreamExt as _;
 use icefield::CommandError;
 use icefield::output;
 use icefield::render::LiveText;
 use icefield_command::rollout::StatusFollower;
-use icefield_command::client::in_force;
-use icefield_api::{ReplicaState, ServiceStatus, SessionRequest};
-use icefield_client::{Client, ClientError};
-use icefield_spec::{ReplicaIndex, ServiceName};
-
-use super::declare::{REPLICAS, TIMEOUT};
+use icefield_command::client::applied_spec;
+use icefield_api::ReplicaState;
+use icefield_api::ServiceStatus;
+use icefield_api::SessionRequest;
+use icefield_client::Client;
+use icefield_client::ClientError;
+use icefield_spec::ReplicaIndex;
+use icefield_spec::ServiceName;
+use super::declare::REPLICAS;
+use super::declare::TIMEOUT;
 use super::package::PROGRAM;
 use super::render;
-use crate::{RunState, Stage};
+use crate::RunState;
+use crate::Stage;
+
+
 
 /// The longest line with a state.
 const MAX_LINE: usize = 128 << 20;
@@ -26,14 +32,14 @@ const MAX_LINE: usize = 128 << 20;
 /// The number of restarts of one replica after which a run has failed.
 const MAX_RESTARTS: u32 = 3;
 
-/// The time between two lines of progress where they cannot be overwritten.
-const PLAIN_PAUSE: Duration = Duration::from_secs(5);
+/// The interval between progress lines when the output is not a terminal.
+const PLAIN_OUTPUT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time without news from which the progress says so.
-const SILENCE: Duration = Duration::from_secs(30);
+/// The time without progress after which a stall is reported.
+const STALL_THRESHOLD: Duration = Duration::from_secs(30);
 
-/// The time beyond a run's limit after which its follower gives it up. The first replica ends a run in time, unless it is frozen or
-/// has no node.
+/// The grace period after a run's timeout before the client gives up. The first replica enforces the timeout, unless it is hung or
+/// unplaced.
 const GRACE: Duration = Duration::from_secs(30);
 
 /// The known facts about a run, and their display.
@@ -49,14 +55,14 @@ struct Display {
 
 impl Display {
     fn refresh(&mut self) -> Result<(), CommandError> {
-        let silent = self.changed.elapsed().as_secs() / SILENCE.as_secs() * SILENCE.as_secs();
+        let silent = self.changed.elapsed().as_secs() / STALL_THRESHOLD.as_secs() * STALL_THRESHOLD.as_secs();
         let waiting =
-            self.waiting.clone().or_else(|| (silent > 0).then(|| format!("no step has ended for {silent} s")));
+            self.waiting.clone().or_else(|| (silent > 0).then(|| format!("no progress for {silent} s")));
         let line = render::progress(&self.state, waiting.as_deref());
         if self.live.is_live() {
             return self.live.show(&line);
         }
-        if self.printed.0.elapsed() >= PLAIN_PAUSE && self.printed.1 != line {
+        if self.printed.0.elapsed() >= PLAIN_OUTPUT_INTERVAL && self.printed.1 != line {
             output::print_to_stderr(&line);
             self.printed = (Instant::now(), line);
         }
@@ -65,7 +71,7 @@ impl Display {
 }
 
 /// Shows the progress of a run, and returns its final state.
-pub(super) async fn until_end(client: &Client, run: &ServiceName) -> Result<RunState, CommandError> {
+pub(super) async fn until_finished(client: &Client, run: &ServiceName) -> Result<RunState, CommandError> {
     let display = RefCell::new(Display {
         live: LiveText::new(Term::stderr()),
         state: RunState::Connecting,
@@ -74,13 +80,13 @@ pub(super) async fn until_end(client: &Client, run: &ServiceName) -> Result<RunS
         is_first_running: false,
         printed: (Instant::now(), String::new()),
     });
-    let spec = in_force(client).await?;
+    let spec = applied_spec(client).await?;
     let setting = |name: &str| spec.services.get(run)?.unit.env.get(name)?.parse::<u32>().ok();
     let size = setting(REPLICAS).unwrap_or(1);
     let timeout = setting(TIMEOUT).unwrap_or(u32::MAX);
     let end = tokio::select! {
         () = tokio::time::sleep(Duration::from_secs(timeout.into()) + GRACE) => {
-            Ok(RunState::Failed(format!("the simulation has not ended within {timeout} s")))
+            Ok(RunState::Failed(format!("the simulation timed out after {timeout} s")))
         }
         end = states(client, run, &display) => end,
         end = replicas(client, run, size, &display) => end,
@@ -93,15 +99,15 @@ pub(super) async fn until_end(client: &Client, run: &ServiceName) -> Result<RunS
 }
 
 /// Returns the request to run a hidden subcommand of `icefield quantum` beside a replica, whose package is first in its `PATH`.
-fn beside_replica(subcommand: &str) -> SessionRequest {
+fn exec_in_replica(subcommand: &str) -> SessionRequest {
     let command = [PROGRAM, subcommand].map(String::from).into();
     SessionRequest::Exec { command, input: false, terminal: None }
 }
 
-/// Asks a run for its stage. Returns `None` if its first replica does not answer, or if the user may not ask.
+/// Queries a run's stage. Returns `None` if its first replica is unreachable or permission is denied.
 pub(super) async fn stage(client: &Client, run: &ServiceName) -> Option<Stage> {
     let ask = async {
-        let session = client.session(run, ReplicaIndex::new(0), &beside_replica("stage")).await.ok()?;
+        let session = client.session(run, ReplicaIndex::new(0), &exec_in_replica("stage")).await.ok()?;
         let mut chunks = session.read("output").await.ok()?;
         let mut json = Vec::new();
         while let Some(chunk) = chunks.next().await
@@ -116,7 +122,7 @@ pub(super) async fn stage(client: &Client, run: &ServiceName) -> Option<Stage> {
 
 /// Reads the states of the run from its first replica, wherever that is, until one is final.
 async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) -> Result<RunState, CommandError> {
-    let request = beside_replica("watch");
+    let request = exec_in_replica("watch");
     let mut pause = Duration::from_millis(20);
     loop {
         tokio::time::sleep(pause).await;
@@ -127,8 +133,8 @@ async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) 
         pause = Duration::from_millis(500);
         let session = match client.session(run, ReplicaIndex::new(0), &request).await {
             Ok(session) => session,
-            Err(ClientError::Refused(body)) if is_about_rights(body.code) => {
-                return Err(ClientError::Refused(body).into());
+            Err(ClientError::Rejected(body)) if is_permission_error(body.code) => {
+                return Err(ClientError::Rejected(body).into());
             }
             Err(_) => continue,
         };
@@ -142,7 +148,7 @@ async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) 
                 }
                 if part.ends_with(b"\n") {
                     let state: RunState = serde_json::from_slice(&std::mem::take(&mut line)).map_err(|error| {
-                        CommandError::caused_by(format!("the state of {run} cannot be read"), &error)
+                        CommandError::caused_by(format!("cannot read the state of {run}"), &error)
                     })?;
                     if state.is_final() {
                         return Ok(state);
@@ -157,7 +163,7 @@ async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) 
     }
 }
 
-const fn is_about_rights(code: icefield_api::ErrorCode) -> bool {
+const fn is_permission_error(code: icefield_api::ErrorCode) -> bool {
     matches!(code, icefield_api::ErrorCode::Forbidden | icefield_api::ErrorCode::Unauthenticated)
 }
 
@@ -172,7 +178,7 @@ async fn replicas(
     loop {
         let status = statuses.next(Duration::from_secs(1)).await;
         let status = status
-            .map_err(|error| error.hint(format!("the run goes on; `icefield quantum result {run}` waits for it")))?;
+            .map_err(|error| error.hint(format!("the run continues; wait for it with `icefield quantum result {run}`")))?;
         if let Some(status) = status {
             let service = status.services.iter().find(|service| service.name == *run && service.desired > 0);
             let ServiceStatus { replicas, desired, .. } =
@@ -182,8 +188,8 @@ async fn replicas(
             }
             if let Some(replica) = replicas.iter().find(|replica| replica.restarts >= MAX_RESTARTS) {
                 let index = replica.index;
-                let how = replica.message.as_deref().unwrap_or("it gave no reason");
-                return Ok(RunState::Failed(format!("replica {index} has ended {} times: {how}", replica.restarts)));
+                let how = replica.message.as_deref().unwrap_or("no reason reported");
+                return Ok(RunState::Failed(format!("replica {index} exited {} times: {how}", replica.restarts)));
             }
             let runs = |state| matches!(state, ReplicaState::Running | ReplicaState::Healthy);
             let mut display = display.borrow_mut();

@@ -1,4 +1,4 @@
-//! `icefield quantum`: a run is a service whose replicas are a gang, in a declaration of its own.
+//! `icefield quantum`: a run is a gang-scheduled service in its own stack.
 
 mod circuit;
 mod declare;
@@ -11,22 +11,33 @@ mod replica;
 mod systems;
 
 use std::process::ExitCode;
-
-use clap::{Args, Subcommand};
+use clap::Args;
+use clap::Subcommand;
 use futures_util::StreamExt as _;
 use icefield::CommandError;
-use icefield::args::{ClusterArgs, JsonArgs};
-use icefield_command::client::in_force;
-use icefield::{addon, connect, output};
-use icefield_api::{SCHEMA, ServiceStatus};
+use icefield::args::ClusterArgs;
+use icefield::args::JsonArgs;
+use icefield_command::client::applied_spec;
+use icefield::addon;
+use icefield::connect;
+use icefield::output;
+use icefield_api::SCHEMA;
+use icefield_api::ServiceStatus;
 use icefield_client::Client;
-use icefield_spec::{Cpu, Name, ServiceName};
-use tokio::signal::unix::{SignalKind, signal};
-
+use icefield_spec::Cpu;
+use icefield_spec::Name;
+use icefield_spec::ServiceName;
+use tokio::signal::unix::SignalKind;
+use tokio::signal::unix::signal;
 use self::circuit::CircuitArgs;
 use self::declare::Draft;
 use self::propose::ProposeArgs;
-use crate::{Outcome, RunState, Stage, Task};
+use crate::Outcome;
+use crate::RunState;
+use crate::Stage;
+use crate::Task;
+
+
 
 /// The exit code after Ctrl-C.
 const INTERRUPTED: u8 = 130;
@@ -42,8 +53,8 @@ struct QuantumArgs {
 enum QuantumCommand {
     /// Runs a circuit, and prints its results
     ///
-    /// A state vector that fits on no single node is split over replicas, which go on from a checkpoint if a node is lost. Progress
-    /// goes to standard error. Ctrl-C ends the run.
+    /// A state vector too large for one node is sharded over replicas, which resume from a checkpoint if a node is lost. Progress goes to
+    /// stderr. Ctrl-C cancels the run.
     Run(Box<RunArgs>),
     /// Reads a circuit, and prints its size and the memory that it needs. Needs no cluster
     Check {
@@ -52,7 +63,7 @@ enum QuantumCommand {
         #[command(flatten)]
         json: JsonArgs,
     },
-    /// Lists the runs that are under way, or whose results nobody has fetched
+    /// Lists the runs that are in progress, or whose results nobody has fetched
     List {
         #[command(flatten)]
         json: JsonArgs,
@@ -64,24 +75,24 @@ enum QuantumCommand {
         #[command(flatten)]
         json: JsonArgs,
     },
-    /// Ends a run without its results
+    /// Cancels a run and discards its results
     Stop {
         /// The run
         run: ServiceName,
     },
-    /// Searches for a better layout with QAOA, and prints the proposal as JSON, for `icefield rebalance --solver qaoa`
+    /// Searches for a better layout with QAOA, and prints the proposal as JSON, for `icefield cluster rebalance --solver qaoa`
     #[command(hide = true)]
     Propose(ProposeArgs),
-    /// Reads a circuit for another process, which limits this one
+    /// Parses a circuit in a resource-limited worker process
     #[command(hide = true)]
     Read,
-    /// Takes part in a run for an agent
+    /// Runs one replica; started by an agent
     #[command(hide = true)]
     Replica,
-    /// Prints the states of a run, beside its first replica
+    /// Streams a run's state; executed in its first replica
     #[command(hide = true)]
     Watch,
-    /// Prints the stage of a run, beside its first replica
+    /// Prints a run's stage; executed in its first replica
     #[command(hide = true)]
     Stage,
 }
@@ -96,7 +107,7 @@ struct RunArgs {
     /// A label whose value the nodes of all replicas must share [default: they prefer one rack, or else one zone]
     #[arg(long, value_name = "LABEL", help_heading = "Placement")]
     within: Option<String>,
-    /// The CPU time that is reserved for each replica. It also uses what is idle
+    /// The CPU reserved for each replica. Replicas can burst into idle CPU
     #[arg(long, value_name = "CORES", default_value = "1", help_heading = "Placement")]
     cpu: Cpu,
     /// The namespace whose quota the run counts towards [default: yours, if you have only one, else quantum]
@@ -132,14 +143,14 @@ fn run(cluster: &ClusterArgs, arguments: QuantumArgs) -> Result<u8, CommandError
         QuantumCommand::List { json } => on_cluster(&|runtime, client| runtime.block_on(list(client, json.json))),
         QuantumCommand::Result { run, json } => on_cluster(&|runtime, client| {
             runtime.block_on(async {
-                let run = declare::find(&in_force(client).await?, &run)?;
-                let end = follow::until_end(client, &run).await?;
+                let run = declare::find(&applied_spec(client).await?, &run)?;
+                let end = follow::until_finished(client, &run).await?;
                 conclude(client, &run, end, json.json).await
             })
         }),
         QuantumCommand::Stop { run } => on_cluster(&|runtime, client| {
             runtime.block_on(async {
-                let run = declare::find(&in_force(client).await?, &run)?;
+                let run = declare::find(&applied_spec(client).await?, &run)?;
                 declare::remove(client, &run).await?;
                 output::line(&format!("{run} is stopped")).map(|()| 0)
             })
@@ -173,7 +184,7 @@ fn check(task: &Task, json: bool) -> Result<u8, CommandError> {
 }
 
 async fn list(client: &Client, json: bool) -> Result<u8, CommandError> {
-    let spec = in_force(client).await?;
+    let spec = applied_spec(client).await?;
     let status = client.status(None, connect::NO_WAIT).await?;
     let runs: Vec<_> = status.services.iter().filter(|service| declare::is_run(&spec, &service.name)).collect();
     let stages = runs.iter().map(|run| follow::stage(client, &run.name));
@@ -209,7 +220,7 @@ async fn start(client: &Client, task: &Task, arguments: &RunArgs) -> Result<u8, 
     }
     let signalled = futures_util::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv())));
     tokio::select! {
-        end = follow::until_end(client, run) => conclude(client, run, end?, arguments.json.json).await,
+        end = follow::until_finished(client, run) => conclude(client, run, end?, arguments.json.json).await,
         _ = signalled => {
             declare::remove(client, run).await?;
             output::print_to_stderr(&format!("\n{run} is stopped\n"));
@@ -223,7 +234,7 @@ async fn conclude(client: &Client, run: &ServiceName, end: RunState, json: bool)
     let result = match end {
         RunState::Done(outcome) => print(&outcome, json).map(|()| Ok(0))?,
         RunState::Failed(reason) => Err(CommandError::new(format!("the run has failed: {reason}"))),
-        RunState::Connecting | RunState::Running(_) => Err(CommandError::new("the run has not ended")),
+        RunState::Connecting | RunState::Running(_) => Err(CommandError::new("the run has not finished")),
     };
     declare::remove(client, run).await?;
     result

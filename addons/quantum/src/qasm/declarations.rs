@@ -188,14 +188,14 @@ impl Lowering<'_> {
     /// Records a global constant for the widths of registers, and for gates.
     fn record_constant(&mut self, declaration: &Declaration) -> Result<(), QasmError> {
         /// The longest value. Constants that each use the one before twice would double it every time.
-        const LONGEST: usize = 1_000;
+        const MAX_LEN: usize = 1_000;
         let name = &declaration.name;
         self.constants.extend(name.quote("§;", &[&declaration.tokens()]));
-        if let Some(value) = declaration.value.as_ref().filter(|value| value.len() <= LONGEST)
+        if let Some(value) = declaration.value.as_ref().filter(|value| value.len() <= MAX_LEN)
             && declaration.kind.is_any(&["int", "uint", "float", "angle", "bool"])
         {
             let value = self.with_values(&name.quote("§(§)", &[&declaration.type_name(), value]), &BTreeSet::new())?;
-            self.values.extend((value.len() <= LONGEST).then(|| (Rc::clone(&name.text), value)));
+            self.values.extend((value.len() <= MAX_LEN).then(|| (Rc::clone(&name.text), value)));
         }
         Ok(())
     }
@@ -207,7 +207,7 @@ impl Lowering<'_> {
             self.file.inputs.get(&*name.text).ok_or_else(|| name.error("an `input` must be at the top level"))?;
         let is_real = declaration.kind.is_any(&["float", "angle"]);
         if !is_real && value.fract() != 0.0 {
-            return Err(name.error(format!("the input `{}` takes a whole number, not {value}", name.text)));
+            return Err(name.error(format!("the input `{}` takes an integer, not {value}", name.text)));
         }
         declaration.value = Some(name.quote(&if is_real { format!("{value:?}") } else { format!("{value}") }, &[]));
         declaration.modifier = (!declaration.kind.is("bit")).then(|| name.with("const"));

@@ -20,7 +20,7 @@ impl fmt::Display for Position {
 #[derive(Debug, Clone)]
 pub(super) struct Token {
     pub(super) text: Rc<str>,
-    /// True if white space precedes it. That tells `< <` from `<<`.
+    /// True if whitespace precedes it. That tells `< <` from `<<`.
     pub(super) spaced: bool,
     pub(super) at: Position,
 }
@@ -42,12 +42,12 @@ impl Token {
         self.text.starts_with("pragma ")
     }
 
-    /// Returns a token with another text at the same place.
+    /// Returns a token with another text at the same location.
     pub(super) fn with(&self, text: impl Into<Rc<str>>) -> Self {
         Self { text: text.into(), ..self.clone() }
     }
 
-    /// Returns the tokens of `template` at the place of this one. Each `§` in it stands for the next of `parts`.
+    /// Returns the tokens of `template` at the location of this one. Each `§` in it stands for the next of `parts`.
     pub(super) fn quote(&self, template: &str, parts: &[&[Self]]) -> Vec<Self> {
         let mut parts = parts.iter();
         let mut tokens = Vec::new();
@@ -90,7 +90,7 @@ pub(super) fn scan(text: &str, file: &Rc<str>) -> Result<Vec<Token>, QasmError> 
         } else if rest.starts_with("//") || is_annotation {
             line_end()
         } else if let Some(comment) = rest.strip_prefix("/*") {
-            comment.find("*/").ok_or_else(|| QasmError::new(&at, "this comment never ends"))? + 4
+            comment.find("*/").ok_or_else(|| QasmError::new(&at, "unterminated comment"))? + 4
         } else {
             0
         };
@@ -107,7 +107,7 @@ pub(super) fn scan(text: &str, file: &Rc<str>) -> Result<Vec<Token>, QasmError> 
             rest.find('\n').unwrap_or(rest.len())
         } else if first == '"' || first == '\'' {
             let end = rest[1..].find([first, '\n']).filter(|end| rest[1 + end..].starts_with(first));
-            end.ok_or_else(|| QasmError::new(&at, "this string never ends"))? + 2
+            end.ok_or_else(|| QasmError::new(&at, "unterminated string"))? + 2
         } else if is_in_word(first) {
             rest.find(|c| !is_in_word(c)).unwrap_or(rest.len())
         } else {

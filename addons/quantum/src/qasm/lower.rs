@@ -10,10 +10,10 @@ use super::statement::{MAX_DEPTH, Statement, parse};
 use super::text::{BitRegister, Lowered};
 use super::{QasmError, QasmFile, gates, sources, traps};
 
-/// The most tokens that may be read and written together.
+/// The maximum number of tokens that may be read and written together.
 const MAX_TOKENS: usize = 24_000_000;
 
-/// The most warnings that are kept.
+/// The maximum number of warnings that are kept.
 const MAX_WARNINGS: usize = 10;
 
 /// Reads a file, and rewrites it for `prism-q`.
@@ -22,7 +22,7 @@ pub(crate) fn lower(file: &QasmFile) -> Result<Lowered, QasmError> {
     let mut warnings = Vec::new();
     match traps::is_version_2(&tokens) {
         true => tokens = traps::with_real_arithmetic(tokens),
-        false => warnings.extend(traps::likely_mistakes(&tokens).take(MAX_WARNINGS)),
+        false => warnings.extend(traps::likely_errors(&tokens).take(MAX_WARNINGS)),
     }
     let statements = parse(&tokens)?;
     drop(tokens);
@@ -80,7 +80,7 @@ pub(super) struct Lowering<'a> {
     warnings: Vec<QasmError>,
 }
 
-/// The surroundings of a statement.
+/// The lexical scope of a statement.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Scope {
     /// The new names of local variables. Each is unique, so that inlined code cannot capture one.
@@ -140,8 +140,8 @@ impl Lowering<'_> {
         if let Some(declaration) = Declaration::parse(tokens) {
             return self.declare(&declaration, scope);
         }
-        if let Some(fault) = self.undeclared_in_measurement(tokens, scope).or_else(|| gates::repeated_operand(tokens)) {
-            return self.tolerate(fault);
+        if let Some(problem) = self.undeclared_in_measurement(tokens, scope).or_else(|| gates::repeated_operand(tokens)) {
+            return self.tolerate(problem);
         }
         let tokens = self.rewrite(tokens, scope)?;
         self.write_with_calls(tokens, scope)
@@ -169,7 +169,7 @@ impl Lowering<'_> {
             inner.caller = inner.caller.map(Caller::in_loop);
         }
         if keyword.is("while") {
-            self.refuse_calls(&head, "the condition of a `while`")?;
+            self.reject_calls(&head, "the condition of a `while`")?;
         }
         let head = self.without_calls(self.with_wide_comparison(head)?, scope)?;
         self.write(keyword.quote("§ {", &[&head]));
@@ -221,7 +221,7 @@ impl Lowering<'_> {
         Ok(result)
     }
 
-    /// Returns the fault of a `measure A -> B` that names an undeclared register.
+    /// Returns the error for a `measure A -> B` that names an undeclared register.
     fn undeclared_in_measurement(&self, tokens: &[Token], scope: &Scope) -> Option<QasmError> {
         let arrow = tokens[0].is("measure").then(|| find(tokens, "->"))??;
         let is_declared = |name: &Token| scope.names.contains_key(&name.text) || self.symbols.contains_key(&name.text);
@@ -230,14 +230,14 @@ impl Lowering<'_> {
         Some(name.error(format!("`{}` is not declared", name.text)))
     }
 
-    /// Refuses a faulty statement, or leaves it out if the file is read leniently.
-    fn tolerate(&mut self, fault: QasmError) -> Result<(), QasmError> {
+    /// Rejects a faulty statement, or skips it if the file is read leniently.
+    fn tolerate(&mut self, problem: QasmError) -> Result<(), QasmError> {
         if !self.file.lenient {
-            return Err(fault.hint("mend the line; --lenient leaves such lines out"));
+            return Err(problem.hint("fix the line, or skip such lines with --lenient"));
         }
-        let message = format!("{}, so this line and any like it are left out", fault.message);
+        let message = format!("{}, so this line and any like it are skipped", problem.message);
         if self.warnings.len() < MAX_WARNINGS && self.warnings.iter().all(|warning| warning.message != message) {
-            self.warnings.push(QasmError { message, ..fault });
+            self.warnings.push(QasmError { message, ..problem });
         }
         Ok(())
     }
@@ -249,7 +249,7 @@ impl Lowering<'_> {
         unique
     }
 
-    /// Returns a name that nothing else has. Messages leave out what is added.
+    /// Returns a name that nothing else has. Messages omit what is added.
     pub(super) fn unique(&mut self, name: &Token) -> Token {
         self.serial += 1;
         name.with(format!("{}{}{}", name.text, super::text::LOCAL, self.serial))

@@ -76,7 +76,7 @@ impl Lowered {
         parse_dynamic(&self.text).map_err(|error| self.explain(&error))
     }
 
-    /// Returns the place of each `while` in the files, by its line in the text.
+    /// Returns the location of each `while` in the files, by its line in the text.
     pub(crate) fn loops(&self) -> BTreeMap<usize, String> {
         let lines = (1..).zip(self.text.lines().zip(&self.origins));
         lines.filter(|(_, (text, _))| text.contains("while")).map(|(line, (_, at))| (line, at.to_string())).collect()
@@ -104,20 +104,20 @@ impl Lowered {
 
     fn evaluate_width(&self, width: &str) -> Result<usize, QasmError> {
         let program = parse_dynamic(&format!("{} bit[{width}] {WIDTH_CHECK};", self.constants));
-        let fault = |_| self.error(format!("the width `{}` of a register is not a constant", with_own_names(width)));
-        program.map(|program| program.num_classical_bits()).map_err(fault)
+        let problem = |_| self.error(format!("the width `{}` of a register is not a constant", with_own_names(width)));
+        program.map(|program| program.num_classical_bits()).map_err(problem)
     }
 
-    /// Returns a fault of the whole file.
+    /// Returns an error for the whole file.
     pub(crate) fn error(&self, message: impl Into<String>) -> QasmError {
         QasmError::new(&self.file, message)
     }
 
-    /// Words an error of the library, with its place in the files.
+    /// Converts a library error, mapping its location back to the source files.
     fn explain(&self, error: &PrismError) -> QasmError {
         let (line, message) = match error {
             PrismError::Parse { line, message } if is_wrong_width(message) => {
-                (*line, "an argument has another number of qubits than the subroutine declares".to_owned())
+                (*line, "an argument has a different number of qubits than the subroutine declares".to_owned())
             }
             // The column is that of the rewritten text.
             PrismError::Parse { line, message } => {

@@ -13,7 +13,7 @@ use crate::gang::Links;
 use crate::program::Compiled;
 use crate::{ControlFlow, Method, Noise, Observable, Results, Task};
 
-/// The most blocks that one shot may run.
+/// The maximum number of blocks that one shot may run.
 pub(super) const MAX_STEPS: u64 = 100_000;
 
 /// The number of batches of full size.
@@ -118,8 +118,8 @@ impl Work for Shots<'_> {
         let seed = blake3::hash(bytemuck::bytes_of(&[self.task.settings.seed, step]));
         let seed = bytemuck::pod_read_unaligned(&seed.as_bytes()[..8]);
         let batch = self.sample(self.batches[step as usize] as usize, seed).map_err(|error| match error {
-            PrismError::StepLimit { region, .. } => SimulationError::Endless {
-                place: program.place_of_loop(&region).map_or_else(|| "a loop".into(), |at| format!("the loop at {at}")),
+            PrismError::StepLimit { region, .. } => SimulationError::InfiniteLoop {
+                place: program.loop_location(&region).map_or_else(|| "a loop".into(), |at| format!("the loop at {at}")),
             },
             other => other.into(),
         })?;

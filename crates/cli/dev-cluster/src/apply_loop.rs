@@ -1,19 +1,25 @@
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use std::time::Instant;
+use icefield_build::packages;
+use icefield_build::packages::SendError;
+use icefield_command::CommandError;
+use icefield_command::client::NO_WAIT;
+use icefield_api::ApplyRequest;
+use icefield_api::ApplyResponse;
+use icefield_api::ErrorCode;
+use icefield_client::Client;
+use icefield_client::ClientError;
+use icefield_spec::Name;
+use icefield_spec::Spec;
+use crate::DevSecrets;
 
-use icefield_build::packages::{self, SendError};
-use icefield_command::{CommandError};
-use icefield_command::client::{NO_WAIT};
-use icefield_api::{ApplyRequest, ApplyResponse, ErrorCode};
-use icefield_client::{Client, ClientError};
-use icefield_spec::{Name, Spec};
 
-use crate::{DevSecrets};
 
-/// The longest time for the servers to start and elect a leader.
+/// The timeout for the servers to start and elect a leader.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The longest time for agents to register before the spec is applied without them.
+/// The timeout for agents to register before the spec is applied without them.
 const AGENTS_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Waits until the agents of `nodes` have registered, so that the first placement spreads over all of them.
 pub async fn wait_for_agents(client: &Client, nodes: &[Name]) {
@@ -27,7 +33,7 @@ pub async fn wait_for_agents(client: &Client, nodes: &[Name]) {
                 return;
             }
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -35,25 +41,25 @@ pub async fn wait_for_agents(client: &Client, nodes: &[Name]) {
 pub async fn set_given(client: &Client, secrets: &DevSecrets) -> Result<(), CommandError> {
     let start = Instant::now();
     while let Err(error) = secrets.set_given(client).await {
-        if !error.is_passing() || start.elapsed() > TIMEOUT {
+        if !error.is_transient() || start.elapsed() > TIMEOUT {
             return Err(error.into());
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     Ok(())
 }
 
 /// Applies `spec`, and waits for a leader if there is none yet.
 ///
-/// Replicas that fit nowhere do not stop the others: the status shows them with the reason. Elsewhere, a spec is refused if
-/// nobody has set one of its secrets. Here the secret gets a random value, and `made` receives the names of all such secrets.
+/// Unschedulable replicas do not block the others: the status shows them with the reason. A real cluster rejects a spec with unset secrets.
+/// Here they get random values, and `made` receives their names.
 pub async fn apply(
     client: &Client,
     spec: Spec,
     secrets: &DevSecrets,
     mut made: impl FnMut(&[String]) -> Result<(), CommandError>,
 ) -> Result<ApplyResponse, CommandError> {
-    let request = ApplyRequest::whatever_is_there(spec);
+    let request = ApplyRequest::unconditional(spec);
     let start = Instant::now();
     loop {
         let sent = packages::send(client, &request.spec, |_| {}).await;
@@ -66,18 +72,18 @@ pub async fn apply(
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        if let ClientError::Refused(body) = &error
+        if let ClientError::Rejected(body) = &error
             && body.code == ErrorCode::UnknownSecret
         {
-            let names = secrets.make_missing(client, &request.spec).await?;
+            let names = secrets.generate_missing(client, &request.spec).await?;
             if !names.is_empty() {
                 made(&names)?;
                 continue;
             }
         }
-        if !error.is_passing() || start.elapsed() > TIMEOUT {
+        if !error.is_transient() || start.elapsed() > TIMEOUT {
             return Err(error.into());
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

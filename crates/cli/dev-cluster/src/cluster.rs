@@ -3,22 +3,30 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
+use icefield_command::CommandError;
+use icefield_command::Reporter;
+use icefield_build::BuildOptions;
+use icefield_nix::NixConfig;
+use icefield_client::Client;
+use icefield_fs::write_private;
+use icefield_pki::LocalToken;
+use icefield_spec::Name;
+use rustix::process::Signal;
+use tokio::sync::mpsc;
+use crate::DevGit;
+use crate::RunningGit;
+use crate::Layout;
+use crate::Running;
+use crate::RunningNode;
+use crate::RunningServer;
+use super::process::ProcessSpec;
+use super::process::Supervised;
+use super::reserved_port::ReservedPort;
+use super::slots::Slots;
+use super::stop::kill_replicas;
+use crate::building::NixArgs;
 
-use icefield_command::{CommandError, Reporter};
-use icefield_build::{BuildOptions};
-use icefield_nix::{NixConfig};
-use icefield_client::{Client};
-use icefield_fs::{write_private};
-use icefield_pki::{LocalToken};
-use icefield_spec::{Name};
-use rustix::process::{Signal};
-use tokio::sync::{mpsc};
 
-use crate::{DevGit, RunningGit, Layout, Running, RunningNode, RunningServer};
-use super::process::{ProcessSpec, Supervised};
-use super::reserved_port::{ReservedPort};
-use super::slots::{Slots};
-use super::stop::{kill_replicas};
 
 /// The processes of a dev cluster.
 #[derive(Debug)]
@@ -35,18 +43,18 @@ pub struct DevCluster {
     git: Option<(RunningGit, Supervised)>,
     /// The reservations of the servers' ports.
     reserved: Vec<ReservedPort>,
-    /// The agents by node, each with the address where it answers DNS.
+    /// The agents by node, each with the address where it serves DNS.
     nodes: BTreeMap<Name, (SocketAddr, Supervised)>,
     notes: mpsc::UnboundedSender<String>,
 }
 
-/// The longest time for a server to end.
+/// The shutdown timeout of a server.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The longest time for an agent to stop its replicas. Then it is killed.
+/// The timeout for an agent to stop its replicas. Then it is killed.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(12);
 
 impl DevCluster {
-    /// Creates a cluster of which nothing runs yet. `notes` receives a line when one of its processes ends unexpectedly.
+    /// Creates a cluster without starting it. `notes` receives a line when one of its processes exits unexpectedly.
     pub fn new(
         layout: Layout,
         file: PathBuf,
@@ -55,7 +63,7 @@ impl DevCluster {
         notes: mpsc::UnboundedSender<String>,
     ) -> Result<Self, CommandError> {
         let slots = Slots::load(&layout)?;
-        let fail = |error: &dyn std::error::Error| CommandError::caused_by("cannot make the cluster's token", error);
+        let fail = |error: &dyn std::error::Error| CommandError::caused_by("cannot create the cluster's token", error);
         let token = LocalToken::generate().map_err(|error| fail(&error))?;
         write_private(&layout.token(), format!("{}\n", token.reveal()).as_bytes()).map_err(|error| fail(&error))?;
         Ok(Self {
@@ -73,7 +81,7 @@ impl DevCluster {
         })
     }
 
-    /// Starts `count` servers, each on a port of its own.
+    /// Starts `count` servers, each on its own port.
     pub fn start_servers(&mut self, count: u8) -> Result<(), CommandError> {
         let mut peers = Vec::new();
         for number in 1..=count {
@@ -168,8 +176,7 @@ impl DevCluster {
         Ok(())
     }
 
-    /// Ends the agents of nodes that are not `wanted`. Each stops its replicas first. Those that are left after that are
-    /// killed.
+    /// Stops the agents of nodes that are not `wanted`. Each stops its replicas first; any that remain are killed.
     pub async fn stop_other_nodes(&mut self, wanted: &[Name], reporter: &dyn Reporter) {
         let gone: Vec<Name> = self.nodes.keys().filter(|name| !wanted.contains(name)).cloned().collect();
         let agents: Vec<_> = gone.iter().filter_map(|name| self.nodes.remove(name)).collect();
@@ -178,8 +185,7 @@ impl DevCluster {
         kill_replicas(&directories, reporter);
     }
 
-    /// Returns the first arguments of a process that ends with this one. The token is passed in a file, because other users can
-    /// read arguments.
+    /// Returns the common arguments of child processes. The token is passed in a file, because other users can read command lines.
     fn own(&self, role: &str) -> Vec<OsString> {
         let parent = std::process::id().to_string();
         vec![role.into(), "--die-with-parent".into(), parent.into(), "--plain".into(), self.layout.token().into()]
@@ -198,7 +204,7 @@ pub const fn token(&self) -> &LocalToken { &self.token }
         self.servers.values().map(|(url, _)| url.clone()).collect()
     }
 
-    /// Returns the address where one of the nodes answers DNS; `None` if there is no node.
+    /// Returns the address where one of the nodes serves DNS; `None` if there is no node.
     pub fn dns(&self) -> Option<SocketAddr> {
         self.nodes.values().map(|(dns, _)| *dns).next()
     }
@@ -228,7 +234,7 @@ pub const fn token(&self) -> &LocalToken { &self.token }
         }
     }
 
-    /// Ends everything. The servers end first, so that they do not replace the replicas of agents that are ending.
+    /// Stops everything. Servers stop first, so that they do not reschedule the replicas of stopping agents.
     pub async fn stop(self, reporter: &dyn Reporter) {
         stop_all(self.servers.into_values().map(|(_, server)| server).chain(self.git.map(|(_, git)| git))).await;
         stop_all(self.nodes.into_values().map(|(_, agent)| agent)).await;

@@ -3,17 +3,20 @@
 use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
+use icefield_fleet::ssh_keys::read_ssh_keys;
+use icefield_command::ROOT_FILE;
+use icefield_command::CommandError;
+use icefield_command::private_files::private_directory;
+use icefield_command::environment::home;
+use icefield_command::environment::variable;
+use icefield_gitops::check_programs;
+use icefield_build::BuildOptions;
+use icefield_fs::write_private;
+use serde::Deserialize;
+use serde::Serialize;
+use crate::Layout;
 
-use icefield_fleet::ssh_keys::{read_ssh_keys};
-use icefield_command::{ROOT_FILE, CommandError};
-use icefield_command::own_files::{own_directory};
-use icefield_command::environment::{home, variable};
-use icefield_gitops::{check_programs};
-use icefield_build::{BuildOptions};
-use icefield_fs::{write_private};
-use serde::{Deserialize, Serialize};
 
-use crate::{Layout};
 
 /// The fleet of `icefield dev --push` without a file.
 const FLEET: &str =
@@ -46,15 +49,15 @@ impl DevGit {
         if keys.is_empty() {
             let own = variable("HOME").and_then(|home| fs::read_dir(PathBuf::from(home).join(".ssh")).ok());
             let own = own.into_iter().flatten().flatten().map(|entry| entry.path());
-            // The directory may also have the keys of other people, but not their private halves.
+            // The directory may also contain other users' public keys, but not their private keys.
             let is_own = |file: &PathBuf| {
                 file.extension().is_some_and(|ending| ending == "pub") && file.with_extension("").exists()
             };
             keys = own.filter(|file| is_own(file) && read_ssh_keys(std::slice::from_ref(file)).is_ok()).collect();
         }
         if read_ssh_keys(&keys)?.is_empty() {
-            return Err(CommandError::new("you have no SSH key in ~/.ssh")
-                .hint("`ssh-keygen -t ed25519` makes one; --ssh-key FILE names another"));
+            return Err(CommandError::new("no SSH key found in ~/.ssh")
+                .hint("generate one with `ssh-keygen -t ed25519`, or pass --ssh-key FILE"));
         }
         Ok(Self { keys })
     }
@@ -76,8 +79,8 @@ impl DevGit {
         ports: RunningGit,
         build: &BuildOptions,
     ) -> Result<Vec<OsString>, CommandError> {
-        // With one host key for all dev clusters of a user, ssh does not take the next one for an attacker.
-        let secret = own_directory(&home()?.join("push"))?.join("host-secret");
+        // All of a user's dev clusters share one host key, so that ssh does not warn about a changed key.
+        let secret = private_directory(&home()?.join("push"))?.join("host-secret");
         if !secret.exists() {
             write_private(&secret, icefield_gitops::random_hex()?.as_bytes())?;
         }

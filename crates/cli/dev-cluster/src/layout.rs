@@ -1,20 +1,29 @@
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs;
+use std::fs::DirBuilder;
+use std::fs::File;
+use std::fs::Permissions;
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
+use icefield_command::private_files::private_directory;
+use icefield_command::private_files::read_private;
+use icefield_command::CommandError;
+use icefield_client::Client;
+use icefield_fs::write_private;
+use icefield_pki::LocalToken;
+use rustix::fs::FlockOperation;
+use rustix::fs::flock;
+use rustix::process::geteuid;
+use serde::Deserialize;
+use serde::Serialize;
+use crate::RunningGit;
 
-use icefield_command::own_files::{own_directory, read_own};
-use icefield_command::{CommandError};
-use icefield_client::{Client};
-use icefield_fs::{write_private};
-use icefield_pki::{LocalToken};
-use rustix::fs::{FlockOperation, flock};
-use rustix::process::{geteuid};
-use serde::{Deserialize, Serialize};
 
-use crate::{RunningGit};
 
 /// The name of the file with the list of running processes.
 const RUNNING: &str = "dev.json";
@@ -27,8 +36,8 @@ pub struct Layout {
     root: PathBuf,
 }
 
-/// Lets all users pass through a directory of root's, without listing it.
-fn open_to_pass(directory: &Path) -> io::Result<()> {
+/// Lets all users traverse, but not list, a root-owned directory.
+fn make_traversable(directory: &Path) -> io::Result<()> {
     let found = fs::metadata(directory)?;
     match found.uid() == 0 && found.mode() & 0o001 == 0 {
         true => fs::set_permissions(directory, Permissions::from_mode(found.mode() & 0o7777 | 0o011)),
@@ -41,13 +50,13 @@ fn open_to_pass(directory: &Path) -> io::Result<()> {
 pub struct Running {
     /// The version of the file format.
     pub schema: u32,
-    /// The process id of `icefield dev`.
+    /// The PID of `icefield dev`.
     pub pid: u32,
     /// The source file that is applied.
     pub file: PathBuf,
     /// The data directory.
     pub data: PathBuf,
-    /// True if the data directory is removed when the cluster ends.
+    /// True if the data directory is removed on shutdown.
     pub temporary: bool,
     /// The servers.
     pub servers: Vec<RunningServer>,
@@ -65,7 +74,7 @@ pub struct RunningServer {
     pub name: String,
     /// The server's URL.
     pub api: String,
-    /// Its process id; `None` while it is being restarted.
+    /// Its PID; `None` while it is being restarted.
     pub pid: Option<u32>,
 }
 
@@ -74,9 +83,9 @@ pub struct RunningServer {
 pub struct RunningNode {
     /// The node's name.
     pub name: String,
-    /// Its process id; `None` while it is being restarted, or after `kill-node`.
+    /// Its PID; `None` while it is being restarted, or after `kill-node`.
     pub pid: Option<u32>,
-    /// The address where it answers DNS.
+    /// The address where it serves DNS.
     pub dns: Option<SocketAddr>,
 }
 
@@ -88,7 +97,7 @@ impl Running {
 
     /// Returns the token that the cluster accepts; `None` if it cannot be read.
     pub fn token(&self) -> Option<LocalToken> {
-        let text = read_own(&Layout::new(self.data.clone()).token()).ok()?;
+        let text = read_private(&Layout::new(self.data.clone()).token()).ok()?;
         std::str::from_utf8(&text).ok()?.parse().ok()
     }
 
@@ -112,7 +121,7 @@ impl Layout {
         &self.root
     }
 
-    /// Returns the file with the ports and addresses that were given out, so that a restart gives out the same.
+    /// Returns the file that persists port and address allocations across restarts.
     pub fn slots(&self) -> PathBuf {
         self.root.join("slots.json")
     }
@@ -137,7 +146,7 @@ impl Layout {
         self.root.join("nodes").join(name)
     }
 
-    /// Returns the file that marks a node as without power. While it exists, the node's agent is not started.
+    /// Returns the marker file of a powered-off node. While it exists, the node's agent is not started.
     pub fn power_off_marker(&self, name: &str) -> PathBuf {
         self.root.join("unplugged").join(name)
     }
@@ -153,7 +162,7 @@ impl Layout {
         let refused = |error: &dyn std::error::Error| {
             let data = self.root.display();
             CommandError::caused_by(format!("cannot use the dev cluster in {data}"), error)
-                .hint(format!("to start over, move all of {data} away, or name another directory with --data"))
+                .hint(format!("to start over, move all of {data} away, or choose another directory with --data"))
         };
         for server in fs::read_dir(self.root.join("servers")).into_iter().flatten().flatten() {
             icefield_raft::check_format(&server.path()).map_err(|error| refused(&error))?;
@@ -175,12 +184,12 @@ impl Layout {
             // If this fails, the next step says why.
             let _ = DirBuilder::new().recursive(true).mode(0o711).create(path);
         }
-        let root = own_directory(path)?;
+        let root = private_directory(path)?;
         if geteuid().is_root() {
             // An earlier command may have created the directory above for this user alone.
             for directory in [root.parent(), Some(&root)].into_iter().flatten() {
-                open_to_pass(directory).map_err(|error| {
-                    CommandError::caused_by(format!("cannot open {} to users of replicas", directory.display()), &error)
+                make_traversable(directory).map_err(|error| {
+                    CommandError::caused_by(format!("cannot make {} traversable for service users", directory.display()), &error)
                 })?;
             }
         }
@@ -245,11 +254,11 @@ impl Layout {
 
     /// Reads the list of running processes, which may be out of date; `None` if another user could have written it.
     pub fn read_running(&self) -> Option<Running> {
-        serde_json::from_slice(&read_own(&self.root.join(RUNNING)).ok()?).ok()
+        serde_json::from_slice(&read_private(&self.root.join(RUNNING)).ok()?).ok()
     }
 }
 
-/// Writes `value` to a file that only this user can read. Readers see either the old content or the new, never a part of it.
+/// Atomically writes `value` to a file that only this user can read.
 pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), CommandError> {
     let fail =
         |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot write {}", path.display()), error);

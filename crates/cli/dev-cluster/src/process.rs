@@ -1,19 +1,25 @@
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs;
+use std::fs::File;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
-
+use std::time::Duration;
+use std::time::Instant;
 use icefield_command::environment::own_binary;
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::process::{Child, Command};
-use tokio::sync::{mpsc, watch};
+use rustix::process::Pid;
+use rustix::process::Signal;
+use rustix::process::kill_process;
+use tokio::process::Child;
+use tokio::process::Command;
+use tokio::sync::mpsc;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// A process of a dev cluster. It is restarted whenever it ends, as an init system would do.
+
+/// A dev cluster process that is restarted whenever it exits.
 #[derive(Debug)]
 pub(super) struct Supervised {
-    /// The current process id; `None` while it does not run.
+    /// The current PID; `None` while it does not run.
     pub(super) pid: watch::Receiver<Option<u32>>,
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
@@ -28,25 +34,25 @@ pub(super) struct ProcessSpec {
     pub(super) arguments: Vec<OsString>,
     /// The file for its output.
     pub(super) log: PathBuf,
-    /// The file that marks its node as without power. While it exists, the process is not started.
+    /// The marker file of a powered-off node. While it exists, the process is not started.
     pub(super) power_off_marker: Option<PathBuf>,
     /// The signal that asks it to shut down.
     pub(super) end: Signal,
-    /// The longest time for it to shut down. Then it is killed.
+    /// The grace period before it is killed.
     pub(super) shutdown_timeout: Duration,
 }
 
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// A process that ran longer than this has started well, which resets the backoff.
 const BACKOFF_RESET: Duration = Duration::from_secs(5);
-/// The interval for checks if a node has its power back.
+/// The poll interval for the power-off marker.
 const POWER_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The size in bytes from which a log is emptied when its process starts.
+/// The size in bytes at which a log is truncated when its process starts.
 const MAX_LOG: u64 = 16 << 20;
 
 impl Supervised {
-    /// Starts the process. `notes` receives a line whenever it ends by itself.
+    /// Starts the process. `notes` receives a line whenever it exits unexpectedly.
     pub(super) fn start(spec: ProcessSpec, notes: mpsc::UnboundedSender<String>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let (pid_sender, pid) = watch::channel(None);
@@ -68,7 +74,7 @@ async fn supervise(
     mut stop: watch::Receiver<bool>,
     notes: mpsc::UnboundedSender<String>,
 ) {
-    let mut pause = FIRST_PAUSE;
+    let mut pause = INITIAL_BACKOFF;
     loop {
         while spec.power_off_marker.as_ref().is_some_and(|marker| marker.exists()) {
             tokio::select! {
@@ -78,13 +84,13 @@ async fn supervise(
         }
         let started = Instant::now();
         let ended = match spec.spawn() {
-            Err(error) => format!("cannot be started: {error}"),
+            Err(error) => format!("failed to start: {error}"),
             Ok(mut child) => {
                 pid.send_replace(child.id());
                 tokio::select! {
                     status = child.wait() => {
                         pid.send_replace(None);
-                        status.map_or_else(|error| error.to_string(), |status| format!("has ended ({status})"))
+                        status.map_or_else(|error| error.to_string(), |status| format!("exited ({status})"))
                     }
                     _ = stop.changed() => {
                         spec.end(&mut child).await;
@@ -98,15 +104,15 @@ async fn supervise(
             continue;
         }
         if started.elapsed() > BACKOFF_RESET {
-            pause = FIRST_PAUSE;
+            pause = INITIAL_BACKOFF;
         }
-        // The receiver is gone when the cluster is being ended.
-        let _ = notes.send(format!("{} {ended}; starting it anew (log: {})", spec.title, spec.log.display()));
+        // The receiver is dropped during shutdown.
+        let _ = notes.send(format!("{} {ended}; restarting it (log: {})", spec.title, spec.log.display()));
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             _ = stop.changed() => return,
         }
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        pause = (pause * 2).min(MAX_BACKOFF);
     }
 }
 
@@ -119,14 +125,14 @@ impl ProcessSpec {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // A process group of its own, so that Ctrl-C in the terminal reaches only `dev`.
+            // A separate process group, so that Ctrl-C in the terminal reaches only `dev`.
             .process_group(0)
             .spawn()
     }
 
     async fn end(&self, child: &mut Child) {
         if let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
-            // The process may have ended by itself meanwhile.
+            // The process may have already exited.
             let _ = kill_process(pid, self.end);
         }
         if tokio::time::timeout(self.shutdown_timeout, child.wait()).await.is_err() {

@@ -1,18 +1,23 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
+use icefield_command::private_files::existing_directory;
+use icefield_command::private_files::private_directory;
+use icefield_command::private_files::read_private;
+use icefield_command::environment::home;
+use icefield_command::CommandError;
+use icefield_spec::Revision;
+use rustix::process::geteuid;
+use serde::Deserialize;
+use serde::Serialize;
+use crate::Layout;
+use crate::Running;
+use super::layout::write_json;
 
-use icefield_command::own_files::{existing_directory, own_directory, read_own};
-use icefield_command::environment::{home};
-use icefield_command::{CommandError};
-use icefield_spec::{Revision};
-use rustix::process::{geteuid};
-use serde::{Deserialize, Serialize};
 
-use crate::{Layout, Running};
-use super::layout::{write_json};
 
-/// The list of this user's dev clusters, which lets commands find them by themselves.
+/// The list of this user's dev clusters, which lets commands find them automatically.
 #[derive(Debug)]
 pub struct Registry {
     directory: PathBuf,
@@ -41,7 +46,7 @@ impl Registry {
 
     /// Adds a cluster.
     pub fn add(&self, data: &Path) -> Result<(), CommandError> {
-        own_directory(&self.directory)?;
+        private_directory(&self.directory)?;
         write_json(&self.entry(data), &Entry { data: data.to_path_buf() })
     }
 
@@ -56,7 +61,7 @@ impl Registry {
         let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
         let mut known: Vec<PathBuf> = entries
             .filter(|entry| entry.path().extension().is_some_and(|extension| extension == "json"))
-            .filter_map(|entry| Some(serde_json::from_slice::<Entry>(&read_own(&entry.path()).ok()?).ok()?.data))
+            .filter_map(|entry| Some(serde_json::from_slice::<Entry>(&read_private(&entry.path()).ok()?).ok()?.data))
             .collect();
         known.sort();
         known.into_iter().map(Layout::new).collect()
@@ -74,7 +79,7 @@ impl Registry {
         if running.len() < 2 {
             return Ok(running.pop());
         }
-        let error = CommandError::new("several dev clusters are running; say which one is meant");
+        let error = CommandError::new("several dev clusters are running; select one");
         Err(running.iter().fold(error, |error, cluster| {
             let file = cluster.file.display();
             let data = cluster.data.display();

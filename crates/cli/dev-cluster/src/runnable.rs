@@ -1,18 +1,22 @@
-use icefield_command::{CommandError};
-use icefield_spec::{Run, Spec, Unit};
+use icefield_command::CommandError;
+use icefield_spec::Run;
+use icefield_spec::Spec;
+use icefield_spec::Unit;
+use crate::building::NixArgs;
+use crate::guest_arguments::GuestArgs;
 
 
-/// Removes the services and jobs from `spec` that this machine lacks a program for. Returns a line about each.
+/// Removes the services and jobs whose runtime is not installed from `spec`. Returns a message for each.
 ///
 /// # Errors
 /// Nothing would be left, or the others need them.
-pub fn leave_out_unrunnable(spec: &mut Spec, drivers: &[String]) -> Result<Vec<String>, CommandError> {
+pub fn skip_unrunnable(spec: &mut Spec, drivers: &[String]) -> Result<Vec<String>, CommandError> {
     let lacks = |unit: &Unit| {
         let nix = unit.run.closures().map(|_| "nix");
         std::iter::once(unit.run.driver())
             .chain(nix)
             .find(|needed| !drivers.iter().any(|driver| driver == needed))
-            .and_then(Run::needs_of_driver)
+            .and_then(Run::driver_requirements)
     };
     let services = spec.services.iter().map(|(name, service)| (name, &service.unit));
     let units = services.chain(spec.jobs.iter().map(|(name, job)| (name, &job.unit)));
@@ -29,7 +33,7 @@ pub fn leave_out_unrunnable(spec: &mut Spec, drivers: &[String]) -> Result<Vec<S
         let error = CommandError::new("this machine cannot run what the file declares");
         return Err(missing.iter().fold(error, |error, (name, needs)| error.cause(format!("{name} needs {needs}"))));
     }
-    let lines = missing.iter().map(|(name, needs)| format!("{name} is left out: it needs {needs}")).collect();
+    let lines = missing.iter().map(|(name, needs)| format!("{name} is skipped: it needs {needs}")).collect();
     *spec = rest;
     Ok(lines)
 }

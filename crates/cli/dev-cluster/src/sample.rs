@@ -1,10 +1,11 @@
 use std::collections::BTreeMap;
+use icefield_command::CommandError;
+use icefield_spec::Name;
+use icefield_spec::Spec;
 
-use icefield_command::{CommandError};
-use icefield_spec::{Name, Spec};
 
 
-/// The largest number of agents. More would be a load test, not development.
+/// The maximum number of agents. More would be a load test, not development.
 pub const MAX_AGENTS: u64 = 64;
 
 /// Returns the nodes that get an agent: all declared ones, or only `sample` of them.
@@ -17,7 +18,7 @@ pub fn nodes_to_start(spec: &Spec, sample: Option<u32>) -> Result<Vec<Name>, Com
     let wanted = sample.map_or(declared, u64::from).min(declared);
     if wanted > MAX_AGENTS {
         return Err(CommandError::new(format!(
-            "the file declares {declared} nodes; one machine can hold agents for {MAX_AGENTS}"
+            "the file declares {declared} nodes; a dev cluster supports at most {MAX_AGENTS}"
         ))
         .hint("--sample 8 starts eight of them; `icefield plan` and `icefield compile` work on all"));
     }
@@ -34,8 +35,8 @@ fn pick(spec: &Spec, count: usize) -> Vec<Name> {
         }
     }
     let longest = kinds.values().map(Vec::len).max().unwrap_or(0);
-    let in_turn = (0..longest).flat_map(|turn| kinds.values().filter_map(move |kind| kind.get(turn)));
-    let mut picked: Vec<Name> = in_turn.take(count).cloned().collect();
+    let round_robin = (0..longest).flat_map(|turn| kinds.values().filter_map(move |kind| kind.get(turn)));
+    let mut picked: Vec<Name> = round_robin.take(count).cloned().collect();
     picked.sort();
     picked
 }

@@ -1,15 +1,20 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
+use std::io::Read;
+use icefield_command::CommandError;
+use icefield_api::SecretRequest;
+use icefield_api::SecretValue;
+use icefield_client::Client;
+use icefield_client::ClientError;
+use icefield_spec::Name;
+use icefield_spec::Spec;
 
-use icefield_command::{CommandError};
-use icefield_api::{SecretRequest, SecretValue};
-use icefield_client::{Client, ClientError};
-use icefield_spec::{Name, Spec};
 
 
 /// The start of the line about secrets that got random values. `dev --detach` looks for it in the log.
-pub const UNSET: &str = "nobody has set ";
+pub const UNSET: &str = "no value set for ";
 
 /// The namespace and the name of a secret.
 type Id = (Option<Name>, Name);
@@ -27,7 +32,7 @@ impl DevSecrets {
         for text in all {
             // The error does not show the text, because that may be the value.
             let wrong =
-                || CommandError::new("--secret needs NAME=VALUE").hint("write it like --secret db-password=VALUE");
+                || CommandError::new("--secret needs NAME=VALUE").hint("for example: --secret db-password=VALUE");
             let (id, value) = text.split_once('=').filter(|(_, value)| !value.is_empty()).ok_or_else(wrong)?;
             let (namespace, name) = id.rsplit_once('/').map_or((None, id), |(namespace, name)| (Some(namespace), name));
             let named = |name: &str| Name::new(name).map_err(|error| CommandError::new(error.to_string()));
@@ -37,7 +42,7 @@ impl DevSecrets {
         Ok(Self { given })
     }
 
-    /// Sets the secrets that were given. It is done once, so values that a person sets later stay.
+    /// Sets the secrets that were given. It is done once, so values that a user sets later stay.
     pub async fn set_given(&self, client: &Client) -> Result<(), ClientError> {
         for ((namespace, name), value) in &self.given {
             set(client, namespace.as_ref(), name, value.clone()).await?;
@@ -46,7 +51,7 @@ impl DevSecrets {
     }
 
     /// Gives a random value to each secret that `spec` names and the cluster does not have, and returns their names.
-    pub async fn make_missing(&self, client: &Client, spec: &Spec) -> Result<Vec<String>, CommandError> {
+    pub async fn generate_missing(&self, client: &Client, spec: &Spec) -> Result<Vec<String>, CommandError> {
         let there: BTreeSet<Id> =
             client.secrets().await?.secrets.into_iter().map(|secret| (secret.namespace, secret.name)).collect();
         let services = spec.services.values().map(|service| (&service.namespace, &service.unit));
@@ -98,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_up_is_text_and_another_each_time() {
+    fn generated_secrets_are_unique_text() {
         let value = random().unwrap();
         assert_eq!(value.text().unwrap().len(), 32);
         assert!(value != random().unwrap());

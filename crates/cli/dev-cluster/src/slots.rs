@@ -1,16 +1,20 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::Ipv4Addr;
+use std::net::UdpSocket;
 use std::time::Duration;
+use icefield_command::CommandError;
+use icefield_spec::PortRange;
+use icefield_spec::Revision;
+use serde::Deserialize;
+use serde::Serialize;
+use crate::Layout;
+use super::layout::write_json;
+use super::reserved_port::ReservedPort;
 
-use icefield_command::{CommandError};
-use icefield_spec::{PortRange, Revision};
-use serde::{Deserialize, Serialize};
 
-use crate::{Layout};
-use super::layout::{write_json};
-use super::reserved_port::{ReservedPort};
 
 /// The ports and addresses of a dev cluster. All nodes share this machine, so each gets a loopback address and a range of ports
 /// of its own. They are saved with the data, so that replicas keep them after a restart.
@@ -22,7 +26,7 @@ pub(super) struct Slots {
     servers: BTreeMap<String, u16>,
     /// The slot of each node, by name. It determines the node's address and ports.
     nodes: BTreeMap<String, u16>,
-    /// The port that all nodes answer DNS on, each at its own address.
+    /// The port that all nodes serve DNS on, each at its own address.
     dns: Option<u16>,
 }
 
@@ -39,12 +43,12 @@ const FIRST_PORT: u16 = 10_000;
 const SLOTS: u16 = (32_000 - FIRST_PORT) / PORTS_PER_NODE;
 
 impl Slots {
-    /// Reads the ports and addresses that were given out before; there are none if the file does not exist.
+    /// Loads earlier allocations; there are none if the file does not exist.
     pub(super) fn load(layout: &Layout) -> Result<Self, CommandError> {
         let path = layout.slots();
         match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
-                CommandError::caused_by(format!("{} is damaged", path.display()), &error)
+                CommandError::caused_by(format!("{} is corrupt", path.display()), &error)
                     .hint("start with another --data, or remove the directory to start afresh")
             }),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::new(&layout.root().to_string_lossy())),
@@ -56,11 +60,11 @@ impl Slots {
     fn new(seed: &str) -> Self {
         let digits = Revision::of(seed).to_string();
         let byte = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).unwrap_or_default();
-        // This machine's own services may listen on 127.0.x.y, so that is left out.
+        // This machine's own services may listen on 127.0.x.y, so that is omitted.
         Self { network: [64 + byte(0) % 128, byte(2)], servers: BTreeMap::new(), nodes: BTreeMap::new(), dns: None }
     }
 
-    /// Saves the ports and addresses that were given out.
+    /// Saves the allocations.
     pub(super) fn save(&self, layout: &Layout) -> Result<(), CommandError> {
         write_json(&layout.slots(), self)
     }
@@ -82,7 +86,7 @@ impl Slots {
         Ok((port, reserved))
     }
 
-    /// Returns the port on which nodes answer DNS: the same as before, or a free one.
+    /// Returns the port on which nodes serve DNS: the same as before, or a free one.
     pub(super) fn dns(&mut self) -> Result<u16, CommandError> {
         let port = match self.dns {
             Some(port) => port,
@@ -110,7 +114,7 @@ impl Slots {
         };
         let first = FIRST_PORT + slot * PORTS_PER_NODE;
         let ports = PortRange::new(first, first + PORTS_PER_NODE - 1).unwrap_or_default();
-        // 127.a.b.1 is left out, because it looks like a gateway.
+        // 127.a.b.1 is omitted, because it looks like a gateway.
         let [a, b] = self.network;
         Ok((Ipv4Addr::new(127, a, b, u8::try_from(slot + 2).unwrap_or(u8::MAX)), ports))
     }
@@ -131,17 +135,17 @@ impl Slots {
 
 /// Reserves a port that the cluster had before. Waits up to two seconds for the processes of its last run to end.
 fn reserve_again(port: u16) -> Result<ReservedPort, CommandError> {
-    const TRIES: u32 = 100;
-    const RETRY_PAUSE: Duration = Duration::from_millis(20);
+    const MAX_ATTEMPTS: u32 = 100;
+    const RETRY_DELAY: Duration = Duration::from_millis(20);
     let mut tries = 0;
     loop {
         match ReservedPort::take(port) {
             Ok(reserved) => return Ok(reserved),
-            Err(error) if tries == TRIES => {
-                return Err(CommandError::caused_by(format!("cannot use port {port} of 127.0.0.1 again"), &error)
-                    .hint("end the program that listens there, or start with another --data"));
+            Err(error) if tries == MAX_ATTEMPTS => {
+                return Err(CommandError::caused_by(format!("cannot reuse port {port} on 127.0.0.1"), &error)
+                    .hint("stop the process that listens on it, or start with another --data"));
             }
-            Err(_) => std::thread::sleep(RETRY_PAUSE),
+            Err(_) => std::thread::sleep(RETRY_DELAY),
         }
         tries += 1;
     }
@@ -174,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_get_places_of_their_own_and_keep_them() {
+    fn nodes_get_distinct_stable_slots() {
         let mut slots = Slots::new("test");
         let a = slots.node("a").unwrap();
         let b = slots.node("b").unwrap();
@@ -184,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_where_something_listens_is_passed_over() {
+    fn slot_with_a_port_in_use_is_skipped() {
         let free = Slots::new("test").node("a").unwrap().1;
         let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, free.first() + 5)).unwrap();
         assert_ne!(Slots::new("test").node("a").unwrap().1, free);

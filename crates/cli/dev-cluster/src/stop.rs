@@ -1,23 +1,32 @@
 use std::path::PathBuf;
+use icefield_command::private_files::existing_directory;
+use icefield_command::CommandError;
+use icefield_command::Reporter;
+use rustix::event::PollFd;
+use rustix::event::PollFlags;
+use rustix::event::Timespec;
+use rustix::event::poll;
+use rustix::process::Pid;
+use rustix::process::PidfdFlags;
+use rustix::process::Signal;
+use rustix::process::pidfd_open;
+use rustix::process::pidfd_send_signal;
+use crate::Layout;
+use crate::Registry;
 
-use icefield_command::own_files::{existing_directory};
-use icefield_command::{CommandError, Reporter};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use crate::{Layout, Registry};
 
-/// The longest time for a cluster to end.
+/// The shutdown timeout of a cluster.
 const TIMEOUT: Timespec = Timespec { tv_sec: 30, tv_nsec: 0 };
 
-/// Ends the dev cluster with its data in `data`; without `data`, the only one that is running.
+/// Stops the dev cluster in `data`, or else the only running one.
 pub fn stop(data: Option<PathBuf>, reporter: &dyn Reporter) -> Result<(), CommandError> {
     let registry = Registry::open()?;
     let layout = match data {
         Some(data) => {
             let layout = Layout::new(existing_directory(&data)?);
             if layout.read_running().is_none() {
-                return Err(CommandError::new(format!("{} holds no dev cluster", layout.root().display())));
+                return Err(CommandError::new(format!("no dev cluster found in {}", layout.root().display())));
             }
             layout
         }
@@ -29,7 +38,7 @@ pub fn stop(data: Option<PathBuf>, reporter: &dyn Reporter) -> Result<(), Comman
                 for kept in registry.layouts().iter().filter(|layout| is_kept(layout)) {
                     let data = kept.root().display();
                     reporter.info(&format!(
-                        "one was killed and may have left replicas: icefield dev --stop --data {data}"
+                        "a killed dev cluster may have left replicas running; clean up with: icefield dev --stop --data {data}"
                     ));
                 }
                 return Ok(());
@@ -40,23 +49,23 @@ pub fn stop(data: Option<PathBuf>, reporter: &dyn Reporter) -> Result<(), Comman
         end(&layout)?;
     }
     clear(&registry, &layout, reporter);
-    reporter.info("the dev cluster has ended");
+    reporter.info("stopped the dev cluster");
     Ok(())
 }
 
-/// Ends the process that has locked the data directory, and waits until it is gone.
+/// Terminates the process that holds the data directory's lock, and waits for it to exit.
 fn end(layout: &Layout) -> Result<(), CommandError> {
-    let fail = |error: &dyn std::error::Error| CommandError::caused_by("cannot end the dev cluster", error);
+    let fail = |error: &dyn std::error::Error| CommandError::caused_by("cannot stop the dev cluster", error);
     let running = layout.read_running();
     let pid = running
         .and_then(|running| Pid::from_raw(running.pid.cast_signed()))
-        .ok_or_else(|| CommandError::new(format!("{} does not say which process runs", layout.root().display())))?;
+        .ok_or_else(|| CommandError::new(format!("no PID recorded in {}", layout.root().display())))?;
     let process = pidfd_open(pid, PidfdFlags::empty()).map_err(|error| fail(&error))?;
     pidfd_send_signal(&process, Signal::TERM).map_err(|error| fail(&error))?;
-    // A pidfd is readable once its process has ended.
+    // A pidfd is readable once its process has exited.
     let ended = poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&TIMEOUT)).map_err(|error| fail(&error))?;
     if ended == 0 {
-        return Err(CommandError::new("the dev cluster does not end").hint(format!("kill -9 {}", pid.as_raw_nonzero())));
+        return Err(CommandError::new("timed out waiting for the dev cluster to stop").hint(format!("kill -9 {}", pid.as_raw_nonzero())));
     }
     Ok(())
 }
@@ -78,12 +87,12 @@ fn is_kept(layout: &Layout) -> bool {
 fn clear(registry: &Registry, layout: &Layout, reporter: &dyn Reporter) {
     kill_replicas(&layout.nodes(), reporter);
     let is_temporary = layout.read_running().is_some_and(|running| running.temporary);
-    remove_traces(registry, layout, is_temporary, reporter);
+    remove_leftovers(registry, layout, is_temporary, reporter);
 }
 
-/// Removes the data directory of a cluster that has ended, if it is temporary, and then its entry in the registry. The entry stays
-/// if the directory cannot be removed, so that the next sweep tries again.
-pub fn remove_traces(registry: &Registry, layout: &Layout, is_temporary: bool, reporter: &dyn Reporter) {
+/// Removes the data directory of a stopped cluster, if it is temporary, and then its entry in the registry. The entry stays if the
+/// directory cannot be removed, so that the next sweep tries again.
+pub fn remove_leftovers(registry: &Registry, layout: &Layout, is_temporary: bool, reporter: &dyn Reporter) {
     if is_temporary && let Err(error) = layout.remove() {
         reporter.error(&CommandError::caused_by(format!("cannot remove {}", layout.root().display()), &error));
         return;
@@ -95,7 +104,7 @@ pub fn remove_traces(registry: &Registry, layout: &Layout, is_temporary: bool, r
 pub(crate) fn kill_replicas(nodes: &[PathBuf], reporter: &dyn Reporter) {
     for node in nodes {
         if let Err(error) = icefield_agent::kill_all(node) {
-            reporter.error(&CommandError::caused_by("some replicas may be left", &error));
+            reporter.error(&CommandError::caused_by("some replicas may still be running", &error));
         }
     }
 }

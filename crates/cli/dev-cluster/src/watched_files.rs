@@ -1,22 +1,25 @@
 use std::collections::HashMap;
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
-
+use std::path::Path;
+use std::path::PathBuf;
+use std::time::Duration;
+use std::time::Instant;
+use std::time::SystemTime;
 use icefield_spec::Revision;
 
-/// Files and directories that are checked for changes from time to time. A directory changes when it gets or loses an entry.
+
+/// Files and directories that are polled for changes. A directory changes when an entry is added or removed.
 #[derive(Debug)]
 pub struct WatchedFiles {
     files: Vec<(PathBuf, Option<Stamp>)>,
-    /// The time of the next check. Many files take long to check, and the check must not take all of the time.
+    /// The time of the next poll. Polling many files is slow, so it is rate limited.
     next: Instant,
 }
 
 /// The share of the time that checks may take, as a divisor.
-const SHARE: u32 = 20;
-/// The time that a check may take in any case.
-const SHORT: Duration = Duration::from_millis(10);
+const TIME_BUDGET_DIVISOR: u32 = 20;
+/// The time budget that every poll gets.
+const MIN_TIME_BUDGET: Duration = Duration::from_millis(10);
 
 /// The state of a file: its modification time and its length, which are cheap to check, and a hash of its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,8 +63,8 @@ impl WatchedFiles {
             *known = now;
         }
         let took = began.elapsed();
-        if took > SHORT {
-            self.next = Instant::now() + took * SHARE;
+        if took > MIN_TIME_BUDGET {
+            self.next = Instant::now() + took * TIME_BUDGET_DIVISOR;
         }
         changed
     }
@@ -92,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_while_nobody_looked_is_not_missed() {
+    fn change_between_polls_is_detected() {
         let directory = tempfile::tempdir().unwrap();
         let old = directory.path().join("old.star");
         let new = directory.path().join("new.star");
@@ -105,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_a_change_once() {
+    fn reports_a_change_once() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("a.star");
         fs::write(&file, "1").unwrap();

@@ -1,4 +1,4 @@
-//! Add-ons: programs named `icefield-NAME`, which `icefield NAME` runs as Cargo runs its external subcommands.
+//! Add-ons: executables named `icefield-NAME`, which `icefield NAME` runs like Cargo's external subcommands.
 //!
 //! An add-on is looked for beside the `icefield` binary, then in `PATH`. It replaces the process, so it has the same standard
 //! streams, receives the signals and sets the exit code. It gets the arguments after its name, and two environment variables:
@@ -8,20 +8,29 @@
 //!
 //! An add-on in Rust calls [`main`].
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
+use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{self, ExitCode};
+use std::path::Path;
+use std::path::PathBuf;
+use std::process;
+use std::process::ExitCode;
+use icefield_command::environment::variable;
+use icefield_command::environment::CORE_BINARY;
+use icefield_command::CommandError;
+use clap::Args;
+use clap::Command;
+use clap::FromArgMatches as _;
+use clap::Subcommand as _;
+use rustix::fs::Access;
+use rustix::fs::access;
+use crate::args::ClusterArgs;
+use crate::environment::without_empty_variables;
+use crate::platform::Platform;
+use crate::cli;
+use crate::render;
 
-use icefield_command::environment::{variable, CORE_BINARY};
-use icefield_command::{CommandError};
-use clap::{Args, Command, FromArgMatches as _, Subcommand as _};
-use rustix::fs::{Access, access};
 
-use crate::args::{ClusterArgs};
-use crate::environment::{without_empty_variables};
-use crate::platform::{Platform};
-use crate::{cli, render};
 
 /// The names and summaries of the add-ons in this repository.
 pub(crate) const KNOWN: [(&str, &str); 3] = [
@@ -30,8 +39,6 @@ pub(crate) const KNOWN: [(&str, &str); 3] = [
     ("quantum", "Simulates quantum circuits"),
 ];
 
-/// A command of the Kubernetes add-on that also works without the add-on's name before it.
-const BRIDGE: &str = "bridge";
 
 /// The environment variable with the path of the `icefield` binary.
 const ICEFIELD: &str = "ICEFIELD";
@@ -67,8 +74,7 @@ pub fn reference<A: Args>(name: &'static str) -> String {
 
 /// Returns placeholders for the known add-ons, for help, completion and suggestions. [`dispatch`] runs before they could match.
 pub(crate) fn placeholders() -> impl Iterator<Item = Command> {
-    let bridge = Command::new(BRIDGE).about("Short for `icefield kubernetes bridge`");
-    KNOWN.into_iter().map(|(name, about)| Command::new(name).about(about)).chain([bridge])
+    KNOWN.into_iter().map(|(name, about)| Command::new(name).about(about))
 }
 
 /// Replaces this process with the add-on that its command line names. Returns `Ok` if it names none.
@@ -99,7 +105,7 @@ pub(crate) fn command(name: &str) -> Result<process::Command, CommandError> {
     let program = program_name(name);
     let path = find_program(&program).ok_or_else(|| {
         CommandError::new(format!("the add-on {program} is not installed"))
-            .cause("it is neither beside the icefield binary nor in PATH")
+            .cause("not found next to the icefield binary or in PATH")
             .hint(format!("in a checkout of Icefield, run: cargo install --locked --path addons/{name}"))
     })?;
     let mut command = process::Command::new(path);
@@ -155,10 +161,6 @@ impl Invocation {
         if name == "help" && !arguments.is_empty() {
             name = arguments.remove(0).into_string().ok()?;
             arguments.push("--help".into());
-        }
-        if name == BRIDGE {
-            name = Platform::Kubernetes.name().into();
-            arguments.insert(0, BRIDGE.into());
         }
         if name == "help" || name.contains('/') || cli::Command::has_subcommand(&name) {
             return None;

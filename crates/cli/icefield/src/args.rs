@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use icefield_spec::DeclarationName;
+use icefield_spec::StackName;
 
 /// The option that names the cluster to talk to.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArgs {
-    /// The URL of a server; may be given several times. Without it, the command uses the dev cluster that runs here, else the
-    /// cluster that you are logged in to.
+    /// Server URL, repeatable [default: the local dev cluster, else the cluster you logged in to]
     #[arg(long, global = true, env = "ICEFIELD_SERVER", value_delimiter = ',', value_name = "URL")]
     pub server: Vec<String>,
 }
@@ -20,18 +19,18 @@ pub struct SourceArgs {
     /// A .star file, a directory with icefield.star, or a spec as JSON (`icefield check --json` prints one).
     #[arg(value_name = "FILE", default_value = ".")]
     pub file: PathBuf,
-    /// Set the value that var("NAME") has in the file; may be given several times.
+    /// Set var("NAME") in the file; may be repeated.
     #[arg(short = 'D', long = "define", value_name = "NAME=VALUE")]
     pub define: Vec<String>,
 }
 
-/// The option that names one of a cluster's declarations.
+/// The option that names one of a cluster's stacks.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct DeclarationArgs {
-    /// A team's declaration instead of the fleet's: `shop` or `shop/blog` in the namespace shop, `shop@staging` in its
+pub(crate) struct StackArgs {
+    /// A team's stack instead of the fleet's: `shop` or `shop/blog` in the namespace shop, `shop@staging` in its
     /// environment shop-staging
     #[arg(short, long, value_name = "NAME")]
-    pub(crate) declaration: Option<DeclarationName>,
+    pub(crate) stack: Option<StackName>,
 }
 
 /// The option for JSON output of commands that only read.
@@ -45,8 +44,8 @@ pub struct JsonArgs {
 /// The option to accept a possibly outdated response.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct StaleArgs {
-    /// Accept the response of a single server, even if most servers are down. It may be out of date, and says how old it is.
-    /// Without this option, the response includes every change that was acknowledged before.
+    /// Allow a stale read from a single server, which works without quorum and reports its age. By default, reads are linearizable: they
+    /// include every acknowledged change.
     #[arg(long)]
     pub(crate) stale: bool,
 }

@@ -1,16 +1,17 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
+use icefield_command::paint::style;
+use icefield_build::BuildListener;
+use console::Term;
+use icefield_nix::Event;
+use icefield_nix::Target;
+use parking_lot::Mutex;
+use crate::render::LiveText;
 
-use icefield_command::paint::{style};
-use icefield_build::{BuildListener};
-use console::{Term};
-use icefield_nix::{Event, Target};
-use parking_lot::{Mutex};
 
-use crate::render::{LiveText};
 
-/// A listener that shows the progress of builds on standard error.
+/// A listener that shows the progress of builds on stderr.
 pub(crate) struct BuildView {
     live: Mutex<LiveProgress>,
     logs: bool,
@@ -88,7 +89,7 @@ pub(crate) fn end_line(target: &Target, event: &Event<'_>) -> Option<String> {
     match event {
         Event::Built(took) => Some(format!("{} built {title} in {:.1} s", style("✓").green(), took.as_secs_f64())),
         Event::Warning(warning) => Some(format!("{} {title}: {warning}", style("warning:").yellow())),
-        Event::Failed(_) => Some(format!("{} {title} could not be built", style("✗").red())),
+        Event::Failed(_) => Some(format!("{} failed to build {title}", style("✗").red())),
         Event::Cached | Event::Evaluated | Event::Started | Event::Output(_) => None,
     }
 }

@@ -1,16 +1,17 @@
-use icefield_command::{CommandError};
-use clap::{Args};
-use icefield_api::{NodeState, NodeStatus};
-use icefield_nix::{NixConfig};
-use icefield_spec::{Spec};
+use icefield_command::CommandError;
+use clap::Args;
+use icefield_api::NodeState;
+use icefield_api::NodeStatus;
+use icefield_nix::NixConfig;
+use icefield_spec::Spec;
+use crate::args::ClusterArgs;
+use crate::connect;
 
-use crate::args::{ClusterArgs};
-use crate::{connect};
 
 /// The option that selects nodes of the cluster to build on.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct BuildersArgs {
-    /// Build on the nodes of the cluster that have this label: like `--builder ssh-ng://ADDRESS` for each of them that is ready
+    /// Build on the ready cluster nodes with this label, as if each were passed as `--builder ssh-ng://ADDRESS`
     #[arg(long, value_name = "LABEL=VALUE", value_parser = label)]
     builders: Option<(String, String)>,
 }
@@ -26,8 +27,8 @@ impl BuildersArgs {
         })?;
         let found = machines(&status.nodes, spec.as_ref(), (label, value), directory);
         if found.is_empty() {
-            return Err(CommandError::new(format!("no node that is ready has the label {label}={value}"))
-                .hint("`icefield node list --json` shows the labels of all; without --builders it is built here"));
+            return Err(CommandError::new(format!("no ready node has the label {label}={value}"))
+                .hint("list node labels with `icefield node list --json`, or omit --builders to build locally"));
         }
         Ok(found)
     }
@@ -42,15 +43,15 @@ fn machines(nodes: &[NodeStatus], spec: Option<&Spec>, (label, value): (&str, &s
         .filter(|node| node.state == NodeState::Ready && node.labels.get(label).is_some_and(|is| is == value));
     let line = |node: &NodeStatus| {
         let machine = spec?.fleet_node(node.name.as_str())?.machine;
-        let at_once = (node.cpu.millis() / 1000).max(1);
-        Some(format!("ssh-ng://{}{store} {} - {at_once}", node.address.as_deref()?, machine.system))
+        let parallel = (node.cpu.millis() / 1000).max(1);
+        Some(format!("ssh-ng://{}{store} {} - {parallel}", node.address.as_deref()?, machine.system))
     };
     able.filter_map(line).collect()
 }
 
 fn label(text: &str) -> Result<(String, String), String> {
     let found = text.split_once('=').filter(|(label, _)| !label.is_empty());
-    let (label, value) = found.ok_or("write a label with its value, like role=builder")?;
+    let (label, value) = found.ok_or("expected LABEL=VALUE, such as role=builder")?;
     Ok((label.to_owned(), value.to_owned()))
 }
 
@@ -61,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nodes_with_the_label_that_are_ready_build() {
+    fn ready_nodes_with_the_label_are_builders() {
         let node = |name: &str, state: &str, role: &str| {
             json!({
                 "name": name, "state": state, "labels": {"role": role}, "address": format!("10.0.0.{}", name.len()),

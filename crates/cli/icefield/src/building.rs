@@ -1,76 +1,82 @@
 use std::sync::Arc;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
+use icefield_build::BuildOptions;
+use icefield_build::Scope;
+use icefield_command::CommandError;
+use icefield_cache::PublicKey;
+use icefield_build::pool_image::ImageOptions;
+use clap::Args;
+use icefield_nix::NixConfig;
+use icefield_nix::fill_in;
+use icefield_nix::is_needed;
+use icefield_nix::targets;
+use icefield_spec::Millis;
+use icefield_spec::Spec;
+use crate::commands::cache::source::public_key;
+use crate::args::ClusterArgs;
+use crate::build_view::BuildView;
+use crate::builders::BuildersArgs;
+use crate::login_file::LoginFile;
 
-use icefield_build::{BuildOptions, Scope};
-use icefield_command::{CommandError};
-use icefield_cache::{PublicKey};
-use icefield_build::pool_image::{ImageOptions};
-use clap::{Args};
-use icefield_nix::{NixConfig, fill_in, is_needed, targets};
-use icefield_spec::{Millis, Spec};
 
-use crate::commands::cache::source::{public_key};
-use crate::args::{ClusterArgs};
-use crate::build_view::{BuildView};
-use crate::builders::{BuildersArgs};
-use crate::login_file::{LoginFile};
 
-/// The options for building programs and getting images.
+/// The options for Nix builds and container images.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Building")]
-pub(crate) struct BuildArguments {
+pub(crate) struct BuildArgs {
     #[command(flatten)]
-    pub(crate) nix: NixArguments,
+    pub(crate) nix: NixArgs,
     /// The nixpkgs to use if the file names none: a path or a flake reference [default: the input `nixpkgs` of the flake beside the
     /// file, or else nixos-26.05]
     #[arg(long, env = "ICEFIELD_NIXPKGS", value_name = "REFERENCE")]
     nixpkgs: Option<String>,
-    /// Put this program into systems and images instead of the running one. It must run on the machines; that of ./dist is static
+    /// The icefield binary to put into systems and images, instead of the running one. It must run on the target machines; ./dist builds a
+    /// static one
     #[arg(long, env = "ICEFIELD_PROGRAM", value_name = "FILE")]
     program: Option<PathBuf>,
-    /// Build on this machine instead of the local one, written as for `nix --builders` (ssh-ng://node-1); may be given several
-    /// times
+    /// A remote builder, in the syntax of `nix --builders` (ssh-ng://node-1); may be repeated
     #[arg(long, value_name = "MACHINE")]
     builder: Vec<String>,
     /// Copy the results to this store instead of the cluster's own cache (https://…, file://…, ssh-ng://…)
     #[arg(long, env = "ICEFIELD_CACHE", value_name = "URL")]
     pub(crate) cache: Option<String>,
-    /// Sign the results with the secret key in this file (`nix key generate-secret` makes one)
+    /// Sign the results with the secret key in this file (see `nix key generate-secret`)
     #[arg(long, env = "ICEFIELD_CACHE_KEY", value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
     /// Let Nix expressions read everything that you can read, including the environment, and not only the file's directory; use it
     /// only for files that you trust
     #[arg(long)]
     impure: bool,
-    /// The longest time that one build may take
+    /// The timeout for each build
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub(crate) build_timeout: Millis,
     /// Show the full output of Nix and of the builds
     #[arg(long)]
     pub(crate) logs: bool,
-    /// Pull public images from this registry instead of their own, under the same paths
+    /// Pull public images through this registry mirror
     #[arg(long, env = "ICEFIELD_REGISTRY_MIRROR", value_name = "URL")]
     registry_mirror: Option<String>,
 }
 
-/// The options for the Nix program and its store.
+/// The options that select the Nix executable and store.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct NixArguments {
-    /// The Nix program, if not the one in PATH
+pub(crate) struct NixArgs {
+    /// The Nix executable [default: nix in PATH]
     #[arg(long, env = "ICEFIELD_NIX", value_name = "PROGRAM", default_value = "nix")]
     nix: OsString,
-    /// The Nix store, if not the machine's own, written as for `nix --store`
+    /// An alternative Nix store, in the syntax of `nix --store`
     #[arg(long, env = "ICEFIELD_NIX_STORE", value_name = "URL")]
     nix_store: Option<String>,
 }
 
-impl NixArguments {
+impl NixArgs {
 /// Returns the configuration for `icefield_nix`.
 pub(crate) fn config(&self) -> NixConfig { NixConfig { program: self.nix.clone(), store: self.nix_store.clone() } }
 }
 
-impl BuildArguments {
+impl BuildArgs {
 /// Returns the options for a build that needs no cluster.
 pub(crate) fn options(&self) -> BuildOptions {
 let Self { nix, nixpkgs, program, builder, cache, key, impure, build_timeout, logs, registry_mirror } = self.clone();
@@ -93,7 +99,7 @@ pub(crate) fn build_services(spec: &mut Spec, directory: &Path, build: &BuildOpt
     Ok(())
 }
 
-/// Builds only what Nix builds of them.
+/// Builds only the Nix closures of a spec's services.
 pub(crate) fn build_closures(spec: &mut Spec, directory: &Path, build: &BuildOptions) -> Result<(), CommandError> {
     if is_needed(spec, false) {
         let scope = Scope { directory, bases: false };
@@ -107,9 +113,8 @@ pub(crate) fn build_closures(spec: &mut Spec, directory: &Path, build: &BuildOpt
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ImageBuildArgs {
     #[command(flatten)]
-    pub(crate) build: BuildArguments,
-    /// Take an image of a root file system from --cache if this key has signed it (NAME:BASE64), besides that of --key; may be
-    /// given several times
+    pub(crate) build: BuildArgs,
+    /// Trust root file system images from --cache that are signed by this key (NAME:BASE64), in addition to --key; may be repeated
     #[arg(long, value_name = "KEY", value_parser = public_key, requires = "cache")]
     trusted_key: Vec<PublicKey>,
 }

@@ -5,28 +5,28 @@ use clap::Args;
 use icefield_clock::{CHRONY_ADDRESS, ClockConfig, SEGMENT_PATH};
 use icefield_emit::CHRONY_SOCKET;
 
-/// The way to the chrony of this machine.
+/// The address of the local chronyd.
 #[derive(Debug, Args)]
-pub struct ChronyArgument {
-    /// The address at which chrony tells the error of this machine's clock
+pub struct ChronyArgs {
+    /// The address of chronyd's command port, used to read the clock error
     #[arg(long, env = "ICEFIELD_CHRONY", value_name = "ADDRESS:PORT", default_value = CHRONY_ADDRESS, help_heading = "Clock")]
     pub chrony: SocketAddr,
 }
 
 /// The options of an agent for its machine's clock.
 #[derive(Debug, Args)]
-pub(crate) struct ClockArguments {
+pub(crate) struct ClockArgs {
     #[command(flatten)]
-    chrony: ChronyArgument,
-    /// The socket at which chrony takes the time that the agent reads from a receiver
+    chrony: ChronyArgs,
+    /// The chrony socket to which the agent sends samples from a time receiver
     #[arg(long, env = "ICEFIELD_CHRONY_SOCKET", value_name = "PATH", default_value = CHRONY_SOCKET, help_heading = "Clock")]
     chrony_socket: PathBuf,
-    /// Publish the error bound in this file, for the clients of ClockBound
+    /// Publish the clock error bound in this file, for ClockBound clients
     #[arg(long, env = "ICEFIELD_CLOCKBOUND", value_name = "PATH", default_value = SEGMENT_PATH, help_heading = "Clock")]
     clockbound: PathBuf,
 }
 
-impl ClockArguments {
+impl ClockArgs {
     pub(crate) fn config(self) -> ClockConfig {
         ClockConfig { chrony: self.chrony.chrony, socket: self.chrony_socket, segment: self.clockbound }
     }

@@ -1,25 +1,39 @@
-//! Clients of the cluster that a command is for.
+//! Finds the target cluster and creates clients for it.
 
 use std::path::Path;
 use std::time::Duration;
+use icefield_command::environment::variable;
+use icefield_command::CommandError;
+use icefield_dev_cluster::Registry;
+use icefield_api::Stale;
+use icefield_api::is_local_url;
+use icefield_client::Client;
+use icefield_client::Http;
+use icefield_client::HttpOptions;
+pub use icefield_command::client::Connector;
+pub use icefield_command::client::NO_WAIT;
+pub use icefield_command::client::checked;
+pub use icefield_command::client::is_dev_cluster;
+pub use icefield_command::client::public_http;
+pub use icefield_command::environment::ca_bundle_path;
+pub use icefield_command::environment::now;
+pub use icefield_command::environment::runtime;
+use icefield_pki::Fingerprint;
+use icefield_pki::LocalToken;
+use icefield_pki::UserToken;
+use icefield_pki::joining_config;
+use icefield_spec::Timestamp;
+use crate::args::ClusterArgs;
+use crate::args::StaleArgs;
+use crate::login_file::LoginFile;
+use crate::output;
+use crate::render;
 
-use icefield_command::environment::{variable};
-use icefield_command::{CommandError};
-use icefield_dev_cluster::{Registry};
-use icefield_api::{Stale, is_local_url};
-use icefield_client::{Client, Http, HttpOptions};
-pub use icefield_command::client::{Connector, NO_WAIT, checked, is_development, public_http};
-pub use icefield_command::environment::{authorities_file, now, runtime};
-use icefield_pki::{Fingerprint, LocalToken, UserToken, joining_config};
-use icefield_spec::{Timestamp};
-
-use crate::args::{ClusterArgs, StaleArgs};
-use crate::login_file::{LoginFile};
-use crate::{output, render};
 
 
-/// The connections of a user to the servers. Each request has its own, because `icefield logs` reads several logs by turns. In a
-/// shared connection, those that wait would leave no room for the others.
+
+/// The HTTP settings for users. Each request gets its own connection, because `icefield logs` reads several streams in turn: on a shared
+/// connection, the stalled ones would exhaust the flow-control window.
 pub(crate) const USER_HTTP: HttpOptions = HttpOptions {
     connect: Duration::from_secs(2),
     idle: Duration::from_secs(15),
@@ -47,13 +61,13 @@ fn connect(&self) -> Result<Option<Client>, CommandError> { find(self) }
 /// Returns the client that [`find`] returns, or an error if there is none.
 pub fn require(cluster: &ClusterArgs) -> Result<Client, CommandError> {
     find(cluster)?.ok_or_else(|| {
-        CommandError::new("no cluster is running here, and you are logged in to none")
-            .hint("`icefield dev FILE` starts one here; `icefield login URL` is for one elsewhere, or --server URL with ICEFIELD_TOKEN")
+        CommandError::new("no cluster is running locally, and you are not logged in to one")
+            .hint("start one with `icefield dev FILE`; for a remote cluster, use `icefield login URL`, or --server URL with ICEFIELD_TOKEN")
     })
 }
 
 
-/// Warns on standard error if a response may be out of date.
+/// Warns on stderr if a response may be out of date.
 pub(crate) fn warn_if_stale(stale: Option<&Stale>) {
     if let Some(stale) = stale {
         output::print_to_stderr(&render::stale(stale, now()));
@@ -61,13 +75,13 @@ pub(crate) fn warn_if_stale(stale: Option<&Stale>) {
 }
 
 
-/// Warns on standard error that the user's token ends soon.
-pub(crate) fn warn_token_end(ends: Timestamp) {
+/// Warns on stderr that the user's token expires soon.
+pub(crate) fn warn_token_expiry(ends: Timestamp) {
     output::print_to_stderr(&render::token_end(ends, now()));
 }
 
 /// Returns a client for a command that only reads, and that may accept a stale response.
-pub(crate) fn require_to_read(cluster: &ClusterArgs, stale: StaleArgs) -> Result<Client, CommandError> {
+pub(crate) fn require_for_read(cluster: &ClusterArgs, stale: StaleArgs) -> Result<Client, CommandError> {
     Ok(require(cluster)?.stale(stale.stale))
 }
 
@@ -78,7 +92,7 @@ fn client_for(urls: &[String]) -> Result<Client, CommandError> {
     if urls.iter().all(|url| url.starts_with("http://")) {
         return Ok(match local_token(&urls)? {
             Some(token) => Client::local(&token, urls),
-            // The server refuses the requests and says why.
+            // The server rejects the requests and says why.
             None => Client::new(urls),
         });
     }
@@ -87,14 +101,14 @@ fn client_for(urls: &[String]) -> Result<Client, CommandError> {
     }
     match LoginFile::load()? {
         Some(login) if login.has(&urls) => Ok(login.client_of(urls)),
-        _ => Err(CommandError::new("there is no token for this cluster")
+        _ => Err(CommandError::new("no token for this cluster")
             .hint("log in (icefield login URL), or set ICEFIELD_TOKEN")),
     }
 }
 
-/// Returns a client that trusts only the CA that the token names.
+/// Returns a client that trusts only the CA pinned in the token.
 pub(crate) fn pinned(urls: Vec<String>, token: &UserToken) -> Client {
-    anonymous(urls, token.authority()).with_token(&token.reveal()).on_token_expiry(warn_token_end)
+    anonymous(urls, token.authority()).with_token(&token.reveal()).on_token_expiry(warn_token_expiry)
 }
 
 /// Returns a client without a token that trusts only the CA with this fingerprint.
@@ -105,29 +119,29 @@ pub(crate) fn anonymous(urls: Vec<String>, ca: Fingerprint) -> Client {
 /// Parses a user's token.
 pub(crate) fn read_token(text: &str) -> Result<UserToken, CommandError> {
     text.parse().map_err(|error: icefield_pki::InvalidToken| {
-        CommandError::new(error.to_string()).hint("`icefield token create NAME --role ROLE` makes one")
+        CommandError::new(error.to_string()).hint("create one with `icefield auth token create NAME --role ROLE`")
     })
 }
 
-/// Returns the token of a cluster that speaks plain HTTP: that of this user's dev cluster if it has one of these URLs, else the
-/// one in `ICEFIELD_TOKEN`; `None` if there is neither.
+/// Returns the token of a plain HTTP cluster: that of this user's dev cluster if it has one of these URLs, else the one in
+/// `ICEFIELD_TOKEN`; `None` if there is neither.
 pub(crate) fn local_token(urls: &[String]) -> Result<Option<LocalToken>, CommandError> {
     let is_named = |known: &String| urls.iter().any(|url| url.replace("//localhost:", "//127.0.0.1:") == *known);
     let own = Registry::open()?.running().into_iter().find(|running| running.urls().iter().any(is_named));
     match (own, variable("ICEFIELD_TOKEN")) {
         (Some(running), _) => Ok(running.token()),
         (None, Some(text)) => text.to_string_lossy().parse().map(Some).map_err(|_| {
-            CommandError::new("the token in ICEFIELD_TOKEN is not one of a cluster that speaks plain HTTP")
-                .hint("name the cluster's servers by https://; the token is not sent without TLS")
+            CommandError::new("the token in ICEFIELD_TOKEN is not for a plain HTTP cluster")
+                .hint("use https:// server URLs; the token is not sent without TLS")
         }),
         (None, None) => Ok(None),
     }
 }
 
-/// Reads the token of a cluster that speaks plain HTTP from a file.
+/// Reads the token of a plain HTTP cluster from a file.
 pub(crate) fn read_local_token(path: &Path) -> Result<LocalToken, CommandError> {
     let failed = |error: &dyn std::error::Error| {
-        CommandError::caused_by(format!("cannot read a token in {}", path.display()), error)
+        CommandError::caused_by(format!("cannot read a token from {}", path.display()), error)
     };
     let text = std::fs::read_to_string(path).map_err(|error| failed(&error))?;
     text.parse().map_err(|error: icefield_pki::InvalidToken| failed(&error))
@@ -141,11 +155,11 @@ pub(crate) fn server_urls(urls: &[String]) -> Result<Vec<String>, CommandError> 
     if let Some(url) = plain.iter().find(|url| !is_local_url(url)) {
         let secure = url.replacen("http://", "https://", 1);
         return Err(CommandError::new(format!("{url} is plain HTTP, which is only for clusters on this machine"))
-            .hint(format!("write {secure}")));
+            .hint(format!("use {secure}")));
     }
     if !plain.is_empty() && plain.len() < urls.len() {
-        return Err(CommandError::new("some of the servers are named with https:// and some with http://")
-            .hint("a cluster has one or the other"));
+        return Err(CommandError::new("the server URLs mix https:// and http://")
+            .hint("use the same scheme for all servers"));
     }
     Ok(urls)
 }

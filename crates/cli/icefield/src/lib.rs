@@ -1,7 +1,7 @@
 //! The `icefield` command: the only place where the crates are wired together.
 //!
-//! Each subcommand is a file of `commands`; `dev` runs a whole cluster on this machine; `render` turns answers of the API into
-//! text. Libraries print nothing and read no environment variables: all of that happens here.
+//! Each subcommand is a module of `commands`; `dev` runs a local cluster; `render` formats API responses. Libraries print nothing and read
+//! no environment variables: all of that happens here.
 //!
 //! The public items are what add-ons need to behave like built-in commands; see [`addon`]. They are released together with the
 //! add-ons in this repository, and are not a stable interface.
@@ -18,7 +18,7 @@ mod commands;
 pub mod connect;
 pub mod daemon;
 mod dev;
-mod dropped_files;
+mod uploaded_files;
 pub mod environment;
 mod event_filter;
 mod guest_arguments;
@@ -41,15 +41,15 @@ mod time_argument;
 mod wanted;
 
 use std::process::ExitCode;
-
 use icefield_command::environment::own_binary;
-use clap::error::{ErrorKind};
+use clap::error::ErrorKind;
 pub use icefield_build::packages;
 pub use icefield_command::paint;
-use icefield_worker::{TemplateWorker};
+use icefield_worker::TemplateWorker;
+use crate::cli::Cli;
+pub use icefield_command::CommandError;
 
-use crate::cli::{Cli};
-pub use icefield_command::{CommandError};
+
 
 /// Runs the command line of this process, and returns its exit code.
 pub fn main() -> ExitCode {

@@ -1,16 +1,23 @@
 use std::fs;
 use std::io;
 use std::path::PathBuf;
+use icefield_command::environment::variable;
+use icefield_command::CommandError;
+use icefield_api::KnownServer;
+use icefield_api::TrustResponse;
+use icefield_client::Client;
+use icefield_client::Keyring;
+use icefield_client::KeyringContent;
+use icefield_fs::write_private;
+use icefield_pki::Bundle;
+use icefield_pki::ExpectedPeer;
+use icefield_pki::PeerPolicy;
+use icefield_pki::Revocations;
+use serde::Deserialize;
+use serde::Serialize;
+use crate::connect;
 
-use icefield_command::environment::{variable};
-use icefield_command::{CommandError};
-use icefield_api::{KnownServer, TrustResponse};
-use icefield_client::{Client, Keyring, KeyringContent};
-use icefield_fs::{write_private};
-use icefield_pki::{Bundle, ExpectedPeer, PeerPolicy, Revocations};
-use serde::{Deserialize, Serialize};
 
-use crate::{connect};
 
 /// This user's login to a cluster. It is kept in `cluster.json`, which only the user can read.
 #[derive(Clone, Serialize, Deserialize)]
@@ -24,7 +31,7 @@ pub(crate) struct LoginFile {
     known: Vec<KnownServer>,
     /// The CAs that the cluster trusts.
     bundle: Bundle,
-    /// The revoked certificates, to be refused although the cluster's CA has issued them.
+    /// The revoked certificates, to be rejected although the cluster's CA has issued them.
     #[serde(default, skip_serializing_if = "Revocations::is_empty")]
     revoked: Revocations,
     /// The user's token.
@@ -32,7 +39,7 @@ pub(crate) struct LoginFile {
 }
 
 impl LoginFile {
-    /// Creates the login to a cluster that has answered with `trust`.
+    /// Creates a login from the cluster's `trust` response.
     pub(crate) fn new(servers: Vec<String>, trust: TrustResponse, token: String) -> Self {
         Self { schema: 1, servers, bundle: trust.bundle, revoked: trust.revoked, known: trust.servers, token }
     }
@@ -58,7 +65,7 @@ impl LoginFile {
             Err(error) => return Err(CommandError::caused_by(format!("cannot read {}", path.display()), &error)),
         };
         serde_json::from_slice(&text).map(Some).map_err(|error| {
-            CommandError::caused_by(format!("{} is damaged", path.display()), &error)
+            CommandError::caused_by(format!("{} is corrupt", path.display()), &error)
                 .hint("remove it and log in again: icefield login URL")
         })
     }
@@ -96,7 +103,7 @@ impl LoginFile {
     /// Returns a client that uses only these servers of the cluster.
     pub(crate) fn client_of(self, servers: Vec<String>) -> Client {
         let token = self.token.clone();
-        self.anonymous_client(servers).with_token(&token).on_token_expiry(connect::warn_token_end)
+        self.anonymous_client(servers).with_token(&token).on_token_expiry(connect::warn_token_expiry)
     }
 
     /// Like [`Self::client_of`], without the token.

@@ -3,16 +3,16 @@
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 /// Raises this process's limit of open files to the maximum that the system allows: each connection needs some.
-pub fn allow_many_files() {
+pub fn raise_file_limit() {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, files) {
-        tracing::warn!(%error, "open files may run out when there are many clients");
+        tracing::warn!(%error, "cannot raise the open file limit; many clients may exhaust it");
     }
 }
 
-/// Keeps the files that this process was started with from the programs that it starts, apart from the standard streams. The
-/// starter may have forgotten to close some, and would wait for them, or keep a port or a lock, as long as such a program runs.
+/// Prevents inherited file descriptors, except the standard streams, from leaking into child processes. Otherwise a long-running child
+/// could hold a pipe, port or lock that our parent forgot to close.
 pub(crate) fn keep_open_files() {
     close_fds::set_fds_cloexec(3, &[]);
 }

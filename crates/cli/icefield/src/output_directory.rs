@@ -1,9 +1,10 @@
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
+use icefield_command::CommandError;
+use icefield_emit::File;
 
-use icefield_command::{CommandError};
-use icefield_emit::{File};
 
 
 /// A directory of generated files, with a list of them so that the next run can remove those that are no longer generated.
@@ -27,10 +28,10 @@ impl OutputDirectory {
                 let mut entries = fs::read_dir(directory).map_err(|error| cannot("read", directory, &error))?;
                 if entries.next().is_some() {
                     return Err(CommandError::new(format!(
-                        "{} holds files that are not Icefield's",
+                        "{} contains files that Icefield did not generate",
                         directory.display()
                     ))
-                    .hint("name a new or an empty directory"));
+                    .hint("choose a new or empty directory"));
                 }
                 // The list marks the directory as Icefield's, even if this run is interrupted.
                 let list = directory.join(LIST);

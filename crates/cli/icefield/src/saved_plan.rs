@@ -1,13 +1,16 @@
 use std::fs;
 use std::path::Path;
+use icefield_command::CommandError;
+use icefield_spec::Spec;
+use icefield_api::ApplyRequest;
+use icefield_api::Stack;
+use icefield_api::PlanReport;
+use serde::Deserialize;
+use serde::Serialize;
 
-use icefield_command::{CommandError};
-use icefield_api::{ApplyRequest, Declaration, PlanReport};
-use icefield_spec::{Spec};
-use serde::{Deserialize, Serialize};
 
 
-/// A plan in a file: people can review it, pass it on, and apply it as long as it would still do the same.
+/// A plan saved to a file, which can be reviewed and then applied unless it has become stale.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SavedPlan {
@@ -15,10 +18,10 @@ pub(crate) struct SavedPlan {
     icefield_plan: u32,
     /// The spec that was planned.
     spec: Spec,
-    /// The declaration, if it is not the fleet's.
+    /// The stack, if it is not the fleet's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    declaration: Option<Declaration>,
-    /// True if it takes over what other declarations have.
+    stack: Option<Stack>,
+    /// True if it adopts services and jobs from other stacks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     take_over: bool,
     /// The changes that the spec would make, and the state of the cluster that they were computed from.
@@ -30,20 +33,20 @@ const FORMAT_VERSION: u32 = 1;
 
 impl SavedPlan {
     pub(crate) fn new(request: ApplyRequest, report: PlanReport) -> Self {
-        let ApplyRequest { spec, declaration, take_over, .. } = request;
-        Self { icefield_plan: FORMAT_VERSION, spec, declaration, take_over, report }
+        let ApplyRequest { spec, stack, take_over, .. } = request;
+        Self { icefield_plan: FORMAT_VERSION, spec, stack, take_over, report }
     }
 
     /// Returns the request that was planned, and its changes.
     pub(crate) fn into_request(self) -> (ApplyRequest, PlanReport) {
-        let Self { spec, declaration, take_over, report, .. } = self;
-        (ApplyRequest { declaration, take_over, ..ApplyRequest::whatever_is_there(spec) }, report)
+        let Self { spec, stack, take_over, report, .. } = self;
+        (ApplyRequest { stack, take_over, ..ApplyRequest::unconditional(spec) }, report)
     }
 
     /// Writes the plan to a file.
     pub(crate) fn write(&self, path: &Path) -> Result<(), CommandError> {
         let failed = |error: &dyn std::error::Error| {
-            CommandError::caused_by(format!("the plan cannot be written to {}", path.display()), error)
+            CommandError::caused_by(format!("cannot write the plan to {}", path.display()), error)
         };
         let text = serde_json::to_string_pretty(self).map_err(|error| failed(&error))?;
         fs::write(path, text + "\n").map_err(|error| failed(&error))
@@ -52,9 +55,9 @@ impl SavedPlan {
     /// Reads a plan from a file; `None` if the file is something else.
     pub(crate) fn read(path: &Path) -> Result<Option<Self>, CommandError> {
         /// The size limit of a plan's file in bytes: twice that of a spec, because the file also has the changes.
-        const MOST: u64 = 512 << 20;
+        const MAX_BYTES: u64 = 512 << 20;
         // Directories, pipes and larger files are no plans. `Source` handles them, and reports the errors.
-        let is_file = fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.len() <= MOST);
+        let is_file = fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.len() <= MAX_BYTES);
         if !is_file {
             return Ok(None);
         }
@@ -63,16 +66,16 @@ impl SavedPlan {
             return Ok(None);
         }
         let plan: Self = serde_json::from_str(&text).map_err(|error| {
-            CommandError::caused_by(format!("{} is not a plan that can be read", path.display()), &error)
+            CommandError::caused_by(format!("{} is not a valid plan file", path.display()), &error)
                 .hint("`icefield plan FILE --out PLAN` writes one")
         })?;
         if plan.icefield_plan != FORMAT_VERSION {
             let form = plan.icefield_plan;
             return Err(CommandError::new(format!(
-                "{} is a plan of form {form}, written by another icefield",
+                "{} has plan format {form}, from another version of icefield",
                 path.display()
             ))
-            .hint("plan again with this one"));
+            .hint("run `icefield plan` again with this version"));
         }
         Ok(Some(plan))
     }
@@ -95,11 +98,11 @@ mod tests {
             sizes: Default::default(),
             basis: None,
         };
-        SavedPlan::new(ApplyRequest::whatever_is_there(spec), report)
+        SavedPlan::new(ApplyRequest::unconditional(spec), report)
     }
 
     #[test]
-    fn is_read_as_it_was_written() {
+    fn round_trips() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("plan");
         plan().write(&path).unwrap();
@@ -107,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn another_file_is_none_and_a_broken_plan_is_told() {
+    fn other_file_is_none_and_corrupt_plan_is_an_error() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("file");
         assert!(SavedPlan::read(&path).unwrap().is_none());

@@ -1,78 +1,84 @@
 use std::collections::BTreeSet;
+use icefield_build::packages;
+use icefield_command::CommandError;
+use icefield_api::PlanReport;
+use icefield_api::operations::GetCaller;
+use icefield_spec::Revision;
+use icefield_spec::ServiceName;
+use icefield_spec::Spec;
+use icefield_spec::nearest;
+use crate::args::ClusterArgs;
+use crate::args::SourceArgs;
+use crate::builders::BuildersArgs;
+use crate::source::Source;
+use crate::connect;
+use crate::output;
+use crate::building::BuildArgs;
+use crate::building::build_services;
 
-use icefield_build::{packages};
-use icefield_command::{CommandError};
-use icefield_api::{PlanReport};
-use icefield_api::operations::{GetCaller};
-use icefield_spec::{Revision, ServiceName, Spec, nearest};
 
-use crate::args::{ClusterArgs, SourceArgs};
-use crate::builders::{BuildersArgs};
-use crate::building::{BuildArguments, build_services};
-use crate::source::{Source};
-use crate::{connect, output};
 
-/// A spec that declares some services as a file does, and everything else as it is in force.
+/// The applied spec, with the services selected by `--only` taken from a file.
 #[derive(Debug)]
 pub(crate) struct Selection {
     pub(crate) spec: Spec,
-    /// The revision of the spec that was in force.
+    /// The revision of the applied spec that it is based on.
     base: Revision,
-    /// The names of everything else that the file declares in another way than the cluster has it.
-    left_alone: Vec<String>,
+    /// The names of unselected items that differ between the file and the cluster.
+    untouched: Vec<String>,
 }
 
 impl Selection {
     /// Loads a file, takes the services and jobs `names` from it, and builds them.
     ///
     /// # Errors
-    /// The file is not valid or a build fails, nothing is in force yet, or neither the file nor the cluster has one of `names`.
+    /// The file is not valid or a build fails, nothing is applied yet, or neither the file nor the cluster has one of `names`.
     pub(crate) fn load(
         cluster: &ClusterArgs,
         source: &SourceArgs,
         names: &[ServiceName],
-        (build, builders): (&BuildArguments, &BuildersArgs),
+        (build, builders): (&BuildArgs, &BuildersArgs),
     ) -> Result<Self, CommandError> {
         let source = Source::find(source)?;
         let mut file = source.load()?.spec;
-        // Only packed files can be compared with those in force.
+        // Files must be packed before they can be compared with the applied spec.
         packages::pack(&mut file, source.directory())?;
         let client = connect::require(cluster)?;
         let runtime = connect::runtime()?;
         if !runtime.block_on(client.call(GetCaller, [], &()))?.namespaces.is_empty() {
             return Err(CommandError::new("--only must read the whole spec, and your token is limited to namespaces")
-                .hint("apply your team's own declaration: `icefield apply -d TEAM FILE`"));
+                .hint("apply your team's own stack: `icefield apply -s TEAM FILE`"));
         }
-        let in_force = runtime.block_on(client.spec())?.ok_or_else(|| {
-            CommandError::new("nothing is in force yet, so there is nothing to leave as it is").hint("leave out --only")
+        let applied = runtime.block_on(client.spec())?.ok_or_else(|| {
+            CommandError::new("--only needs an applied spec, and the cluster has none").hint("omit --only")
         })?;
         for name in names {
-            check_known(name, &in_force, &file)?;
+            check_known(name, &applied, &file)?;
         }
-        if let Some((name, owner)) = names.iter().find_map(|name| in_force.declared_by.get_key_value(name)) {
-            return Err(CommandError::new(format!("{name} is in the declaration {owner}, and not in the fleet's"))
-                .hint(format!("`icefield apply -d {owner} FILE` changes that one")));
+        if let Some((name, owner)) = names.iter().find_map(|name| applied.declared_by.get_key_value(name)) {
+            return Err(CommandError::new(format!("{name} is in the stack {owner}, and not in the fleet's"))
+                .hint(format!("`icefield apply -s {owner} FILE` changes that one")));
         }
-        let base = in_force.revision();
-        let in_force = in_force.into_part(None);
-        let left_alone = left_alone(&in_force, &file, names);
-        let mut spec = merged(in_force, file, names);
-        // What is in force has been built already.
+        let base = applied.revision();
+        let applied = applied.into_part(None);
+        let untouched = untouched(&applied, &file, names);
+        let mut spec = merged(applied, file, names);
+        // The applied spec is already built.
         build_services(&mut spec, source.directory(), &build.on(builders, cluster)?)?;
-        Ok(Self { spec, base, left_alone })
+        Ok(Self { spec, base, untouched })
     }
 
-    /// Says what stays as it is although the file declares it in another way.
+    /// Prints the changes that `--only` skips.
     pub(crate) fn explain(&self) {
-        if !self.left_alone.is_empty() {
+        if !self.untouched.is_empty() {
             output::print_to_stderr(&format!(
-                "Left as it is, though the file differs: {}\n",
-                self.left_alone.join(", ")
+                "Changed in the file, but skipped by --only: {}\n",
+                self.untouched.join(", ")
             ));
         }
     }
 
-    /// Checks that the spec that `self` builds on was still in force when `plan` was made.
+    /// Checks that the spec that `self` builds on was still applied when `plan` was made.
     ///
     /// # Errors
     /// Another one was applied, which this one would undo.
@@ -80,12 +86,12 @@ impl Selection {
         if plan.basis.and_then(|basis| basis.spec).is_none_or(|spec| spec == self.base) {
             return Ok(());
         }
-        Err(CommandError::new("another spec was put in force meanwhile; nothing was changed").hint("run it again"))
+        Err(CommandError::new("another spec was applied in the meantime; nothing was changed").hint("run it again"))
     }
 }
 
-fn check_known(name: &ServiceName, in_force: &Spec, file: &Spec) -> Result<(), CommandError> {
-    let known = [in_force, file].into_iter().flat_map(|spec| spec.services.keys().chain(spec.jobs.keys()));
+fn check_known(name: &ServiceName, applied: &Spec, file: &Spec) -> Result<(), CommandError> {
+    let known = [applied, file].into_iter().flat_map(|spec| spec.services.keys().chain(spec.jobs.keys()));
     let mut known = known.map(ServiceName::as_str);
     if known.clone().any(|known| known == name.as_str()) {
         return Ok(());
@@ -99,28 +105,28 @@ fn check_known(name: &ServiceName, in_force: &Spec, file: &Spec) -> Result<(), C
     })
 }
 
-/// Returns `in_force` with the services and jobs `names` as in `file`, or without them if that does not declare them.
-fn merged(mut in_force: Spec, mut file: Spec, names: &[ServiceName]) -> Spec {
+/// Returns `applied` with the services and jobs `names` as in `file`, or without them if that does not declare them.
+fn merged(mut applied: Spec, mut file: Spec, names: &[ServiceName]) -> Spec {
     for name in names {
-        in_force.services.remove(name);
-        in_force.jobs.remove(name);
-        in_force.services.extend(file.services.remove_entry(name));
-        in_force.jobs.extend(file.jobs.remove_entry(name));
+        applied.services.remove(name);
+        applied.jobs.remove(name);
+        applied.services.extend(file.services.remove_entry(name));
+        applied.jobs.extend(file.jobs.remove_entry(name));
         // A service can be the first one of its namespace.
         if let Some((namespace, quota)) = name.namespace().and_then(|name| file.namespaces.remove_entry(name)) {
-            in_force.namespaces.entry(namespace).or_insert(quota);
+            applied.namespaces.entry(namespace).or_insert(quota);
         }
     }
-    in_force
+    applied
 }
 
 /// Returns what differs between the specs besides `names`: services and jobs by name, then the rest in one entry.
-fn left_alone(in_force: &Spec, file: &Spec, names: &[ServiceName]) -> Vec<String> {
-    let in_force = without_builds(in_force.clone());
+fn untouched(applied: &Spec, file: &Spec, names: &[ServiceName]) -> Vec<String> {
+    let applied = without_builds(applied.clone());
     let file = without_builds(file.clone().resolve().into_spec());
-    let all = in_force.services.keys().chain(in_force.jobs.keys()).chain(file.services.keys()).chain(file.jobs.keys());
+    let all = applied.services.keys().chain(applied.jobs.keys()).chain(file.services.keys()).chain(file.jobs.keys());
     let differs = |name: &&ServiceName| {
-        in_force.services.get(*name) != file.services.get(*name) || in_force.jobs.get(*name) != file.jobs.get(*name)
+        applied.services.get(*name) != file.services.get(*name) || applied.jobs.get(*name) != file.jobs.get(*name)
     };
     let others: BTreeSet<&ServiceName> = all.filter(|name| !names.contains(name)).collect();
     let mut left: Vec<String> = others.into_iter().filter(differs).map(ToString::to_string).collect();
@@ -129,7 +135,7 @@ fn left_alone(in_force: &Spec, file: &Spec, names: &[ServiceName]) -> Vec<String
         spec.jobs.clear();
         spec
     };
-    if rest(in_force) != rest(file) {
+    if rest(applied) != rest(file) {
         left.push("nodes, bases, policies and log sinks".to_owned());
     }
     left
@@ -171,11 +177,11 @@ mod tests {
 
     #[test]
     fn only_the_named_services_change() {
-        let in_force = spec(&[("api", 1), ("db", 1), ("old", 1), ("same", 1)], "4");
+        let applied = spec(&[("api", 1), ("db", 1), ("old", 1), ("same", 1)], "4");
         let file = spec(&[("api", 2), ("db", 2), ("new", 1), ("same", 1)], "8");
         let names = ["api", "old"].map(|name| name.parse().unwrap());
-        assert_eq!(left_alone(&in_force, &file, &names), ["db", "new", "nodes, bases, policies and log sinks"]);
-        let merged = merged(in_force, file, &names);
+        assert_eq!(untouched(&applied, &file, &names), ["db", "new", "nodes, bases, policies and log sinks"]);
+        let merged = merged(applied, file, &names);
         assert_eq!(merged, spec(&[("api", 2), ("db", 1), ("same", 1)], "4"));
         let unknown = check_known(&"apj".parse().unwrap(), &merged, &merged).unwrap_err();
         assert!(unknown.text().contains("did you mean api?"), "{}", unknown.text());

@@ -1,18 +1,26 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
 use std::process::Command;
+use icefield_command::paint::mark_colours;
+use icefield_command::paint::style;
+use icefield_command::CommandError;
+use icefield_command::ROOT_FILE;
+use icefield_infra::Infrastructure;
+use icefield_lang::Evaluation;
+use icefield_lang::Limits;
+use icefield_lang::Request;
+use icefield_lang::TeamContext;
+use icefield_lang::evaluate_isolated;
+use icefield_spec::Problem;
+use icefield_spec::Spec;
+use crate::args::SourceArgs;
+use crate::commands::find_compose_file;
+use crate::output;
 
-use icefield_command::paint::{mark_colours, style};
-use icefield_command::{CommandError, ROOT_FILE};
-use icefield_infra::{Infrastructure};
-use icefield_lang::{Evaluation, Limits, Request, TeamContext, evaluate_isolated};
-use icefield_spec::{Problem, Spec};
 
-use crate::args::{SourceArgs};
-use crate::commands::{find_compose_file};
-use crate::{output};
 
 /// The size limit of a JSON spec in bytes: far beyond the largest fleet that may be declared by name.
 const MAX_JSON: u64 = 256 << 20;
@@ -22,9 +30,9 @@ const MAX_JSON: u64 = 256 << 20;
 pub(crate) struct Source {
     path: PathBuf,
     variables: BTreeMap<String, String>,
-    /// The surroundings of the file, if it is a team's.
+    /// The evaluation context, if the file is a team's stack.
     team: Option<TeamContext>,
-    /// The text of a file that is only proposed.
+    /// The contents of a generated file, which is not on disk.
     text: Option<String>,
 }
 
@@ -42,7 +50,7 @@ pub(crate) struct Evaluated {
 /// The errors of a source.
 #[derive(Debug)]
 pub(crate) struct SourceErrors {
-    /// All errors, as text for people.
+    /// All errors, as human-readable text.
     pub(crate) text: String,
     /// The number of errors.
     pub(crate) count: usize,
@@ -63,7 +71,7 @@ impl Source {
             && (!metadata.is_dir() || !path.exists())
         {
             let out = compose.with_file_name(ROOT_FILE);
-            return Err(CommandError::new(format!("{} is no declaration", compose.display())).hint(format!(
+            return Err(CommandError::new(format!("{} is not an Icefield config", compose.display())).hint(format!(
                 "icefield import {} --out {}",
                 compose.display(),
                 out.display()
@@ -71,7 +79,7 @@ impl Source {
         }
         if metadata.is_dir() && !path.exists() {
             return Err(CommandError::new(format!("{} is a directory without {ROOT_FILE}", given.display()))
-                .hint("name a file, or a directory that has one"));
+                .hint("pass a file, or a directory that contains one"));
         }
         let path = fs::canonicalize(&path).map_err(|error| missing(&path, &error))?;
         Ok(Self { path, variables: variables(&arguments.define)?, team: None, text: None })
@@ -103,7 +111,7 @@ impl Source {
         self.path.parent().unwrap_or(Path::new("/"))
     }
 
-    /// Evaluates the file: JSON in this process, Starlark in a process of its own.
+    /// Evaluates the file: JSON in this process, Starlark in its own process.
     pub(crate) fn evaluate(&self) -> Result<Result<Evaluated, SourceErrors>, CommandError> {
         if self.text.is_none() && self.is_json()? {
             return self.read_json();
@@ -136,12 +144,12 @@ impl Source {
         Ok(Ok(Evaluated { spec, infrastructure, files }))
     }
 
-    /// Evaluates the file. Mistakes are shown on standard error and counted in the returned error.
+    /// Evaluates the file. Errors are shown on stderr and counted in the returned error.
     pub(crate) fn load(&self) -> Result<Evaluated, CommandError> {
-        self.evaluate()?.map_err(|mistakes| {
-            output::print_to_stderr(&format!("{}\n", mistakes.text.trim_end()));
-            let many = if mistakes.count == 1 { "one mistake" } else { "mistakes" };
-            let number = if mistakes.count == 1 { String::new() } else { format!("{} ", mistakes.count) };
+        self.evaluate()?.map_err(|errors| {
+            output::print_to_stderr(&format!("{}\n", errors.text.trim_end()));
+            let many = if errors.count == 1 { "one error" } else { "errors" };
+            let number = if errors.count == 1 { String::new() } else { format!("{} ", errors.count) };
             CommandError::new(format!("{} has {number}{many}", self.path.display()))
         })
     }
@@ -178,10 +186,10 @@ impl Source {
         }
         let files = vec![self.path.clone()];
         let text = String::from_utf8(bytes)
-            .map_err(|_| CommandError::new(format!("{} is not text (UTF-8)", self.path.display())))?;
+            .map_err(|_| CommandError::new(format!("{} is not valid UTF-8", self.path.display())))?;
         let problems = match serde_json::from_str::<Spec>(&text) {
             Err(error) => Problem::new("", error.to_string()).into(),
-            // The servers check it together with the other declarations.
+            // The servers validate it together with the other stacks.
             Ok(spec) if self.team.is_some() => {
                 return Ok(Ok(Evaluated { spec, infrastructure: Infrastructure::default(), files }));
             }
@@ -209,6 +217,6 @@ pub(crate) fn variables(texts: &[String]) -> Result<BTreeMap<String, String>, Co
 fn define(text: &str) -> Result<(String, String), CommandError> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(CommandError::new(format!("{text:?} is not NAME=VALUE")).hint("write it like -D replicas=8")),
+        _ => Err(CommandError::new(format!("{text:?} is not NAME=VALUE")).hint("for example: -D replicas=8")),
     }
 }

@@ -1,18 +1,21 @@
 //! The differences between the NixOS systems that nodes run and those of a spec.
 
 use std::collections::BTreeMap;
+use icefield_build::packages::local_manifest;
+use icefield_command::CommandError;
+use icefield_api::ClosureManifest;
+use icefield_api::operations::GetClosure;
+use icefield_client::Client;
+use icefield_nix::Nix;
+use icefield_spec::Name;
+use icefield_spec::Spec;
+use icefield_spec::StorePath;
+use serde::Serialize;
+use crate::building::BuildArgs;
+use crate::connect;
+use crate::render;
 
-use icefield_build::packages::{local_manifest};
-use icefield_command::{CommandError};
-use icefield_api::{ClosureManifest};
-use icefield_api::operations::{GetClosure};
-use icefield_client::{Client};
-use icefield_nix::{Nix};
-use icefield_spec::{Name, Spec, StorePath};
-use serde::{Serialize};
 
-use crate::building::{BuildArguments};
-use crate::{connect, render};
 
 /// The change for those nodes of a base that run the same system now.
 #[derive(Debug, Serialize)]
@@ -30,7 +33,7 @@ pub(crate) struct SystemChange {
 pub(crate) async fn system_changes(
     client: &Client,
     spec: &Spec,
-    build: &BuildArguments,
+    build: &BuildArgs,
 ) -> Result<Vec<SystemChange>, CommandError> {
     if spec.bases.values().all(|base| base.system.is_none()) {
         return Ok(Vec::new());

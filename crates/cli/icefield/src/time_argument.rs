@@ -4,7 +4,7 @@ use icefield_spec::{Millis, Timestamp};
 use jiff::civil::{DateTime, Time};
 use jiff::{ToSpan as _, Zoned};
 
-/// A point in time as people write it: a duration ago, a time of day, a date, or a date with a time.
+/// A point in time as users write it: a duration ago, a time of day, a date, or a date with a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TimeArgument(pub(crate) Timestamp);
 
@@ -18,7 +18,7 @@ impl FromStr for TimeArgument {
 
 /// Parses a duration ago, a time of day, a date, or a date with a time.
 fn moment(text: &str, now: &Zoned) -> Result<TimeArgument, String> {
-    let unknown = || format!("{text:?} is no time; write it like 2h, 18:30, 2026-12-24 or \"2026-12-24 18:30\"");
+    let unknown = || format!("invalid time {text:?}: expected a value like 2h, 18:30, 2026-12-24 or \"2026-12-24 18:30\"");
     let local = |time: DateTime| time.to_zoned(now.time_zone().clone()).map_err(|_| unknown());
     let found = if let Ok(ago) = text.parse::<Millis>() {
         let ago = i64::try_from(ago.get()).map_err(|_| unknown())?;
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_read_as_people_write_it() {
+    fn parses_common_time_formats() {
         let now: Zoned = "2026-12-24T12:30:00+01:00[Europe/Berlin]".parse().unwrap();
         let read = |text: &str| {
             let TimeArgument(found) = moment(text, &now).unwrap();
@@ -56,7 +56,7 @@ mod tests {
         assert_eq!(read("2026-12-22 18:30"), "22 18:30:00");
         assert_eq!(read("2026-12-24T10:00:00Z"), "24 11:00:00");
         for bad in ["", "yesterday", "-2h", "25:00", "2026-13-01", "2h ago"] {
-            assert!(moment(bad, &now).unwrap_err().contains("is no time"), "{bad}");
+            assert!(moment(bad, &now).unwrap_err().contains("invalid time"), "{bad}");
         }
     }
 }

@@ -1,40 +1,57 @@
-//! The request that `apply` and `plan` make of their options.
+//! Builds the request for `apply` and `plan` from their options.
 
-use icefield_command::{CommandError};
-use icefield_build::{Scope};
-use icefield_gitops::{team_context};
-use icefield_command::client::{in_force};
-use clap::{Args};
-use icefield_api::operations::{GetReleases};
-use icefield_api::{ApplyRequest, Declaration, StateVersion};
-use icefield_client::{Client};
-use icefield_infra::{Infrastructure};
-use icefield_spec::{Base, ServiceName, Spec};
+use icefield_command::CommandError;
+use icefield_build::Scope;
+use icefield_gitops::team_context;
+use icefield_command::client::applied_spec;
+use clap::Args;
+use icefield_api::operations::GetReleases;
+use icefield_client::Client;
+use icefield_infra::Infrastructure;
+use icefield_spec::Base;
+use icefield_spec::ServiceName;
+use icefield_spec::Spec;
+use icefield_api::ApplyRequest;
+use icefield_api::Stack;
+use icefield_api::StateVersion;
+use icefield_spec::StackName;
+use crate::build_view::BuildView;
+use crate::builders::BuildersArgs;
+use crate::building::BuildArgs;
+use crate::args::ClusterArgs;
+use crate::args::StackArgs;
+use crate::args::SourceArgs;
+use crate::platform;
+use crate::platform::Delegation;
+use crate::platform::DeployTask;
+use crate::platform::Intent;
+use crate::platform::KubernetesArgs;
+use crate::platform::OnArgs;
+use crate::platform::SpecSource;
+use crate::platform::Task;
+use crate::selection::Selection;
+use crate::source::Evaluated;
+use crate::source::Source;
+use crate::source::variables;
+use crate::connect;
+use crate::output;
 
-use crate::args::{ClusterArgs, DeclarationArgs, SourceArgs};
-use crate::build_view::{BuildView};
-use crate::builders::{BuildersArgs};
-use crate::building::{BuildArguments};
-use crate::platform::{self, Delegation, DeployTask, Intent, KubernetesArgs, OnArgs, SpecSource, Task};
-use crate::selection::{Selection};
-use crate::source::{Evaluated, Source, variables};
-use crate::{connect, output};
 
-/// The options that say what is to be in force.
+/// The options that select the desired spec.
 #[derive(Debug, Args)]
 pub(crate) struct DesiredSpecArgs {
     #[command(flatten)]
     pub(crate) source: SourceArgs,
     #[command(flatten)]
-    pub(crate) part: DeclarationArgs,
-    /// Use the spec of this earlier version (see `icefield history`) instead of a file's. Secrets and `icefield scale` keep their
-    /// present values
+    pub(crate) part: StackArgs,
+    /// Use the spec of this earlier version (see `icefield cluster history`) instead of a file's. Secrets and `icefield service scale` keep
+    /// their current values
     #[arg(long, value_name = "N", conflicts_with_all = ["file", "define"])]
     pub(crate) version: Option<StateVersion>,
-    /// Change only this service or job to what the file declares, and leave everything else as it is; may be given several times
-    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["version", "declaration"])]
+    /// Apply only this service or job, and leave everything else unchanged; may be repeated
+    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["version", "stack"])]
     pub(crate) only: Vec<ServiceName>,
-    /// Take over the services and jobs that another declaration has under the same names. They go on running
+    /// Adopt services and jobs of the same name from another stack. They keep running
     #[arg(long)]
     take_over: bool,
     #[command(flatten)]
@@ -47,13 +64,13 @@ impl DesiredSpecArgs {
     /// Returns the task of planning or applying the file on another platform, if `--on` names one.
     pub(crate) fn delegation<'a>(
         &'a self,
-        build: &'a BuildArguments,
+        build: &'a BuildArgs,
         allow_unplaced: bool,
         intent: Intent,
     ) -> Result<Delegation<'a>, CommandError> {
         let Some(platform) = self.on.on else { return Ok(None) };
-        if self.version.is_some() || !self.only.is_empty() || self.part.declaration.is_some() {
-            return Err(platform::unsupported("--version, --only or --declaration", platform));
+        if self.version.is_some() || !self.only.is_empty() || self.part.stack.is_some() {
+            return Err(platform::unsupported("--version, --only or --stack", platform));
         }
         let task = DeployTask {
             on: &self.on,
@@ -70,30 +87,30 @@ impl DesiredSpecArgs {
     pub(crate) fn request(
         &self,
         cluster: &ClusterArgs,
-        (build, builders): (&BuildArguments, &BuildersArgs),
+        (build, builders): (&BuildArgs, &BuildersArgs),
     ) -> Result<DesiredSpec, CommandError> {
-        let name = self.part.declaration.as_ref();
-        let mut declaration = name.cloned().map(Declaration::new);
+        let name = self.part.stack.as_ref();
+        let mut stack = name.cloned().map(Stack::new);
         let mut selection = None;
         let mut infrastructure = Infrastructure::default();
         let spec = if let Some(version) = self.version {
             let client = connect::require(cluster)?;
-            connect::runtime()?.block_on(past_spec(&client, declaration.as_mut(), version))?
+            connect::runtime()?.block_on(past_spec(&client, stack.as_mut(), version))?
         } else if !self.only.is_empty() {
             selection.insert(Selection::load(cluster, &self.source, &self.only, (build, builders))?).spec.clone()
         } else {
             let mut source = Source::find(&self.source)?;
-            if let Some(declaration) = &mut declaration {
-                let in_force = connect::runtime()?.block_on(in_force(&connect::require(cluster)?))?;
-                source = source.of_team(Some(team_context(&declaration.name, in_force)?));
-                declaration.variables = variables(&self.source.define)?;
+            if let Some(stack) = &mut stack {
+                let applied_spec = connect::runtime()?.block_on(applied_spec(&connect::require(cluster)?))?;
+                source = source.of_team(Some(team_context(&stack.name, applied_spec)?));
+                stack.variables = variables(&self.source.define)?;
             }
             let Evaluated { mut spec, infrastructure: own, .. } = source.load()?;
             infrastructure = own;
             let mut bases = name.is_none() && spec.bases.values().any(Base::needs_build);
-            if bases && connect::is_development(&connect::require(cluster)?) {
+            if bases && connect::is_dev_cluster(&connect::require(cluster)?) {
                 output::print_to_stderr(
-                    "Bases are left out: a development cluster does not change this machine's system.\n",
+                    "Bases are skipped: a dev cluster does not change this machine's system.\n",
                 );
                 bases = false;
             }
@@ -104,36 +121,36 @@ impl DesiredSpecArgs {
             )?;
             if name.is_some() { spec.into_workloads() } else { spec }
         };
-        let request = ApplyRequest { declaration, take_over: self.take_over, ..ApplyRequest::whatever_is_there(spec) };
+        let request = ApplyRequest { stack, take_over: self.take_over, ..ApplyRequest::unconditional(spec) };
         Ok(DesiredSpec { request, selection, infrastructure })
     }
 }
 
-/// The declaration that a user wants in force.
+/// The spec that the user wants to apply.
 pub(crate) struct DesiredSpec {
     pub(crate) request: ApplyRequest,
     /// The part of the file that `--only` names.
     pub(crate) selection: Option<Selection>,
-    /// The declarations beside the spec, if the whole file of the fleet is wanted.
+    /// The infrastructure definitions, if the whole fleet file is applied.
     pub(crate) infrastructure: Infrastructure,
 }
 
 
 
-/// Fetches the spec that was applied at `version`. `declaration` gets the commit and the variables that it had.
+/// Fetches the spec that was applied at `version`. `stack` gets the commit and the variables that it had.
 async fn past_spec(
     client: &Client,
-    declaration: Option<&mut Declaration>,
+    stack: Option<&mut Stack>,
     version: StateVersion,
 ) -> Result<Spec, CommandError> {
-    let Some(declaration) = declaration else { return Ok(client.past_spec(version).await?) };
-    let releases = client.call(GetReleases, [&declaration.name], &()).await?.releases;
+    let Some(stack) = stack else { return Ok(client.past_spec(version).await?) };
+    let releases = client.call(GetReleases, [&stack.name], &()).await?.releases;
     let release = releases.into_iter().find(|release| release.entry.version == version).ok_or_else(|| {
-        let name = &declaration.name;
-        CommandError::new(format!("version {version} of {name} is not kept"))
-            .hint(format!("`icefield history -d {name}` lists those that are"))
+        let name = &stack.name;
+        CommandError::new(format!("version {version} of {name} is not retained"))
+            .hint(format!("`icefield cluster history -s {name}` lists the available versions"))
     })?;
-    declaration.commit = release.commit;
-    declaration.variables = release.variables;
+    stack.commit = release.commit;
+    stack.variables = release.variables;
     Ok(Spec::clone(&release.spec))
 }

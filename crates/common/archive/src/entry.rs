@@ -2,8 +2,8 @@ use std::io::{self, Read};
 
 use tar::{Archive, Entries, Entry, EntryType};
 
-/// The longest path, in bytes. Linux accepts no longer one.
-const LONGEST_PATH: u64 = 4096;
+/// The maximum path length, in bytes. Linux accepts no longer one.
+const MAX_PATH_BYTES: u64 = 4096;
 
 /// The entries of an archive, with their long paths.
 pub(crate) struct EntryReader<'a, R: Read> {
@@ -13,7 +13,7 @@ pub(crate) struct EntryReader<'a, R: Read> {
 /// A file, a directory or a link of an archive.
 pub(crate) struct Item<'a, R: Read> {
     pub(crate) path: Vec<u8>,
-    /// The target, if it is a symbolic link.
+    /// The target, if it is a symlink.
     pub(crate) link: Vec<u8>,
     pub(crate) content: Entry<'a, R>,
 }
@@ -46,9 +46,9 @@ impl<'a, R: Read> EntryReader<'a, R> {
 
 fn read_path(entry: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut path = Vec::new();
-    entry.take(LONGEST_PATH + 1).read_to_end(&mut path)?;
-    if path.len() as u64 > LONGEST_PATH {
-        return Err(io::Error::other("the archive has a path that is too long"));
+    entry.take(MAX_PATH_BYTES + 1).read_to_end(&mut path)?;
+    if path.len() as u64 > MAX_PATH_BYTES {
+        return Err(io::Error::other("invalid archive: path too long"));
     }
     path.truncate(path.iter().position(|byte| *byte == 0).unwrap_or(path.len()));
     Ok(path)

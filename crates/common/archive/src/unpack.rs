@@ -15,9 +15,9 @@ use tar::{Archive, EntryType};
 use crate::entry::{EntryReader, Item};
 
 /// The deepest nesting of directories. Each level needs a file descriptor.
-const DEEPEST: usize = 256;
+const MAX_DEPTH: usize = 256;
 
-/// The largest number of attempts to find an unused name.
+/// The maximum number of attempts to find an unused name.
 const ATTEMPTS: u32 = 1_000;
 
 /// The reason why an archive could not be unpacked.
@@ -28,7 +28,7 @@ pub enum UnpackError {
     Destination {
         /// The destination, or the directory that it should be in.
         path: PathBuf,
-        /// The error of the system.
+        /// The I/O error.
         source: io::Error,
     },
     /// A file cannot be written.
@@ -36,14 +36,14 @@ pub enum UnpackError {
     Write {
         /// The file's path in the archive.
         path: String,
-        /// The error of the system.
+        /// The I/O error.
         source: io::Error,
     },
-    /// The archive cannot be read, or breaks off.
-    #[error("the copy broke off: {0}")]
+    /// The archive is unreadable or truncated.
+    #[error("the copy was interrupted: {0}")]
     Read(io::Error),
-    /// The archive has a path that leads out of the destination. Only an attacker writes such a path.
-    #[error("the sender wants to write {0:?}, which is outside of the destination; nothing more is copied")]
+    /// The archive has a path that escapes the destination: a path traversal attack.
+    #[error("copy aborted: the sender tried to write {0:?}, which is outside of the destination")]
     Outside(String),
 }
 
@@ -59,11 +59,11 @@ pub struct Unpacked {
 /// Unpacks an archive with one file or directory. If `destination` is a directory, the copy goes into it under its own name. Otherwise the
 /// copy gets the path `destination`, whose directory must exist. A directory that exists already keeps its other files.
 ///
-/// Modes (without setuid and the like) and times are kept, owners are not. Links that lead out of the copy are left out, and so is
-/// everything that is neither a file nor a directory; `skipped` is called with the path of each.
+/// Modes (without setuid and the like) and times are kept, owners are not. Links that escape the copy are omitted, and so is everything
+/// that is neither a file nor a directory; `skipped` is called with the path of each.
 ///
 /// # Errors
-/// The archive is damaged or hostile, or a file cannot be written. Files that were complete before stay.
+/// The archive is corrupt or hostile, or a file cannot be written. Files that were complete before stay.
 pub fn unpack(from: impl Read, destination: &Path, mut skipped: impl FnMut(&str)) -> Result<Unpacked, UnpackError> {
     let mut archive = Archive::new(from);
     let mut entries = EntryReader::new(&mut archive).map_err(UnpackError::Read)?;
@@ -90,7 +90,7 @@ pub fn unpack(from: impl Read, destination: &Path, mut skipped: impl FnMut(&str)
                 let directory = tree.enter(directories).map_err(failed)?;
                 let link = |temporary: &str| symlinkat(OsStr::from_bytes(&item.link), directory, temporary);
                 let ((), temporary) = with_new_name(link).map_err(failed)?;
-                put_in_place(directory, &temporary, name).map_err(failed)?;
+                rename_into_place(directory, &temporary, name).map_err(failed)?;
                 done.files += 1;
             }
             _ => skipped(&shown),
@@ -100,7 +100,7 @@ pub fn unpack(from: impl Read, destination: &Path, mut skipped: impl FnMut(&str)
     Ok(done)
 }
 
-/// The directories that lead to the current one. They stay open, so that nobody can replace one by a link to somewhere else.
+/// The ancestors of the current directory. They stay open, so that none can be swapped for a symlink.
 struct Tree {
     base: OwnedFd,
     /// The name that the copy gets, if not its own.
@@ -168,7 +168,7 @@ impl Tree {
     fn enter(&mut self, path: &[Vec<u8>]) -> io::Result<&OwnedFd> {
         let common = self.levels.iter().zip(path).take_while(|(level, name)| level.name == **name).count();
         self.leave(common);
-        if path.len() > DEEPEST {
+        if path.len() > MAX_DEPTH {
             return Err(io::Error::other("the directories are nested too deeply"));
         }
         for name in &path[common..] {
@@ -196,7 +196,7 @@ impl Tree {
     }
 }
 
-/// Writes a file under another name first, so that nobody sees half of it. The inner error is one of the archive.
+/// Writes a file atomically, through a temporary name. The inner error is from reading the archive.
 fn write_file<R: Read>(
     directory: &OwnedFd,
     name: &[u8],
@@ -213,7 +213,7 @@ fn write_file<R: Read>(
         false => Err(io::ErrorKind::UnexpectedEof.into()),
     });
     match written {
-        Ok(()) => put_in_place(directory, &temporary, name)?,
+        Ok(()) => rename_into_place(directory, &temporary, name)?,
         Err(error) => {
             let _ = unlinkat(directory, &temporary, AtFlags::empty());
             return match error.kind() {
@@ -238,7 +238,7 @@ fn with_new_name<T>(create: impl Fn(&str) -> rustix::io::Result<T>) -> io::Resul
     Err(io::ErrorKind::AlreadyExists.into())
 }
 
-fn put_in_place(directory: &OwnedFd, temporary: &str, name: &[u8]) -> io::Result<()> {
+fn rename_into_place(directory: &OwnedFd, temporary: &str, name: &[u8]) -> io::Result<()> {
     renameat(directory, temporary, directory, OsStr::from_bytes(name)).map_err(|error| {
         let _ = unlinkat(directory, temporary, AtFlags::empty());
         error.into()

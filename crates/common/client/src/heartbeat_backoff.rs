@@ -5,8 +5,8 @@ use icefield_api::HeartbeatReply;
 
 /// The timing of an agent's heartbeats while servers fail or are overloaded.
 ///
-/// In a small fleet an agent tries again at once, because its lease is short. In a large one the waits grow, and they are random,
-/// so that agents which lost their server together do not come back together.
+/// In a small fleet an agent retries immediately, because its lease is short. In a large one it backs off with jitter, so that agents which
+/// lost their server together do not reconnect together.
 #[derive(Debug, Clone, Default)]
 pub struct HeartbeatBackoff {
     /// The lease of the last response.
@@ -20,18 +20,18 @@ pub struct HeartbeatBackoff {
 }
 
 impl HeartbeatBackoff {
-    /// The shortest and the longest timeout of a response.
-    const ANSWER: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(8));
-    /// The longest pause, unless the fleet is known to be small.
-    const LONGEST: Duration = Duration::from_secs(15);
+    /// The shortest and the maximum timeout of a response.
+    const RESPONSE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(8));
+    /// The maximum backoff, unless the fleet is known to be small.
+    const MAX_BACKOFF: Duration = Duration::from_secs(15);
     /// The timeout while the lease is not known. It allows for a handshake and a registration that both have to queue.
-    const FIRST_ANSWER: Duration = Duration::from_secs(3);
-    /// The pause after the first failure.
-    const FIRST: Duration = Duration::from_millis(500);
+    const INITIAL_TIMEOUT: Duration = Duration::from_secs(3);
+    /// The backoff after the first failure.
+    const MIN_BACKOFF: Duration = Duration::from_millis(500);
 
-    /// Returns true if heartbeats that are `every` apart are those of a small fleet.
-    pub fn is_frequent(every: Duration) -> bool {
-        every <= Self::FIRST
+    /// Returns true if heartbeats that are `interval` apart are those of a small fleet.
+    pub fn is_frequent(interval: Duration) -> bool {
+        interval <= Self::MIN_BACKOFF
     }
 
     /// Notes a response.
@@ -39,23 +39,23 @@ impl HeartbeatBackoff {
         let lease = reply.fence.map_or(reply.lease, |fence| fence.min(reply.lease));
         *self = Self {
             lease: Some(lease.duration()),
-            is_small: Self::is_frequent(reply.every.duration()) || reply.fence.is_some(),
-            slack: lease.duration().saturating_sub(reply.every.duration()),
+            is_small: Self::is_frequent(reply.interval.duration()) || reply.fence.is_some(),
+            slack: lease.duration().saturating_sub(reply.interval.duration()),
             busy: 0,
         };
     }
 
     /// Returns the timeout of the next heartbeat: a quarter of the lease, so that every server can be tried before that expires.
     /// In a large fleet it grows with each failure, because then the servers are more likely slow than gone.
-    pub fn patience(&self) -> Duration {
-        let first = self.lease.map_or(Self::FIRST_ANSWER, |lease| lease / 4);
-        (first * if self.is_small { 1 } else { self.busy + 1 }).clamp(Self::ANSWER.0, Self::ANSWER.1)
+    pub fn timeout(&self) -> Duration {
+        let first = self.lease.map_or(Self::INITIAL_TIMEOUT, |lease| lease / 4);
+        (first * if self.is_small { 1 } else { self.busy + 1 }).clamp(Self::RESPONSE_TIMEOUT.0, Self::RESPONSE_TIMEOUT.1)
     }
 
-    /// Returns true if the agent should leave its server after the timeout of the present attempt. If the lease has time for it,
-    /// each server gets two attempts: in a storm all servers are slow, and new connections only add to their load.
-    pub fn leaves_silent_server(&self) -> bool {
-        self.slack < Self::ANSWER.1 * 5 / 2 || self.busy % 2 == 1
+    /// Returns true if the agent should fail over after the current attempt times out. If the lease allows it, each server gets two
+    /// attempts: under overload all servers are slow, and new connections only add load.
+    pub fn should_fail_over(&self) -> bool {
+        self.slack < Self::RESPONSE_TIMEOUT.1 * 5 / 2 || self.busy % 2 == 1
     }
 
     /// Returns the time from the start of a failed attempt to the next one. `is_busy` is false if no server listens at all, because
@@ -64,26 +64,26 @@ impl HeartbeatBackoff {
         self.busy = if is_busy { (self.busy + 1).min(16) } else { 0 };
         let longest = match self.lease {
             Some(lease) if self.is_small => lease / 4,
-            _ => Self::LONGEST,
+            _ => Self::MAX_BACKOFF,
         };
-        let first = Self::FIRST.max(self.lease.unwrap_or_default() / 8);
+        let first = Self::MIN_BACKOFF.max(self.lease.unwrap_or_default() / 8);
         jitter((first * (1 << self.busy.saturating_sub(1))).min(longest))
     }
 
-    /// Returns the random time by which a new agent puts off its first sample, if heartbeats are `every` apart. It is zero in a small
+    /// Returns the random time by which a new agent puts off its first sample, if heartbeats are `interval` apart. It is zero in a small
     /// fleet, and up to two minutes in the largest. After a power cut, the servers then get to the registrations first.
-    pub fn sample_delay(every: Duration) -> Duration {
-        up_to(every.saturating_sub(Self::FIRST) * 4)
+    pub fn sample_delay(interval: Duration) -> Duration {
+        up_to(interval.saturating_sub(Self::MIN_BACKOFF) * 4)
     }
 
     /// Does the same for the report that its certificate and its bundle are still the current ones: up to ten minutes.
-    pub fn certificate_delay(every: Duration) -> Duration {
-        Self::sample_delay(every) * 5
+    pub fn certificate_delay(interval: Duration) -> Duration {
+        Self::sample_delay(interval) * 5
     }
 
-    /// Returns the time for which a request for a plan or for endpoints should wait at least: up to five minutes.
-    pub fn long_poll(every: Duration) -> Duration {
-        jitter((every * 15).min(Duration::from_secs(300)))
+    /// Returns the minimum long-poll time for node configs and endpoints: up to five minutes.
+    pub fn long_poll(interval: Duration) -> Duration {
+        jitter((interval * 15).min(Duration::from_secs(300)))
     }
 }
 
@@ -105,12 +105,12 @@ mod tests {
 
     use super::*;
 
-    /// Returns the pace after a response with these times, in milliseconds.
-    fn answered(every: u64, lease: u64) -> HeartbeatBackoff {
-        let mut pace = HeartbeatBackoff::default();
-        pace.answered(&HeartbeatReply {
+    /// Returns the backoff after a response with these times, in milliseconds.
+    fn answered(interval: u64, lease: u64) -> HeartbeatBackoff {
+        let mut backoff = HeartbeatBackoff::default();
+        backoff.answered(&HeartbeatReply {
             generation: GenerationNumber::NONE,
-            every: Millis::new(every),
+            interval: Millis::new(interval),
             lease: Millis::new(lease),
             fence: None,
             unknown: false,
@@ -121,17 +121,17 @@ mod tests {
             time: None,
             leader: None,
         });
-        pace
+        backoff
     }
 
-    /// Returns the longest time from a due heartbeat until the agent asks another server, and the attempts until then.
-    fn until_it_leaves(mut pace: HeartbeatBackoff) -> (Duration, u32) {
+    /// Returns the maximum time from a due heartbeat until the agent asks another server, and the attempts until then.
+    fn until_it_leaves(mut backoff: HeartbeatBackoff) -> (Duration, u32) {
         let mut spent = Duration::ZERO;
         let mut attempts = 0;
         loop {
-            let patience = pace.patience();
-            let leaves = pace.leaves_silent_server();
-            spent += patience.max(pace.failed(true));
+            let time_limit = backoff.timeout();
+            let leaves = backoff.should_fail_over();
+            spent += time_limit.max(backoff.failed(true));
             attempts += 1;
             if leaves {
                 return (spent, attempts);
@@ -140,12 +140,12 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_server_is_left_while_the_lease_lasts() {
-        for (every, lease, attempts) in [(500, 2_000, 1), (10_000, 21_000, 1), (20_000, 41_000, 2), (30_000, 61_000, 2)]
+    fn failover_happens_before_the_lease_expires() {
+        for (interval, lease, attempts) in [(500, 2_000, 1), (10_000, 21_000, 1), (20_000, 41_000, 2), (30_000, 61_000, 2)]
         {
             for _ in 0..100 {
-                let (spent, made) = until_it_leaves(answered(every, lease));
-                assert!(spent < Duration::from_millis(lease - every), "{spent:?} of {lease} ms");
+                let (spent, made) = until_it_leaves(answered(interval, lease));
+                assert!(spent < Duration::from_millis(lease - interval), "{spent:?} of {lease} ms");
                 assert_eq!(made, attempts);
             }
         }
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn only_a_large_fleet_puts_off_its_first_requests() {
-        let longest = |delay: fn(Duration) -> Duration, every| (0..100).map(|_| delay(every)).max().unwrap().as_secs();
+        let longest = |delay: fn(Duration) -> Duration, interval| (0..100).map(|_| delay(interval)).max().unwrap().as_secs();
         assert_eq!(longest(HeartbeatBackoff::certificate_delay, Duration::from_millis(500)), 0);
         assert!((60..120).contains(&longest(HeartbeatBackoff::sample_delay, Duration::from_secs(30))));
         assert!((150..=300).contains(&longest(HeartbeatBackoff::long_poll, Duration::from_secs(30))));

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use icefield_pki::rustls::ClientConfig;
-use icefield_pki::{LocalToken, untrusting_config};
+use icefield_pki::{LocalToken, no_roots_config};
 use parking_lot::RwLock;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::redirect::Policy;
 
-/// An HTTP client whose certificate and trusted CAs can be replaced. Requests that are under way finish with the old ones.
+/// An HTTP client whose certificate and trusted CAs can be replaced. Requests in progress finish with the old ones.
 #[derive(Clone)]
 pub struct Http {
     options: HttpOptions,
@@ -26,7 +26,7 @@ pub struct HttpOptions {
     pub connect: Duration,
     /// The time for which an idle connection is kept.
     pub idle: Duration,
-    /// True if each request has its own connection (HTTP/1.1), so that large bodies do not hold up other requests.
+    /// True if each request has its own connection (HTTP/1.1), so that large bodies do not block other requests.
     pub separate_connections: bool,
     /// True if requests follow redirects, as public caches require. It must be false where the other end could be
     /// hostile, because a redirect decides which host this machine contacts.
@@ -56,7 +56,7 @@ impl Http {
     /// Creates a client for a cluster on this machine without TLS. Every request carries the cluster's token.
     pub fn local(options: HttpOptions, token: &LocalToken) -> Self {
         let mut bearer =
-            HeaderValue::try_from(format!("Bearer {}", token.reveal())).expect("it is of letters and digits");
+            HeaderValue::try_from(format!("Bearer {}", token.reveal())).expect("a token is a valid header value");
         bearer.set_sensitive(true);
         let client = builder(options, None)
             .default_headers(HeaderMap::from_iter([(AUTHORIZATION, bearer)]))
@@ -93,12 +93,12 @@ impl fmt::Debug for Http {
     }
 }
 
-/// The time after which a silent connection is probed, and the timeout of the probe. Heartbeats come more often, so agents
-/// need no probes while they are answered.
+/// The idle time after which a connection is pinged, and the ping's timeout. Heartbeats are more frequent, so healthy agents never need
+/// pings.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(21), Duration::from_secs(5));
 
 /// The reason why creating a client cannot fail.
-const BUILT: &str = "a client with a TLS configuration of ours needs nothing that could be missing";
+const BUILT: &str = "building a client with a preconfigured TLS backend cannot fail";
 
 fn build(options: HttpOptions, tls: Option<ClientConfig>) -> reqwest::Client {
     // A client with a certificate or trusted CAs must never fall back to plain HTTP, even if it is given such a URL.
@@ -107,7 +107,7 @@ fn build(options: HttpOptions, tls: Option<ClientConfig>) -> reqwest::Client {
 }
 
 fn builder(options: HttpOptions, tls: Option<ClientConfig>) -> reqwest::ClientBuilder {
-    let mut tls = tls.unwrap_or_else(untrusting_config);
+    let mut tls = tls.unwrap_or_else(no_roots_config);
     if options.separate_connections {
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     }
@@ -119,7 +119,7 @@ fn builder(options: HttpOptions, tls: Option<ClientConfig>) -> reqwest::ClientBu
         .connect_timeout(options.connect)
         .pool_idle_timeout(options.idle)
         .http2_adaptive_window(true)
-        // Without this, requests would still be sent over a connection whose other end is cut off.
+        // Without this, requests would still be sent over a half-open connection.
         .http2_keep_alive_interval(KEEP_ALIVE.0)
         .http2_keep_alive_timeout(KEEP_ALIVE.1)
         .no_proxy()

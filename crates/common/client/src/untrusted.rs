@@ -7,9 +7,8 @@ use tokio::task::JoinSet;
 
 /// Sends a request to a party that may be hostile, such as a node or a team's log sink.
 ///
-/// The connection is served by a thread that does nothing else. HTTP lets a server send things without end that are no
-/// answer, such as `100 Continue`, and the library parses megabytes of them before it lets another task run. On the
-/// caller's thread, that would hold up Raft's messages or an agent's heartbeats.
+/// The connection runs on a dedicated thread. HTTP lets a server send endless informational responses such as `100 Continue`, and the
+/// library parses megabytes of them without yielding. On the caller's thread, that would stall Raft messages or an agent's heartbeats.
 ///
 /// Dropping the future ends the request. Do not use the request's client in any other way, because it reuses connections.
 ///
@@ -51,14 +50,14 @@ mod tests {
     use crate::{Http, HttpOptions};
 
     #[tokio::test]
-    async fn endless_provisional_answers_cost_the_callers_thread_nothing() {
+    async fn endless_1xx_responses_do_not_block_the_caller() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let server = thread::spawn(move || {
             let (mut connection, _) = listener.accept().unwrap();
             assert!(connection.read(&mut [0; 1024]).unwrap() > 0);
-            let answers = b"HTTP/1.1 100 Continue\r\n\r\n".repeat(1_000);
-            while connection.write_all(&answers).is_ok() {
+            let responses = b"HTTP/1.1 100 Continue\r\n\r\n".repeat(1_000);
+            while connection.write_all(&responses).is_ok() {
                 thread::sleep(Duration::from_millis(5));
             }
         });

@@ -3,11 +3,12 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::OnceLock;
-use std::time::{SystemTime, UNIX_EPOCH};
-
+use std::time::SystemTime;
+use std::time::UNIX_EPOCH;
 use icefield_spec::Timestamp;
-
 use crate::CommandError;
+
+
 
 /// Returns the directory for this user's state that belongs to no project: `$ICEFIELD_HOME`, else `$XDG_STATE_HOME/icefield`, else
 /// `~/.local/state/icefield`.
@@ -50,14 +51,14 @@ pub fn now() -> Timestamp {
 
 /// Creates the runtime of a command: one thread is enough for a client.
 pub fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
-    // An agent measures its node every ten seconds, which is just when an unused thread would end by default.
+    // An agent samples its node every ten seconds, which is exactly when an idle thread would exit by default.
     let keep_alive = std::time::Duration::from_secs(15);
     let runtime = tokio::runtime::Builder::new_current_thread().thread_keep_alive(keep_alive).enable_all().build();
-    runtime.map_err(|error| CommandError::caused_by("cannot start", &error))
+    runtime.map_err(|error| CommandError::caused_by("cannot start the async runtime", &error))
 }
 
-/// Returns the file with the CAs that this machine trusts for public servers. Nix looks for it in the same places.
-pub fn authorities_file() -> PathBuf {
+/// Returns the path of the system CA bundle. Nix searches the same locations.
+pub fn ca_bundle_path() -> PathBuf {
     let found = variable("NIX_SSL_CERT_FILE").or_else(|| variable("SSL_CERT_FILE"));
     found.map_or_else(|| "/etc/ssl/certs/ca-certificates.crt".into(), PathBuf::from)
 }

@@ -1,10 +1,10 @@
 use std::error::Error;
 use std::fmt::Write as _;
-
 use icefield_api::ErrorCode;
 use icefield_client::ClientError;
-
 use crate::paint::style;
+
+
 
 /// The error of a command: what happened, its causes, and what to do next. All other errors are converted to it.
 #[derive(Debug)]
@@ -25,12 +25,12 @@ impl CommandError {
         Self { message: message.into(), causes: Vec::new(), hints: Vec::new(), code: 1 }
     }
 
-    /// Creates an error that prints nothing, because everything has been said.
+    /// Creates an error that prints nothing, for failures that were already reported.
     pub fn silent() -> Self {
         Self::new("")
     }
 
-    /// Creates an error with a message, and adds `cause` with everything that led to it.
+    /// Creates an error with a message and the source chain of `cause`.
     pub fn caused_by(message: impl Into<String>, cause: &dyn Error) -> Self {
         let mut error = Self::new(message);
         let mut next = Some(cause);
@@ -76,7 +76,7 @@ impl CommandError {
         self.code
     }
 
-    /// Returns the error as text for people; empty if everything has been said.
+    /// Formats the error for display; empty if it was already reported.
     pub fn text(&self) -> String {
         if self.message.is_empty() {
             return String::new();
@@ -97,21 +97,21 @@ impl CommandError {
 impl From<ClientError> for CommandError {
     fn from(error: ClientError) -> Self {
         match &error {
-            ClientError::Refused(body) => {
+            ClientError::Rejected(body) => {
                 let mut refused = Self::new(body.message.clone());
                 refused.causes.clone_from(&body.details);
                 match body.code {
-                    ErrorCode::Unplaced => refused.hint("--allow-unplaced goes on without them"),
+                    ErrorCode::Unplaced => refused.hint("use --allow-unplaced to continue without them"),
                     ErrorCode::Unauthenticated => refused
                         .hint("log in with `icefield login URL` or `icefield login --sso`, or set ICEFIELD_TOKEN"),
                     ErrorCode::Forbidden => {
-                        refused.hint("ask an admin of the cluster for it, or for a token with that role")
+                        refused.hint("ask a cluster admin to do it, or for a token with the required role")
                     }
                     ErrorCode::PlanOutdated => {
-                        refused.hint("`icefield plan` shows what would happen now; `icefield history` what was applied")
+                        refused.hint("run `icefield plan` for a new plan, or `icefield cluster history` to see what was applied")
                     }
                     ErrorCode::Unavailable => {
-                        refused.hint("try again in a moment; with --stale, commands that read need no leader")
+                        refused.hint("retry in a moment; with --stale, read-only commands work without a leader")
                     }
                     _ => refused,
                 }
@@ -120,9 +120,9 @@ impl From<ClientError> for CommandError {
                 Self::new(error.to_string()).cause(icefield_pki::explain(source).unwrap_or_default())
             }
             ClientError::Unreachable { source, .. } => Self::caused_by(error.to_string(), source)
-                .hint("is the cluster running? `icefield dev` starts one, --server names another"),
-            ClientError::Unwritable(_) => Self::new(error.to_string()),
-            ClientError::Foreign { .. } => {
+                .hint("is the cluster running? Start one with `icefield dev`, or select another with --server"),
+            ClientError::Serialize(_) => Self::new(error.to_string()),
+            ClientError::InvalidResponse { .. } => {
                 Self::new(error.to_string()).hint("is that the address of an Icefield server?")
             }
         }

@@ -2,7 +2,7 @@
 
 /// The exit code if a rollout has failed.
 pub const FAILED: u8 = 3;
-/// The exit code if not everything is as declared yet, and the cluster goes on.
+/// The exit code if the rollout is still in progress.
 pub const UNFINISHED: u8 = 4;
-/// The exit code after Ctrl-C: shells use the same for a program that SIGINT ended.
+/// The exit code after Ctrl-C, following the shell convention for SIGINT.
 pub const INTERRUPTED: u8 = 130;

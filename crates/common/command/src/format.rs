@@ -26,12 +26,12 @@ pub fn time(time: Timestamp, format: &str) -> String {
     stamp.to_zoned(TimeZone::system()).strftime(format).to_string()
 }
 
-/// Returns the first lines, and the number of those left out.
+/// Returns the first lines, and the number of those omitted.
 pub fn shortened(mut lines: Vec<String>) -> Vec<String> {
-    const SHOWN: usize = 12;
-    if lines.len() > SHOWN {
-        let more = lines.len() - SHOWN;
-        lines.truncate(SHOWN);
+    const MAX_SHOWN: usize = 12;
+    if lines.len() > MAX_SHOWN {
+        let more = lines.len() - MAX_SHOWN;
+        lines.truncate(MAX_SHOWN);
         lines.push(format!("… and {more} more services"));
     }
     lines

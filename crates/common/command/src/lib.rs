@@ -9,7 +9,7 @@ mod error;
 pub mod exit_code;
 pub mod format;
 pub mod local_secret;
-pub mod own_files;
+pub mod private_files;
 pub mod paint;
 mod reporter;
 pub mod rollout;

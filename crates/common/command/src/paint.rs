@@ -1,14 +1,17 @@
-//! Colours, and text that cannot control a terminal.
+//! Colours, and protection against terminal escape injection.
 //!
-//! Names, messages and files come from nodes, services, servers and strangers. An escape sequence in one of them could rewrite
-//! the screen, or type commands. For this reason the colour codes of this program carry a mark that nobody can guess. On
-//! output, `safe_for_terminal` replaces every other control character with a symbol for it.
+//! Names, messages and files come from untrusted sources. An escape sequence in one of them could rewrite the screen or inject input. Our
+//! own colour codes therefore carry an unguessable marker. On output, `safe_for_terminal` replaces every other control character with a
+//! visible symbol.
 
-use std::fmt::{self, Display};
-use std::hash::{BuildHasher as _, RandomState};
+use std::fmt;
+use std::fmt::Display;
+use std::hash::BuildHasher as _;
+use std::hash::RandomState;
 use std::sync::LazyLock;
+use console::Color;
+use console::Style;
 
-use console::{Color, Style};
 
 /// The mark at the end of this process's colour codes: random parameters, which are removed before a terminal sees them.
 static MARK: LazyLock<String> = LazyLock::new(|| {
@@ -18,7 +21,7 @@ static MARK: LazyLock<String> = LazyLock::new(|| {
 
 const ESCAPE: char = '\u{1b}';
 
-/// A value as text with a style, which is left out if the output has no colours.
+/// A value as text with a style, which is omitted if the output has no colours.
 #[derive(Debug, Clone)]
 pub struct Painted {
     text: String,
@@ -35,7 +38,7 @@ impl Painted {
         Self { text: self.text, style: change(self.style) }
     }
 
-    /// Applies the style if standard error has colours, rather than standard output.
+    /// Applies the style if stderr has colours, rather than stdout.
     pub fn for_stderr(self) -> Self {
         self.with(Style::for_stderr)
     }
@@ -102,8 +105,8 @@ pub fn mark_colours(text: &str) -> String {
     rewritten(text, marked)
 }
 
-/// Returns text that is safe to show on a terminal: it keeps the colours of this program, line ends and tabs, and shows all
-/// other control characters as symbols.
+/// Returns text that is safe to show on a terminal: it keeps the colours of this program, newlines and tabs, and shows all other control
+/// characters as symbols.
 pub fn safe_for_terminal(text: &str) -> String {
     rewritten(text, |code| Some(format!("{}m", code.strip_suffix(MARK.as_str())?)))
 }
@@ -111,11 +114,11 @@ pub fn safe_for_terminal(text: &str) -> String {
 /// Returns a line of another program's output that is safe to show on a terminal. It keeps any colours.
 pub fn safe_program_line(line: &str) -> String {
     let shown = rewritten(line, |code| Some(code.to_owned()));
-    // The colours must not go on in the next line.
+    // Colours must not bleed into the next line.
     if shown.contains(ESCAPE) { shown + "\u{1b}[0m" } else { shown }
 }
 
-/// Returns text from others as one line, so that it cannot look like further lines of this program.
+/// Collapses untrusted text to one line, so that it cannot spoof further output.
 pub fn one_line(text: String) -> String {
     if text.contains('\n') { text.replace('\n', "␊") } else { text }
 }
@@ -154,7 +157,7 @@ fn colour_code(text: &str) -> Option<&str> {
     numbers[end..].starts_with('m').then(|| &text[..end + 2])
 }
 
-/// Returns true for all control characters except line ends and tabs, and for those that change the direction of text.
+/// Returns true for all control characters except newlines and tabs, and for those that change the direction of text.
 fn controls_terminal(letter: char) -> bool {
     (letter.is_control() && !matches!(letter, '\n' | '\t'))
         || matches!(letter, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -222,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn marked_colours_take_no_room() {
+    fn marked_colours_have_zero_width() {
         assert_eq!(console::measure_text_width(&red("four")), 4);
         let cut = console::truncate_str(&red("a long text"), 4, "…").into_owned();
         assert_eq!(safe_for_terminal(&cut), "\u{1b}[31ma l…\u{1b}[0m");

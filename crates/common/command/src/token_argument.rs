@@ -1,6 +1,6 @@
 //! Tokens on the command line: the token itself, or `@` and the name of a file that holds it.
 
-use crate::{CommandError};
+use crate::CommandError;
 
 /// Returns the token, or the content of the file if an `@` and its name are given.
 pub fn token_or_file(text: &str) -> Result<String, CommandError> {

@@ -14,14 +14,14 @@ use crate::exchange::exchange;
 use crate::handshake::{Secured, Security, secure};
 use crate::limits::SlotLimits;
 use crate::pool::Pool;
-use crate::turns::HandshakeLimiter;
+use crate::handshake_limiter::HandshakeLimiter;
 use crate::{ConnectionSlot, Host, Limits, NewClient};
 
-/// The pause after a connection could not be accepted.
+/// The delay after a connection could not be accepted.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The number of connections that the kernel completes before they are accepted; at most `net.core.somaxconn`. Beyond it the
-/// kernel stays silent, so that a stalled agent looks like a dead machine, and a busy server's clients time out.
+/// The listen backlog; capped by `net.core.somaxconn`. Beyond it the kernel drops SYNs, so a stalled agent looks like a dead machine, and a
+/// busy server's clients time out.
 const BACKLOG: i32 = 4_096;
 
 /// The data that all connections of a listener share.
@@ -29,7 +29,7 @@ struct Listening<H> {
     security: Security,
     limits: Limits,
     host: Arc<H>,
-    turns: HandshakeLimiter,
+    handshakes: HandshakeLimiter,
     /// The listener's own runtime.
     runtime: Handle,
 }
@@ -45,12 +45,12 @@ pub async fn serve<H: Host>(
 ) {
     // Tokio listens with a backlog of 128. A second call changes it.
     if let Err(error) = rustix::net::listen(&listener, BACKLOG) {
-        tracing::debug!(%error, "the listener keeps its backlog");
+        tracing::debug!(%error, "cannot raise the listen backlog");
     }
-    let (ending, ends) = watch::channel(false);
+    let (ending, shutdown) = watch::channel(false);
     let pool = Pool::new(SlotLimits::new(limits.connections, matches!(security, Security::Plain)));
     let listening =
-        Arc::new(Listening { security, limits, host, turns: HandshakeLimiter::new(), runtime: Handle::current() });
+        Arc::new(Listening { security, limits, host, handshakes: HandshakeLimiter::new(), runtime: Handle::current() });
     let mut connections = JoinSet::new();
     let mut end = std::pin::pin!(end);
     loop {
@@ -58,10 +58,12 @@ pub async fn serve<H: Host>(
             accepted = listener.accept() => match accepted {
                 Ok((stream, from)) => {
                     let slot = pool.admit(from.ip());
-                    let (own, shared, ends) = (Arc::clone(&slot), Arc::clone(&listening), ends.clone());
-                    slot.serve_by(match listening.host.crowd_runtime(from.ip()) {
-                        Some(runtime) => connections.spawn_on(of_crowd(stream, from.ip(), own, shared, ends), runtime),
-                        None => connections.spawn(connection(stream, from.ip(), own, shared, ends)),
+                    let own = Arc::clone(&slot);
+                    let shared = Arc::clone(&listening);
+                    let shutdown = shutdown.clone();
+                    slot.serve_by(match listening.host.bulk_runtime(from.ip()) {
+                        Some(runtime) => connections.spawn_on(bulk_connection(stream, from.ip(), own, shared, shutdown), runtime),
+                        None => connections.spawn(connection(stream, from.ip(), own, shared, shutdown)),
                     });
                 }
                 Err(error) => recover(&error, &pool).await,
@@ -79,19 +81,19 @@ pub async fn serve<H: Host>(
     while connections.join_next().await.is_some() {}
 }
 
-/// Serves a connection on the runtime that polls this future, once its handshake has its turn.
-async fn of_crowd<H: Host>(
+/// Serves a connection on the runtime that polls this future, once the handshake limiter admits it.
+async fn bulk_connection<H: Host>(
     stream: TcpStream,
     address: IpAddr,
     slot: Arc<ConnectionSlot>,
     listening: Arc<Listening<H>>,
-    ends: watch::Receiver<bool>,
+    shutdown: watch::Receiver<bool>,
 ) {
-    if listening.turns.wait().await
+    if listening.handshakes.wait().await
         // The socket must leave the listener's runtime, which would otherwise be woken for each packet.
         && let Ok(stream) = stream.into_std().and_then(TcpStream::from_std)
     {
-        connection(stream, address, slot, listening, ends).await;
+        connection(stream, address, slot, listening, shutdown).await;
     }
 }
 
@@ -100,10 +102,10 @@ async fn connection<H: Host>(
     address: IpAddr,
     slot: Arc<ConnectionSlot>,
     listening: Arc<Listening<H>>,
-    mut ends: watch::Receiver<bool>,
+    mut shutdown: watch::Receiver<bool>,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "a connection may be slow");
+        tracing::debug!(%error, "cannot set TCP_NODELAY");
     }
     let Listening { security, limits, host, .. } = &*listening;
     let until = Instant::now() + limits.authentication_timeout;
@@ -111,39 +113,39 @@ async fn connection<H: Host>(
     // room for all kinds.
     if matches!(security, Security::Plain) {
         let Some(service) = host.accept(NewClient { address, chain: None, slot: Arc::clone(&slot) }) else { return };
-        return Box::pin(exchange(stream, false, service, limits, slot, until, ends)).await;
+        return Box::pin(exchange(stream, false, service, limits, slot, until, shutdown)).await;
     }
     let secured = tokio::select! {
         secured = tokio::time::timeout_at(until, Box::pin(secure(stream, security, limits.http2.is_some()))) => secured,
-        () = ended(&mut ends) => return,
+        () = ended(&mut shutdown) => return,
     };
     let Ok(Some(Secured { mut stream, chain, http2 })) = secured else { return };
     let Some(service) = host.accept(NewClient { address, chain, slot: Arc::clone(&slot) }) else { return };
-    if Handle::current().id() == listening.runtime.id() || host.crowd_runtime(address).is_some() {
-        return Box::pin(exchange(stream, http2, service, limits, slot, until, ends)).await;
+    if Handle::current().id() == listening.runtime.id() || host.bulk_runtime(address).is_some() {
+        return Box::pin(exchange(stream, http2, service, limits, slot, until, shutdown)).await;
     }
-    // The handshake has shown that the client is not one of the crowd. Dropping the set ends the connection.
+    // The handshake showed that the client does not belong on the bulk runtime. Dropping the set closes the connection.
     let runtime = listening.runtime.clone();
     let mut moved = JoinSet::new();
     let serve = Box::pin(async move {
         if register_here(stream.get_mut().0).is_ok() {
-            exchange(stream, http2, service, &listening.limits, slot, until, ends).await;
+            exchange(stream, http2, service, &listening.limits, slot, until, shutdown).await;
         }
     });
     moved.spawn_on(serve, &runtime);
     moved.join_next().await;
 }
 
-/// Has the present runtime watch a socket, in place of the one that has so far.
+/// Moves a socket's registration to the current runtime.
 fn register_here(socket: &mut TcpStream) -> io::Result<()> {
     *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
     Ok(())
 }
 
 /// Completes when the listener ends.
-pub(crate) async fn ended(ends: &mut watch::Receiver<bool>) {
+pub(crate) async fn ended(shutdown: &mut watch::Receiver<bool>) {
     // A dropped sender means that the listener has ended, too.
-    drop(ends.wait_for(|ends| *ends).await);
+    drop(shutdown.wait_for(|shutdown| *shutdown).await);
 }
 
 /// Frees resources after a connection could not be accepted. If the process has run out of file descriptors, the next
@@ -154,6 +156,6 @@ async fn recover(error: &io::Error, pool: &Pool) {
         return;
     }
     let closed = pool.close_one();
-    tracing::warn!(%error, closed, "no connection can be accepted; the limit of open files may be too low");
+    tracing::warn!(%error, closed, "cannot accept connections; the open file limit may be too low");
     tokio::time::sleep(if closed { Duration::from_millis(1) } else { RETRY_DELAY }).await;
 }

@@ -14,10 +14,10 @@ use crate::accept::ended;
 use crate::write_timeout::WriteTimeout;
 use crate::{ConnectionSlot, HttpService, Limits};
 
-/// The time that an unauthenticated client has to finish its open requests after its time for proving its identity is over.
-const CLOSING_TIME: Duration = Duration::from_secs(5);
+/// The grace period for an unauthenticated client's open requests after the authentication timeout.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Answers the requests of a connection, whose client must prove its identity by the time `until`.
+/// Serves the requests of a connection, whose client must authenticate by `until`.
 pub(crate) async fn exchange<S, B>(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     http2: bool,
@@ -25,7 +25,7 @@ pub(crate) async fn exchange<S, B>(
     limits: &Limits,
     slot: Arc<ConnectionSlot>,
     until: Instant,
-    mut ends: watch::Receiver<bool>,
+    mut shutdown: watch::Receiver<bool>,
 ) where
     S: HttpService<B>,
     B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
@@ -44,10 +44,10 @@ pub(crate) async fn exchange<S, B>(
                         authentication = None;
                         if !slot.is_authenticated() {
                             connection.as_mut().graceful_shutdown();
-                            break timeout(CLOSING_TIME, connection).await.unwrap_or(Ok(()));
+                            break timeout(SHUTDOWN_TIMEOUT, connection).await.unwrap_or(Ok(()));
                         }
                     }
-                    () = ended(&mut ends) => {
+                    () = ended(&mut shutdown) => {
                         connection.as_mut().graceful_shutdown();
                         break connection.await;
                     }
@@ -85,7 +85,7 @@ pub(crate) async fn exchange<S, B>(
         }
     };
     if let Err(error) = served {
-        tracing::debug!(%error, "a connection ended early");
+        tracing::debug!(%error, "connection closed early");
     }
 }
 

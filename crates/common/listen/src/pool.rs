@@ -7,7 +7,7 @@ use tokio::task::AbortHandle;
 use crate::connection_groups::ConnectionGroups;
 use crate::limits::SlotLimits;
 
-/// The number of connections that each authenticated client keeps in any case when all slots for such clients are taken.
+/// The number of connections that each authenticated client is guaranteed to keep when the pool is full.
 const FAIR_SHARE: usize = 32;
 
 /// The pool of open connections.
@@ -22,11 +22,11 @@ pub(crate) struct Pool {
 struct Open {
     /// The number of the next connection.
     next: u64,
-    /// Connections whose clients have not proven their identity, by [`network`].
+    /// Connections whose clients have not authenticated, by [`network`].
     unauthenticated: ConnectionGroups<IpAddr, Weak<ConnectionSlot>>,
     /// Connections of authenticated clients, by the client's name.
     authenticated: ConnectionGroups<Arc<str>, Weak<ConnectionSlot>>,
-    /// The number of connections that are never closed for the sake of others.
+    /// The number of connections that are never evicted.
     trusted: usize,
 }
 
@@ -43,7 +43,7 @@ pub struct ConnectionSlot {
 /// The authenticated client that a connection belongs to.
 #[derive(Debug)]
 enum Owner {
-    /// A client whose connections are never closed for the sake of others.
+    /// A client whose connections are never evicted.
     Trusted,
     /// A client whose connections count together.
     Named(Arc<str>),
@@ -132,13 +132,12 @@ impl ConnectionSlot {
         let _ = self.task.set(task);
     }
 
-    /// True once the client has proven its identity.
+    /// True once the client has authenticated.
     pub fn is_authenticated(&self) -> bool {
         self.owner.get().is_some()
     }
 
-    /// Counts the connection for `owner` from now on, because its client has proven to be that. With `None`, the connection
-    /// is never closed for the sake of others; this is for servers of the cluster, for example.
+    /// Marks the connection as authenticated by `owner`. With `None`, it is never evicted; this is for the cluster's servers, for example.
     ///
     /// # Errors
     /// Fails if all slots for authenticated clients are taken, and no client has so many connections that it must lose one.
@@ -146,7 +145,7 @@ impl ConnectionSlot {
         self.claim(owner, self.pool.limits.authenticated)
     }
 
-    /// Does the same as [`Self::authenticate`] with a few more slots, so that people get in when machines have taken all others.
+    /// Like [`Self::authenticate`] with a few more slots, so that users get in when machines have taken all others.
     ///
     /// # Errors
     /// Fails if those slots are taken too.

@@ -1,4 +1,4 @@
-//! Tests how a listener treats clients with and without a proven identity, over real connections.
+//! Tests how a listener treats authenticated and unauthenticated clients, over real connections.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use icefield_listen::{Host, Http2, HttpService, Limits, NewClient, Security, serve};
 use icefield_pki::rustls::pki_types::ServerName;
-use icefield_pki::{Authority, Credential, ExpectedPeer, Identity, KeyPair, client_config};
+use icefield_pki::{CertificateAuthority, Credential, ExpectedPeer, Identity, KeyPair, client_config};
 use icefield_spec::Timestamp;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -30,9 +30,9 @@ const NEVER: Duration = Duration::from_secs(3_600);
 static SLOW_REQUEST: Notify = Notify::const_new();
 
 /// A host that accepts a request for `/known` as proof of identity, and answers `/slow` after a delay.
-struct Doorman;
+struct TestHost;
 
-impl Host for Doorman {
+impl Host for TestHost {
     type Body = Full<Bytes>;
 
     fn accept(&self, NewClient { chain, slot, .. }: NewClient) -> Option<impl HttpService<Self::Body> + use<>> {
@@ -47,11 +47,11 @@ impl Host for Doorman {
                     SLOW_REQUEST.notify_one();
                     tokio::time::sleep(Duration::from_millis(500)).await;
                 }
-                let mut answer = Response::new(Full::from("hello"));
+                let mut response = Response::new(Full::from("hello"));
                 if !is_admitted {
-                    *answer.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+                    *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
                 }
-                Ok::<_, Infallible>(answer)
+                Ok::<_, Infallible>(response)
             }
         }))
     }
@@ -80,7 +80,7 @@ impl Listening {
             http2: Some(http2),
         };
         let (end, ended) = oneshot::channel();
-        let served = tokio::spawn(serve(listener, security, limits, Arc::new(Doorman), async {
+        let served = tokio::spawn(serve(listener, security, limits, Arc::new(TestHost), async {
             drop(ended.await);
         }));
         Self { address, end, served }
@@ -91,19 +91,19 @@ impl Listening {
     }
 }
 
-/// Sends an HTTP/1.1 request. Returns the first line of the response, or an empty text if the connection is closed.
+/// Sends an HTTP/1.1 request. Returns the first line of the response, or an empty string if the connection is closed.
 async fn ask(stream: &mut TcpStream, path: &str) -> String {
     if stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n").as_bytes()).await.is_err() {
         return String::new();
     }
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"hello") {
+    let mut response = Vec::new();
+    while !response.ends_with(b"hello") {
         match stream.read_u8().await {
-            Ok(byte) => answer.push(byte),
+            Ok(byte) => response.push(byte),
             Err(_) => break,
         }
     }
-    String::from_utf8(answer).unwrap().lines().next().unwrap_or_default().to_owned()
+    String::from_utf8(response).unwrap().lines().next().unwrap_or_default().to_owned()
 }
 
 /// Waits until the other side closes the connection.
@@ -122,7 +122,7 @@ async fn the_kernel_answers_hundreds_of_handshakes_for_a_stalled_process() {
 }
 
 #[tokio::test]
-async fn idle_strangers_keep_nobody_out_and_known_clients_stay() {
+async fn idle_unauthenticated_clients_lock_nobody_out() {
     // Two of the slots are reserved for unauthenticated clients.
     let listening = Listening::start(Security::Plain, 8, NEVER).await;
     let mut known = listening.connect().await;
@@ -133,7 +133,7 @@ async fn idle_strangers_keep_nobody_out_and_known_clients_stay() {
     }
     let mut newcomer = listening.connect().await;
     assert_eq!(ask(&mut newcomer, "/known").await, "HTTP/1.1 200 OK");
-    // The oldest has given way.
+    // The oldest was evicted.
     closed(idle.remove(0)).await;
     for stream in [&mut known, &mut newcomer] {
         assert_eq!(ask(stream, "/").await, "HTTP/1.1 200 OK", "it was proven");
@@ -141,7 +141,7 @@ async fn idle_strangers_keep_nobody_out_and_known_clients_stay() {
 }
 
 #[tokio::test]
-async fn only_strangers_are_closed_after_the_authentication_timeout() {
+async fn only_unauthenticated_connections_time_out() {
     let listening = Listening::start(Security::Plain, 8, AUTHENTICATION_TIMEOUT).await;
     let mut known = listening.connect().await;
     assert_eq!(ask(&mut known, "/known").await, "HTTP/1.1 200 OK");
@@ -160,14 +160,14 @@ async fn known_clients_are_bounded_too() {
     }
     assert_eq!(ask(&mut listening.connect().await, "/known").await, "HTTP/1.1 429 Too Many Requests");
     drop(known.pop());
-    let began = Instant::now();
+    let started = Instant::now();
     while ask(&mut listening.connect().await, "/known").await != "HTTP/1.1 200 OK" {
-        assert!(began.elapsed() < LONG, "the slot is not free again");
+        assert!(started.elapsed() < LONG, "the slot is not free again");
     }
 }
 
 #[tokio::test]
-async fn what_is_under_way_is_answered_at_the_end() {
+async fn in_flight_requests_complete_at_shutdown() {
     let Listening { address, end, served } = Listening::start(Security::Plain, 8, NEVER).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     assert_eq!(ask(&mut stream, "/known").await, "HTTP/1.1 200 OK");
@@ -180,10 +180,10 @@ async fn what_is_under_way_is_answered_at_the_end() {
 }
 
 #[tokio::test]
-async fn pings_prove_nothing_and_certificates_do() {
+async fn certificates_authenticate_a_connection_and_pings_do_not() {
     let now = Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH).unwrap().into();
     let name = |text| icefield_spec::Name::new(text).unwrap();
-    let authority = Authority::create(&name("shop"), now).unwrap();
+    let authority = CertificateAuthority::create(&name("shop"), now).unwrap();
     let issue = |identity| {
         let key = KeyPair::generate().unwrap();
         let chain = authority.issue(&key.request().unwrap(), &identity, Duration::from_secs(600), now).unwrap();
@@ -201,12 +201,12 @@ async fn pings_prove_nothing_and_certificates_do() {
         h2::client::handshake(stream).await.unwrap()
     };
     let node = issue(Identity::Node(name("n1")));
-    let began = Instant::now();
+    let started = Instant::now();
     let (_idle, stranger) = connect(None).await;
     let (requests, known) = connect(Some(&node)).await;
     let known = tokio::spawn(known);
     let _ = timeout(LONG, stranger).await.expect("a stranger stays for ever");
-    assert!(began.elapsed() > AUTHENTICATION_TIMEOUT / 2, "{:?}", began.elapsed());
+    assert!(started.elapsed() > AUTHENTICATION_TIMEOUT / 2, "{:?}", started.elapsed());
     tokio::time::sleep(AUTHENTICATION_TIMEOUT).await;
     assert!(!known.is_finished());
     let (answer, _) =

@@ -1,4 +1,4 @@
-//! Reads metrics in the text format of Prometheus and in OpenMetrics, piece by piece.
+//! A streaming parser for the Prometheus text format and OpenMetrics.
 //!
 //! The libraries for this keep a whole response in memory, and a service may send any amount. This reader keeps one line.
 
@@ -7,7 +7,7 @@ use std::borrow::Cow;
 /// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
-    /// A number that only rises, until its process restarts.
+    /// A value that only increases until its process restarts.
     Counter,
     /// Counts of observations in cumulative buckets.
     Histogram,
@@ -17,7 +17,7 @@ pub enum MetricKind {
     Gauge,
 }
 
-/// One line with a value.
+/// One sample line.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Reading<'a> {
     /// The whole name: `http_request_duration_seconds_bucket`.
@@ -44,49 +44,49 @@ impl Reading<'_> {
     }
 }
 
-/// The reason why a text is not read to its end.
+/// An error from parsing a scrape.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TextError {
     /// A line, counted from 1, is neither a comment nor a value.
-    #[error("line {0} is not in the format of Prometheus")]
+    #[error("line {0} is not valid Prometheus text format")]
     Malformed(usize),
     /// There are more series than this limit.
     #[error("there are more than {0} series")]
     TooManySeries(usize),
 }
 
-/// A reader of one text.
+/// A parser for one scrape.
 #[derive(Debug)]
 pub struct TextReader {
     /// The line that is not complete yet.
     line: Vec<u8>,
     lines: usize,
     series: usize,
-    most_series: usize,
+    max_series: usize,
     /// The last `# TYPE`. It applies to the lines that follow.
     family: (String, MetricKind),
 }
 
 impl TextReader {
-    /// The longest line, in bytes.
-    const LINE: usize = 16 << 10;
-    /// The most series that are read of one replica.
-    pub const SERIES_OF_REPLICA: usize = 20_000;
-    /// The most bytes that are read of one replica.
-    pub const BYTES_OF_REPLICA: usize = 4 << 20;
+    /// The maximum line length, in bytes.
+    const MAX_LINE_BYTES: usize = 16 << 10;
+    /// The maximum number of series that are read of one replica.
+    pub const MAX_REPLICA_SERIES: usize = 20_000;
+    /// The maximum number of bytes that are read of one replica.
+    pub const MAX_REPLICA_BYTES: usize = 4 << 20;
 
-    /// Creates a reader that refuses more than `most_series`.
-    pub const fn new(most_series: usize) -> Self {
-        Self { line: Vec::new(), lines: 0, series: 0, most_series, family: (String::new(), MetricKind::Gauge) }
+    /// Creates a reader that rejects more than `max_series`.
+    pub const fn new(max_series: usize) -> Self {
+        Self { line: Vec::new(), lines: 0, series: 0, max_series, family: (String::new(), MetricKind::Gauge) }
     }
 
-    /// Reads the next piece, and calls `visit` for each value in a line that is now complete.
+    /// Parses the next chunk, and calls `visit` for each completed sample line.
     ///
     /// # Errors
     /// The text is malformed, or has too many series.
-    pub fn feed(&mut self, piece: &[u8], visit: &mut impl FnMut(&Reading<'_>)) -> Result<(), TextError> {
-        for part in piece.split_inclusive(|byte| *byte == b'\n') {
-            if self.line.len() + part.len() > Self::LINE {
+    pub fn feed(&mut self, chunk: &[u8], visit: &mut impl FnMut(&Reading<'_>)) -> Result<(), TextError> {
+        for part in chunk.split_inclusive(|byte| *byte == b'\n') {
+            if self.line.len() + part.len() > Self::MAX_LINE_BYTES {
                 return Err(TextError::Malformed(self.lines + 1));
             }
             self.line.extend_from_slice(part);
@@ -97,7 +97,7 @@ impl TextReader {
         Ok(())
     }
 
-    /// Reads the last line, which need not have its end.
+    /// Parses the last line, which may lack its newline.
     ///
     /// # Errors
     /// The same as for [`Self::feed`].
@@ -118,8 +118,8 @@ impl TextReader {
             }
         } else if !line.is_empty() {
             self.series += 1;
-            if self.series > self.most_series {
-                return Err(TextError::TooManySeries(self.most_series));
+            if self.series > self.max_series {
+                return Err(TextError::TooManySeries(self.max_series));
             }
             visit(&reading(line, &self.family).ok_or(malformed)?);
         }
@@ -153,13 +153,13 @@ fn reading<'a>(line: &'a str, (family, kind): &'a (String, MetricKind)) -> Optio
     Some(Reading { name, family, kind, labels, value })
 }
 
-/// Splits off the name that a text begins with, and the spaces after it.
+/// Splits off the name that a string begins with, and the spaces after it.
 fn split_name(text: &str) -> Option<(&str, &str)> {
     let end = text.bytes().position(|byte| !byte.is_ascii_alphanumeric() && byte != b'_' && byte != b':')?;
     (end > 0).then(|| (&text[..end], text[end..].trim_start()))
 }
 
-/// Splits off the value in quotes that a text begins with.
+/// Splits off the value in quotes that a string begins with.
 fn split_quoted(text: &str) -> Option<(Cow<'_, str>, &str)> {
     let text = text.strip_prefix('"')?;
     let end = text.find(['"', '\\'])?;
@@ -184,13 +184,13 @@ mod tests {
     use super::*;
     use crate::exposition::write;
 
-    fn read(text: &[u8], piece: usize) -> Result<Vec<String>, TextError> {
+    fn read(text: &[u8], chunk: usize) -> Result<Vec<String>, TextError> {
         let mut reader = TextReader::new(100);
         let mut found = Vec::new();
         let mut visit = |one: &Reading<'_>| {
             found.push(format!("{:?} {}|{} {:?} {}", one.kind, one.family, one.suffix(), one.labels, one.value))
         };
-        text.chunks(piece).try_for_each(|piece| reader.feed(piece, &mut visit))?;
+        text.chunks(chunk).try_for_each(|chunk| reader.feed(chunk, &mut visit))?;
         reader.finish(&mut visit)?;
         Ok(found)
     }
@@ -203,8 +203,8 @@ mod tests {
             r#"Histogram b|_bucket [("le", "+Inf")] 20"#,
             "Gauge bc| [] -inf",
         ];
-        for piece in [1, 7, 1_000] {
-            assert_eq!(read(text, piece).unwrap(), expected);
+        for chunk in [1, 7, 1_000] {
+            assert_eq!(read(text, chunk).unwrap(), expected);
         }
     }
 
@@ -223,7 +223,8 @@ mod tests {
 
         #[test]
         fn any_label_that_is_written_is_read(label in "(.|[\"\\\\\n]){0,20}") {
-            let (mut text, written) = (String::new(), label.clone());
+            let mut text = String::new();
+            let written = label.clone();
             write(&mut text, Some("c"), move |out| out.gauge("a", "A.")?.add(&[("l", &written)], 2)).unwrap();
             prop_assert_eq!(read(text.as_bytes(), 9).unwrap(), [format!("Gauge a| {:?} 2", [("cluster", "c"), ("l", &label)])]);
         }

@@ -19,7 +19,7 @@ use crate::{CaCertificate, Chain, Fingerprint, Identity, KeyPair, PkiError, Sign
 /// `Debug` does not show the key; only serde and [`key`](Self::key) return it. Seal it before it is stored.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Record", into = "Record")]
-pub struct Authority {
+pub struct CertificateAuthority {
     certificate: CaCertificate,
     /// PEM text.
     key: String,
@@ -32,18 +32,18 @@ struct Record {
     key: String,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// The validity of a CA: ten years.
     pub const LIFETIME: Duration = Duration::from_secs(3652 * 24 * 3600);
-    /// The time by which a certificate starts before its issue, so that clocks may differ by that much. A hardware clock in local
-    /// time is up to 14 hours ahead. A machine that joined with it could not get an earlier certificate once the clock is corrected,
-    /// because certificates are revoked by their start.
+    /// The time by which certificates are backdated, to tolerate clock skew. A hardware clock in local time is up to 14 hours ahead. A
+    /// machine that joined with it could not get an earlier certificate once the clock is corrected, because certificates are revoked by
+    /// their start time.
     pub const BACKDATE: Duration = Duration::from_secs(24 * 3600);
 
     /// Creates a CA for `cluster`, valid for [`LIFETIME`](Self::LIFETIME) from `now`.
     ///
     /// # Errors
-    /// The system gives no random numbers, or `now` is outside the range of a certificate's times.
+    /// The system RNG failed, or `now` is outside the range of a certificate's times.
     pub fn create(cluster: &Name, now: Timestamp) -> Result<Self, PkiError> {
         let key = KeyPair::generate()?;
         let mut params = params(now, seconds(now)? + whole(Self::LIFETIME))?;
@@ -72,7 +72,7 @@ impl Authority {
     /// `identity`.
     ///
     /// # Errors
-    /// The request is refused, the CA is not valid at `now`, or the system gives no random numbers.
+    /// The request is rejected, the CA is not valid at `now`, or the system RNG failed.
     pub fn issue(
         &self,
         request: &SigningRequest,
@@ -97,7 +97,7 @@ impl Authority {
         let at = seconds(now)?;
         let [starts, ends] = self.certificate.validity;
         if at < starts || ends <= at {
-            return Err(PkiError::AuthorityExpired);
+            return Err(PkiError::CaExpired);
         }
         let mut params = params(now, at.saturating_add(whole(validity)).min(ends))?;
         (params.distinguished_name, params.subject_alt_names) = holder;
@@ -126,7 +126,7 @@ impl Authority {
     }
 }
 
-impl TryFrom<Record> for Authority {
+impl TryFrom<Record> for CertificateAuthority {
     type Error = PkiError;
 
     fn try_from(Record { certificate, key }: Record) -> Result<Self, PkiError> {
@@ -134,15 +134,15 @@ impl TryFrom<Record> for Authority {
     }
 }
 
-impl From<Authority> for Record {
-    fn from(Authority { certificate, key }: Authority) -> Self {
+impl From<CertificateAuthority> for Record {
+    fn from(CertificateAuthority { certificate, key }: CertificateAuthority) -> Self {
         Self { certificate, key }
     }
 }
 
-impl fmt::Debug for Authority {
+impl fmt::Debug for CertificateAuthority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Authority").field("fingerprint", &self.fingerprint()).finish_non_exhaustive()
+        f.debug_struct("CertificateAuthority").field("fingerprint", &self.fingerprint()).finish_non_exhaustive()
     }
 }
 
@@ -155,7 +155,7 @@ fn params(now: Timestamp, ends: i64) -> Result<CertificateParams, PkiError> {
     serial[0] = serial[0] & 0x7f | 0x40;
     let mut params = CertificateParams::default();
     params.serial_number = Some(SerialNumber::from_slice(&serial));
-    params.not_before = time(seconds(now)? - whole(Authority::BACKDATE))?;
+    params.not_before = time(seconds(now)? - whole(CertificateAuthority::BACKDATE))?;
     params.not_after = time(ends)?;
     Ok(params)
 }
@@ -177,7 +177,7 @@ fn unwritable(error: rcgen::Error) -> PkiError {
     PkiError::unwritable("a certificate", error)
 }
 
-/// Converts a time to seconds since 1970, up to the year 9000, so that sums stay within the range of a certificate's times.
+/// Converts a time to Unix seconds, up to the year 9000, so that sums stay within the range of a certificate's times.
 fn seconds(now: Timestamp) -> Result<i64, PkiError> {
     const LATEST: i64 = 221_845_392_000;
     i64::try_from(now.millis() / 1000).ok().filter(|at| *at <= LATEST).ok_or(PkiError::InvalidTime(now))

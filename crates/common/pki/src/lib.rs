@@ -1,6 +1,6 @@
-//! Identities in a cluster: certificates, TLS configurations and tokens.
+//! The cluster's PKI: certificates, mTLS configurations and tokens.
 //!
-//! A cluster has an [`Authority`]. It issues each server and each node a certificate that names its [`Identity`]. All
+//! A cluster has a [`CertificateAuthority`]. It issues each server and each node a certificate that names its [`Identity`]. All
 //! of them trust the [`Bundle`] of the cluster's CAs: one, or two while one replaces the other.
 //!
 //! | who | has | uses |
@@ -18,8 +18,8 @@
 //! depends on the process's default. Sessions are never resumed, so that the peer's identity is checked at every
 //! connection. When a handshake fails, [`explain`] returns the reason in plain words.
 //!
-//! A CA's signature is not enough to belong to a cluster: a [`PeerPolicy`] refuses machines that were removed
-//! ([`Revocations`]) and certificates for another key than a machine's own ([`KeyPin`]).
+//! A CA's signature is not enough to belong to a cluster: a [`PeerPolicy`] rejects machines that were removed ([`Revocations`]) and
+//! certificates for another key than a machine's own ([`KeyPin`]).
 //!
 //! Configurations do not change. After a renewal or a rotation, create new ones and use them for the next connection.
 //!
@@ -29,7 +29,7 @@
 //! use std::time::Duration;
 //!
 //! use icefield_pki::{
-//!     Authority, Bundle, Credential, ExpectedPeer, Identity, JoinToken, KeyPair, client_config, joining_config, server_config,
+//!     CertificateAuthority, Bundle, Credential, ExpectedPeer, Identity, JoinToken, KeyPair, client_config, joining_config, server_config,
 //! };
 //! use icefield_spec::{Name, Timestamp};
 //!
@@ -38,7 +38,7 @@
 //! let day = Duration::from_secs(24 * 3600);
 //!
 //! // The first server creates the CA and a certificate for itself, and listens.
-//! let authority = Authority::create(&Name::new("shop")?, now)?;
+//! let authority = CertificateAuthority::create(&Name::new("shop")?, now)?;
 //! let bundle = Bundle::from(&authority);
 //! let key = KeyPair::generate()?;
 //! let chain = authority.issue(&key.request()?, &Identity::Server(Name::new("s1")?), 90 * day, now)?;
@@ -47,7 +47,8 @@
 //!
 //! // An operator creates a token. The state stores its id and its hash.
 //! let token = JoinToken::generate(authority.fingerprint())?;
-//! let (id, hash) = (token.id(), token.hash());
+//! let id = token.id();
+//! let hash = token.hash();
 //!
 //! // With the token, a machine reaches the right cluster, and sends the token and a request.
 //! let token: JoinToken = token.reveal().parse()?;
@@ -67,7 +68,7 @@
 //! ```
 
 mod authority;
-mod authority_certificate;
+mod ca_certificate;
 mod bundle;
 mod chain;
 mod credential;
@@ -86,8 +87,8 @@ mod site;
 mod tls;
 mod token;
 
-pub use authority::Authority;
-pub use authority_certificate::CaCertificate;
+pub use authority::CertificateAuthority;
+pub use ca_certificate::CaCertificate;
 pub use bundle::Bundle;
 pub use chain::Chain;
 pub use credential::Credential;
@@ -96,7 +97,7 @@ pub use fingerprint::{Fingerprint, InvalidFingerprint};
 pub use identity::{Identity, InvalidIdentity};
 pub use key_pair::KeyPair;
 pub use key_pin::{InvalidKeyPin, KeyPin};
-pub use peer_policy::{PeerPolicy, PeerRefused, SharedPolicy};
+pub use peer_policy::{PeerPolicy, PeerRejected, SharedPolicy};
 pub use request::SigningRequest;
 pub use revocations::Revocations;
 pub use rustls;
@@ -104,6 +105,6 @@ pub use service::{ServiceCredential, parse_port_name, port_name, service_of};
 pub use site::{SiteCertificate, SiteCertificateError};
 pub use tls::{
     ExpectedPeer, client_config, client_config_with, clockless_config, explain, joining_config, server_config,
-    untrusting_config,
+    no_roots_config,
 };
 pub use token::{InvalidToken, Join, JoinToken, LocalToken, Token, TokenHash, TokenId, TokenKind, User, UserToken};

@@ -8,16 +8,16 @@ use x509_parser::prelude::FromDer;
 
 use crate::{Identity, InvalidIdentity, KeyPin, Revocations};
 
-/// The rules for refusing valid certificates. A CA's signature alone does not show that a machine still belongs
-/// to the cluster, or that it is the one that the certificate names.
+/// The rules for rejecting valid certificates. A CA's signature alone does not show that a machine still belongs to the cluster, or that it
+/// is the one that the certificate names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerPolicy {
     /// The revoked certificates.
     pub revoked: Revocations,
-    /// The keys of the machines; an empty list for a machine whose key is not known. A certificate for another key in a
-    /// machine's name is refused, even if the CA's own key has signed it.
+    /// The keys of the machines; an empty list for a machine whose key is not known. A certificate for another key in a machine's name is
+    /// rejected, even if the CA's own key has signed it.
     pub keys: Arc<BTreeMap<Identity, Vec<KeyPin>>>,
-    /// True if `keys` contains every server of the cluster, so that certificates of other servers are refused.
+    /// True if `keys` contains every server of the cluster, so that certificates of other servers are rejected.
     pub has_all_servers: bool,
 }
 
@@ -37,9 +37,9 @@ impl SharedPolicy {
     }
 }
 
-/// The reason why a valid certificate is refused.
+/// The reason why a valid certificate is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum PeerRefused {
+pub enum PeerRejected {
     /// The certificate names no identity.
     #[error(transparent)]
     Identity(#[from] InvalidIdentity),
@@ -47,10 +47,10 @@ pub enum PeerRefused {
     #[error("the certificate of {0} was revoked: that machine was removed from the cluster or replaced")]
     Revoked(Identity),
     /// The certificate is for another key than the machine's.
-    #[error("the certificate names {0} and is for another key than the one of that machine: it may be forged")]
+    #[error("the certificate for {0} does not match that machine's pinned key: it may be forged")]
     OtherKey(Identity),
     /// The cluster has no such server.
-    #[error("the certificate names {0}, which is not in the cluster: it may be forged")]
+    #[error("the certificate is for {0}, which is not in the cluster: it may be forged")]
     Unknown(Identity),
 }
 
@@ -58,19 +58,19 @@ impl PeerPolicy {
     /// Checks the first certificate of a chain that TLS has verified, and returns the identity that it names.
     ///
     /// # Errors
-    /// The certificate is refused.
-    pub fn check(&self, certificate: &CertificateDer<'_>) -> Result<Identity, PeerRefused> {
+    /// The certificate is rejected.
+    pub fn check(&self, certificate: &CertificateDer<'_>) -> Result<Identity, PeerRejected> {
         let identity = Identity::of(certificate)?;
         let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| InvalidIdentity::NOT_A_CERTIFICATE)?;
         if self.revoked.contains(&identity, crate::chain::starts(&parsed)) {
-            return Err(PeerRefused::Revoked(identity));
+            return Err(PeerRejected::Revoked(identity));
         }
         match self.keys.get(&identity) {
             Some(known) if !known.is_empty() && !known.contains(&KeyPin::of(&parsed)) => {
-                Err(PeerRefused::OtherKey(identity))
+                Err(PeerRejected::OtherKey(identity))
             }
             None if self.has_all_servers && matches!(identity, Identity::Server(_)) => {
-                Err(PeerRefused::Unknown(identity))
+                Err(PeerRejected::Unknown(identity))
             }
             _ => Ok(identity),
         }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Identity;
 
-/// A list of certificates that are refused although they have not expired.
+/// The cluster's certificate revocation list.
 ///
 /// For each identity it holds a time: certificates of that identity that start then or
 /// earlier are revoked. One entry covers every certificate that a removed machine was ever issued, and a machine that joins
@@ -16,8 +16,8 @@ use crate::Identity;
 pub struct Revocations(Arc<BTreeMap<Identity, Timestamp>>);
 
 impl Revocations {
-    /// The largest number of entries: every machine of a cluster keeps the list and fetches it again when it changes.
-    pub const MOST: usize = 1_000;
+    /// The maximum number of entries: every machine of a cluster keeps the list and fetches it again when it changes.
+    pub const MAX_ENTRIES: usize = 1_000;
 
     /// Returns true if nothing is revoked.
     pub fn is_empty(&self) -> bool {
@@ -36,13 +36,13 @@ impl Revocations {
 
     /// Revokes the certificates of `identity` that start at `last` or earlier.
     ///
-    /// If the list is full, the entry whose certificates expire first is removed. Servers stay longest, because a false
-    /// server can do more harm than a false node.
+    /// If the list is full, the entry whose certificates expire first is removed. Servers stay longest, because a rogue server can do more
+    /// harm than a rogue node.
     pub fn revoke(&mut self, identity: Identity, last: Timestamp) {
         let entries = Arc::make_mut(&mut self.0);
         let entry = entries.entry(identity).or_default();
         *entry = last.max(*entry);
-        while entries.len() > Self::MOST {
+        while entries.len() > Self::MAX_ENTRIES {
             let key = |(identity, last): &(&Identity, &Timestamp)| (matches!(identity, Identity::Server(_)), **last);
             let Some(first) = entries.iter().min_by_key(key).map(|(identity, _)| identity.clone()) else { return };
             entries.remove(&first);
@@ -110,7 +110,7 @@ mod tests {
         let mut revoked = Revocations::default();
         let server = Identity::Server(Name::new("s1").unwrap());
         revoked.revoke(server.clone(), at(1));
-        for number in 0..Revocations::MOST as u64 {
+        for number in 0..Revocations::MAX_ENTRIES as u64 {
             revoked.revoke(node(&format!("n{number}")), at(10 + number));
         }
         assert!(

@@ -1,4 +1,4 @@
-//! The certificates of services, which the proxies of the mesh show each other.
+//! The service certificates that mesh proxies use for mTLS.
 //!
 //! Each is an X.509-SVID of SPIFFE. It names no [`crate::Identity`], so no server or agent takes it for one of a machine.
 
@@ -14,7 +14,7 @@ use rustls::{ClientConfig, ServerConfig};
 use x509_parser::extensions::GeneralName;
 
 use crate::tls::{USABLE, VERSIONS, provider};
-use crate::{Authority, Bundle, KeyPair, PkiError, SigningRequest};
+use crate::{CertificateAuthority, Bundle, KeyPair, PkiError, SigningRequest};
 
 /// The domain of the names that TLS verifies. No resolver knows them.
 const DOMAIN: &str = "service.icefield";
@@ -27,7 +27,7 @@ pub struct ServiceCredential {
     expires: Timestamp,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Issues a certificate for the key of `request` that names `service`, and returns it as PEM text.
     ///
     /// # Errors
@@ -47,13 +47,13 @@ impl Authority {
 }
 
 impl ServiceCredential {
-    /// The life of a certificate. The mesh outlasts a loss of the servers by at least half of it.
+    /// The TTL of a certificate. The mesh survives a control plane outage of at least half of it.
     pub const VALIDITY: Duration = Duration::from_secs(24 * 3_600);
 
     /// Reads a certificate and its key.
     ///
     /// # Errors
-    /// One of them is missing or damaged, or they do not belong together.
+    /// One of them is missing or corrupt, or they do not belong together.
     pub fn from_pem(text: &str) -> Result<Self, PkiError> {
         const WHAT: &str = "the certificate of a service";
         let chain = crate::pem::read(WHAT, text)?;
@@ -103,7 +103,7 @@ impl std::fmt::Debug for ServiceCredential {
     }
 }
 
-/// Returns the name that a caller asks for to reach a port of `service`. Only that service's certificates are valid for it.
+/// Returns the SNI name for a port of `service`. Only that service's certificates are valid for it.
 pub fn port_name(service: &ServiceName, port: u16) -> Option<ServerName<'static>> {
     format!("p{port}.{}.{DOMAIN}", service.file_name()).try_into().ok()
 }
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
     use crate::Identity;
 
-    fn issue(authority: &Authority, service: &str, age: Duration) -> ServiceCredential {
+    fn issue(authority: &CertificateAuthority, service: &str, age: Duration) -> ServiceCredential {
         let key = KeyPair::generate().unwrap();
         let names = (&Name::new("c").unwrap(), &service.parse().unwrap());
         let certificate = authority.issue_for_service(&key.request().unwrap(), names, before(age)).unwrap();
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn only_current_certificates_of_the_cluster_count_and_only_for_their_own_service() {
         let long_ago = ServiceCredential::VALIDITY * 2;
-        let [own, foreign] = [0; 2].map(|_| Authority::create(&Name::new("c").unwrap(), before(long_ago)).unwrap());
+        let [own, foreign] = [0; 2].map(|_| CertificateAuthority::create(&Name::new("c").unwrap(), before(long_ago)).unwrap());
         let [web, api, bank] = ["shop/web", "bank/api", "bank"].map(|name| issue(&own, name, Duration::ZERO));
         let bundle = Bundle::from(&own);
         assert_eq!(call(&bundle, &web, &api, "bank/api"), "shop/web".parse().ok());

@@ -23,22 +23,22 @@ pub struct SiteCertificate {
     pub not_after: Timestamp,
 }
 
-/// The reason why a text cannot serve as a certificate. It has nothing of the text, which may hold a key.
+/// An error from loading a site certificate. It never quotes the input, which may contain a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SiteCertificateError {
     /// The text has no certificate.
-    #[error("it has no certificate as PEM")]
+    #[error("no PEM certificate found")]
     NoCertificate,
     /// The text has no private key.
-    #[error("it has no private key as PEM")]
+    #[error("no PEM private key found")]
     NoKey,
     /// The key and the certificate do not match.
-    #[error("its private key does not belong to its first certificate")]
+    #[error("the private key does not match the first certificate")]
     OtherKey,
-    /// Its validity has ended.
+    /// The certificate has expired.
     #[error("it has expired")]
     Expired,
-    /// Its validity has not begun.
+    /// The certificate is not valid yet.
     #[error("it is not valid yet")]
     NotYetValid,
 }

@@ -27,12 +27,12 @@ fn alpn() -> Vec<Vec<u8>> {
     vec![b"h2".to_vec(), b"http/1.1".to_vec()]
 }
 
-/// Returns the TLS error for a certificate that our own checks refuse.
+/// Returns the TLS error for a certificate that our own checks reject.
 fn refused(reason: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(reason))))
 }
 
 /// Returns a configuration that trusts no server, for a client that uses only plain HTTP.
-pub fn untrusting_config() -> rustls::ClientConfig {
+pub fn no_roots_config() -> rustls::ClientConfig {
     joining_config(crate::Fingerprint::of(&rustls::pki_types::CertificateDer::from(Vec::new())))
 }

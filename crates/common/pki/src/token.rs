@@ -23,9 +23,9 @@ pub type UserToken = Token<User>;
 
 /// A secret that gives its bearer access, together with the fingerprint of the cluster's CA.
 ///
-/// Its text is `icefield-KIND.ID.SECRET.AUTHORITY.CHECK`, in letters and digits that are hard to confuse, in upper or
-/// lower case. The last part distinguishes a truncated or mistyped token from an unknown one. The state stores the id
-/// and the [`TokenHash`], which do not reveal the secret. `Debug` and `Display` show only the id.
+/// Its text is `icefield-KIND.ID.SECRET.AUTHORITY.CHECK`, in letters and digits that are hard to confuse, in upper or lower case. The last
+/// part distinguishes a truncated or mistyped token from an unknown one. The state stores the ID and the [`TokenHash`], which do not reveal
+/// the secret. `Debug` and `Display` show only the ID.
 pub struct Token<K> {
     id: TokenId,
     secret: [u8; 32],
@@ -35,8 +35,8 @@ pub struct Token<K> {
 
 /// The purpose of a token: [`Join`] or [`User`].
 pub trait TokenKind: private::Sealed {
-    /// The word in the token's text.
-    const WORD: &'static str;
+    /// The kind's label in the encoded token.
+    const PREFIX: &'static str;
     /// The context for deriving the hashes of secrets, so that tokens of different kinds have different hashes.
     const HASH_CONTEXT: &'static str;
 }
@@ -55,34 +55,34 @@ mod private {
 }
 
 impl TokenKind for Join {
-    const WORD: &'static str = "join";
+    const PREFIX: &'static str = "join";
     const HASH_CONTEXT: &'static str = "icefield 2026 join token secret";
 }
 
 impl TokenKind for User {
-    const WORD: &'static str = "user";
+    const PREFIX: &'static str = "user";
     const HASH_CONTEXT: &'static str = "icefield 2026 user token secret";
 }
 
-/// The reason why a text is not a token of the wanted kind. It contains no part of the text.
+/// An error from parsing a token. It never quotes the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
     /// The text does not start like a token.
-    #[error("this is not a token: one starts with icefield-{wanted}.")]
+    #[error("invalid token: must start with icefield-{wanted}.")]
     Foreign {
-        /// The kind that is wanted.
+        /// The expected kind.
         wanted: &'static str,
     },
     /// The text is a token of another kind.
-    #[error("this is a {found} token, and a {wanted} token is wanted here")]
+    #[error("expected a {wanted} token, got a {found} token")]
     WrongKind {
         /// The kind of the token.
         found: &'static str,
-        /// The kind that is wanted.
+        /// The expected kind.
         wanted: &'static str,
     },
     /// A part of the token is missing or wrong.
-    #[error("the token is cut short or mistyped; copy it again, as a whole")]
+    #[error("the token is truncated or mistyped; copy the whole token again")]
     Damaged,
 }
 
@@ -103,7 +103,7 @@ impl<K: TokenKind> Token<K> {
         Self { id, secret, authority, kind: PhantomData }
     }
 
-    /// Returns the id under which the state stores the token. It is not a secret.
+    /// Returns the ID under which the state stores the token. It is not a secret.
     pub fn id(&self) -> TokenId {
         self.id
     }
@@ -113,7 +113,7 @@ impl<K: TokenKind> Token<K> {
         self.authority
     }
 
-    /// Returns the hash of the secret, for the state. Tokens with another id or of another kind never have the same hash.
+    /// Returns the hash of the secret, for the state. Tokens with another ID or of another kind never have the same hash.
     pub fn hash(&self) -> TokenHash {
         TokenHash::of(K::HASH_CONTEXT, self.id, &self.secret)
     }
@@ -125,7 +125,7 @@ impl<K: TokenKind> Token<K> {
 
     /// Returns the whole token as text. It is a secret, to be shown only once and only to its owner.
     pub fn reveal(&self) -> String {
-        text::write(K::WORD, self.id.as_bytes(), &self.secret, self.authority.as_bytes())
+        text::write(K::PREFIX, self.id.as_bytes(), &self.secret, self.authority.as_bytes())
     }
 }
 
@@ -133,7 +133,7 @@ impl<K: TokenKind> FromStr for Token<K> {
     type Err = InvalidToken;
 
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
-        let (id, secret, authority) = text::read(K::WORD, text.trim())?;
+        let (id, secret, authority) = text::read(K::PREFIX, text.trim())?;
         Ok(Self::new(TokenId::from_bytes(id), secret, Fingerprint::from_bytes(authority)))
     }
 }
@@ -146,7 +146,7 @@ impl<K> Clone for Token<K> {
 
 impl<K: TokenKind> fmt::Display for Token<K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "icefield-{}.{}.…", K::WORD, self.id)
+        write!(f, "icefield-{}.{}.…", K::PREFIX, self.id)
     }
 }
 
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn says_which_kind_it_is() {
         let found = join().reveal().parse::<UserToken>().unwrap_err();
-        assert_eq!(found.to_string(), "this is a join token, and a user token is wanted here");
+        assert_eq!(found.to_string(), "expected a user token, got a join token");
         let foreign = "K10f3a::server:1234".parse::<UserToken>().unwrap_err();
         assert_eq!(foreign, InvalidToken::Foreign { wanted: "user" });
     }

@@ -5,37 +5,37 @@ use rustix::process::Signal;
 
 /// The reason why a worker did not finish its response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum WorkerError {
     /// The process could not be started, or its limits could not be set.
-    #[error("its process cannot be started: {0}")]
+    #[error("cannot start the worker process: {0}")]
     NotStarted(String),
     /// The worker exceeded its time limit.
-    #[error("it takes too long")]
-    OutOfTime,
+    #[error("timed out")]
+    TimedOut,
     /// The worker exceeded its memory limit.
-    #[error("it needs too much memory")]
+    #[error("memory limit exceeded")]
     OutOfMemory,
     /// The input is nested so deeply that the worker's stack overflowed.
-    #[error("it nests too deeply")]
+    #[error("nested too deeply")]
     TooDeep,
     /// The response exceeds its size limit.
-    #[error("its answer is too long")]
+    #[error("output limit exceeded")]
     TooLong,
-    /// The worker was killed from outside, perhaps by the kernel because of a lack of memory.
-    #[error("its process was killed")]
+    /// The worker was killed externally, perhaps by the OOM killer.
+    #[error("the worker process was killed")]
     Killed,
     /// The worker ended in a way that no input should cause.
-    #[error("its process ended without an answer ({status}){}{stderr}", if stderr.is_empty() { "" } else { ": " })]
+    #[error("the worker process exited without a response ({status}){}{stderr}", if stderr.is_empty() { "" } else { ": " })]
     Crashed {
         /// The exit status as text.
         status: String,
-        /// The first line of the worker's standard error.
+        /// The first line of the worker's stderr.
         stderr: String,
     },
 }
 
-impl Failure {
-    /// Explains why a process ended that wrote `stderr` to its standard error. Returns `None` if it succeeded.
+impl WorkerError {
+    /// Classifies a process's exit from its status and `stderr`. Returns `None` if it succeeded.
     pub(crate) fn of(status: ExitStatus, stderr: &str) -> Option<Self> {
         if status.success() {
             return None;
@@ -49,7 +49,7 @@ impl Failure {
         }
         let signal = status.signal();
         if signal == Some(Signal::XCPU.as_raw()) {
-            return Some(Self::OutOfTime);
+            return Some(Self::TimedOut);
         }
         if signal == Some(Signal::KILL.as_raw()) {
             return Some(Self::Killed);

@@ -7,7 +7,7 @@ use rustix::io::{Errno, ioctl_fionbio};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-/// The largest part of a worker's standard error that is kept, in bytes.
+/// The largest part of stderr that is kept, in bytes.
 const MAX_STDERR: usize = 64 << 10;
 
 /// The three pipes of a worker. Each is closed as soon as nothing more will pass through it.
@@ -32,24 +32,24 @@ impl Pipes {
         Ok(Self { input, output, errors, answer: Vec::new(), stderr: Vec::new() })
     }
 
-    /// Writes the questions and reads the responses until the worker has closed its output or has written more than
-    /// `most` bytes. Returns false if the worker was still busy at `deadline`.
+    /// Writes the requests and reads the responses until the worker closes stdout or exceeds `max` bytes. Returns false if it was still
+    /// busy at `deadline`.
     pub(crate) fn exchange<Q: Serialize>(
         &mut self,
-        mut questions: impl Iterator<Item = Q>,
-        most: usize,
+        mut requests: impl Iterator<Item = Q>,
+        max: usize,
         deadline: Instant,
     ) -> io::Result<bool> {
-        let mut question = Zeroizing::new(Vec::new());
+        let mut request = Zeroizing::new(Vec::new());
         let mut written = 0;
-        while self.output.is_some() && self.answer.len() <= most {
-            if written == question.len() && self.input.is_some() {
-                question.clear();
+        while self.output.is_some() && self.answer.len() <= max {
+            if written == request.len() && self.input.is_some() {
+                request.clear();
                 written = 0;
-                match questions.next() {
+                match requests.next() {
                     Some(next) => {
-                        serde_json::to_writer(&mut *question, &next)?;
-                        question.push(b'\n');
+                        serde_json::to_writer(&mut *request, &next)?;
+                        request.push(b'\n');
                     }
                     None => self.input = None,
                 }
@@ -63,14 +63,14 @@ impl Pipes {
                 tv_nsec: left.subsec_nanos().into(),
             })?;
             if let Some(input) = &mut self.input {
-                match input.write(&question[written..]) {
+                match input.write(&request[written..]) {
                     Ok(bytes) => written += bytes,
-                    Err(error) if is_for_now(&error) => {}
-                    // A worker that ends early does not read all questions. The responses that it has given until then still count.
+                    Err(error) if is_transient(&error) => {}
+                    // A worker that exits early does not read all requests. Its responses so far still count.
                     Err(_) => self.input = None,
                 }
             }
-            read(&mut self.output, &mut self.answer, most.saturating_add(1))?;
+            read(&mut self.output, &mut self.answer, max.saturating_add(1))?;
             read(&mut self.errors, &mut self.stderr, MAX_STDERR)?;
         }
         Ok(true)
@@ -88,36 +88,35 @@ impl Pipes {
         }
     }
 
-    /// Closes the remaining pipes. Returns the responses and the content of standard error.
+    /// Closes the remaining pipes. Returns the responses and the content of stderr.
     pub(crate) fn close(mut self) -> (Vec<u8>, Vec<u8>) {
-        // The worker may have written to standard error after it closed its output. The pipe is non-blocking, so this
-        // does not wait.
+        // The worker may have written to stderr after it closed its output. The pipe is non-blocking, so this does not wait.
         let _ = read(&mut self.errors, &mut self.stderr, MAX_STDERR);
         (self.answer, self.stderr)
     }
 }
 
-/// Reads all available data, and closes the pipe at its end. Data beyond `most` bytes is read and dropped, so that the
+/// Reads all available data, and closes the pipe at its end. Data beyond `max` bytes is read and dropped, so that the
 /// worker can continue.
-fn read(pipe: &mut Option<impl Read>, into: &mut Vec<u8>, most: usize) -> io::Result<()> {
+fn read(pipe: &mut Option<impl Read>, into: &mut Vec<u8>, max: usize) -> io::Result<()> {
     let mut buffer = [0; 16 << 10];
     while let Some(open) = pipe {
         match open.read(&mut buffer) {
             Ok(0) => *pipe = None,
             Ok(bytes) => {
-                let room = most.saturating_sub(into.len());
+                let room = max.saturating_sub(into.len());
                 into.extend_from_slice(&buffer[..bytes.min(room)]);
                 if room == 0 {
                     return Ok(());
                 }
             }
-            Err(error) if is_for_now(&error) => return Ok(()),
+            Err(error) if is_transient(&error) => return Ok(()),
             Err(error) => return Err(error),
         }
     }
     Ok(())
 }
 
-fn is_for_now(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }

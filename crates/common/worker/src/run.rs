@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde::Serialize;
 
-use crate::Failure;
+use crate::WorkerError;
 use crate::pipes::Pipes;
 
 /// The address space that a process needs before it starts to compute, in bytes: for its code, libraries and buffers.
@@ -16,8 +16,8 @@ const OVERHEAD: u64 = 128 << 20;
 pub struct Limits {
     /// The memory in bytes, in addition to what the program itself needs.
     pub memory: u64,
-    /// The longest time from the first question to the last response. It also limits the worker's CPU time, rounded
-    /// down to whole seconds, so that a worker ends even if nobody waits for it any more.
+    /// The timeout from the first request to the last response. It also limits CPU time, rounded down to whole seconds, so that an orphaned
+    /// worker still terminates.
     pub time: Duration,
     /// The size of all responses together, in bytes.
     pub answer: usize,
@@ -26,33 +26,33 @@ pub struct Limits {
 /// The result of a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerOutput {
-    /// Everything that the worker wrote to its standard output.
+    /// Everything that the worker wrote to its stdout.
     pub output: Vec<u8>,
     /// The reason why the worker did not finish, if it did not.
-    pub result: Result<(), Failure>,
+    pub result: Result<(), WorkerError>,
 }
 
-/// Starts `worker`, writes each of `questions` as a line of JSON to its standard input, and reads its standard output until the
-/// end. Returns soon after [`Limits::time`] at the latest, whatever the worker does. The process leaves no core dump.
+/// Starts `worker`, writes each of `requests` as a line of JSON to its stdin, and reads its stdout until the end. Returns soon after
+/// [`Limits::time`] at the latest, whatever the worker does. The process leaves no core dump.
 pub fn run_worker<Q: Serialize>(
     mut worker: Command,
-    questions: impl Iterator<Item = Q>,
+    requests: impl Iterator<Item = Q>,
     limits: &Limits,
 ) -> WorkerOutput {
     // Memory is limited by address space. By default, the worker's allocator would reserve a gigabyte of it in advance.
     worker.env("MIMALLOC_ARENA_RESERVE", "0");
     worker.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let not_started =
-        |error: io::Error| WorkerOutput { output: Vec::new(), result: Err(Failure::NotStarted(error.to_string())) };
+        |error: io::Error| WorkerOutput { output: Vec::new(), result: Err(WorkerError::NotStarted(error.to_string())) };
     let mut child = match worker.spawn() {
         Ok(child) => child,
         Err(error) => return not_started(error),
     };
-    let answer = restrict(&child, limits).and_then(|()| exchange(&mut child, questions, limits));
+    let response = restrict(&child, limits).and_then(|()| exchange(&mut child, requests, limits));
     // A worker that is still running has failed. Killing one that has already ended does nothing.
     let _ = child.kill();
     let _ = child.wait();
-    answer.unwrap_or_else(not_started)
+    response.unwrap_or_else(not_started)
 }
 
 /// Sets the limits that the kernel enforces.
@@ -71,8 +71,8 @@ fn restrict(child: &Child, limits: &Limits) -> io::Result<()> {
     ];
     for (resource, soft, grace) in wanted {
         // Only root may raise a limit above its current maximum.
-        let most = getrlimit(resource).maximum.unwrap_or(u64::MAX);
-        let limit = Rlimit { current: Some(soft.min(most)), maximum: Some(soft.saturating_add(grace).min(most)) };
+        let max = getrlimit(resource).maximum.unwrap_or(u64::MAX);
+        let limit = Rlimit { current: Some(soft.min(max)), maximum: Some(soft.saturating_add(grace).min(max)) };
         prlimit(Some(pid), resource, limit)?;
     }
     Ok(())
@@ -80,21 +80,21 @@ fn restrict(child: &Child, limits: &Limits) -> io::Result<()> {
 
 fn exchange<Q: Serialize>(
     child: &mut Child,
-    questions: impl Iterator<Item = Q>,
+    requests: impl Iterator<Item = Q>,
     limits: &Limits,
 ) -> io::Result<WorkerOutput> {
     let deadline = Instant::now() + limits.time;
     let mut pipes = Pipes::of(child)?;
-    let in_time = pipes.exchange(questions, limits.answer, deadline)?;
+    let in_time = pipes.exchange(requests, limits.answer, deadline)?;
     let (output, stderr) = pipes.close();
     let result = if !in_time {
-        Err(Failure::OutOfTime)
+        Err(WorkerError::TimedOut)
     } else if output.len() > limits.answer {
-        Err(Failure::TooLong)
+        Err(WorkerError::TooLong)
     } else {
-        // The worker has closed its output, so it is about to end.
+        // The worker has closed stdout, so it is about to exit.
         let status = child.wait()?;
-        Failure::of(status, &String::from_utf8_lossy(&stderr)).map_or(Ok(()), Err)
+        WorkerError::of(status, &String::from_utf8_lossy(&stderr)).map_or(Ok(()), Err)
     };
     Ok(WorkerOutput { output, result })
 }

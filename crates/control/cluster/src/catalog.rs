@@ -1,14 +1,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_api::{EndpointChanges, EndpointMark, Endpoints, SCHEMA, ServiceEndpoints};
+use icefield_api::{EndpointChanges, EndpointCursor, Endpoints, SCHEMA, ServiceEndpoints};
 use icefield_plan::Endpoint;
 use icefield_spec::{Name, ServiceName, Timestamp};
 
 /// The endpoints of every service, and the index of each one's last change, so that watching clients are sent only what has changed.
 #[derive(Debug, Clone)]
 pub struct EndpointCatalog {
-    mark: EndpointMark,
+    mark: EndpointCursor,
     cluster: Option<Name>,
     services: BTreeMap<ServiceName, Entry>,
     /// The services by the index of their last change, deleted ones included.
@@ -26,12 +26,12 @@ struct Entry {
 
 impl EndpointCatalog {
     /// The number of deleted services that are remembered beyond the number of existing ones.
-    const GONE: usize = 1_000;
+    const MAX_TOMBSTONES: usize = 1_000;
 
     /// Creates an empty catalog for a leader whose term is `epoch`.
     pub fn new(epoch: u64) -> Self {
         Self {
-            mark: EndpointMark { epoch, index: 0 },
+            mark: EndpointCursor { epoch, index: 0 },
             cluster: None,
             services: BTreeMap::new(),
             by_index: BTreeMap::new(),
@@ -86,7 +86,7 @@ impl EndpointCatalog {
     /// Forgets deleted services once there are too many.
     fn forget(&mut self) {
         let there = self.services.values().filter(|entry| entry.endpoints.is_some()).count();
-        if self.services.len() > 2 * there + Self::GONE {
+        if self.services.len() > 2 * there + Self::MAX_TOMBSTONES {
             self.services.retain(|_, entry| entry.endpoints.is_some());
             let services = &self.services;
             self.by_index.retain(|_, names| {
@@ -98,12 +98,12 @@ impl EndpointCatalog {
     }
 
     /// Returns true if there are changes for a client that knows everything up to `known`.
-    pub fn has_news(&self, known: Option<EndpointMark>) -> bool {
+    pub fn has_changed(&self, known: Option<EndpointCursor>) -> bool {
         known != Some(self.mark)
     }
 
     /// Returns the changes for a client that knows everything up to `known`; the whole list if that mark is unknown or too old.
-    pub fn since(&self, known: Option<EndpointMark>) -> EndpointChanges {
+    pub fn since(&self, known: Option<EndpointCursor>) -> EndpointChanges {
         let known = known.filter(|known| {
             known.epoch == self.mark.epoch && (self.forgotten..=self.mark.index).contains(&known.index)
         });
@@ -122,7 +122,7 @@ impl EndpointCatalog {
             }
         }
         let cluster = self.cluster.clone();
-        EndpointChanges { schema: SCHEMA, cluster, mark: self.mark, whole: known.is_none(), services, gone }
+        EndpointChanges { schema: SCHEMA, cluster, cursor: self.mark, full: known.is_none(), services, gone }
     }
 
     /// Returns a service's endpoints; `None` if there is no such service.
@@ -166,20 +166,20 @@ mod tests {
     }
 
     #[test]
-    fn whoever_knows_some_is_told_the_rest() {
+    fn clients_receive_only_the_delta() {
         let shop = name("shop");
         let mut catalog = EndpointCatalog::new(3);
         assert!(catalog.update(Some(&shop), list(&[("api", 2), ("web", 1)]), time(100)));
         let all = catalog.since(None);
-        assert!(all.whole && all.mark == EndpointMark { epoch: 3, index: 100 });
+        assert!(all.full && all.cursor == EndpointCursor { epoch: 3, index: 100 });
         assert_eq!(endpoint_counts(&all), [("api", 2), ("web", 1)]);
-        assert!(!catalog.has_news(Some(all.mark)));
+        assert!(!catalog.has_changed(Some(all.cursor)));
         assert!(!catalog.update(Some(&shop), list(&[("api", 2), ("web", 1)]), time(200)), "nothing has changed");
         assert!(catalog.update(Some(&shop), list(&[("api", 2), ("web", 0)]), time(90)), "a clock that goes back");
-        let changes = catalog.since(Some(all.mark));
-        assert_eq!((changes.whole, changes.mark.index, endpoint_counts(&changes)), (false, 101, vec![("web", 0)]));
+        let changes = catalog.since(Some(all.cursor));
+        assert_eq!((changes.full, changes.cursor.index, endpoint_counts(&changes)), (false, 101, vec![("web", 0)]));
         assert!(catalog.update(Some(&shop), list(&[("web", 0)]), time(300)));
-        let changes = catalog.since(Some(changes.mark));
+        let changes = catalog.since(Some(changes.cursor));
         assert_eq!((changes.gone, changes.services.len()), (BTreeSet::from([name("api")]), 0));
         assert!(catalog.since(None).gone.is_empty());
         assert_eq!((catalog.service("api"), catalog.index_of("api")), (None, Some(300)));
@@ -187,24 +187,24 @@ mod tests {
     }
 
     #[test]
-    fn the_count_of_another_leader_means_nothing() {
+    fn an_index_from_another_leader_is_ignored() {
         let mut catalog = EndpointCatalog::new(4);
         catalog.update(None, list(&[("web", 1)]), time(100));
-        for mark in [EndpointMark { epoch: 3, index: 100 }, EndpointMark { epoch: 4, index: 101 }] {
-            assert!(catalog.has_news(Some(mark)) && catalog.since(Some(mark)).whole, "{mark:?}");
+        for mark in [EndpointCursor { epoch: 3, index: 100 }, EndpointCursor { epoch: 4, index: 101 }] {
+            assert!(catalog.has_changed(Some(mark)) && catalog.since(Some(mark)).full, "{mark:?}");
         }
     }
 
     #[test]
-    fn what_is_gone_is_not_remembered_for_ever() {
+    fn tombstones_are_bounded() {
         let mut catalog = EndpointCatalog::new(1);
-        let early = (0..EndpointCatalog::GONE + 5).map(|n| (format!("job-{n}"), 0)).collect::<Vec<_>>();
+        let early = (0..EndpointCatalog::MAX_TOMBSTONES + 5).map(|n| (format!("job-{n}"), 0)).collect::<Vec<_>>();
         let early: Vec<(&str, u32)> = early.iter().map(|(name, count)| (name.as_str(), *count)).collect();
         catalog.update(None, list(&early), time(1));
         let mark = catalog.mark;
         catalog.update(None, list(&[("web", 1)]), time(2));
         let changes = catalog.since(Some(mark));
-        assert!(changes.whole && changes.gone.is_empty(), "{} are gone", changes.gone.len());
+        assert!(changes.full && changes.gone.is_empty(), "{} are gone", changes.gone.len());
         assert_eq!(endpoint_counts(&changes), [("web", 1)]);
         assert_eq!(catalog.by_index.len(), 1);
     }

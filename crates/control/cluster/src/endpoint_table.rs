@@ -20,7 +20,7 @@ pub struct EndpointTable {
     names: Arc<BTreeSet<ServiceName>>,
     /// The same as JSON. It is written once, because every agent may need it.
     encoded_names: Arc<RawValue>,
-    /// The last directories before this one, each with the way from it to `names`, the newest last.
+    /// Recent earlier directories, each with its delta to `names`, newest last.
     earlier: Arc<Vec<(Revision, NameChanges)>>,
     /// The versions of each service's endpoints, the newest last.
     lists: OrdMap<ServiceName, Vec<Arc<Endpoints>>>,
@@ -99,7 +99,7 @@ impl EndpointTable {
         }
     }
 
-    /// Returns true if only the services that somebody asks for are kept.
+    /// Returns true if only requested services are cached.
     pub fn is_on_demand(&self) -> bool {
         self.on_demand
     }
@@ -132,7 +132,7 @@ impl EndpointTable {
     }
 
     /// Returns true if the response to `watch` would have anything new.
-    pub fn has_news(&self, watch: &EndpointWatch) -> bool {
+    pub fn has_changed(&self, watch: &EndpointWatch) -> bool {
         watch.directory != Some(self.directory) || self.outdated(watch).next().is_some()
     }
 
@@ -231,7 +231,7 @@ mod tests {
             let sent = (news.services[&web].set.len(), news.services[&web].removed.len());
             copy.apply(news);
             assert_eq!((copy.get(&web), copy.get(&db)), (leader.get(&web), None));
-            assert!(!leader.has_news(&copy.watch([])));
+            assert!(!leader.has_changed(&copy.watch([])));
             sent
         };
         assert_eq!(follow(&leader), (500, 0));

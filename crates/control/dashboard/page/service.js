@@ -10,17 +10,17 @@ import { objectiveTable } from "./objectives.js";
 import { findingList, findings } from "./overview.js";
 import { rollout } from "./rollout.js";
 
-/** The most replicas that are listed. Those that are not healthy come first. */
+/** The maximum number ofreplicas that are listed. Those that are not healthy come first. */
 const REPLICAS = 50;
 
-function kpiTiles(kpis) {
+function sloTiles(slos) {
   const known = (value, write) => (value == null ? "–" : write(value));
   return tiles([
-    ["Availability", known(kpis.availability, format.percent), "in 24 hours"],
-    kpis.requests != null && ["Failed requests", known(kpis.errors, format.percent), `of ${format.whole(kpis.requests)} in 24 hours`],
-    kpis.deadline && ["Answers in time", known(kpis.in_time, format.percent), `within ${kpis.deadline}`],
-    ["Time to start", known(kpis.start_seconds, format.seconds), kpis.starts ? `at most ${format.seconds(kpis.slowest_start_seconds)}` : "no start"],
-    ["Network jitter", known(kpis.jitter_seconds, format.seconds), "of its nodes"],
+    ["Availability", known(slos.availability, format.percent), "in 24 hours"],
+    slos.requests != null && ["Failed requests", known(slos.errors, format.percent), `of ${format.whole(slos.requests)} in 24 hours`],
+    slos.deadline && ["Within deadline", known(slos.in_time, format.percent), `within ${slos.deadline}`],
+    ["Startup time", known(slos.start_seconds, format.seconds), slos.starts ? `at most ${format.seconds(slos.slowest_start_seconds)}` : "no starts"],
+    ["Network jitter", known(slos.jitter_seconds, format.seconds), "of its nodes"],
   ]);
 }
 
@@ -33,16 +33,16 @@ function replicaTable({ name, replicas }, onExplain) {
     node && nodeLink(node),
     Object.entries(ports).map(([port, number]) => `${port} ${number}`).join(", "),
     restarts || "",
-    h("button", { onclick: () => onExplain(index), "aria-label": `Why? The place of replica ${index}` }, "Why?"),
+    h("button", { onclick: () => onExplain(index), "aria-label": `Why? Placement of replica ${index}` }, "Why?"),
   ]);
   return [
-    table("Replicas", ["Replica", "State", "~Version", "Node", "~Ports", "~Restarts", "Placement"], rows),
+    table("Replicas", ["Replica", "State", "~Revision", "Node", "~Ports", "~Restarts", "Placement"], rows),
     replicas.length > REPLICAS && h("p.soft", `and ${format.whole(replicas.length - REPLICAS)} more`),
   ];
 }
 
 export function servicePage(signal, name) {
-  const [head, figures, objectives, replicas, why] = [h("div.stack.tight", h("h1", name)), h("div.stack"), h("div.stack"), h("div.stack"), h("div.stack")];
+  const [head, stats, objectives, replicas, why] = [h("div.stack.tight", h("h1", name)), h("div.stack"), h("div.stack"), h("div.stack"), h("div.stack")];
   const [release, showRollout] = rollout(signal, name, () => reload());
   let [detail, problem, summary] = [];
   const explain = async (index) => {
@@ -52,7 +52,7 @@ export function servicePage(signal, name) {
   };
   const showHead = () => {
     const service = live.services.get(name);
-    if (!service) return fill(head, h("h1", name), h("p.soft", "The cluster has no such service."));
+    if (!service) return fill(head, h("h1", name), h("p.soft", "Service not found."));
     const found = [...findings(service), ...(problem ? [["warn", problem]] : [])];
     fill(head,
       h("div.row", h("h1", name), pill(service.healthy < service.desired ? "pending" : "healthy", `${service.healthy} of ${service.desired} healthy`)),
@@ -67,10 +67,10 @@ export function servicePage(signal, name) {
   });
   repeat(signal, 5000, async () => {
     if (live.isKnown && !live.services.has(name)) return;
-    const [kpis] = (await call(`kpis?service=${name}`, { signal })).services;
-    ({ problem } = kpis);
-    fill(figures, kpiTiles(kpis));
-    fill(objectives, kpis.objectives.length > 0 && card("Objectives", null, objectiveTable([kpis])));
+    const [slos] = (await call(`slos?service=${name}`, { signal })).services;
+    ({ problem } = slos);
+    fill(stats, sloTiles(slos));
+    fill(objectives, slos.objectives.length > 0 && card("SLOs", null, objectiveTable([slos])));
     showHead();
   });
   watch(signal, () => {
@@ -79,7 +79,7 @@ export function servicePage(signal, name) {
   });
   const concerns = ({ subject }) => subject === `service ${name}` || subject.replace(/\/\d+$/, "") === name;
   return [
-    head, figures, release, logs(signal, name, () => detail?.status.replicas ?? []), history(signal, { service: name }, concerns),
+    head, stats, release, logs(signal, name, () => detail?.status.replicas ?? []), history(signal, { service: name }, concerns),
     objectives, card("Replicas", null, replicas, why),
   ];
 }

@@ -1,7 +1,7 @@
-//! The dashboard of a cluster on a person's own machine.
+//! A local proxy that serves a cluster's dashboard on the user's machine.
 //!
-//! No browser trusts a cluster's own CA, and none should. So this serves the page on a loopback port, and passes its requests
-//! on with the person's login. The page gets a token of its own, which ends with the relay.
+//! No browser trusts a cluster's CA, and none should. So this serves the page on a loopback port, and forwards its requests with the user's
+//! credentials. The page gets its own token, valid only while the proxy runs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ const LIMITS: Limits = Limits {
     http2: None,
 };
 /// The largest body of a request, in bytes.
-const LARGEST: usize = 64 << 20;
+const MAX_BODY_BYTES: usize = 64 << 20;
 
 /// Serves the dashboard of the cluster of `client` to those who have `token`, until it is cancelled.
 pub async fn serve_relay(listener: TcpListener, client: Client, token: LocalToken) {
@@ -61,21 +61,21 @@ async fn relay(
 ) -> Response {
     let answered = async {
         admit_local(&token, request.headers())?;
-        slot.authenticate(None).map_err(|_| ErrorBody::new(ErrorCode::Overloaded, "there are too many connections"))?;
+        slot.authenticate(None).map_err(|_| ErrorBody::new(ErrorCode::Overloaded, "too many connections"))?;
         let (head, body) = request.into_parts();
         let body =
-            to_bytes(body, LARGEST).await.map_err(|error| ErrorBody::new(ErrorCode::TooLarge, error.to_string()))?;
+            to_bytes(body, MAX_BODY_BYTES).await.map_err(|error| ErrorBody::new(ErrorCode::TooLarge, error.to_string()))?;
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         client
-            .pass_on(head.method.clone(), path, body)
+            .forward(head.method.clone(), path, body)
             .await
             .map_err(|error| ErrorBody::new(ErrorCode::Unavailable, error.to_string()))
     };
     match answered.await {
         // The page reads each response by the type that it expects. No response may count as a page of this origin.
-        Ok(answer) => {
+        Ok(response) => {
             let headers = [(CONTENT_TYPE, "text/plain; charset=utf-8"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
-            (answer.status(), headers, Body::from_stream(answer.bytes_stream())).into_response()
+            (response.status(), headers, Body::from_stream(response.bytes_stream())).into_response()
         }
         Err(error) => {
             (StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::BAD_GATEWAY), Json(error)).into_response()

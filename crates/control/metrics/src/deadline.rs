@@ -1,5 +1,5 @@
-//! Deadlines between two clocks. A message is stamped by the sender's clock and measured by the receiver's, so the measured time
-//! is wrong by up to the errors of both. There are three answers: met, missed, and unknowable.
+//! Deadlines across two clocks. A message is stamped by the sender's clock and measured by the receiver's, so the latency is uncertain by
+//! the sum of both errors. There are three outcomes: met, missed, and indeterminate.
 
 use icefield_api::{ServiceSample, ServiceStatus, Status};
 use icefield_openmetrics::summary::within;
@@ -7,10 +7,10 @@ use icefield_spec::{Millis, Timestamp};
 
 /// Returns the names of the columns with the messages that have met a deadline for certain, and with those that may have.
 pub(crate) fn columns(deadline: Millis) -> [String; 2] {
-    ["met", "unknowable"].map(|answer| format!("{answer}_{}ms_total", deadline.get()))
+    ["met", "indeterminate"].map(|response| format!("{response}_{}ms_total", deadline.get()))
 }
 
-/// Returns the seconds by which the clocks of a service's nodes were wrong at most from `since` on; `None` if nothing limits that.
+/// Returns the clock error bound of a service's nodes since `since`, in seconds; `None` if it is unbounded.
 pub(crate) fn clock_error(status: &Status, service: &ServiceStatus, since: Timestamp) -> Option<f64> {
     let errors = service.replicas.iter().filter_map(|replica| replica.node.as_ref()).map(|name| {
         let node = status.nodes.binary_search_by(|node| node.name.cmp(name)).ok()?;
@@ -19,8 +19,8 @@ pub(crate) fn clock_error(status: &Status, service: &ServiceStatus, since: Times
     Some(errors.collect::<Option<Vec<_>>>()?.into_iter().max()?.duration().as_secs_f64())
 }
 
-/// Returns the values of the two [`columns`]. `error` is the most by which the measured seconds are wrong.
-pub(crate) fn judge(sample: &ServiceSample, deadline: Millis, error: Option<f64>) -> [f64; 2] {
+/// Returns the values of the two [`columns`]. `error` is the measurement's error bound, in seconds.
+pub(crate) fn evaluate(sample: &ServiceSample, deadline: Millis, error: Option<f64>) -> [f64; 2] {
     /// Keeps a bucket at exactly the limit on the right side of it, despite the rounding of floating-point numbers.
     const EXACT: f64 = 1e-12;
     let deadline = deadline.duration().as_secs_f64();
@@ -36,11 +36,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_errors_of_the_clocks_widen_what_is_unknowable() {
+    fn the_errors_of_the_clocks_widen_what_is_indeterminate() {
         let buckets = vec![(0.007, 50.0), (0.009, 80.0), (0.010, 85.0), (0.011, 90.0), (0.013, 95.0)];
         let sample = ServiceSample { requests: 100.0, errors: 1.0, buckets, ..ServiceSample::default() };
-        let answers =
-            [Some(0.0), Some(0.001), Some(0.002), Some(0.02), None].map(|error| judge(&sample, Millis::new(10), error));
-        assert_eq!(answers, [[85.0, 0.0], [80.0, 10.0], [50.0, 45.0], [0.0, 99.0], [0.0, 99.0]]);
+        let responses =
+            [Some(0.0), Some(0.001), Some(0.002), Some(0.02), None].map(|error| evaluate(&sample, Millis::new(10), error));
+        assert_eq!(responses, [[85.0, 0.0], [80.0, 10.0], [50.0, 45.0], [0.0, 99.0], [0.0, 99.0]]);
     }
 }

@@ -1,9 +1,9 @@
-//! Key performance indicators and error budgets, computed from a service's history.
+//! SLIs and error budgets, computed from a service's history.
 //!
-//! The alerts are those of "Alerting on SLOs" in Google's Site Reliability Workbook: an alert is raised while the budget burns too
-//! fast both in a long window and in a short one, which ends the alert soon after its cause.
+//! The alerts are the multiwindow, multi-burn-rate alerts from "Alerting on SLOs" in Google's Site Reliability Workbook. An alert fires
+//! while the burn rate is too high in both a long and a short window; the short one resolves it soon after its cause is gone.
 
-use icefield_api::{ObjectiveStatus, ServiceKpis, Severity};
+use icefield_api::{ObjectiveStatus, ServiceSlos, Severity};
 use icefield_spec::{Millis, Name, Objective, Service, ServiceName};
 
 use crate::history::{DAY, History, HistoryError, Points};
@@ -20,7 +20,7 @@ pub struct BurnRule {
     pub windows: [u32; 2],
 }
 
-/// Returns the four conditions of an objective, the most urgent first. Their windows shrink with that of the objective.
+/// Returns the four conditions of an SLO, the most urgent first. Their windows shrink with that of the SLO.
 pub fn burn_rules(objective: &Objective) -> [BurnRule; 4] {
     const HOUR: u64 = 3_600;
     let usual = [
@@ -43,7 +43,7 @@ pub struct ServiceHistory {
 }
 
 impl ServiceHistory {
-    /// Reads what the objectives of a service need, and at least the `seconds` before `now`.
+    /// Reads what the SLOs of a service need, and at least the `seconds` before `now`.
     pub fn read(
         history: &History,
         (name, service): (&ServiceName, &Service),
@@ -65,51 +65,51 @@ impl ServiceHistory {
         self.points(seconds).over_last(column, seconds)
     }
 
-    /// Returns the share of the requests that have failed, or were slower than `limit`.
+    /// Returns the fraction of the requests that have failed, or were slower than `limit`.
     pub fn bad_requests(&self, limit: Option<Millis>, seconds: u32) -> Option<f64> {
         let requests = self.over("requests_total", seconds).filter(|requests| *requests > 0.0)?;
         let slow = limit.and_then(|limit| self.over(&slow_column(limit), seconds));
         Some(((self.over("errors_total", seconds).unwrap_or(0.0) + slow.unwrap_or(0.0)) / requests).min(1.0))
     }
 
-    /// Returns the share of the requests through gateways that have failed.
+    /// Returns the fraction of the requests through gateways that have failed.
     fn bad_routed_requests(&self, seconds: u32) -> Option<f64> {
         let requests = self.over(ROUTED_REQUESTS, seconds).filter(|requests| *requests > 0.0)?;
         Some((self.over(ROUTED_ERRORS, seconds).unwrap_or(0.0) / requests).min(1.0))
     }
 
-    /// Returns the bad share of a window: by the service's own account or by the gateways', whichever is worse. A service that is
-    /// down counts no requests, so its outages are added by their time.
-    fn bad_share(&self, objective: &Objective, seconds: u32) -> Option<f64> {
+    /// Returns the error ratio of a window: the worse of the service's own and the gateways'. A service that is down counts no requests, so
+    /// its downtime is added by duration.
+    fn error_ratio(&self, objective: &Objective, seconds: u32) -> Option<f64> {
         let down = self.over("down_total", seconds).map(|down| (down / f64::from(seconds)).min(1.0));
         let requests = self.bad_requests(objective.latency, seconds);
         let own = down.or(requests).map(|_| 1.0 - (1.0 - down.unwrap_or(0.0)) * (1.0 - requests.unwrap_or(0.0)));
         own.into_iter().chain(self.bad_routed_requests(seconds)).reduce(f64::max)
     }
 
-    /// Returns the state of an objective.
-    pub fn judge(&self, name: &Name, objective: &Objective) -> ObjectiveStatus {
-        let rate = |seconds| self.bad_share(objective, seconds).unwrap_or(0.0) / objective.budget();
+    /// Returns the state of an SLO.
+    pub fn evaluate(&self, name: &Name, objective: &Objective) -> ObjectiveStatus {
+        let rate = |seconds| self.error_ratio(objective, seconds).unwrap_or(0.0) / objective.budget();
         let window = (objective.window.get() / 1_000) as u32;
         let rules = burn_rules(objective);
         let raised = rules.iter().find(|rule| rule.windows.iter().all(|seconds| rate(*seconds) > rule.rate));
         let budget_left = 1.0 - rate(window);
         let burn_rate = rate(raised.unwrap_or(&rules[0]).windows[0]);
-        let lasts = (budget_left > 0.0 && burn_rate > 1.0)
+        let exhausted_in = (budget_left > 0.0 && burn_rate > 1.0)
             .then(|| Millis::new((objective.window.get() as f64 * budget_left / burn_rate) as u64));
-        let good = self.bad_share(objective, window).map(|bad| 1.0 - bad);
+        let good = self.error_ratio(objective, window).map(|bad| 1.0 - bad);
         ObjectiveStatus {
             name: name.clone(),
             declared: *objective,
             good,
             budget_left,
             burn_rate,
-            lasts,
+            exhausted_in,
             alert: raised.map(|rule| rule.severity),
         }
     }
 
-    /// Returns the alert of an objective that was stored last; see [`alert_column`].
+    /// Returns the alert of an SLO that was stored last; see [`alert_column`].
     pub fn last_alert(&self, objective: &Name) -> Option<Severity> {
         let stored =
             self.fine.columns.get(&alert_column(objective, None).0)?.iter().rev().find(|value| !value.is_nan())?;
@@ -118,8 +118,8 @@ impl ServiceHistory {
             .find(|severity| alert_column(objective, Some(*severity)).1 == *stored)
     }
 
-    /// Returns the indicators of the last `seconds`.
-    pub fn kpis(&self, (name, service): (&ServiceName, &Service), seconds: u32) -> ServiceKpis {
+    /// Returns the SLIs over the last `seconds`, and the state of each SLO.
+    pub fn slos(&self, (name, service): (&ServiceName, &Service), seconds: u32) -> ServiceSlos {
         let points = self.points(seconds);
         let from = points.times.last().map_or(0, |(time, covered)| (time + covered).saturating_sub(seconds));
         let rows = points.times.iter().zip(points.columns.get("down_total").into_iter().flatten());
@@ -127,18 +127,18 @@ impl ServiceHistory {
         let observed: f64 = rows.map(|((_, covered), _)| f64::from(*covered)).sum();
         let starts = self.over("starts_total", seconds);
         let requests = self.over("requests_total", seconds);
-        // Otherwise a misspelt histogram would look like a service without a fault.
+        // Otherwise a misspelt histogram would look like an error-free service.
         let is_blind =
             requests.is_none() && observed > 0.0 && (service.deadline.is_some() || !service.objectives.is_empty());
         let problem = if is_blind {
             service.metrics.as_ref().map(|metrics| {
                 let histograms = metrics.request_metrics().join(" or ");
-                format!("no request of {name} is counted yet: its metrics have no histogram {histograms}").into()
+                format!("no requests recorded for {name} yet: its metrics have no histogram {histograms}").into()
             })
         } else {
             None
         };
-        let [in_time, unknowable] = match service.deadline {
+        let [in_time, indeterminate] = match service.deadline {
             Some(deadline) if service.deadline_from.is_some() => {
                 crate::deadline::columns(deadline).map(|column| self.share_of_requests(&column, None, seconds))
             }
@@ -148,7 +148,7 @@ impl ServiceHistory {
             }
             None => [None; 2],
         };
-        ServiceKpis {
+        ServiceSlos {
             service: name.clone(),
             availability: self.over("down_total", seconds).map(|down| 1.0 - down / observed),
             starts: starts.unwrap_or(0.0) as u64,
@@ -162,15 +162,15 @@ impl ServiceHistory {
                 .reduce(f64::max),
             deadline: service.deadline,
             in_time,
-            unknowable,
+            indeterminate,
             jitter_seconds: self.over("jitter", seconds),
             problem,
-            objectives: service.objectives.iter().map(|(name, objective)| self.judge(name, objective)).collect(),
+            objectives: service.objectives.iter().map(|(name, objective)| self.evaluate(name, objective)).collect(),
         }
     }
 
-    /// Returns the share of the requests that `column` and `more` count together. Those from before the first value of `column`,
-    /// and so from before its deadline was declared, do not count.
+    /// Returns the fraction of the requests that `column` and `more` count together. Those from before the first value of `column`, and so
+    /// from before its deadline was declared, do not count.
     fn share_of_requests(&self, column: &str, more: Option<&str>, seconds: u32) -> Option<f64> {
         let points = self.points(seconds);
         let first = points.columns.get(column)?.iter().position(|value| !value.is_nan())?;
@@ -217,7 +217,7 @@ mod tests {
     }
 
     fn alert(minute: impl Fn(u32) -> [f32; 3]) -> Option<Severity> {
-        history(minute).judge(&"checkout".parse().unwrap(), &checkout()).alert
+        history(minute).evaluate(&"checkout".parse().unwrap(), &checkout()).alert
     }
 
     #[test]
@@ -243,8 +243,8 @@ mod tests {
 
     #[test]
     fn half_the_allowed_errors_leave_half_the_budget() {
-        let status = history(|_| [0.5, 0.0, 0.0]).judge(&"checkout".parse().unwrap(), &checkout());
+        let status = history(|_| [0.5, 0.0, 0.0]).evaluate(&"checkout".parse().unwrap(), &checkout());
         assert!((status.budget_left - 0.5).abs() < 1e-6 && (status.burn_rate - 0.5).abs() < 1e-6, "{status:?}");
-        assert_eq!(ServiceHistory::default().judge(&status.name, &checkout()).good, None);
+        assert_eq!(ServiceHistory::default().evaluate(&status.name, &checkout()).good, None);
     }
 }

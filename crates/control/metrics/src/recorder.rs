@@ -1,4 +1,4 @@
-//! Collects the samples of nodes, and makes the rows of the history of them.
+//! Aggregates node samples into rows of the history.
 
 use std::collections::BTreeMap;
 
@@ -49,8 +49,8 @@ pub(crate) const ROUTED_ERRORS: &str = "gateway_errors_total";
 
 /// The values that the history takes each second. This bounds its size, because the step gets longer as the fleet grows.
 const VALUES_PER_SECOND: usize = 3_000;
-/// The most values of one step. Beyond that, single replicas and the own values of services are left out.
-const MOST_VALUES: usize = 200_000;
+/// The maximum number of values of one step. Beyond that, single replicas and the own values of services are omitted.
+const MAX_VALUES: usize = 200_000;
 
 /// Returns the seconds between two measurements: at least `every`, and more if a step has many `values`.
 pub fn step_seconds(every: Millis, values: usize) -> u32 {
@@ -59,14 +59,14 @@ pub fn step_seconds(every: Millis, values: usize) -> u32 {
     [1, 2, 5, 10, 15, 20, 30, 60, 120].into_iter().find(|step| *step as usize >= needed).unwrap_or(300)
 }
 
-/// The use of a node by its replicas.
+/// The resource usage of a node's replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct NodeLoad {
     /// The cores.
     pub cpu: f32,
     /// The bytes of memory.
     pub memory: f32,
-    /// The used share of the disk.
+    /// The used fraction of the disk.
     pub disk: Option<f32>,
     /// The round trips to another node.
     pub path: Option<RoundTrips>,
@@ -79,7 +79,7 @@ pub struct Frame {
     pub rows: BTreeMap<String, Points>,
     /// The load of each node that has reported.
     pub loads: BTreeMap<Name, NodeLoad>,
-    /// The services whose own metrics could not be read.
+    /// The services whose application metrics could not be read.
     pub problems: BTreeMap<ServiceName, Line>,
     /// The requests that gateways have routed to each service.
     pub routed: BTreeMap<ServiceName, RoutedRequests>,
@@ -94,7 +94,7 @@ impl Frame {
     }
 }
 
-/// The samples of the step that is under way.
+/// The samples of the step in progress.
 #[derive(Debug, Default)]
 pub struct Recorder {
     nodes: BTreeMap<Name, NodeLoad>,
@@ -124,7 +124,7 @@ fn sum(values: impl Iterator<Item = f32>) -> Option<f32> {
 }
 
 impl Recorder {
-    /// Adds a node's sample. It counts only for the replicas in `placed`, which is sorted, because a node may lie.
+    /// Adds a node's sample. A node may be compromised, so only the replicas in `placed` (sorted) are accepted.
     pub fn add(&mut self, node: &Name, placed: &[&ReplicaId], sample: NodeSample) {
         let NodeSample { replicas, services, starts, disk, path, mut traffic, .. } = sample;
         traffic.retain(|flow| placed.binary_search_by(|replica| replica.service.cmp(&flow.caller)).is_ok());
@@ -168,7 +168,7 @@ impl Recorder {
     pub fn close(mut self, time: Interval, spec: &Spec, status: &Status) -> Frame {
         let mut rows: BTreeMap<String, Row> = BTreeMap::new();
         let mut problems = BTreeMap::new();
-        let mut room = MOST_VALUES.saturating_sub(5 * status.nodes.len() + 9 * status.services.len());
+        let mut room = MAX_VALUES.saturating_sub(5 * status.nodes.len() + 9 * status.services.len());
         let mut fits = |values: usize| room.checked_sub(values).map(|left| room = left).is_some();
         let mut index = None;
         for service in &status.services {
@@ -187,8 +187,8 @@ impl Recorder {
                     let error =
                         |own| deadline::clock_error(status, own, Timestamp::from_millis(u64::from(time.0) * 1_000));
                     let error = sender.and_then(error).zip(error(service)).map(|(there, here)| there + here);
-                    let answers = deadline::judge(&sample, limit, error).map(|count| count as f32);
-                    own.extend(deadline::columns(limit).into_iter().zip(answers));
+                    let responses = deadline::evaluate(&sample, limit, error).map(|count| count as f32);
+                    own.extend(deadline::columns(limit).into_iter().zip(responses));
                 }
                 if fits(sample.values.len()) {
                     own.extend(sample.values.iter().map(|(name, value)| (format!("own.{name}"), *value as f32)));

@@ -24,10 +24,10 @@ use super::types::{Membership, Vote, log_id};
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The file is not a backup, or it is damaged.
-    #[error("this is not a backup that can be restored: {0}")]
+    #[error("invalid backup: {0}")]
     Damaged(String),
     /// The directory already holds a server's data.
-    #[error("{path} holds the data of a server; restore into an empty directory")]
+    #[error("{path} already contains server data; restore into an empty directory")]
     NotEmpty {
         /// The directory.
         path: PathBuf,
@@ -47,8 +47,8 @@ pub struct Restored {
     pub version: StateVersion,
     /// The number of log entries that were taken over although this server does not know whether they were committed.
     pub unconfirmed: u64,
-    /// True if the certificate authority was left out, so that the server creates a new one when it starts.
-    pub left_authority: bool,
+    /// True if the CA was omitted, so that the server creates a new one when it starts.
+    pub orphaned_ca: bool,
 }
 
 /// The contents of a stopped server's directory.
@@ -77,7 +77,7 @@ impl Group {
 
 /// Creates the directory of a new group from a backup. `me` is the group's only server. `group` is the new group's name,
 /// by which the servers of the old group see that it is not theirs. `prepare` changes the state before anything is
-/// written, or refuses it.
+/// written, or rejects it.
 pub fn restore(
     disk: &Arc<dyn Disk>,
     me: Member,
@@ -86,7 +86,7 @@ pub fn restore(
     backup: &[u8],
     prepare: impl FnOnce(&mut State) -> Result<(), RestoreError>,
 ) -> Result<Restored, RestoreError> {
-    let (position, mut state) = snapshot::decode(backup).map_err(RestoreError::Damaged)?;
+    let (position, mut state) = snapshot::decode(backup).map_err(|error| RestoreError::Damaged(error.to_string()))?;
     state.check_supported().map_err(DirectoryError::from)?;
     let io = |source| DirectoryError::Io { path: disk.path(""), source };
     let names = disk.names().map_err(io)?;
@@ -96,20 +96,20 @@ pub fn restore(
     }
     let version = state.version;
     prepare(&mut state)?;
-    let left_authority = state.trust.left_authority();
-    if left_authority && names.iter().any(|name| name == "identity.pem") {
+    let orphaned_ca = state.trust.orphaned_ca();
+    if orphaned_ca && names.iter().any(|name| name == "identity.pem") {
         // The server would take this identity for one of the new cluster, but the old CA issued it.
         return Err(RestoreError::NotEmpty { path: disk.path("") });
     }
     write_new_group(disk, me, group, now, position.commands, state)?;
-    Ok(Restored { version, unconfirmed: 0, left_authority })
+    Ok(Restored { version, unconfirmed: 0, orphaned_ca })
 }
 
 /// Turns the directory of a server whose peers are gone for good into that of a new group with this server alone. `copy`
 /// receives an unchanged copy of the directory's files.
 ///
-/// Entries that a majority had committed but this server had not received are lost. Entries that this server had
-/// received but that were not committed yet come into force.
+/// Entries that a quorum had committed but this server had not received are lost. Entries that this server had received but that were not
+/// committed yet are applied.
 pub fn recover(
     disk: &Arc<dyn Disk>,
     api: &str,
@@ -129,7 +129,7 @@ pub fn recover(
     // incomplete rest.
     disk.remove(LABEL).map_err(|source| io(&**disk, LABEL, source))?;
     write_new_group(disk, Member::new(server, api), group, now, commands, state)?;
-    Ok(Restored { version, unconfirmed, left_authority: false })
+    Ok(Restored { version, unconfirmed, orphaned_ca: false })
 }
 
 impl DirectoryContents {
@@ -194,7 +194,7 @@ fn write_new_group(
     commands: u64,
     mut state: State,
 ) -> Result<(), DirectoryError> {
-    state.begin_anew(&me.name, now);
+    state.reset_after_restore(&me.name, now);
     let label = Label::alone(&me.name, group);
     let applied = log_id(1, label.number, 1);
     let members = openraft::Membership::from(BTreeMap::from([(label.number, me)]));

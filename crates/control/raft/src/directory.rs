@@ -34,7 +34,7 @@ pub(super) struct Label {
     founders: Vec<String>,
 }
 
-/// Checks, without writing anything, that this program can use the server directory `data`. A directory that is missing, or
+/// Checks, without writing anything, that this binary can use the server directory `data`. A directory that is missing, or
 /// that belongs to no server yet, passes.
 ///
 /// # Errors
@@ -77,8 +77,8 @@ impl Label {
         }
         let logs = log::files(disk).map_err(io)?;
         if !logs.is_empty() || disk.size(SnapshotFile::NAME).map_err(io)?.is_some() {
-            let reason = "it is missing, though there is a log or a snapshot beside it; if `icefield recover` was interrupted \
-                          here, the copy that it made beside this directory has everything";
+            let reason = "the file is missing, but a log or snapshot exists; if `icefield cluster recover` was interrupted here, its backup \
+             copy next to this directory is complete";
             let reason = reason.to_owned();
             return Err(DirectoryError::Damaged { path: disk.path(LABEL), reason });
         }
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_and_junk_are_refused() {
+    fn a_newer_format_and_junk_are_rejected() {
         let home = tempfile::tempdir().unwrap();
         let disk = disk(&home);
         let group = form(&["a", "b"]);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_a_development_build_is_refused_whatever_its_number() {
+    fn a_directory_of_a_development_build_is_rejected_whatever_its_number() {
         let home = tempfile::tempdir().unwrap();
         check_format(home.path()).unwrap();
         for format in 1..=3 {

@@ -38,7 +38,7 @@ impl std::fmt::Debug for Link {
 }
 
 impl Transport for Link {
-    fn ask(&self, message: Message, patience: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    fn ask(&self, message: Message, limit: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let links = self.1.lock();
         let delay = |name: &str| links.delays.get(name).copied().unwrap_or_default();
         let group = links.groups.get(&message.to.name).cloned();
@@ -49,7 +49,7 @@ impl Transport for Link {
             group?.answer(message.rpc, &message.group, &message.to.name, message.body.concat().into()).await.ok()
         });
         Box::pin(async move {
-            let answer = timeout(patience, delivery).await.ok().and_then(Result::ok).flatten();
+            let answer = timeout(limit, delivery).await.ok().and_then(Result::ok).flatten();
             answer.map(Bytes::from).ok_or_else(|| TransportError { to: String::new(), reason: "no answer".into() })
         })
     }
@@ -101,7 +101,7 @@ async fn a_follower_that_was_cut_off_knows_no_leader_meanwhile_and_does_not_unse
     let before = three.leader_of("a");
     three.delay("c", Duration::MAX);
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(three.leader_of("c"), Leader::Nobody);
+    assert_eq!(three.leader_of("c"), Leader::Unknown);
     three.delay("c", Duration::ZERO);
     sleep(Duration::from_secs(2)).await;
     assert_eq!(three.leader_of("a"), before);
@@ -117,7 +117,7 @@ async fn a_leader_that_is_cut_off_is_replaced_within_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn followers_that_answer_after_three_heartbeats_still_commit_and_keep_their_leader() {
+async fn followers_that_respond_after_three_heartbeats_still_commit_and_keep_their_leader() {
     let three = Three::start().await;
     let before = three.leader_of("a");
     three.delay("a", Timings::default().heartbeat * 3);
@@ -136,7 +136,7 @@ async fn a_leader_that_accepts_no_connections_is_replaced_within_fifteen_seconds
     three.links.lock().unreachable = Some("a");
     sleep(Duration::from_secs(15)).await;
     let after = NAMES.map(|name| three.leader_of(name));
-    assert!(matches!(after, [Leader::Nobody, Leader::Me(_), _] | [Leader::Nobody, _, Leader::Me(_)]), "{after:?}");
+    assert!(matches!(after, [Leader::Unknown, Leader::Me(_), _] | [Leader::Unknown, _, Leader::Me(_)]), "{after:?}");
     sleep(Duration::from_secs(30)).await;
     assert_eq!(NAMES.map(|name| three.leader_of(name)), after);
 }

@@ -1,4 +1,4 @@
-//! Recognises files in formats that this program does not read.
+//! Recognises files in formats that this binary does not read.
 
 use std::cmp::Ordering;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 /// The origin of a file in another format.
 pub(super) enum Mismatch {
-    /// A newer program, with this format version.
+    /// A newer release, with this format version.
     Newer(u64),
     /// A development build from before the first release.
     Unreleased,

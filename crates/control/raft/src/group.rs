@@ -2,44 +2,44 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes};
 use icefield_api::{LogIndex, StateVersion};
-use icefield_cluster::state::Proposal;
+use icefield_cluster::state::{Proposal};
 use icefield_cluster::{Applied, Command, State};
-use icefield_spec::Nanos;
-use openraft::async_runtime::WatchReceiver as _;
-use parking_lot::Mutex;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
+use icefield_spec::{Nanos};
+use openraft::async_runtime::{WatchReceiver as _};
+use parking_lot::{Mutex};
+use tokio::sync::{watch};
+use tokio::task::{JoinSet};
 
-use super::confirm::ReadBarrier;
+use crate::read_barrier::{ReadBarrier};
 use super::directory::{Label, is_used};
-use super::directory_error::DirectoryError;
-use super::disk::Disk;
+use super::directory_error::{DirectoryError};
+use super::disk::{Disk};
 use super::leader::{Leader, watch_leader};
-use super::leader_contact::LeaderContact;
-use super::log::LogStore;
-use super::machine::{self, Machine};
-use super::members::Addresses;
-use super::network::Network;
+use super::leader_contact::{LeaderContact};
+use super::log::{LogStore};
+use crate::state_machine::{self, Machine};
+use super::members::{Addresses};
+use super::network::{Network};
 use super::propose::{ProposeError, Proposer};
 use super::rpc::{self, Rpc, RpcError};
-use super::snapshot::SnapshotFile;
-use super::space::{self, DiskFull};
+use super::snapshot::{SnapshotFile};
+use crate::disk_space::{self, DiskFull};
 use super::start::{Start, form};
 use super::step_down::{Probes, StepDown, send_probes};
-use super::timings::Timings;
-use super::transport::Transport;
+use super::timings::{Timings};
+use super::transport::{Transport};
 use super::types::{Raft, since_quorum_ack};
-use super::voters;
-use crate::blocking::blocking;
+use super::{voters};
+use crate::blocking::{blocking};
 
-/// The settings with which a server takes part in a group.
+/// A server's configuration as a member of a Raft group.
 #[derive(Debug, Clone)]
 pub struct GroupConfig {
     /// This server's name.
     pub name: String,
-    /// The way to get into a group if the server is in none.
+    /// The bootstrap mode, used if the server is not in a group yet.
     pub start: Start,
     /// The disk for the log and the snapshot.
     pub disk: Arc<dyn Disk>,
@@ -49,14 +49,14 @@ pub struct GroupConfig {
     pub timings: Timings,
 }
 
-/// The reason why a server could not start to take part in its group.
+/// An error from starting a server's Raft group.
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
     /// The server's directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     /// The server is not among the group's founders.
-    #[error("server {name:?} is not among the servers of the group ({}); name it there too", members.join(", "))]
+    #[error("server {name:?} is not among the initial members ({}); add it to the list", members.join(", "))]
     NotMember {
         /// The server's name.
         name: String,
@@ -64,10 +64,10 @@ pub enum GroupError {
         members: Vec<String>,
     },
     /// The timings contradict each other.
-    #[error("the timings do not fit together: {0}")]
+    #[error("invalid Raft timings: {0}")]
     Timings(String),
     /// The log cannot be used.
-    #[error("the log in {path} cannot be continued: {reason}")]
+    #[error("cannot resume the Raft log in {path}: {reason}")]
     Log {
         /// The directory.
         path: PathBuf,
@@ -80,7 +80,7 @@ pub enum GroupError {
 pub struct Group {
     pub(super) raft: Raft,
     log: Mutex<Option<LogStore>>,
-    shared: machine::Shared,
+    shared: state_machine::Shared,
     proposer: Proposer,
     confirmer: ReadBarrier,
     name: String,
@@ -94,11 +94,11 @@ pub struct Group {
     members: watch::Receiver<LogIndex>,
     failure: watch::Receiver<Option<String>>,
     full: watch::Receiver<Option<DiskFull>>,
-    /// True while another server should lead.
+    /// True while this server is stepping down.
     pub(super) stepping_down: watch::Receiver<bool>,
     /// True once the other servers have said that this one is no longer a member.
     left: watch::Sender<bool>,
-    /// The most by which the times in this server's commands are wrong.
+    /// The error bound of the timestamps in this server's commands.
     clock_error: watch::Sender<Option<Nanos>>,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -107,7 +107,7 @@ impl Group {
     /// The maximum size of a plain heartbeat, in bytes. A larger message contains data that must be written.
     const MAX_HEARTBEAT: usize = 512;
 
-    /// Opens the directory and starts to take part in the group.
+    /// Opens the data directory and starts Raft.
     ///
     /// The first start forms the group. All founders know the same members, so forming it twice is the same as forming
     /// it once. After a restart, the server continues where it was.
@@ -119,7 +119,7 @@ impl Group {
         let log = LogStore::open(Arc::clone(&disk)).await?;
         let shared = machine.shared();
 
-        let raft_config = timings.raft_config().map_err(GroupError::Timings)?;
+        let raft_config = timings.raft_config().map_err(|error| GroupError::Timings(error.to_string()))?;
         let fresh = log.is_fresh().await.map_err(|error| unusable(error.to_string()))?;
         let contact = Arc::new(LeaderContact::new(timings));
         let group = label.group.as_str().into();
@@ -140,7 +140,7 @@ impl Group {
         tasks.spawn(propose);
         let (confirmer, confirm) = ReadBarrier::new(raft.clone(), shared.clone());
         tasks.spawn(confirm);
-        let (leader_sender, leader) = watch::channel(Leader::Nobody);
+        let (leader_sender, leader) = watch::channel(Leader::Unknown);
         let (members_sender, members) = watch::channel(LogIndex::default());
         let watching =
             watch_leader(raft.clone(), Arc::clone(&addresses), contact.silence(), leader_sender, members_sender);
@@ -151,7 +151,7 @@ impl Group {
         tasks.spawn(watch_failure(raft.clone(), failure_sender));
         tasks.spawn(voters::promote(raft.clone(), shared.clone(), timings.heartbeat));
         let (full_sender, full) = watch::channel(None);
-        tasks.spawn(space::watch(name.clone(), Arc::clone(&disk), full_sender));
+        tasks.spawn(disk_space::watch(name.clone(), Arc::clone(&disk), full_sender));
         let probes = Arc::<Probes>::default();
         tasks.spawn(send_probes(label.number, network, leader.clone()));
         let flushed = log.flushed();
@@ -163,7 +163,7 @@ impl Group {
             stepping_down: steps_down,
         };
         tasks.spawn(step_down.run());
-        if let (Start::Form(founders), true) = (start, fresh) {
+        if fresh && let Start::Form(founders) = start {
             tasks.spawn(form(raft.clone(), founders, label.number, timings));
         }
         Ok(Self {
@@ -252,25 +252,25 @@ impl Group {
     }
 
     /// Replicates a command and returns when this server has applied it. Only the leader can do this. A command that needs a
-    /// newer cluster version is refused without entering the log.
+    /// newer cluster version is rejected without entering the log.
     pub async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
         self.check_space()?;
         if let Err(refusal) = self.state().await.check_required_version(&command) {
-            return Ok(Applied::Refused(refusal));
+            return Ok(Applied::Rejected(refusal));
         }
         self.proposer.propose(&self.with_clock_error(command.into())).await
     }
 
-    /// Does the same for a command that a client has asked for, but refuses it if too many commands are waiting.
+    /// Proposes a client's command, but rejects it if the queue is full.
     pub async fn try_propose(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
         self.check_space()?;
         if let Err(refusal) = self.state().await.check_required_version(&proposal.command) {
-            return Ok(Applied::Refused(refusal));
+            return Ok(Applied::Rejected(refusal));
         }
         self.proposer.try_propose(&self.with_clock_error(proposal)).await
     }
 
-    /// Sets the most by which the times in this server's commands are wrong from now on; `None` if nothing limits that.
+    /// Sets the error bound of the timestamps in this server's commands; `None` if it is unbounded.
     pub fn set_clock_error(&self, error: Option<Nanos>) {
         self.clock_error.send_replace(error);
     }
@@ -283,7 +283,7 @@ impl Group {
         self.full.borrow().clone().map_or(Ok(()), Err)
     }
 
-    /// Returns the time since a majority last acknowledged this server as their leader, or `None` if it does not lead.
+    /// Returns the time since a quorum last acknowledged this server as their leader, or `None` if it is not the leader.
     pub fn since_quorum_ack(&self) -> Option<Duration> {
         since_quorum_ack(&self.raft)
     }
@@ -293,8 +293,7 @@ impl Group {
         group == self.label.group && to == self.name
     }
 
-    /// Answers a message from another server of the group. `group` and `to` are the group and the server that it is
-    /// addressed to.
+    /// Handles an RPC from another member. `group` and `to` identify its intended recipient.
     pub async fn answer(&self, rpc: Rpc, group: &str, to: &str, body: Bytes) -> Result<Vec<u8>, RpcError> {
         if !self.is_addressed_here(group, to) {
             return Err(RpcError::Misdirected);
@@ -303,7 +302,7 @@ impl Group {
             self.check_space()?;
         }
         match rpc {
-            Rpc::Alive => return self.answer_alive(&body),
+            Rpc::Alive => return self.handle_alive(&body),
             Rpc::Removed => self.leave(),
             Rpc::Append | Rpc::PreVote | Rpc::Vote | Rpc::TransferLeader | Rpc::Snapshot => {}
         }
@@ -315,7 +314,7 @@ impl Group {
         let mut failure = self.failure.clone();
         match failure.wait_for(Option::is_some).await {
             Ok(reason) => reason.clone().unwrap_or_default(),
-            Err(_) => "it is ending".into(),
+            Err(_) => "shutting down".into(),
         }
     }
 
@@ -330,19 +329,19 @@ impl Group {
         drop(self.left.subscribe().wait_for(|left| *left).await);
     }
 
-    /// Stops taking part in the group. When this returns, another server process may use the directory.
+    /// Shuts Raft down. When this returns, another server process may use the directory.
     pub async fn shutdown(&self) {
         const TIMEOUT: Duration = Duration::from_secs(3);
         let tasks = std::mem::take(&mut *self.tasks.lock());
         let log = self.log.lock().take();
         { tasks }.shutdown().await;
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "Raft did not end well");
+            tracing::warn!(%error, "Raft did not shut down cleanly");
         }
         if let Some(log) = log
             && tokio::time::timeout(TIMEOUT, log.close()).await.is_err()
         {
-            tracing::warn!("the log is still in use");
+            tracing::warn!("the Raft log is still in use");
         }
     }
 }
@@ -368,7 +367,7 @@ async fn open(disk: Arc<dyn Disk>, name: String, start: Start) -> Result<(Label,
 async fn watch_failure(raft: Raft, failure: watch::Sender<Option<String>>) {
     let stopped = raft.metrics().wait_until(|metrics| metrics.running_state.is_err()).await;
     let error = stopped.ok().and_then(|metrics| metrics.running_state.err());
-    failure.send_replace(Some(error.map_or_else(|| "it is ending".into(), |error| error.to_string())));
+    failure.send_replace(Some(error.map_or_else(|| "shutting down".into(), |error| error.to_string())));
 }
 
 /// Makes a snapshot whenever `every` bytes of commands were applied. Raft only counts entries, which does not keep the
@@ -378,7 +377,7 @@ async fn keep_log_small(raft: Raft, mut applied: watch::Receiver<u64>, every: u6
     while let Ok(now) = applied.wait_for(|applied| applied - last >= every.max(1)).await.map(|now| *now) {
         last = now;
         if let Err(error) = raft.trigger().snapshot().await {
-            tracing::debug!(%error, "no snapshot is made");
+            tracing::debug!(%error, "cannot trigger a Raft snapshot");
             return;
         }
     }

@@ -1,4 +1,4 @@
-//! A follower's view of its leader's silence, corrected for its own stalls.
+//! A follower's failure detector for its leader, corrected for its own stalls.
 //!
 //! On a busy or suspended machine, a follower misses heartbeats that were sent in time, or that an equally starved leader sends a
 //! moment later. Raft's timers would start an election then. So silence is counted in ticks, which a stall drops, as etcd does. And
@@ -27,7 +27,7 @@ const PENALTY_DECAY: f64 = 0.99;
 #[derive(Debug)]
 pub(super) struct LeaderContact {
     silence: Mutex<Silence>,
-    /// True while the leader has been silent for so long that it does not count as known.
+    /// True while the leader has been unreachable for so long that it does not count as known.
     is_silent: watch::Sender<bool>,
     timings: Timings,
 }
@@ -45,7 +45,7 @@ impl LeaderContact {
         Self { silence: Mutex::default(), is_silent: watch::Sender::new(false), timings }
     }
 
-    /// Notes the arrival of a message with this vote, unless a former leader has sent it.
+    /// Records the arrival of a message with this vote, unless a former leader has sent it.
     pub(super) fn note(&self, raft: &Raft, vote: &Vote) {
         if *vote >= raft.metrics().borrow_watched().vote {
             self.lock().observed = Duration::ZERO;
@@ -53,13 +53,13 @@ impl LeaderContact {
         }
     }
 
-    /// Returns true if the leader's silence is too long to be this server's own fault.
+    /// Returns true if the leader has been unreachable for too long to blame a stall of this server.
     pub(super) fn is_missing(&self) -> bool {
         let silence = self.lock();
         silence.observed >= self.timings.lease + silence.penalty
     }
 
-    /// Returns a receiver that is true while the leader is silent.
+    /// Returns a receiver that is true while the leader is unreachable.
     pub(super) fn silence(&self) -> watch::Receiver<bool> {
         self.is_silent.subscribe()
     }

@@ -6,17 +6,17 @@
 //! Storage:
 //!
 //! - `log` has the log and the vote in files, and the newest entries also in memory.
-//! - `machine` has the state in memory. On the disk, the state consists of a `snapshot` and the log entries after it.
+//! - `state_machine` has the state in memory. On the disk, the state consists of a `snapshot` and the log entries after it.
 //! - `directory` checks that a directory belongs to this server and its group. `backup` fills a directory for a new group.
-//! - `space` refuses changes while the disk is nearly full.
+//! - `disk_space` rejects changes while the disk is nearly full.
 //!
 //! Replication:
 //!
-//! - `propose` combines commands into log entries. `confirm` checks that this server still leads, once for all reads
+//! - `propose` combines commands into log entries. `read_barrier` checks that this server is still the leader, once for all reads
 //!   that wait for it.
 //! - `network` sends the messages of Raft to the other servers, and `rpc` handles theirs. Each message names its group and its
-//!   receiver, and a server refuses messages for another server or another group.
-//! - `leader` tells who leads. `leader_contact` keeps a server that was stalled itself from starting an election, and `step_down`
+//!   receiver, and a server rejects messages for another server or another group.
+//! - `leader` tracks the leader. `leader_contact` keeps a server that was stalled itself from starting an election, and `step_down`
 //!   makes a leader with a gray failure give way.
 //! - `membership` adds and removes servers, and `voters` gives a new server its vote once it has caught up. The number
 //!   of a server is never given to another one.
@@ -26,7 +26,7 @@
 
 mod backup;
 mod blocking;
-mod confirm;
+mod read_barrier;
 mod directory;
 mod directory_error;
 mod disk;
@@ -39,7 +39,7 @@ mod group;
 mod leader;
 mod leader_contact;
 mod log;
-mod machine;
+mod state_machine;
 mod members;
 mod membership;
 mod network;
@@ -49,7 +49,7 @@ mod propose;
 mod rpc;
 mod runtime;
 mod snapshot;
-mod space;
+mod disk_space;
 mod start;
 mod step_down;
 #[cfg(test)]
@@ -73,7 +73,7 @@ pub use membership::{MemberInfo, MembershipError};
 pub use propose::ProposeError;
 pub use rpc::{GROUP_HEADER, Rpc, RpcError, TO_HEADER};
 pub use runtime::seed_elections;
-pub use space::DiskFull;
+pub use disk_space::{DiskFull};
 pub use start::Start;
 pub use timings::Timings;
 pub use transport::{Message, Transport, TransportError};

@@ -1,37 +1,37 @@
 use std::future::Future;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
-use icefield_cluster::Applied;
-use icefield_cluster::state::Proposal;
+use futures_util::{StreamExt};
+use futures_util::stream::{FuturesUnordered};
+use icefield_cluster::{Applied};
+use icefield_cluster::state::{Proposal};
 use openraft::errors::{ClientWriteError, ForwardReason};
-use openraft::impls::ProgressResponder;
-use tokio::sync::mpsc::error::TrySendError;
+use openraft::impls::{ProgressResponder};
+use tokio::sync::mpsc::error::{TrySendError};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant};
 
-use super::machine::Shared;
-use super::space::DiskFull;
+use crate::state_machine::{Shared};
+use crate::disk_space::{DiskFull};
 use super::types::{Batch, Raft};
 
 /// The reason why a command was not applied, or is not known to have been.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This server does not lead. The command was not applied.
-    #[error("this server does not lead")]
+    /// This server is not the leader. The command was not applied.
+    #[error("not the leader")]
     NotLeader,
-    /// The leader changed, or most servers do not answer. The command may or may not have been applied.
-    #[error("the servers could not agree in time; it may be done or not")]
+    /// The leader changed, or quorum was lost. The command may or may not have been applied.
+    #[error("timed out waiting for the commit; the change may or may not have been applied")]
     Unknown,
-    /// Most servers do not answer, so this server does not know whether it still leads. The command was not applied.
-    #[error("most servers do not answer")]
+    /// There is no quorum, so this server cannot confirm its leadership. The command was not applied.
+    #[error("no quorum: most servers are unreachable")]
     Unconfirmed,
     /// This server's disk is nearly full. The command was not applied.
     #[error(transparent)]
     Full(#[from] DiskFull),
-    /// Too many commands are already waiting, so this one was refused.
-    #[error("too many commands are waiting")]
+    /// The proposal queue is full, so the command was rejected.
+    #[error("the proposal queue is full")]
     Overloaded,
     /// This server's Raft has stopped.
     #[error("this server has stopped: {0}")]
@@ -54,8 +54,7 @@ struct PendingProposal {
 impl Proposer {
     /// The timeout for a command to be applied.
     const TIMEOUT: Duration = Duration::from_secs(8);
-    /// The maximum number of waiting commands. Beyond it, this server's own commands wait for a place, and those of
-    /// clients are refused.
+    /// The capacity of the proposal queue. When it is full, this server's own commands wait, and those of clients are rejected.
     const QUEUE: usize = 4_096;
     /// The maximum number of commands in one entry.
     const MAX_COMMANDS: usize = 1_024;
@@ -78,7 +77,7 @@ impl Proposer {
         Self::applied(answer).await
     }
 
-    /// Does the same, but refuses the command if too many are waiting.
+    /// Proposes a command, but rejects it if the queue is full.
     pub(super) async fn try_propose(&self, proposal: &Proposal) -> Result<Applied, ProposeError> {
         let (waiting, answer) = waiting(proposal)?;
         self.queue.try_send(waiting).map_err(|error| match error {
@@ -88,7 +87,7 @@ impl Proposer {
         Self::applied(answer).await
     }
 
-    async fn applied(answer: Answer) -> Result<Applied, ProposeError> {
+    async fn applied(answer: ResponseSender) -> Result<Applied, ProposeError> {
         match tokio::time::timeout(Self::TIMEOUT, answer).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
@@ -96,16 +95,16 @@ impl Proposer {
     }
 }
 
-type Answer = oneshot::Receiver<Result<Applied, ProposeError>>;
+type ResponseSender = oneshot::Receiver<Result<Applied, ProposeError>>;
 
-fn waiting(proposal: &Proposal) -> Result<(PendingProposal, Answer), ProposeError> {
+fn waiting(proposal: &Proposal) -> Result<(PendingProposal, ResponseSender), ProposeError> {
     let command = serde_json::to_string(proposal).map_err(|error| ProposeError::Stopped(error.to_string()))?;
     let (reply, answer) = oneshot::channel();
     Ok((PendingProposal { command, reply }, answer))
 }
 
 fn stopped() -> ProposeError {
-    ProposeError::Stopped("it is ending".into())
+    ProposeError::Stopped("shutting down".into())
 }
 
 async fn run(raft: Raft, shared: Shared, mut proposals: mpsc::Receiver<PendingProposal>) {

@@ -1,9 +1,9 @@
-use bytes::Bytes;
+use bytes::{Bytes};
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use serde::{Deserialize, Serialize};
 
-use super::leader_contact::LeaderContact;
-use super::space::DiskFull;
+use super::leader_contact::{LeaderContact};
+use crate::disk_space::{DiskFull};
 use super::types::{Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
 
 /// A kind of message from one server to another.
@@ -13,13 +13,13 @@ pub enum Rpc {
     Append,
     /// Asks if the receiver would vote for the sender, before the sender raises its term.
     PreVote,
-    /// Asks for the receiver's vote in an election.
+    /// Requests the receiver's vote in an election.
     Vote,
     /// Names the successor of a leader that was removed from the group.
     TransferLeader,
     /// Replaces the receiver's state with a snapshot.
     Snapshot,
-    /// Asks for the receiver's condition.
+    /// Probes the receiver's health.
     Alive,
     /// Tells the receiver that it is no longer a member of the group.
     Removed,
@@ -49,14 +49,14 @@ pub const GROUP_HEADER: &str = "icefield-group";
 /// The header with the name of the server that the message is for.
 pub const TO_HEADER: &str = "icefield-to";
 
-/// The reason why a server refuses another server's message.
+/// The reason why a server rejects another server's message.
 #[derive(Debug, thiserror::Error)]
 pub enum RpcError {
     /// The message is for another server or another group.
-    #[error("this is another server, or of another group; check the addresses that the servers were started with")]
+    #[error("the message is for another server or Raft group; check the addresses that the servers were started with")]
     Misdirected,
     /// The message cannot be parsed.
-    #[error("not a message of this version: {0}")]
+    #[error("malformed or incompatible Raft message: {0}")]
     Malformed(String),
     /// This server's disk is nearly full.
     #[error(transparent)]
@@ -87,7 +87,7 @@ pub(super) async fn answer(raft: &Raft, contact: &LeaderContact, rpc: Rpc, body:
         Rpc::TransferLeader => write(raft.handle_transfer_leader(read(&body)?).await),
         Rpc::Snapshot => {
             let line = body.iter().position(|byte| *byte == b'\n');
-            let line = line.ok_or_else(|| RpcError::Malformed("it has no first line".into()))?;
+            let line = line.ok_or_else(|| RpcError::Malformed("missing header line".into()))?;
             let SnapshotHead { vote, meta } = read(&body[..line])?;
             contact.note(raft, &vote);
             let snapshot = Snapshot { meta, snapshot: body.slice(line + 1..) };
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_messages_are_read_and_others_refused() {
+    fn whole_messages_are_read_and_others_rejected() {
         for (which, body) in MESSAGES.iter().enumerate() {
             assert!(is_read(which, body), "{}", String::from_utf8_lossy(body));
             assert!((0..body.len()).all(|length| !is_read(which, &body[..length])), "{which}");

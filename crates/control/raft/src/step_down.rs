@@ -1,6 +1,6 @@
 //! Makes a leader step down that can still send heartbeats, but cannot do its work. Raft alone would keep it forever.
 //!
-//! The leader stops sending, so its followers elect another one. It does so if its disk is full or stalled, or if a majority
+//! The leader stops sending, so its followers elect another one. It does so if its disk is full or stalled, or if a quorum
 //! cannot connect to it (Jensen, Howard and Mortier, "Examining Raft's behaviour during partial network failures", 2021).
 
 use std::collections::BTreeMap;
@@ -8,24 +8,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use openraft::ServerState;
-use openraft::async_runtime::WatchReceiver as _;
-use parking_lot::Mutex;
-use tokio::sync::watch;
+use bytes::{Bytes};
+use openraft::{ServerState};
+use openraft::async_runtime::{WatchReceiver as _};
+use parking_lot::{Mutex};
+use tokio::sync::{watch};
 use tokio::time::{Instant, sleep};
 
-use super::leader::Leader;
-use super::network::Network;
-use super::rpc::Rpc;
-use super::space::DiskFull;
+use super::leader::{Leader};
+use super::network::{Network};
+use super::rpc::{Rpc};
+use crate::disk_space::{DiskFull};
 use super::types::{Raft, since_quorum_ack};
-use super::voters::voters;
+use super::voters::{voters};
 
-/// The time without a completed write, or without probes from a majority, after which a leader steps down.
+/// The time without a completed write, or without probes from a quorum, after which a leader steps down.
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// The time after which a leader that nobody has replaced resumes. An election takes less.
-const PAUSE: Duration = Duration::from_secs(3);
+const COOLDOWN: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The start of the body of an [`Rpc::Alive`] that is a probe. The sender's number follows, in eight bytes.
@@ -67,14 +67,14 @@ pub(super) async fn send_probes(own: u64, network: Network, leader: watch::Recei
     }
 }
 
-/// The task that decides when another server should lead.
+/// The task that decides when the leader should step down.
 pub(super) struct StepDown {
     pub(super) raft: Raft,
     /// The index of the newest entry on the disk.
     pub(super) flushed: Arc<AtomicU64>,
     pub(super) probes: Arc<Probes>,
     pub(super) full: watch::Receiver<Option<DiskFull>>,
-    /// Publishes true while this server neither leads nor stands for election.
+    /// Publishes true while this server neither acts as the leader nor campaigns.
     pub(super) stepping_down: watch::Sender<bool>,
 }
 
@@ -102,19 +102,19 @@ impl StepDown {
             let is_stalled = has_others && now - written_at >= TIMEOUT;
 
             // Followers that are down send no probes either, and would elect nobody.
-            let is_heard = since_quorum_ack(&self.raft).is_some_and(|since| since < PAUSE);
+            let is_heard = since_quorum_ack(&self.raft).is_some_and(|since| since < COOLDOWN);
             if !is_heard {
                 reached_at = now;
             } else if now - reached_at >= TIMEOUT && self.is_unreachable(metrics.id) {
                 tracing::warn!("stepping down: a majority of the servers cannot connect to this one");
                 reached_at = now;
-                resume_at = now + PAUSE;
+                resume_at = now + COOLDOWN;
             }
 
             // Only once: if all disks are full, a leader that serves reads is better than none.
             let is_full = self.full.borrow().is_some();
             if is_full && has_others && (!was_full || is_leader && !was_leader) {
-                resume_at = now + PAUSE;
+                resume_at = now + COOLDOWN;
             }
             was_full = is_full;
             was_leader = is_leader;

@@ -11,9 +11,9 @@ pub struct Timings {
     /// The shortest time between the end of the lease and the moment when a follower stands for election. Each follower
     /// draws a time for each campaign, between this and `lease`.
     pub election: Duration,
-    /// The number of log entries after a snapshot at which the next one is made.
+    /// The number of log entries between snapshots.
     pub snapshot_every: u64,
-    /// The number of bytes of commands after a snapshot at which the next one is made.
+    /// The number of bytes of commands between snapshots.
     pub snapshot_bytes: u64,
     /// The number of log entries before the snapshot that are kept, so that a server that was away for a moment needs
     /// no snapshot.
@@ -47,7 +47,7 @@ impl Timings {
         Self { heartbeat, lease, election, leader_timeout: usual.leader_timeout.max(lease * 2), ..usual }
     }
 
-    pub(super) fn raft_config(&self) -> Result<openraft::Config, String> {
+    pub(super) fn raft_config(&self) -> Result<openraft::Config, openraft::ConfigError> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         openraft::Config {
             cluster_name: "icefield".into(),
@@ -67,6 +67,5 @@ impl Timings {
             ..openraft::Config::default()
         }
         .validate()
-        .map_err(|error| error.to_string())
     }
 }

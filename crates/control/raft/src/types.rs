@@ -2,18 +2,18 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use icefield_cluster::Applied;
-use icefield_cluster::state::Proposal;
-use openraft::async_runtime::WatchReceiver as _;
-use openraft::vote::RaftLeaderId as _;
+use bytes::{Bytes};
+use icefield_cluster::{Applied};
+use icefield_cluster::state::{Proposal};
+use openraft::async_runtime::{WatchReceiver as _};
+use openraft::vote::{RaftLeaderId as _};
 use openraft::{Instant as _, alias};
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
+use serde_json::value::{RawValue};
 
-use super::machine::Machine;
-use super::members::Member;
-use super::runtime::Runtime;
+use crate::state_machine::{Machine};
+use super::members::{Member};
+use super::runtime::{Runtime};
 
 openraft::declare_raft_types!(
     /// The types that Raft is instantiated with.
@@ -38,7 +38,7 @@ pub(super) fn log_id(term: u64, leader: u64, index: u64) -> LogId {
     LogId::new(alias::LeaderIdOf::<TypeConfig>::new(term, leader).to_committed(), index)
 }
 
-/// Returns the time since a quorum last acknowledged this server as its leader; `None` if it does not lead, or none has yet.
+/// Returns the time since a quorum last acknowledged this server as its leader; `None` if it is not the leader, or none has yet.
 pub(super) fn since_quorum_ack(raft: &Raft) -> Option<Duration> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();

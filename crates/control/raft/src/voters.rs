@@ -2,11 +2,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::async_runtime::WatchReceiver as _;
+use openraft::async_runtime::{WatchReceiver as _};
 use openraft::{ChangeMembers, ServerState};
 
-use super::machine::Shared;
-use super::members::Member;
+use crate::state_machine::{Shared};
+use super::members::{Member};
 use super::types::{Raft, TypeConfig};
 
 /// The maximum number of entries by which a learner may be behind when it gets its vote.
@@ -20,9 +20,8 @@ pub(super) fn voters(raft: &Raft) -> impl Iterator<Item = u64> + use<> {
     voters.into_iter()
 }
 
-/// While this server leads, gives learners their vote once they have caught up and have the cluster key, and completes
-/// changes that another leader has begun. A leader without the cluster key could neither open secrets nor issue
-/// certificates.
+/// On the leader, promotes learners to voters once they have caught up and have the cluster key, and completes membership changes that an
+/// earlier leader began. A leader without the cluster key could neither decrypt secrets nor issue certificates.
 pub(super) async fn promote(raft: Raft, shared: Shared, every: Duration) {
     let mut metrics = raft.metrics();
     loop {
@@ -40,7 +39,7 @@ pub(super) async fn promote(raft: Raft, shared: Shared, every: Duration) {
             NextStep::Wait => tokio::time::sleep(every).await,
             NextStep::Change(voters) => {
                 if let Err(error) = raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false).await {
-                    tracing::debug!(%error, "a server has no vote yet");
+                    tracing::debug!(%error, "cannot promote a learner to voter yet");
                     tokio::time::sleep(every).await;
                 }
             }
@@ -50,7 +49,7 @@ pub(super) async fn promote(raft: Raft, shared: Shared, every: Duration) {
 
 /// The next step for the group's members.
 enum NextStep {
-    /// There is nothing to do: all servers have a vote, or another server leads.
+    /// There is nothing to do: all servers have a vote, or another server is the leader.
     Settled,
     /// A learner still has to catch up.
     Wait,

@@ -14,37 +14,37 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::clock::Clock;
 
-/// The leader's part of a server: its observations of the nodes, and the loop that decides from them.
+/// The leader-only state of a server: its observations of the nodes, and the reconcile loop.
 pub struct LeaderState {
     group: Arc<Group>,
     config: Config,
     clock: Clock,
-    /// The observations; `None` while another server leads.
+    /// The observations; `None` while another server is the leader.
     seen: Arc<Mutex<Option<Observations>>>,
     /// The index of the observations, which rises with each change of them.
     observation_changes: watch::Sender<u64>,
-    /// The seconds that deciding has taken.
+    /// The durations of reconcile passes, in seconds.
     decision_times: Histogram,
 }
 
-/// The times that a leader grants to a node with each heartbeat.
+/// The lease that the leader grants to a node with each heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseTerms {
     /// The time until its next heartbeat.
-    pub every: Millis,
-    /// The silence after which it may be declared lost.
+    pub interval: Millis,
+    /// The time without a heartbeat after which it may be declared lost.
     pub lease: Millis,
-    /// The time for which it may run its singletons; `None` if that cannot be promised.
+    /// The fencing lease: the time for which it may run its singletons; `None` if that cannot be granted.
     pub fence: Option<Millis>,
 }
 
 impl LeaderState {
-    /// The interval at which the leader checks if anything has become due by time alone.
+    /// The interval for checking time-based deadlines.
     const TICK: Duration = Duration::from_millis(100);
-    /// The longest pause between two decisions.
-    const SLOWEST: Duration = Duration::from_secs(3);
-    /// The interval at which the leader asks all servers for their condition.
-    const SURVEY: Duration = Duration::from_secs(1);
+    /// The maximum time between reconcile passes.
+    const MAX_INTERVAL: Duration = Duration::from_secs(3);
+    /// The interval at which the leader polls the health of all servers.
+    const SERVER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
     /// Creates the leader's part of a server of `group`. It is idle until [`Self::run`] is awaited.
     pub fn new(group: Arc<Group>, config: Config, clock: Clock) -> Self {
@@ -52,7 +52,7 @@ impl LeaderState {
         Self { group, config, clock, seen: Arc::default(), observation_changes: watch::Sender::new(0), decision_times }
     }
 
-    /// Returns the seconds that deciding has taken.
+    /// Returns the histogram of reconcile durations, in seconds.
     pub(crate) fn decision_times(&self) -> Histogram {
         self.decision_times.clone()
     }
@@ -82,9 +82,9 @@ impl LeaderState {
         Ok(result)
     }
 
-    /// Returns what a node may rely on that has just sent a heartbeat.
+    /// Grants the lease for a node that has just sent a heartbeat.
     pub async fn promise(&self, node: &Name) -> Result<LeaseTerms, ProposeError> {
-        // Only a promise about singletons needs the other servers' confirmation, and most nodes have none.
+        // Only a fencing lease needs a quorum to confirm leadership, and most nodes run no singletons.
         let state = self.group.state().await;
         let has_singletons = state.has_singletons(node.as_str());
         let confirmed = if has_singletons { self.group.current_state().await.ok() } else { None };
@@ -97,12 +97,12 @@ impl LeaderState {
         let every = every(seen, &config);
         let every = if has_singletons { every.min(config.every_with_singletons()) } else { every };
         let lease = lease(seen, &config, node.as_str(), now);
-        Ok(LeaseTerms { every, lease, fence })
+        Ok(LeaseTerms { interval: every, lease, fence })
     }
 
-    /// Calls `look` with the observations.
-    pub async fn look<T>(&self, look: impl FnOnce(&Observations) -> T) -> Result<T, ProposeError> {
-        self.seen.lock().await.as_ref().map(look).ok_or(ProposeError::NotLeader)
+    /// Calls `inspect` with the observations.
+    pub async fn inspect<T>(&self, inspect: impl FnOnce(&Observations) -> T) -> Result<T, ProposeError> {
+        self.seen.lock().await.as_ref().map(inspect).ok_or(ProposeError::NotLeader)
     }
 
     /// Locks the observations for a longer use. No heartbeat is stored meanwhile.
@@ -111,7 +111,7 @@ impl LeaderState {
     }
 
     /// Locks the observations if nobody has them or waits for them.
-    pub(crate) fn try_hold(&self) -> Option<MutexGuard<'_, Option<Observations>>> {
+    pub(crate) fn try_lock_observations(&self) -> Option<MutexGuard<'_, Option<Observations>>> {
         self.seen.try_lock().ok()
     }
 
@@ -126,7 +126,7 @@ impl LeaderState {
         self.observation_changes.send_if_modified(|before| std::mem::replace(before, index) != index);
     }
 
-    /// Does the leader's work whenever this server leads. Returns only when the group has ended.
+    /// Runs the reconcile loop whenever this server is the leader. Returns only when Raft shuts down.
     pub async fn run(&self) {
         let mut leader = self.group.leader();
         loop {
@@ -139,18 +139,19 @@ impl LeaderState {
                 // The order is fixed, so that a simulation gives the same result each time.
                 biased;
                 _ = while_leading.wait_for(|leader| *leader != now) => {}
-                () = self.lead() => {}
+                () = self.reconcile_loop() => {}
                 () = self.survey() => {}
             }
             *self.seen.lock().await = None;
         }
     }
 
-    /// Decides and proposes during one term. It does not return: the caller drops it when the term ends.
-    async fn lead(&self) {
-        // The leader must know everything that was agreed on under earlier leaders before it decides anything.
+    /// Reconciles and proposes commands during one term. It never returns: the caller drops it when the term ends.
+    #[tracing::instrument(name = "leader", skip_all)]
+    async fn reconcile_loop(&self) {
+        // The leader must apply everything committed in earlier terms before it reconciles.
         while let Err(error) = self.group.current_state().await {
-            tracing::debug!(%error, "not yet leading");
+            tracing::debug!(%error, "leadership not confirmed yet");
             tokio::time::sleep(Self::TICK).await;
         }
         self.announce().await;
@@ -164,16 +165,16 @@ impl LeaderState {
             observation_changes.borrow_and_update();
             let (commands, took);
             (reconciler, commands, took) = self.decide(reconciler).await;
-            // After a refusal, deciding again at once would give the same commands.
-            if !commands.is_empty() && self.carry_out(&mut reconciler, commands).await {
-                self.rest(took).await;
+            // After a rejection, deciding again at once would give the same commands.
+            if !commands.is_empty() && self.propose_all(&mut reconciler, commands).await {
+                self.throttle(took).await;
                 continue;
             }
             // In a large fleet a decision takes long, so they are made less often.
-            self.rest(took * 4).await;
+            self.throttle(took * 4).await;
             let idle = async {
                 ticks.tick().await;
-                self.rest((took * 20).min(Self::TICK * 10).saturating_sub(Self::TICK)).await;
+                self.throttle((took * 20).min(Self::TICK * 10).saturating_sub(Self::TICK)).await;
             };
             tokio::select! {
                 biased;
@@ -184,33 +185,34 @@ impl LeaderState {
         }
     }
 
-    /// Waits for `time`, at most [`Self::SLOWEST`]. Heartbeats are taken meanwhile, so the time counts for the nodes' silence.
-    async fn rest(&self, time: Duration) {
-        let until = Instant::now() + time.min(Self::SLOWEST);
+    /// Waits for `time`, at most [`Self::MAX_INTERVAL`]. Heartbeats are accepted meanwhile, so the time counts against node leases.
+    async fn throttle(&self, time: Duration) {
+        let until = Instant::now() + time.min(Self::MAX_INTERVAL);
         while until > Instant::now() + Duration::from_millis(2) {
             tokio::time::sleep_until(until.min(Instant::now() + Self::TICK)).await;
-            // The loop ends by itself if this server no longer leads.
+            // The loop ends by itself if this server is no longer the leader.
             let _ = self.observe(Observations::listen).await;
         }
     }
 
-    /// Asks all servers for their condition at intervals; never returns.
+    /// Periodically polls the health of all servers; never returns.
+    #[tracing::instrument(name = "server_polling", skip_all)]
     async fn survey(&self) {
         loop {
-            let answers = self.group.ask_all().await.into_iter();
-            let answers =
-                answers.filter_map(|(seat, answer)| Some((Name::new(&seat.member.name).ok()?, seat.votes, answer)));
+            let responses = self.group.probe_all().await.into_iter();
+            let responses =
+                responses.filter_map(|(info, answer)| Some((Name::new(&info.member.name).ok()?, info.votes, answer)));
             if let Some(seen) = self.seen.lock().await.as_mut() {
-                seen.survey(answers, self.clock.now());
+                seen.survey(responses, self.clock.now());
             }
-            tokio::time::sleep(Self::SURVEY).await;
+            tokio::time::sleep(Self::SERVER_POLL_INTERVAL).await;
         }
     }
 
     /// Returns the commands that are due now, and the time that deciding took. It runs where it does not block other tasks.
     async fn decide(&self, mut reconciler: Reconciler) -> (Reconciler, Vec<Command>, Duration) {
         let state = self.group.state().await;
-        if let Ok(Some(inputs)) = self.look(|seen| reconciler.needs_preparation(&state, seen)).await {
+        if let Ok(Some(inputs)) = self.inspect(|seen| reconciler.needs_preparation(&state, seen)).await {
             let state = Arc::clone(&state);
             let prepare = move || {
                 reconciler.prepare(&state, &inputs);
@@ -236,14 +238,14 @@ impl LeaderState {
                 (reconciler, commands, start.elapsed())
             }
             Err(error) => {
-                tracing::error!(%error, "deciding failed; this is a mistake in icefield");
+                tracing::error!(%error, "reconciliation failed; this is a bug in Icefield");
                 (Reconciler::new(), Vec::new(), Duration::ZERO)
             }
         }
     }
 
     /// Proposes the commands in order, without waiting for each. Returns true if all were applied.
-    async fn carry_out(&self, reconciler: &mut Reconciler, commands: Vec<Command>) -> bool {
+    async fn propose_all(&self, reconciler: &mut Reconciler, commands: Vec<Command>) -> bool {
         let is_placement = matches!(commands.first(), Some(Command::Place { .. }));
         let proposals = commands.into_iter().map(|command| self.group.propose(command));
         let mut outcomes = stream::iter(proposals).buffered(256).enumerate();
@@ -251,12 +253,12 @@ impl LeaderState {
             match outcome {
                 Ok(Applied::Done(version)) if is_placement && number == 0 => reconciler.placed(version),
                 Ok(Applied::Done(_) | Applied::Unchanged(_)) => {}
-                Ok(refused @ (Applied::Refused(_) | Applied::Outdated(_) | Applied::KeyReused)) => {
-                    tracing::debug!(?refused, "a command was refused: the state has changed meanwhile");
+                Ok(refused @ (Applied::Rejected(_) | Applied::Outdated(_) | Applied::KeyReused)) => {
+                    tracing::debug!(?refused, "command rejected: the state changed concurrently");
                     return false;
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "a command was not agreed on");
+                    tracing::debug!(%error, "cannot commit a command");
                     return false;
                 }
             }
@@ -266,9 +268,9 @@ impl LeaderState {
 
     async fn announce(&self) {
         let name = self.group.name();
-        let notes = vec![(EventKind::Leader, format!("server {name}"), format!("{name} leads now"))];
+        let notes = vec![(EventKind::Leader, format!("server {name}"), format!("{name} is now the leader"))];
         if let Err(error) = self.group.propose(Command::Note { at: self.clock.now(), notes }).await {
-            tracing::debug!(%error, "the event of a new leader was not recorded");
+            tracing::debug!(%error, "cannot record the leader election event");
         }
     }
 }

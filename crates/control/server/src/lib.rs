@@ -1,28 +1,28 @@
-//! The servers: they agree on the state of the cluster, carry out the leader's decisions, and answer the API.
+//! The control plane server: it replicates the cluster state, runs the leader's reconcile loop, and serves the API.
 //!
-//! The state and the decisions are in `icefield-cluster`, the agreement in `icefield-raft`. This crate connects them
-//! with clients, agents and files. It knows no type of the Raft library, and decides nothing about replicas itself.
+//! The state machine and the reconciler are in `icefield-cluster`, consensus in `icefield-raft`. This crate connects them to clients,
+//! agents and files. It uses no type of the Raft library, and makes no decisions about replicas itself.
 //!
 //! - [`LeaderState`] does the leader's work: it receives heartbeats, and proposes what must happen next.
-//! - `cataloguer` keeps the list of all endpoints up to date on the leader, for clients that watch them.
+//! - `catalog_updater` keeps the list of all endpoints up to date on the leader, for clients that watch them.
 //! - `http` is the API, which every server serves.
-//! - `relay` stands between a server's agents and the leader: batches, vouching, waits for plans and endpoints.
+//! - `relay` stands between a server's agents and the leader: batches, delegated keepalives, long polls for node configs and endpoints.
 //! - `monitoring` records and copies the history, and decides alerts, numbers of replicas, sizes and risks.
 //! - `acme` orders and renews the certificates of gateways.
-//! - `packages` keeps the files that programs come with.
-//! - [`roster`] is the list of the servers, for everyone who must find them.
+//! - `packages` stores and replicates the packages of workloads.
+//! - [`members`] is the list of the servers, for everyone who must find them.
 //! - `security` gives a server its identity, and writes and sends the audit log.
 //! - `secrets` gives a server access to the sealed secrets, and keeps the cluster key with the right servers.
 //! - [`restore`] makes a new cluster from a backup.
 //! - [`Server`] starts and connects all of these.
 //!
-//! # Words
+//! # Terms
 //!
-//! - **vouching**: a server's statement to the leader that the nodes whose heartbeats it answers itself are alive.
+//! - **delegated node**: a node whose keepalives a server handles itself, reporting its liveness to the leader in bulk.
 
 mod acme;
-mod begin;
-mod cataloguer;
+mod start_mode;
+mod catalog_updater;
 mod clock;
 mod extras;
 mod http;
@@ -32,13 +32,13 @@ mod oidc;
 mod packages;
 mod relay;
 mod restore;
-pub mod roster;
+pub mod members;
 mod runtimes;
 mod secrets;
 mod security;
 mod server;
 
-pub use begin::Begin;
+pub use start_mode::StartMode;
 pub use clock::Clock;
 pub use extras::{Evaluator, Extras};
 pub use leader_state::LeaderState;

@@ -18,9 +18,10 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tracing::{Instrument, info_span};
 
-use crate::begin::Begin;
-use crate::cataloguer::CatalogUpdater;
+use crate::start_mode::StartMode;
+use crate::catalog_updater::CatalogUpdater;
 use crate::clock::Clock;
 use crate::extras::Extras;
 use crate::http::{self, Admission, App, ComputeLimit, HttpTransport, ParseMemory};
@@ -28,12 +29,12 @@ use crate::leader_state::LeaderState;
 use crate::monitoring::{self, Monitoring};
 use crate::packages::PackageReplicator;
 use crate::relay::Relay;
-use crate::roster::{self, PeerReports, Search, stay_known};
+use crate::members::{self, PeerReports, Search, announce_address};
 use crate::runtimes::Runtimes;
 use crate::secrets::{self, SecretStore};
 use crate::security::{
-    AuditFeed, AuditSink, Bootstrap, PendingIdentity, PreparedIdentity, Security, SecurityError, follow_trust, prepare,
-    show_key, write_audit, write_down,
+    AuditFeed, AuditSink, Bootstrap, PendingIdentity, PreparedIdentity, Security, SecurityError, sync_trust, prepare,
+    pin_key, write_audit, commit_identity,
 };
 
 /// The configuration of a server.
@@ -45,19 +46,19 @@ pub struct ServerConfig {
     pub listen: SocketAddr,
     /// The server's transport security.
     pub security: Security,
-    /// The way in which it gets into a group if its directory is empty.
-    pub begin: Begin,
+    /// The way to form or join a cluster if the data directory is empty.
+    pub start_mode: StartMode,
     /// The server's directory. No other server may use it.
     pub data: PathBuf,
     /// The destinations of the audit log, besides the file in the server's directory.
     pub audit_to: Vec<AuditSink>,
     /// The group's timeouts and intervals.
     pub timings: Timings,
-    /// The settings by which the leader decides.
+    /// The reconciler's settings.
     pub cluster: Config,
     /// The worker that renders the templates of submitted specs, to check them.
     pub templates: TemplateWorker,
-    /// The parts that the program provides.
+    /// Optional components that the binary supplies.
     pub extras: Extras,
 }
 
@@ -65,10 +66,10 @@ pub struct ServerConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The server would be reachable from other machines without TLS.
-    #[error("without TLS a server is for this machine alone, so {0} is refused; listen on 127.0.0.1")]
+    #[error("cannot listen on {0}: a server without TLS is restricted to loopback; listen on 127.0.0.1")]
     NotLoopback(SocketAddr),
     /// The server has no address that others can use.
-    #[error("other servers cannot reach this server at {0}; give its address with --advertise https://HOST:PORT")]
+    #[error("other servers cannot reach this server at {0}; set its address with --advertise https://HOST:PORT")]
     NoAddress(SocketAddr),
     /// The server has no identity.
     #[error(transparent)]
@@ -83,21 +84,21 @@ pub enum StartError {
         source: io::Error,
     },
     /// Two servers of the group have the same name.
-    #[error("two servers are named {0:?}; give each a name of its own")]
+    #[error("two servers are named {0:?}; server names must be unique")]
     SameName(String),
     /// The server was removed from its cluster before.
     #[error(
         "server {0} was removed from the cluster; to join again, it needs an empty data directory and a new token (`icefield install --as-server --rejoin`)"
     )]
     Removed(String),
-    /// The server cannot store the packages of programs.
-    #[error("the packages of programs cannot be stored: {0}")]
+    /// The package store cannot be opened.
+    #[error("cannot open the package store: {0}")]
     Packages(#[source] icefield_cache::DirectoryError),
     /// The server cannot take part in the group.
     #[error(transparent)]
     Group(#[from] GroupError),
-    /// The group has refused the server.
-    #[error("the cluster of {} did not accept this server", servers.join(", "))]
+    /// The group has rejected the server.
+    #[error("the cluster at {} did not accept this server", servers.join(", "))]
     Join {
         /// The URLs of the servers that were asked.
         servers: Vec<String>,
@@ -107,11 +108,11 @@ pub enum StartError {
     },
 }
 
-/// The reason why a server ended by itself.
+/// The reason why a running server exited.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The server's part of the group has failed, most often because of its disk.
-    #[error("server {name} cannot go on: {reason}; repair that and start it again")]
+    /// Raft failed on this server, most often because of its disk.
+    #[error("server {name} failed: {reason}; fix the cause and restart it")]
     Failed {
         /// The server's name.
         name: String,
@@ -119,24 +120,24 @@ pub enum ServerError {
         reason: String,
     },
     /// The server was removed from the cluster.
-    #[error("server {0} was removed from the cluster and ends; its directory is of no use any more")]
+    #[error("server {0} was removed from the cluster and is exiting; its data directory cannot be reused")]
     Removed(String),
 }
 
-/// A running server. It holds a copy of the replicated state, serves the API, and decides while it leads.
+/// A running server. It holds a copy of the replicated state, serves the API, and reconciles while it is the leader.
 pub struct Server {
     address: SocketAddr,
     group: Arc<Group>,
     disk: Arc<dyn Disk>,
-    ending: watch::Sender<bool>,
+    shutting_down: watch::Sender<bool>,
     tasks: JoinSet<()>,
     admin_token: Option<PathBuf>,
     _runtimes: Runtimes,
 }
 
 impl Server {
-    /// The time that open requests have to finish when the server ends.
-    const FINISH: Duration = Duration::from_millis(500);
+    /// The grace period for in-flight requests at shutdown.
+    const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
     /// Starts a server.
     pub async fn start(config: ServerConfig) -> Result<Self, StartError> {
@@ -149,7 +150,7 @@ impl Server {
     /// Starts a server with an existing listener; [`ServerConfig::listen`] is ignored.
     #[expect(
         clippy::too_many_lines,
-        reason = "it only connects the parts of a server, in the order in which they need each other"
+        reason = "it only wires up the server's components, in dependency order"
     )]
     pub async fn start_on(listener: TcpListener, config: ServerConfig) -> Result<Self, StartError> {
         let address = listener.local_addr().map_err(|source| StartError::Listen { address: config.listen, source })?;
@@ -158,20 +159,20 @@ impl Server {
         icefield_raft::check_format(&config.data).map_err(GroupError::from)?;
         let api = own_url(&config, address)?;
         let clock = Clock::start();
-        // Separate connections keep a large message to a server from holding up heartbeats to it.
+        // Separate connections keep a large message to a server from blocking heartbeats to it.
         let options =
             HttpOptions { connect: Duration::from_secs(1), separate_connections: true, ..HttpOptions::default() };
         let (prepared, local, http) = match &config.security {
             Security::Plain(token) => (None, Some(token.clone()), Http::local(options, token)),
             Security::Tls { token, .. } => {
-                let ServerConfig { name, data, begin, .. } = &config;
-                let prepared = prepare(data, name, begin, token.as_deref(), clock.now()).await?;
+                let ServerConfig { name, data, start_mode, .. } = &config;
+                let prepared = prepare(data, name, start_mode, token.as_deref(), clock.now()).await?;
                 let http = prepared.keyring.http(options, ExpectedPeer::Server);
                 (Some(prepared), None, http)
             }
         };
         let keyring = prepared.as_ref().map(|prepared| prepared.keyring.clone());
-        let ServerConfig { name, data, timings, cluster, begin, audit_to, templates, extras, .. } = config;
+        let ServerConfig { name, data, timings, cluster, start_mode, audit_to, templates, extras, .. } = config;
         let disk =
             DirectoryDisk::open(data.clone()).map_err(|source| DirectoryError::Io { path: data.clone(), source });
         let disk: Arc<dyn Disk> = Arc::new(disk.map_err(GroupError::from)?);
@@ -180,11 +181,11 @@ impl Server {
         }
         let vault = SecretStore::of(&data, &name).map_err(|source| SecurityError::Io { path: data.clone(), source })?;
         let vault = Arc::new(vault);
-        let named = match &begin {
-            Begin::Join { servers, .. } => servers.clone(),
-            Begin::Form(_) | Begin::Resume => Vec::new(),
+        let named = match &start_mode {
+            StartMode::Join { servers, .. } => servers.clone(),
+            StartMode::Form(_) | StartMode::Resume => Vec::new(),
         };
-        let start = start(begin, &name, &api, &*disk, &http).await?;
+        let start = start(start_mode, &name, &api, &*disk, &http).await?;
         // A connection runs on the threads that have opened it, so Raft and the relay each have their own.
         let own_http =
             || keyring.as_ref().map_or_else(|| http.clone(), |keyring| keyring.http(options, ExpectedPeer::Server));
@@ -194,28 +195,28 @@ impl Server {
         let packages =
             PackageReplicator::open(&data, Arc::clone(&group), http.clone()).map_err(StartError::Packages)?;
         let packages = Arc::new(packages);
-        let leading = Arc::new(LeaderState::new(Arc::clone(&group), cluster, clock));
-        let (ending, ends) = watch::channel(false);
+        let leader_state = Arc::new(LeaderState::new(Arc::clone(&group), cluster, clock));
+        let (shutting_down, shutdown_signal) = watch::channel(false);
         let mut tasks = JoinSet::new();
-        let cataloguer = Arc::new(CatalogUpdater::new(Arc::clone(&group), Arc::clone(&leading), cluster, clock));
-        let catalogs = Arc::clone(&cataloguer);
+        let catalog_updater = Arc::new(CatalogUpdater::new(Arc::clone(&group), Arc::clone(&leader_state), cluster, clock));
+        let catalogs = Arc::clone(&catalog_updater);
         let search_lock = Arc::default();
-        let leads = Arc::clone(&leading);
-        let (roster_sender, roster) = watch::channel(None);
+        let leads = Arc::clone(&leader_state);
+        let (members_sender, membership) = watch::channel(None);
         let peer_reports = Arc::new(PeerReports::default());
         let app = App {
             group: Arc::clone(&group),
-            leading: leads,
-            cataloguer: catalogs,
+            leader_state: leads,
+            catalog_updater: catalogs,
             relay: Relay::default(),
             unreachable_limits: RateLimits::new(http::UNREACHABLE_REPORTS).into(),
-            forward_turns: Semaphore::new(64),
+            forward_permits: Semaphore::new(64),
             clock,
             timings,
             api,
             keyring: keyring.clone(),
             local,
-            roster,
+            membership,
             peer_reports: Arc::clone(&peer_reports),
             vault: Arc::clone(&vault),
             packages: Arc::clone(&packages),
@@ -228,11 +229,11 @@ impl Server {
             secret_reads: Default::default(),
             request_clock: Default::default(),
             search_lock,
-            apply_turn: Default::default(),
-            status_turn: Default::default(),
-            look_turn: Default::default(),
-            copy_turn: Default::default(),
-            lineups: Default::default(),
+            apply_lock: Default::default(),
+            status_lock: Default::default(),
+            observation_lock: Default::default(),
+            snapshot_lock: Default::default(),
+            distribution_orders: Default::default(),
             admission: Admission::new(),
             parse_memory: ParseMemory::new(),
             compute_limit: ComputeLimit::new(),
@@ -241,27 +242,27 @@ impl Server {
             live: Default::default(),
             logins: Default::default(),
             discovery: Default::default(),
-            evaluation_turn: Default::default(),
+            evaluation_lock: Default::default(),
             extras,
             templates,
-            leader_heard: Default::default(),
-            ends,
+            last_leader_contact: Default::default(),
+            shutdown_signal,
         };
         let app = Arc::new(app);
         let runtimes = if keyring.is_some() { Runtimes::start() } else { Ok(Runtimes::shared()) };
         let runtimes = runtimes.map_err(|source| StartError::Listen { address, source })?;
         Relay::start(&app, own_http(), &mut tasks, &runtimes);
         let served = (http::router(Arc::clone(&app)), runtimes.separate());
-        tasks.spawn(http::serve(listener, keyring, app.local.clone(), served, ending.subscribe()));
-        tasks.spawn_on(async move { leading.run().await }, &runtimes.control);
-        tasks.spawn_on(async move { cataloguer.run().await }, &runtimes.control);
+        tasks.spawn(http::serve(listener, keyring, app.local.clone(), served, shutting_down.subscribe()));
+        tasks.spawn_on(async move { leader_state.run().await }, &runtimes.control);
+        tasks.spawn_on(async move { catalog_updater.run().await }, &runtimes.control);
         tasks.spawn_on(async move { packages.run().await }, &runtimes.control);
         tasks.spawn_on(monitoring::run(Arc::clone(&app)), &runtimes.control);
         if let Some(chrony) = app.extras.chrony {
             tasks.spawn_on(clock.report_error(chrony, Arc::clone(&group)), &runtimes.control);
         }
         tasks.spawn_on(crate::acme::run(Arc::clone(&app)), &runtimes.control);
-        tasks.spawn(stay_known(Arc::clone(&group), app.api.clone(), {
+        tasks.spawn(announce_address(Arc::clone(&group), app.api.clone(), {
             let http = http.clone();
             let server = group.name().to_owned();
             let to = ServerMove { api: app.api.clone() };
@@ -269,10 +270,10 @@ impl Server {
                 let client = Client::over(http.clone(), others);
                 let server = server.clone();
                 let to = to.clone();
-                async move { client.move_server(&server, &to).await.map(drop).map_err(|error| error.to_string()) }
+                async move { client.move_server(&server, &to).await.map(drop) }
             }
         }));
-        tasks.spawn(secrets::keep(Arc::clone(&group), Arc::clone(&vault), http.clone(), clock));
+        tasks.spawn(secrets::maintain(Arc::clone(&group), Arc::clone(&vault), http.clone(), clock));
         let (written, entries) = watch::channel(0);
         let audit = data.join("audit.jsonl");
         for sink in audit_to {
@@ -282,20 +283,20 @@ impl Server {
         let mut admin_token = None;
         if let Some(PreparedIdentity { keyring, directory, unwritten }) = prepared {
             let (mark_sender, mark) = watch::channel(None);
-            tasks.spawn(follow_trust(Arc::clone(&group), keyring.clone(), mark_sender));
-            tasks.spawn(roster::keep(Arc::clone(&group), roster_sender));
+            tasks.spawn(sync_trust(Arc::clone(&group), keyring.clone(), mark_sender));
+            tasks.spawn(members::maintain(Arc::clone(&group), members_sender));
             tasks.spawn(Search { group: Arc::clone(&group), others: keyring.clone(), named, peer_reports }.run());
             let client = Client::over(http, [app.api.clone()]);
             if let Some(credential) = keyring.content().credential {
-                tasks.spawn(show_key(Arc::clone(&group), credential.identity().clone(), client.clone()));
+                tasks.spawn(pin_key(Arc::clone(&group), credential.identity().clone(), client.clone()));
             }
-            tasks.spawn(CertRenewer { keyring, directory, client, mark }.run());
+            tasks.spawn(CertRenewer { keyring, directory, client, mark }.run().instrument(info_span!("certificate_renewal")));
             if let Some(unwritten) = unwritten {
-                admin_token = matches!(unwritten, PendingIdentity::Founding(_)).then(|| Bootstrap::admin_token(&data));
-                tasks.spawn(write_down(Arc::clone(&group), vault, clock, data, unwritten));
+                admin_token = matches!(unwritten, PendingIdentity::Bootstrap(_)).then(|| Bootstrap::admin_token(&data));
+                tasks.spawn(commit_identity(Arc::clone(&group), vault, clock, data, unwritten));
             }
         }
-        Ok(Self { address, group, disk, ending, tasks, admin_token, _runtimes: runtimes })
+        Ok(Self { address, group, disk, shutting_down, tasks, admin_token, _runtimes: runtimes })
     }
 
     /// Returns the path of the file with the first admin's token, if this start has created the cluster.
@@ -313,13 +314,13 @@ impl Server {
         self.group.name()
     }
 
-    /// Runs until `shutdown` completes, and then shuts the server down in order.
+    /// Runs until `shutdown` completes, and then shuts the server down gracefully.
     pub async fn run_until(self, shutdown: impl Future<Output = ()>) -> Result<(), ServerError> {
         let result = tokio::select! {
             () = shutdown => Ok(()),
             () = self.group.removed() => {
                 if let Err(error) = icefield_raft::mark_removed(&*self.disk) {
-                    tracing::warn!(%error, "the removal of this server cannot be recorded; do not start it again");
+                    tracing::warn!(%error, "cannot record the removal of this server; do not restart it");
                 }
                 Err(ServerError::Removed(self.name().to_owned()))
             }
@@ -329,20 +330,20 @@ impl Server {
         result
     }
 
-    /// Shuts the server down in order. When this returns, its port and its directory are free.
+    /// Shuts the server down gracefully. When this returns, its port and its directory are free.
     pub async fn end(mut self) {
-        self.ending.send_replace(true);
+        self.shutting_down.send_replace(true);
         // The first task to end by itself is the one that serves requests.
-        let served = tokio::time::timeout(Self::FINISH, self.tasks.join_next()).await;
+        let served = tokio::time::timeout(Self::SHUTDOWN_GRACE, self.tasks.join_next()).await;
         if served.is_err() {
-            tracing::debug!("some requests were not finished");
+            tracing::debug!("shutting down with requests still in flight");
         }
         self.tasks.shutdown().await;
         self.group.shutdown().await;
     }
 }
 
-/// Refuses plain HTTP on an address that other machines can reach.
+/// Rejects plain HTTP on an address that other machines can reach.
 fn check(security: &Security, address: SocketAddr) -> Result<(), StartError> {
     match (security, address) {
         (Security::Plain(_), SocketAddr::V4(address)) if address.ip().is_loopback() => Ok(()),
@@ -351,11 +352,11 @@ fn check(security: &Security, address: SocketAddr) -> Result<(), StartError> {
     }
 }
 
-/// Returns the URL at which this server is reached: the one that it or the founders were given, or else its listening address.
+/// Returns this server's advertised URL: from its own or the initial members' configuration, or else its listening address.
 fn own_url(config: &ServerConfig, address: SocketAddr) -> Result<String, StartError> {
-    let named = match &config.begin {
-        Begin::Form(peers) => peers.iter().find(|(name, _)| *name == config.name),
-        Begin::Join { .. } | Begin::Resume => None,
+    let named = match &config.start_mode {
+        StartMode::Form(peers) => peers.iter().find(|(name, _)| *name == config.name),
+        StartMode::Join { .. } | StartMode::Resume => None,
     };
     match (&config.security, named) {
         (Security::Tls { advertise: Some(advertise), .. }, _) => Ok(url(advertise, "https")),
@@ -372,12 +373,12 @@ fn url(api: &str, scheme: &str) -> String {
 }
 
 /// Returns the way in which the server gets into its group. If it is to join one, this asks the group.
-async fn start(begin: Begin, name: &str, api: &str, disk: &dyn Disk, http: &Http) -> Result<Start, StartError> {
-    match begin {
-        Begin::Form(peers) => founders(peers, name, api).map(Start::Form),
-        Begin::Resume => Ok(Start::Resume),
-        Begin::Join { .. } if icefield_raft::is_used(disk) => Ok(Start::Resume),
-        Begin::Join { servers, replaces } => {
+async fn start(start_mode: StartMode, name: &str, api: &str, disk: &dyn Disk, http: &Http) -> Result<Start, StartError> {
+    match start_mode {
+        StartMode::Form(peers) => initial_members(peers, name, api).map(Start::Form),
+        StartMode::Resume => Ok(Start::Resume),
+        StartMode::Join { .. } if icefield_raft::is_used(disk) => Ok(Start::Resume),
+        StartMode::Join { servers, replaces } => {
             let request = JoinRequest { name: name.to_owned(), api: api.to_owned(), replaces };
             let JoinResponse { number, group, .. } = join(http, servers, &request).await?;
             Ok(Start::Join { number, group })
@@ -385,23 +386,22 @@ async fn start(begin: Begin, name: &str, api: &str, disk: &dyn Disk, http: &Http
     }
 }
 
-/// Asks the group to accept this server. It repeats this while the group cannot decide, because it is electing a leader
-/// or adding another server.
+/// Requests to join the group. Retries while the group is electing a leader or adding another server.
 async fn join(http: &Http, servers: Vec<String>, request: &JoinRequest) -> Result<JoinResponse, StartError> {
-    const PAUSE: Duration = Duration::from_millis(200);
+    const RETRY_DELAY: Duration = Duration::from_millis(200);
     const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
     let client = Client::over(http.clone(), servers.clone());
     let until = Instant::now() + WAIT_TIMEOUT;
     loop {
         match client.join(request).await {
-            Err(error) if error.is_passing() && Instant::now() < until => tokio::time::sleep(PAUSE).await,
+            Err(error) if error.is_transient() && Instant::now() < until => tokio::time::sleep(RETRY_DELAY).await,
             answer => return answer.map_err(|error| StartError::Join { servers, source: Box::new(error) }),
         }
     }
 }
 
 /// Returns the servers that form the group.
-fn founders(peers: Vec<(String, String)>, name: &str, api: &str) -> Result<InitialMembers, StartError> {
+fn initial_members(peers: Vec<(String, String)>, name: &str, api: &str) -> Result<InitialMembers, StartError> {
     if peers.is_empty() {
         return Ok(InitialMembers::new(vec![Member::new(name, api)]));
     }

@@ -1,23 +1,26 @@
 //! Opens binary caches and their signing keys.
 
 use std::path::Path;
-
 use icefield_command::client::public_http;
-use icefield_cache::{Directory, SecretKey, StoreDir};
-use icefield_client::{Http, HttpOptions};
+use icefield_cache::Directory;
+use icefield_cache::SecretKey;
+use icefield_cache::StoreDir;
+use icefield_client::Http;
+use icefield_client::HttpOptions;
 use icefield_command::CommandError;
+
 
 /// Opens the cache in a directory. With `store`, it is created if missing.
 pub fn open(path: &Path, store: Option<&StoreDir>) -> Result<Directory, CommandError> {
-    Directory::open(path, store).map_err(|error| CommandError::caused_by("the cache cannot be opened", &error))
+    Directory::open(path, store).map_err(|error| CommandError::caused_by("cannot open the cache", &error))
 }
 
 /// Reads a secret key from a file.
 pub fn secret_key(path: &Path) -> Result<SecretKey, CommandError> {
     let text = read(path)?;
     text.parse().map_err(|error| {
-        CommandError::caused_by(format!("{} is no secret key", path.display()), &error)
-            .hint("`icefield cache key generate NAME --out FILE` makes one")
+        CommandError::caused_by(format!("{} is not a secret key", path.display()), &error)
+            .hint("create one with `icefield cache key generate NAME --out FILE`")
     })
 }
 

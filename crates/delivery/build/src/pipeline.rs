@@ -1,17 +1,37 @@
 use std::sync::Arc;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
+use icefield_command::environment::home;
+use icefield_command::environment::variable;
+use icefield_command::environment::own_binary;
+use icefield_command::environment::nix_path;
+use icefield_command::CommandError;
+use icefield_command::client::Connector;
+use icefield_api::RegistryLogin;
+use icefield_api::RegistryLoginRequest;
+use icefield_nix::Build;
+use icefield_nix::BuildCache;
+use icefield_nix::Builder;
+use icefield_nix::Built;
+use icefield_nix::Event;
+use icefield_nix::LockFile;
+use icefield_nix::Nix;
+use icefield_nix::NixConfig;
+use icefield_nix::NixError;
+use icefield_nix::Target;
+use icefield_nix::Targets;
+use icefield_nix::fill_in;
+use icefield_nix::is_needed;
+use icefield_nix::targets;
+use icefield_spec::Millis;
+use icefield_spec::Spec;
+use crate::images;
+use crate::images::ImageSources;
+use crate::packages;
 
-use icefield_command::environment::{home, variable, own_binary, nix_path};
-use icefield_command::{CommandError};
-use icefield_command::client::{Connector};
-use icefield_api::{RegistryLogin, RegistryLoginRequest};
-use icefield_nix::{Build, BuildCache, Builder, Built, Event, LockFile, Nix, NixConfig, NixError, Target, Targets, fill_in, is_needed, targets};
-use icefield_spec::{Millis, Spec};
 
-use crate::images::{self, ImageSources};
-use crate::{packages};
 
 /// The settings of a build.
 #[derive(Debug, Clone)]
@@ -71,7 +91,7 @@ pub struct Scope<'a> {
 pub struct Builds {
     /// The build results.
 pub built: Vec<Built>,
-    /// The number of results that had been built before from the same input.
+    /// The number of cached results.
     pub known: usize,
     /// The source files that the results depend on.
     pub watched: Vec<PathBuf>,
@@ -117,7 +137,7 @@ pub trait BuildListener: Sync {
 }
 
 /// The maximum number of parallel builds: more would only wait for the same disk.
-const MOST_AT_A_TIME: usize = 8;
+const MAX_PARALLEL: usize = 8;
 
 
 impl BuildOptions {
@@ -151,8 +171,8 @@ Self { nix, nixpkgs: None, program: None, builder: Vec::new(), cache: None, key:
         all
     }
 
-    /// Returns the options for a sandbox, which has a store of its own and neither builders nor keys, and the files of this
-    /// machine that they name.
+    /// Returns the options for a sandbox, which has its own store and neither builders nor keys, and the files of this machine that they
+    /// name.
     pub fn in_sandbox(&self) -> (Self, Vec<PathBuf>) {
         let store = format!(
             "local?store={}&real=/work/nix/store&state=/work/nix/state&log=/tmp/nix",
@@ -206,7 +226,7 @@ Self { nix, nixpkgs: None, program: None, builder: Vec::new(), cache: None, key:
         Ok(Builds { watched, ..builds })
     }
 
-    /// Returns the program for systems and images.
+    /// Returns the icefield binary to embed in systems and images.
     pub fn program(&self) -> PathBuf {
         self.program.clone().unwrap_or_else(|| own_binary().into())
     }
@@ -225,7 +245,7 @@ Self { nix, nixpkgs: None, program: None, builder: Vec::new(), cache: None, key:
             reserved: self.reserved.clone(),
         };
         if !self.impure {
-            refuse_private_directory(scope.directory, &self.private_files)?;
+            reject_private_directory(scope.directory, &self.private_files)?;
         }
         Ok(wanted)
     }
@@ -256,7 +276,7 @@ if lock == scope.lock { Ok(()) } else { lock.write(&scope.directory) }
         let builder = Builder {
             nix: &nix,
             cache: &cache,
-            jobs: std::thread::available_parallelism().map_or(1, usize::from).min(MOST_AT_A_TIME),
+            jobs: std::thread::available_parallelism().map_or(1, usize::from).min(MAX_PARALLEL),
             timeout: self.build_timeout.duration(),
             builders: self.builder.clone(),
             evaluate_only: self.evaluate_only,
@@ -304,40 +324,41 @@ let mut lock = current.clone();
 pub fn hint_for(failure: &NixError) -> Option<&'static str> {
     if failure.needs_daemon() {
         Some(
-            "a build during the evaluation (import from derivation) needs Nix's daemon, or --impure for files that you trust",
+            "import from derivation requires the Nix daemon, or --impure for files that you trust",
         )
     } else if failure.is_forbidden() {
-        Some("--impure lets Nix read what else you can read; use it for files that you trust")
+        Some("--impure lets Nix read anything that you can read; use it only for files that you trust")
     } else if matches!(failure, NixError::OutOfMemory { .. }) {
         Some("--impure lifts the limit; use it for files that you trust")
     } else if failure.lacks_source() {
         Some(
-            "a flake has only the files that `git add` was run for; a module, those in the declaration's directory that git does not ignore",
+            "a flake only sees files tracked by git (`git add`); a module only sees files in the config directory that git does \
+             not ignore",
         )
     } else if failure.lacks_hardware() {
         Some(
             "give the base its hardware-configuration.nix, or image = \"qcow2\" if its nodes boot an image, or unmanaged = True",
         )
-    } else if failure.is_about_sandbox() {
-        Some("--impure builds without a sandbox, if Nix is set up so; use it for files that you trust")
+    } else if failure.is_sandbox_error() {
+        Some("--impure builds without a sandbox, if Nix allows it; use it only for files that you trust")
     } else {
         None
     }
 }
 
-/// Refuses a source directory that contains the user's home directory or login file, because Nix expressions can read all of it.
-fn refuse_private_directory(directory: &Path, private_files: &[PathBuf]) -> Result<(), CommandError> {
+/// Rejects a source directory that contains the user's home directory or login file, because Nix expressions can read all of it.
+fn reject_private_directory(directory: &Path, private_files: &[PathBuf]) -> Result<(), CommandError> {
     let home = variable("HOME").map(PathBuf::from);
     let directory = std::fs::canonicalize(directory)?;
     let mut own = home.iter().chain(private_files).filter_map(|path| std::fs::canonicalize(path).ok());
     match own.find(|own| own.starts_with(&directory)) {
         None => Ok(()),
         Some(own) => Err(CommandError::new(format!(
-            "the file's Nix expressions may read all of {}, and {} is in it",
+            "the file's Nix expressions may read all of {}, which contains {}",
             directory.display(),
             own.display()
         ))
-        .hint("move the file into a directory of its own; or trust it: --impure")),
+        .hint("move the file into its own directory, or pass --impure if you trust it")),
     }
 }
 
@@ -381,7 +402,7 @@ let login = [directory.path().join("login")];
 let project = directory.path().join("project");
 std::fs::write(&login[0], "").unwrap();
 std::fs::create_dir(&project).unwrap();
-assert!(refuse_private_directory(directory.path(), &login).is_err());
-assert!(refuse_private_directory(&project, &login).is_ok());
+assert!(reject_private_directory(directory.path(), &login).is_err());
+assert!(reject_private_directory(&project, &login).is_ok());
 }
 }

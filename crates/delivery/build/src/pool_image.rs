@@ -1,22 +1,43 @@
 //! The image of a pool: built by Nix or from a root file system, or taken from an earlier build or a cache.
 
-use std::fs::{self, File, Permissions};
+use std::fs;
+use std::fs::File;
+use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
+use icefield_command::token_argument::token_or_file;
+use icefield_command::environment::home;
+use icefield_command::environment::variable;
+use icefield_command::environment::runtime;
+use icefield_command::CommandError;
+use icefield_command::client::checked;
+use icefield_cache::Destination;
+use icefield_cache::Hash;
+use icefield_cache::PublicKey;
+use icefield_cache::StoreDir;
+use icefield_cache::StorePath;
+use icefield_nix::ImageRequest;
+use icefield_nix::image_target;
+use icefield_provision::image::Format;
+use icefield_provision::image::RootImage;
+use icefield_spec::Base;
+use icefield_spec::Machine;
+use icefield_spec::Name;
+use icefield_spec::Pool;
+use icefield_spec::ServiceName;
+use icefield_spec::Spec;
+use serde::Serialize;
+use crate::BuildOptions;
+use crate::BuildListener;
+use crate::Scope;
+use crate::cache::http;
+use crate::cache::open;
+use crate::cache::secret_key;
+use crate::building::BuildListener as _;
 
-use icefield_command::token_argument::{token_or_file};
-use icefield_command::environment::{home, variable, runtime};
-use icefield_command::{CommandError};
-use icefield_command::client::{checked};
-use icefield_cache::{Destination, Hash, PublicKey, StoreDir, StorePath};
-use icefield_nix::{ImageRequest, image_target};
-use icefield_provision::image::{Format, RootImage};
-use icefield_spec::{Base, Machine, Name, Pool, ServiceName, Spec};
-use serde::{Serialize};
 
-use crate::{BuildOptions, BuildListener, Scope};
-use crate::cache::{http, open, secret_key};
 
 /// The settings for building or fetching an image.
 #[derive(Debug, Clone)]
@@ -38,7 +59,7 @@ pub struct PoolImage {
 pub origin: ImageOrigin,
 }
 
-/// The way in which an image came to this computer.
+/// The origin of a local image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ImageOrigin {
@@ -62,11 +83,11 @@ pub fn find_pool<'a>(spec: &'a Spec, name: &Name) -> Result<&'a Pool, CommandErr
             name.as_str().rsplit_once('-').and_then(|(pool, _)| spec.pools.get_key_value(pool))
         {
             return CommandError::new(format!(
-                "there is no pool {name}, and pool {pool} has only {pool}-1 to {pool}-{}",
+                "pool {name} not found, and pool {pool} has only {pool}-1 to {pool}-{}",
                 declared.count
             ));
         }
-        let error = CommandError::new(format!("there is no pool {name}"));
+        let error = CommandError::new(format!("pool {name} not found"));
         match icefield_spec::nearest(name.as_str(), spec.pools.keys().map(Name::as_str)) {
             Some(near) => error.hint(format!("did you mean {near}?")),
             None => error
@@ -76,7 +97,7 @@ pub fn find_pool<'a>(spec: &'a Spec, name: &Name) -> Result<&'a Pool, CommandErr
 }
 
 impl ImageOptions {
-    /// Returns the image of a pool. `directory` is that of the declaration.
+    /// Returns the image of a pool. `directory` is that of the config file.
     pub fn get(
         &self,
         spec: &Spec,
@@ -87,7 +108,7 @@ listener: &dyn BuildListener,
     ) -> Result<PoolImage, CommandError> {
         let machine = &find_pool(spec, pool)?.machine;
         let base = machine.base.as_ref().and_then(|name| spec.bases.get_key_value(name)).ok_or_else(|| {
-            CommandError::new(format!("pool {pool} has no base to make an image of")).hint(
+            CommandError::new(format!("pool {pool} has no base to build an image from")).hint(
                 "give it base = \"std\", and declare base(\"std\") for NixOS or base(\"std\", root = \"debian.tar\")",
             )
         })?;
@@ -95,7 +116,7 @@ listener: &dyn BuildListener,
         let name = format!("{pool}-{format}");
         match &base.1.root {
             Some(_) if self.build.evaluate_only => {
-                Err(CommandError::new("--dry-run is for NixOS images, and this base has a root"))
+                Err(CommandError::new("--dry-run is for NixOS images, and this base uses a root file system"))
             }
             Some(_) if machine.system != Machine::DEFAULT_SYSTEM => Err(CommandError::new(format!(
                 "pool {pool} is for {}, and images of a root file system are only for {}",
@@ -142,7 +163,7 @@ listener: &dyn BuildListener,
 
     fn of_root(&self, name: &str, image: RootImage<'_>, listener: &dyn BuildListener) -> Result<PoolImage, CommandError> {
         let failed =
-            |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot make the image {name}"), error);
+            |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot build image {name}"), error);
         let derivation = image
             .derivation()
             .map_err(|error| failed(&error).hint("docs/machines.md shows how to make a root file system"))?;
@@ -163,7 +184,7 @@ listener: &dyn BuildListener,
         // Two commands at once would build the same image twice, and delete each other's drafts.
         let lock = File::create(all.join(".lock"))?;
         if lock.try_lock().is_err() {
-            listener.note("waiting for another command that builds an image …");
+            listener.note("waiting for another image build to finish …");
             lock.lock()?;
         }
         let directory = all.join(path.as_str());
@@ -177,14 +198,14 @@ listener: &dyn BuildListener,
             .chain(["kernel", "initrd", "cmdline"])
             .all(|file| directory.join(file).exists())
         {
-            // The tools of a killed command may still be at work, so these directories have names of their own.
+            // Child processes of a killed command may still be running, so these directories have unique names.
             let [scratch, draft] = ["scratch", "image"].map(|name| work.join(format!("{name}-{}", std::process::id())));
             delete(&work);
             fs::create_dir_all(&scratch)?;
             let fetched =
                 cache.as_ref().map(|cache| runtime.block_on(cache.get_directory(&path, &trusted, &scratch, &draft)));
             origin =
-                match fetched.transpose().map_err(|error| failed(&error).hint("without --cache, it is built here"))? {
+                match fetched.transpose().map_err(|error| failed(&error).hint("omit --cache to build it locally"))? {
                     Some(true) => ImageOrigin::Fetched,
                     Some(false) | None => {
                         listener.note(&format!("building image {name} …"));
@@ -207,7 +228,7 @@ listener: &dyn BuildListener,
         }
         if let Some((cache, key)) = cache.zip(key) {
             let stored = runtime.block_on(cache.put_directory(&path, &directory, &key));
-            stored.map_err(|error| CommandError::caused_by("the image is here, but not in the cache", &error))?;
+            stored.map_err(|error| CommandError::caused_by("the image was built, but could not be uploaded to the cache", &error))?;
         }
         Ok(PoolImage { name: path.to_string(), directory, origin })
     }

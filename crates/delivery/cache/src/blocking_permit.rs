@@ -7,41 +7,40 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::{SendTimeoutError, TrySendError};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-/// The permission to let a thread wait for a client. It holds a permit of all clients and one of this client. There are
-/// fewer permits than threads, because other work needs threads as well.
+/// A permit to block a thread on a slow client. It combines a global and a per-client semaphore permit. There are fewer permits than
+/// blocking threads, so that other work is not starved.
 pub(crate) struct BlockingPermit {
-    /// The longest time for which the client may read nothing.
-    pause: Duration,
+    /// The time after which a client that reads nothing times out.
+    stall_timeout: Duration,
     progress: ReadProgress,
     _permits: [OwnedSemaphorePermit; 2],
 }
 
-/// Counts the pieces that a client has read, while a large part of a response is being sent.
+/// Counts the chunks that a client has read, to tell a slow client from a stalled one.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReadProgress(Arc<AtomicU64>);
 
 impl ReadProgress {
-    /// Records that the client has read another piece.
+    /// Records that the client has read another chunk.
     pub(crate) fn note(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 impl BlockingPermit {
-    pub(crate) fn new(permits: [OwnedSemaphorePermit; 2], pause: Duration) -> Self {
-        Self { pause, progress: ReadProgress::default(), _permits: permits }
+    pub(crate) fn new(permits: [OwnedSemaphorePermit; 2], stall_timeout: Duration) -> Self {
+        Self { stall_timeout, progress: ReadProgress::default(), _permits: permits }
     }
 
-    /// Returns the counter that must be informed when the client reads something.
+    /// Returns the counter to increment whenever the client reads a chunk.
     pub(crate) fn progress(&self) -> ReadProgress {
         self.progress.clone()
     }
 
-    /// Passes the next part of a response on. If the channel is full, this thread waits as long as the client keeps
-    /// reading.
+    /// Sends the next part of a response. If the channel is full, blocks for as long as the client makes progress.
     ///
     /// # Errors
-    /// The client has gone, or reads nothing.
+    /// The client disconnected or stalled.
     pub(crate) fn send<T>(&self, to: &mpsc::Sender<T>, next: T) -> io::Result<()> {
         let mut next = match to.try_send(next) {
             Ok(()) => return Ok(()),
@@ -50,14 +49,14 @@ impl BlockingPermit {
         };
         loop {
             let before = self.progress.0.load(Ordering::Relaxed);
-            match Handle::current().block_on(to.send_timeout(next, self.pause)) {
+            match Handle::current().block_on(to.send_timeout(next, self.stall_timeout)) {
                 Ok(()) => return Ok(()),
                 Err(SendTimeoutError::Closed(_)) => return Err(io::ErrorKind::BrokenPipe.into()),
                 Err(SendTimeoutError::Timeout(again)) if self.progress.0.load(Ordering::Relaxed) != before => {
                     next = again
                 }
                 Err(SendTimeoutError::Timeout(_)) => {
-                    return Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes nothing of it"));
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the client to read"));
                 }
             }
         }
@@ -73,14 +72,14 @@ mod tests {
 
     use super::*;
 
-    fn permit(pause: Duration) -> BlockingPermit {
+    fn permit(stall_timeout: Duration) -> BlockingPermit {
         let places = Arc::new(Semaphore::new(2));
         let permits = [Arc::clone(&places), places].map(|places| places.try_acquire_owned().unwrap());
-        BlockingPermit::new(permits, pause)
+        BlockingPermit::new(permits, stall_timeout)
     }
 
     #[tokio::test]
-    async fn no_thread_waits_for_a_client_that_takes_nothing() {
+    async fn stalled_client_releases_its_thread() {
         let permit = permit(Duration::from_millis(50));
         let (sender, receiver) = mpsc::channel(1);
         let began = Instant::now();
@@ -92,7 +91,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_is_long_at_something_large_is_waited_for() {
+    async fn slow_client_that_makes_progress_does_not_time_out() {
         let permit = permit(Duration::from_secs(2));
         let progress = permit.progress();
         let (sender, mut receiver) = mpsc::channel(1);

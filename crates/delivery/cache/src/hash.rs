@@ -11,9 +11,9 @@ use crate::nix32;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Hash([u8; 32]);
 
-/// The error for a text that is not a SHA-256 hash.
+/// An error parsing a SHA-256 hash.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no SHA-256 hash; one is written sha256:BASE32, sha256:HEX or sha256-BASE64")]
+#[error("invalid SHA-256 hash {0:?}: expected sha256:BASE32, sha256:HEX or sha256-BASE64")]
 pub struct InvalidHash(pub String);
 
 impl Hash {
@@ -30,11 +30,11 @@ impl Hash {
     /// It cannot be read.
     pub fn read(mut from: impl Read) -> io::Result<Self> {
         let mut hasher = Hasher::default();
-        let mut piece = vec![0; 256 << 10];
+        let mut chunk = vec![0; 256 << 10];
         loop {
-            match from.read(&mut piece) {
+            match from.read(&mut chunk) {
                 Ok(0) => return Ok(hasher.finish()),
-                Ok(read) => hasher.update(&piece[..read]),
+                Ok(read) => hasher.update(&chunk[..read]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
@@ -46,7 +46,7 @@ impl Hash {
         HEXLOWER_PERMISSIVE.encode(&self.0)
     }
 
-    /// Returns the hash as Nix writes it in file names: 52 letters in Nix's base 32.
+    /// Returns the hash as Nix writes it in file names: 52 characters in Nix's base 32.
     pub fn base32(&self) -> String {
         nix32::encode(&self.0)
     }
@@ -87,7 +87,7 @@ impl FromStr for Hash {
     }
 }
 
-/// Computes a [`Hash`] piece by piece.
+/// Computes a [`Hash`] incrementally.
 #[derive(Clone)]
 pub(crate) struct Hasher(Context);
 

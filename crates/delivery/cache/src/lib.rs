@@ -3,15 +3,15 @@
 //!
 //! # Invariants of packages
 //!
-//! - The state, specs and plans contain only the names of packages. A name is the hash of the contents, so every copy can be checked,
-//!   whoever sends it. That is why packages are NARs: nodes exchange them like closures.
-//! - An apply is accepted only when a majority of the servers has its packages. A server that lacks one gets it from the others.
+//! - The cluster state, specs and node configs contain only package names. Names are content hashes, so every copy can be verified
+//!   regardless of its sender. Packages are NARs so that nodes can exchange them like closures.
+//! - An apply is accepted only once a quorum of servers has its packages. A server that lacks one fetches it from the others.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod blocking_permit;
 mod cache_info;
-mod checker;
+mod verifier;
 mod compression;
 mod directory;
 mod fetch;
@@ -29,11 +29,11 @@ mod tls;
 
 pub use cache_info::CacheInfo;
 pub use compression::Compression;
-pub use directory::{DamagedFile, Directory, DirectoryError, GcOptions, GcReport, Verification};
+pub use directory::{CorruptFile, Directory, DirectoryError, GcOptions, GcReport, Verification};
 pub use fetch::{FetchError, FetchOptions, Fetcher, Peer, Peers, Source};
 pub use hash::{Hash, InvalidHash};
-pub use narinfo::{InvalidNarInfo, LARGEST_NARINFO, NarInfo};
-pub use packages::{LARGEST_PACKAGE, Packages, ReceiveError, UnpackedPackages, manifest_narinfos};
+pub use narinfo::{InvalidNarInfo, MAX_NARINFO_SIZE, NarInfo};
+pub use packages::{MAX_PACKAGE_SIZE, Packages, ReceiveError, UnpackedPackages, manifest_narinfos};
 pub use push::{Destination, Push, PushError, Pushed};
 pub use server::{Cache, Closures, Limits, Security, Server, Tokens};
 pub use signature::{InvalidKey, PublicKey, SecretKey, Signature};

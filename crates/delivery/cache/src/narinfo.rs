@@ -13,7 +13,7 @@ pub struct NarInfo {
     pub store_dir: StoreDir,
     /// The path.
     pub path: StorePath,
-    /// The URL of its NAR's file, relative to the cache.
+    /// The URL of its NAR file, relative to the cache.
     pub url: String,
     /// The compression of that file.
     pub compression: Compression,
@@ -37,20 +37,20 @@ pub struct NarInfo {
     pub ca: Option<String>,
 }
 
-/// The errors of a text that is not a narinfo.
+/// An error parsing a narinfo.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidNarInfo {
     /// A line is not `Name: value`.
     #[error("line {0} is not of the form `Name: value`")]
     Line(usize),
     /// A field is missing.
-    #[error("the field {0} is missing")]
+    #[error("field {0} is missing")]
     Missing(&'static str),
     /// A field occurs twice, though it may occur only once.
-    #[error("the field {0} is there twice")]
-    Twice(&'static str),
+    #[error("duplicate field {0}")]
+    Duplicate(&'static str),
     /// A size is not a number.
-    #[error("{0}: {1:?} is no number of bytes")]
+    #[error("{0}: invalid size {1:?}")]
     Size(&'static str, String),
     /// A path cannot be read.
     #[error(transparent)]
@@ -61,13 +61,13 @@ pub enum InvalidNarInfo {
     /// A signature cannot be read.
     #[error(transparent)]
     Signature(#[from] InvalidKey),
-    /// The URL of the NAR leads out of the cache.
-    #[error("{0:?} is no address of a NAR within a cache")]
+    /// The NAR URL points outside the cache.
+    #[error("invalid NAR URL {0:?}: must be a relative path inside the cache")]
     Url(String),
 }
 
-/// The largest size of a narinfo, in bytes. It has room for tens of thousands of references.
-pub const LARGEST_NARINFO: usize = 4 << 20;
+/// The maximum size of a narinfo, in bytes: enough for tens of thousands of references.
+pub const MAX_NARINFO_SIZE: usize = 4 << 20;
 
 impl NarInfo {
     /// Returns the text that is signed. It contains the path, the hash and size of its NAR, and its references.
@@ -105,21 +105,21 @@ impl NarInfo {
         }
     }
 
-    /// Returns the name of the NAR's file, if it is in `nar/`, where this cache keeps NARs.
+    /// Returns the name of the NAR file, if it is in `nar/`, where this cache keeps NARs.
     pub fn file_name(&self) -> Option<&str> {
         let name = self.url.strip_prefix("nar/")?.split('?').next()?;
         is_file_name(name).then_some(name)
     }
 }
 
-/// True if a text can be the name of a NAR's file. Such a name cannot lead to another directory.
+/// True if `text` is a valid NAR file name, which rules out path traversal.
 pub(crate) fn is_file_name(text: &str) -> bool {
     (1..=255).contains(&text.len())
         && !text.starts_with('.')
         && text.bytes().all(|letter| letter.is_ascii_alphanumeric() || b"-._+".contains(&letter))
 }
 
-/// True if a text is a URL within a cache: relative, on one line, and without `..`.
+/// True if a string is a URL within a cache: relative, on one line, and without `..`.
 fn is_within(url: &str) -> bool {
     (1..=1024).contains(&url.len())
         && url.bytes().all(|letter| letter.is_ascii_graphic())
@@ -163,7 +163,7 @@ impl fmt::Display for NarInfo {
     }
 }
 
-/// The texts of all fields.
+/// The unparsed field values.
 #[derive(Default)]
 struct Fields<'a> {
     path: Option<&'a str>,
@@ -208,7 +208,7 @@ impl<'a> Fields<'a> {
                 _ => continue,
             };
             if field.replace(value).is_some() {
-                return Err(InvalidNarInfo::Twice(name));
+                return Err(InvalidNarInfo::Duplicate(name));
             }
         }
         Ok(fields)
@@ -274,7 +274,7 @@ CA: text:sha256:1md7nfiwhigx1741y6n0cf0gcznbhhh2d6i5mkrmjhyp6f8389my
 ";
 
     #[test]
-    fn what_nix_writes_is_written_alike() {
+    fn nix_narinfo_round_trips() {
         let info: NarInfo = REAL.parse().unwrap();
         assert_eq!(info.to_string(), REAL);
         assert_eq!(info.file_name(), Some("199gnwhsrbwq93lv16fixrdfz5xgbsk4diha6ds17l1vqr2yfjmh.nar.xz"));
@@ -287,7 +287,7 @@ CA: text:sha256:1md7nfiwhigx1741y6n0cf0gcznbhhh2d6i5mkrmjhyp6f8389my
     }
 
     #[test]
-    fn a_signature_covers_what_counts() {
+    fn signature_covers_the_fingerprint_fields() {
         let key = SecretKey::generate("k").unwrap();
         let keys = [key.public()];
         let mut info: NarInfo = REAL.parse().unwrap();
@@ -311,21 +311,21 @@ CA: text:sha256:1md7nfiwhigx1741y6n0cf0gcznbhhh2d6i5mkrmjhyp6f8389my
     }
 
     #[test]
-    fn mistakes_are_told() {
+    fn parse_errors_are_reported() {
         let reported = |from: &str, to: &str| REAL.replace(from, to).parse::<NarInfo>().unwrap_err().to_string();
-        assert_eq!(reported("NarSize: 208\n", ""), "the field NarSize is missing");
-        assert_eq!(reported("NarSize: 208", "NarSize: -1"), "NarSize: \"-1\" is no number of bytes");
-        assert_eq!(reported("NarSize: 208", "NarSize: 208\nNarSize: 208"), "the field NarSize is there twice");
+        assert_eq!(reported("NarSize: 208\n", ""), "field NarSize is missing");
+        assert_eq!(reported("NarSize: 208", "NarSize: -1"), "NarSize: invalid size \"-1\"");
+        assert_eq!(reported("NarSize: 208", "NarSize: 208\nNarSize: 208"), "duplicate field NarSize");
         assert_eq!(reported("Compression: xz", "nonsense"), "line 3 is not of the form `Name: value`");
-        assert!(reported("nar/199", "../nar/199").contains("is no address of a NAR within a cache"));
-        assert!(reported("nar/199", "http://other/nar/199").contains("is no address of a NAR within a cache"));
-        assert!(reported("qvm7gynvc19k0p0509drr7hyipg37wz9-b", "../../etc").contains("is no store path"));
-        assert!(reported("NarHash: sha256:1", "NarHash: sha256:z").contains("is no SHA-256 hash"));
+        assert!(reported("nar/199", "../nar/199").contains("must be a relative path inside the cache"));
+        assert!(reported("nar/199", "http://other/nar/199").contains("must be a relative path inside the cache"));
+        assert!(reported("qvm7gynvc19k0p0509drr7hyipg37wz9-b", "../../etc").contains("invalid store path"));
+        assert!(reported("NarHash: sha256:1", "NarHash: sha256:z").contains("invalid SHA-256 hash"));
     }
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(
+        fn round_trips(
             names in proptest::collection::btree_set("[0-9a-df-np-sv-z]{32}-[a-zA-Z0-9+._?=-]{1,20}", 1..6),
             size in any::<u64>(),
             file in proptest::option::of((any::<u64>(), any::<[u8; 8]>())),
@@ -363,9 +363,9 @@ CA: text:sha256:1md7nfiwhigx1741y6n0cf0gcznbhhh2d6i5mkrmjhyp6f8389my
             }
         }
 
-        /// A narinfo with some changed letters is rejected, or stays the same when it is written and read again.
+        /// A mutated narinfo is either rejected or round-trips.
         #[test]
-        fn a_changed_narinfo_is_refused_or_means_one_thing(
+        fn mutated_narinfo_is_rejected_or_round_trips(
             changes in proptest::collection::vec((any::<proptest::sample::Index>(), "[ -~\n\r:/é]{0,3}"), 1..6),
         ) {
             let mut text = format!("{REAL}Sig: k:{}\nSystem: x\n", "A".repeat(86) + "==");

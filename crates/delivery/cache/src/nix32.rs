@@ -1,6 +1,6 @@
 use std::sync::LazyLock;
 
-/// Nix's alphabet. It lacks the letters `e`, `o`, `u` and `t`, so that no words appear.
+/// Nix's alphabet. It lacks the characters `e`, `o`, `u` and `t`, so that no words appear.
 const ALPHABET: &[u8; 32] = b"0123456789abcdfghijklmnpqrsvwxyz";
 
 /// The value of each byte, or 255 for bytes that are not in the alphabet.
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn bits_that_no_byte_has_are_refused() {
+    fn excess_bits_are_rejected() {
         assert_eq!(decode::<1>("7z"), Some([255]));
         assert_eq!(decode::<1>("8z"), None);
         assert_eq!(decode::<1>("7e"), None);
@@ -79,7 +79,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(bytes: [u8; 32]) {
+        fn round_trips(bytes: [u8; 32]) {
             prop_assert_eq!(decode::<32>(&encode(&bytes)), Some(bytes));
         }
 

@@ -27,14 +27,14 @@ pub struct SecretKey {
     pair: Ed25519KeyPair,
 }
 
-/// The reasons why a key or a signature cannot be read.
+/// An error parsing or generating a key or signature.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKey {
     /// The name is missing or invalid.
-    #[error("a {0} is written NAME:BASE64, and the name is without spaces")]
+    #[error("invalid {0}: expected NAME:BASE64, with no spaces in the name")]
     Name(&'static str),
     /// The name is not followed by the right number of bytes in base 64.
-    #[error("what follows the name of the {what} {name:?} is not {bytes} bytes in base 64")]
+    #[error("invalid {what} {name:?}: expected {bytes} base64-encoded bytes after the name")]
     Bytes {
         /// The kind of key or signature.
         what: &'static str,
@@ -44,10 +44,10 @@ pub enum InvalidKey {
         bytes: usize,
     },
     /// The public half of a secret key does not belong to its private half.
-    #[error("the secret key {0:?} is damaged: its public half does not belong to it")]
-    Halves(String),
-    /// The system has no random bytes.
-    #[error("the system gives no random bytes for a key")]
+    #[error("secret key {0:?} is corrupt: its public and private parts do not match")]
+    KeyMismatch(String),
+    /// The system random number generator fails.
+    #[error("cannot generate a key: the system random number generator failed")]
     Random,
 }
 
@@ -66,7 +66,7 @@ fn check_name(what: &'static str, name: &str) -> Result<(), InvalidKey> {
 }
 
 impl Signature {
-    /// Returns the name of the key that has supposedly made the signature.
+    /// Returns the name of the key that the signature claims to be from.
     pub fn key(&self) -> &str {
         &self.name
     }
@@ -119,7 +119,7 @@ impl SecretKey {
     /// Generates a new key.
     ///
     /// # Errors
-    /// The name is invalid, for example because it has spaces or colons, or the system has no random bytes.
+    /// The name is invalid, for example because it has spaces or colons, or the system random number generator fails.
     pub fn generate(name: &str) -> Result<Self, InvalidKey> {
         check_name("secret key", name)?;
         let mut seed = [0; 32];
@@ -162,7 +162,7 @@ impl FromStr for SecretKey {
         seed.copy_from_slice(&bytes[..32]);
         public.copy_from_slice(&bytes[32..]);
         let pair =
-            Ed25519KeyPair::from_seed_and_public_key(&seed, &public).map_err(|_| InvalidKey::Halves(name.clone()))?;
+            Ed25519KeyPair::from_seed_and_public_key(&seed, &public).map_err(|_| InvalidKey::KeyMismatch(name.clone()))?;
         Ok(Self { name, seed, pair })
     }
 }
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_keys_are_refused() {
+    fn malformed_keys_are_rejected() {
         let text = SecretKey::generate("k").unwrap().reveal();
         for text in ["", "k", "k:", ":AAAA", "k k:AAAA", &text[..text.len() - 4], &text.replace("k:", "k:A")] {
             assert!(text.parse::<SecretKey>().is_err(), "{text}");

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use crate::hash::Hash;
 use crate::nix32;
 
-/// The directory that is part of every store path, usually `/nix/store`. On this machine, the files may be in another
-/// directory.
+/// The logical store directory, usually `/nix/store`. The physical location may differ.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreDir(Arc<str>);
 
-/// The 32 letters at the beginning of a store path's name. Caches look up paths by them.
+/// The 32-character hash part of a store path, which caches use as the lookup key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PathHash([u8; 32]);
 
@@ -18,9 +17,9 @@ pub struct PathHash([u8; 32]);
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StorePath(String);
 
-/// The error for a text that is not a store path or not a store directory.
+/// An error parsing a store path or a store directory.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no store path; one is like /nix/store/q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello")]
+#[error("invalid store path {0:?}: expected a path like /nix/store/q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello")]
 pub struct InvalidStorePath(pub String);
 
 fn invalid(text: &str) -> InvalidStorePath {
@@ -28,7 +27,7 @@ fn invalid(text: &str) -> InvalidStorePath {
 }
 
 /// The longest name that Nix allows after the hash.
-const LONGEST_NAME: usize = 211;
+const MAX_NAME_LEN: usize = 211;
 
 impl Default for StoreDir {
     fn default() -> Self {
@@ -107,7 +106,7 @@ impl FromStr for StorePath {
         let (hash, name) = text.split_at_checked(32).ok_or_else(|| invalid(text))?;
         hash.parse::<PathHash>()?;
         let name = name.strip_prefix('-').ok_or_else(|| invalid(text))?;
-        let fits = (1..=LONGEST_NAME).contains(&name.len())
+        let fits = (1..=MAX_NAME_LEN).contains(&name.len())
             && name.bytes().all(|letter| letter.is_ascii_alphanumeric() || b"+-._?=".contains(&letter));
         if fits { Ok(Self(text.to_owned())) } else { Err(invalid(text)) }
     }
@@ -116,7 +115,7 @@ impl FromStr for StorePath {
 impl PathHash {
     /// Returns the hash as text.
     pub fn as_str(&self) -> &str {
-        // Never fails, because only letters of Nix's alphabet are accepted.
+        // Never fails, because only characters of Nix's alphabet are accepted.
         std::str::from_utf8(&self.0).unwrap_or_default()
     }
 }
@@ -149,7 +148,7 @@ mod tests {
     const HELLO: &str = "q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello";
 
     #[test]
-    fn a_path_is_known_by_its_first_letters() {
+    fn store_path_is_keyed_by_its_hash_part() {
         let dir = StoreDir::default();
         let path = dir.path(&format!("/nix/store/{HELLO}/bin/hello")).unwrap();
         assert_eq!(path.as_str(), HELLO);
@@ -158,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_store_path_is_refused() {
+    fn invalid_store_paths_are_rejected() {
         let dir = StoreDir::default();
         for text in [
             "",
@@ -170,7 +169,7 @@ mod tests {
         ] {
             assert!(dir.path(text).is_err(), "{text}");
         }
-        let long = "x".repeat(LONGEST_NAME + 1);
+        let long = "x".repeat(MAX_NAME_LEN + 1);
         for name in ["", "-", "-a b", "-../x", "-a\n", "-é", &format!("-{long}")] {
             assert!(format!("q21fflpvcd8pl7zsyj2437gljcpv3g8m{name}").parse::<StorePath>().is_err(), "{name}");
         }

@@ -1,4 +1,5 @@
-//! Writes Starlark. Imported text reaches the declaration only through [`quote`], [`block`], [`comment`] and [`valid_name`].
+//! Generates Starlark. To prevent injection, imported text reaches the output only through [`quote`], [`block`], [`comment`] and
+//! [`valid_name`].
 
 /// The width at which lists and comments are broken into lines.
 const WIDTH: usize = 100;
@@ -51,7 +52,7 @@ pub fn quote(text: &str) -> String {
     literal + "\""
 }
 
-/// Writes a string literal that keeps the lines of a text. It must not be indented.
+/// Writes a string literal that keeps the lines of a string. It must not be indented.
 pub fn block(text: &str) -> String {
     let mut literal = String::from("\"\"\"\\\n");
     let mut characters = text.chars().peekable();

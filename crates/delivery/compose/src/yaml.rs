@@ -6,7 +6,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use crate::starlark::one_line;
 
-/// A YAML value. Numbers and truth values are kept as text.
+/// A YAML value. Numbers and booleans are kept as strings.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Yaml {
     /// A null or missing value.
@@ -20,7 +20,7 @@ pub enum Yaml {
     Map(Vec<(String, Yaml)>),
 }
 
-/// The parser's message about a text that is not YAML, or that exceeds its budget.
+/// The parser's message about a string that is not YAML, or that exceeds its budget.
 #[derive(Debug)]
 pub struct SyntaxError(pub String);
 
@@ -52,7 +52,7 @@ impl Yaml {
         Ok(serde_saphyr::from_str_with_options(text, options(50_000))?)
     }
 
-    /// Parses all documents of a text, likewise.
+    /// Parses all documents of a string, likewise.
     pub fn parse_all(text: &str) -> Result<Vec<Self>, SyntaxError> {
         Ok(serde_saphyr::from_multiple_with_options(text, options((50_000 + text.len()).min(2_000_000)))?)
     }
@@ -103,7 +103,7 @@ impl Yaml {
         }
     }
 
-    /// Returns the paths of the keys that nobody has taken, without extensions (`x-…`).
+    /// Returns the paths of the keys that were not consumed, except extensions (`x-…`).
     pub fn unread(&self, path: &str) -> Vec<String> {
         match self {
             Self::Null => Vec::new(),
@@ -137,7 +137,7 @@ impl<'de> Visitor<'de> for YamlVisitor {
     type Value = Yaml;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("a text, a number, a list or a map")
+        formatter.write_str("a string, a number, a list or a map")
     }
 
     visit_as_text!(visit_bool: bool, visit_i64: i64, visit_u64: u64, visit_f64: f64, visit_str: &str);

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_spec::{InvalidReference, Piece, Run, ServiceName, Unit, Volume, expand, pieces};
 
 use crate::{EmitError, sandbox};
@@ -8,8 +8,8 @@ use crate::{EmitError, sandbox};
 const PROCESS: &str = "the environment or command line of a process";
 const SYSTEMD: &str = "the environment of a systemd unit";
 
-/// Checks for errors that no target could express: references to unknown variables, characters that no process can
-/// receive, and missing commands. Validated specs have few of them, but a plan may come from anywhere.
+/// Rejects what no target can express: references to unknown variables, characters that cannot be passed to a process, and missing
+/// commands. Spec validation catches most of these, but a node config may come from anywhere.
 pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> {
     let mut known: BTreeSet<String> =
         unit.given_variables().into_iter().chain(unit.discovery_variable_names()).collect();
@@ -18,7 +18,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
     for (variable, value) in &unit.env {
         let place = || format!("variable {variable}");
         text(service, value, &known, &place)?;
-        if let Some(character) = value.chars().find(|c| in_systemd && is_refused_by_systemd(*c)) {
+        if let Some(character) = value.chars().find(|c| in_systemd && is_invalid_in_systemd(*c)) {
             return Err(EmitError::Character {
                 place: format!("{} of service {service}", place()),
                 character,
@@ -28,7 +28,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
     }
     known.extend(unit.env.keys().cloned());
     for (at, argument) in unit.run.command().iter().enumerate() {
-        text(service, argument, &known, &|| if at == 0 { "the program".into() } else { format!("argument {at}") })?;
+        text(service, argument, &known, &|| if at == 0 { "the executable".into() } else { format!("argument {at}") })?;
     }
     if let Some(workdir) = &unit.process.workdir {
         text(service, workdir, &known, &|| "the working directory".into())?;
@@ -56,7 +56,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
         Run::Gateway {} | Run::Mesh {} => Err(EmitError::Gateway { service: service.clone() }),
         Run::Package { .. } => Err(EmitError::OwnFiles { service: service.clone() }),
         Run::Container(container) => {
-            agents_only(service, sandbox::unwritable_of_container(container))?;
+            agents_only(service, sandbox::unsupported_container_setting(container))?;
             match sandbox::image(container).chars().find(|c| c.is_control() || c.is_whitespace()) {
                 Some(character) => Err(EmitError::Character {
                     place: format!("the image of service {service}"),
@@ -66,7 +66,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
                 None => Ok(()),
             }
         }
-        Run::Microvm(machine) => agents_only(service, sandbox::unwritable_of_microvm(machine)),
+        Run::Microvm(machine) => agents_only(service, sandbox::unsupported_microvm_setting(machine)),
         Run::Nixos(_) => Ok(()),
     }
 }
@@ -89,7 +89,7 @@ fn agents_only(service: &ServiceName, setting: Option<&'static str>) -> Result<(
 }
 
 /// Checks that the node's address can be written into the environment of its replicas.
-pub(crate) fn address(plan: &NodePlan) -> Result<(), EmitError> {
+pub(crate) fn address(plan: &NodeConfig) -> Result<(), EmitError> {
     match plan.address.chars().find(|c| c.is_control()) {
         Some(character) => Err(EmitError::Character {
             place: format!("the address of node {}", plan.node),
@@ -121,14 +121,14 @@ fn text(
     Ok(())
 }
 
-/// Refuses program names that `env` would misread as an option or a variable. `env` searches the path for programs.
+/// Rejects program names that `env` would misread as an option or a variable. `env` searches the path for programs.
 fn program_name(service: &ServiceName, program: &str) -> Result<(), EmitError> {
     let reason = if program.is_empty() {
         "is empty"
     } else if program.starts_with('-') {
-        "starts with \"-\"; write its whole path"
+        "starts with \"-\"; use an absolute path"
     } else if program.contains('=') && !program.starts_with('/') {
-        "holds a \"=\"; write its whole path"
+        "contains \"=\"; use an absolute path"
     } else {
         return Ok(());
     };
@@ -136,6 +136,6 @@ fn program_name(service: &ServiceName, program: &str) -> Result<(), EmitError> {
 }
 
 /// True if systemd ignores a variable whose value contains this character.
-fn is_refused_by_systemd(character: char) -> bool {
+fn is_invalid_in_systemd(character: char) -> bool {
     character.is_ascii_control() && character != '\t' && character != '\n'
 }

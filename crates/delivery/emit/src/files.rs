@@ -1,5 +1,4 @@
-//! The places of replicas' configuration files on a node. Their content is rendered when a cluster is compiled. For
-//! files that contain a secret, only the place is written.
+//! The paths of replicas' config files on a node. Contents are rendered at compile time; for secret files only the path is emitted.
 
 use icefield_spec::{ConfigFile, FileContent, FileMode, ReplicaIndex, Run, ServiceName, Unit, credential_name};
 
@@ -68,7 +67,7 @@ pub(crate) fn check(service: &ServiceName, unit: &Unit, target: Target) -> Resul
         {
             return Err(EmitError::SecretInTemplate { service, file: file_path, secret });
         }
-        let is_refused = match unit.run {
+        let is_unsupported = match unit.run {
             Run::Microvm { .. } => true,
             Run::Nixos(_) => is_secret(file),
             Run::Exec { .. }
@@ -78,7 +77,7 @@ pub(crate) fn check(service: &ServiceName, unit: &Unit, target: Target) -> Resul
             | Run::Gateway {}
             | Run::Mesh {} => false,
         };
-        if is_refused {
+        if is_unsupported {
             return Err(EmitError::File { service, file: file_path, kind: unit.run.kind() });
         }
     }

@@ -1,13 +1,13 @@
 use std::collections::BTreeMap;
 
 use icefield_placement::ReplicaId;
-use icefield_plan::{Endpoint, NodePlan, PlannedReplica, endpoints_in};
+use icefield_plan::{Endpoint, NodeConfig, PlannedReplica, endpoints_in};
 use icefield_spec::template::Renderer;
 use icefield_spec::{Job, ReplicaIndex, Revision, ServiceName, ServiceRef, Spec, Unit};
 
 use crate::{EmitError, File, check};
 
-/// The data about a cluster that all targets need: the spec, and the common parts of its plans.
+/// The data about a cluster that all targets need: the spec, and the common parts of its node configs.
 pub(crate) struct Fleet<'a> {
     pub(crate) spec: &'a Spec,
     pub(crate) render: Renderer,
@@ -24,12 +24,12 @@ pub(crate) struct ServiceRevision<'a> {
     pub(crate) service: &'a ServiceName,
     pub(crate) revision: Revision,
     pub(crate) unit: &'a Unit,
-    /// The job's declaration, if this is a job.
+    /// The job spec, if this is a job.
     pub(crate) job: Option<&'a Job>,
     /// The base name of the revision's files: the service's name, and for all but the current revision also the
     /// revision. A name that begins with a namespace has a dot after it, which cannot be part of a name.
     pub(crate) key: String,
-    /// The services that the unit uses and that have another name than the unit says.
+    /// The full names of used services, where they differ from the reference in the unit.
     pub(crate) uses: BTreeMap<ServiceRef, ServiceName>,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Group<'p, 'a> {
 }
 
 impl<'a> Fleet<'a> {
-    pub(crate) fn new(spec: &'a Spec, plans: &'a [NodePlan], render: Renderer) -> Result<Self, EmitError> {
+    pub(crate) fn new(spec: &'a Spec, plans: &'a [NodeConfig], render: Renderer) -> Result<Self, EmitError> {
         let mut services = BTreeMap::new();
         let mut current = BTreeMap::new();
         for (service, declared) in &spec.services {
@@ -87,7 +87,7 @@ impl<'a> Fleet<'a> {
     }
 
     /// Returns the replicas of a node, grouped by service and revision. A service's current revision comes first.
-    pub(crate) fn groups<'p>(&'p self, plan: &'p NodePlan) -> Result<Vec<Group<'p, 'a>>, EmitError> {
+    pub(crate) fn groups<'p>(&'p self, plan: &'p NodeConfig) -> Result<Vec<Group<'p, 'a>>, EmitError> {
         let mut groups: Vec<Group<'p, 'a>> = Vec::new();
         for (id, replica) in &plan.replicas {
             let known = self.services.get(&(&id.service, replica.revision)).ok_or_else(|| no_unit(plan, id))?;
@@ -129,6 +129,6 @@ pub(crate) fn json<T: serde::Serialize>(value: &T) -> String {
     text
 }
 
-fn no_unit(plan: &NodePlan, replica: &ReplicaId) -> EmitError {
+fn no_unit(plan: &NodeConfig, replica: &ReplicaId) -> EmitError {
     EmitError::NoUnit { node: plan.node.clone(), replica: replica.clone() }
 }

@@ -3,7 +3,7 @@ use std::str::FromStr;
 
 use icefield_spec::nearest;
 
-/// The format in which node plans are written.
+/// The format in which node configs are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
     /// A flake with a NixOS system for each node.
@@ -12,7 +12,7 @@ pub enum Target {
     Systemd,
 }
 
-/// The error for a text that is not a [`Target`].
+/// An error parsing a [`Target`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownTarget(String);
 
@@ -55,10 +55,10 @@ impl FromStr for Target {
 impl fmt::Display for UnknownTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = Target::ALL.map(Target::name);
-        write!(f, "there is no target {:?}; ", self.0)?;
+        write!(f, "unknown target {:?}; ", self.0)?;
         match nearest(&self.0, names) {
             Some(near) => write!(f, "did you mean {near:?}?"),
-            None => write!(f, "there are: {}", names.join(", ")),
+            None => write!(f, "valid targets: {}", names.join(", ")),
         }
     }
 }
@@ -77,9 +77,9 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_of_the_hand_is_named() {
+    fn typo_gets_a_suggestion() {
         let message = |text: &str| text.parse::<Target>().unwrap_err().to_string();
-        assert_eq!(message("systmed"), "there is no target \"systmed\"; did you mean \"systemd\"?");
-        assert_eq!(message("helm"), "there is no target \"helm\"; there are: nix, systemd");
+        assert_eq!(message("systmed"), "unknown target \"systmed\"; did you mean \"systemd\"?");
+        assert_eq!(message("helm"), "unknown target \"helm\"; valid targets: nix, systemd");
     }
 }

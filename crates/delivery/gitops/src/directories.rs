@@ -1,4 +1,4 @@
-//! The endpoint's directory. Everything in it can be made again, so it needs no backup.
+//! The endpoint's working directory. It holds only caches and temporary files, so it needs no backup.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _};
@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use data_encoding::HEXLOWER;
-use icefield_spec::{DeclarationName, Name, RepositoryName};
+use icefield_spec::{StackName, Name, RepositoryName};
 
 use crate::PushError;
 
-/// The time after which a cache that nobody uses is removed.
-const UNUSED: Duration = Duration::from_secs(14 * 24 * 3600);
+/// The time after which an unused cache is evicted.
+const CACHE_TTL: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// The directories of an endpoint.
 #[derive(Debug, Clone)]
@@ -43,8 +43,8 @@ impl Directories {
         self.cache("packs", &repository.to_string())
     }
 
-    /// Returns the directory that the builds of a team keep; `None` stands for the fleet's followed branch. A directory for each
-    /// repository would let failed pushes to ever new names fill the disk.
+    /// Returns a team's build cache directory; `None` selects that of the fleet's GitOps source. It is per team, not per repository, so
+    /// that failed pushes to new names cannot fill the disk.
     ///
     /// # Errors
     /// It cannot be created.
@@ -52,9 +52,9 @@ impl Directories {
         self.cache("builds", team.map_or("", Name::as_str))
     }
 
-    /// Returns the directory with what was fetched for a declaration.
-    pub(crate) fn fetched(&self, declaration: Option<&DeclarationName>) -> io::Result<PathBuf> {
-        self.cache("fetched", &declaration.map(ToString::to_string).unwrap_or_default())
+    /// Returns the fetch cache of a stack's GitOps source.
+    pub(crate) fn fetched(&self, stack: Option<&StackName>) -> io::Result<PathBuf> {
+        self.cache("fetched", &stack.map(ToString::to_string).unwrap_or_default())
     }
 
     fn cache(&self, kind: &str, name: &str) -> io::Result<PathBuf> {
@@ -90,7 +90,7 @@ impl Directories {
     pub(crate) fn remove_unused(&self) {
         for entry in fs::read_dir(self.root.join("caches")).into_iter().flatten().flatten() {
             let used = entry.metadata().and_then(|found| found.modified());
-            if used.is_ok_and(|used| used.elapsed().is_ok_and(|age| age > UNUSED)) {
+            if used.is_ok_and(|used| used.elapsed().is_ok_and(|age| age > CACHE_TTL)) {
                 remove_tree(&entry.path());
             }
         }
@@ -107,7 +107,7 @@ pub fn remove_tree(directory: &Path) {
 /// Returns 32 random hexadecimal digits.
 ///
 /// # Errors
-/// The system gives no random numbers.
+/// The system random number generator fails.
 pub fn random_hex() -> io::Result<String> {
     Ok(HEXLOWER.encode(&random::<16>()?))
 }

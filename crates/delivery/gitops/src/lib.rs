@@ -1,8 +1,7 @@
-//! Deploys by `git push`, and branches that the cluster follows.
+//! Push-to-deploy and GitOps sync.
 //!
-//! An [`Endpoint`] runs beside a server. It finds out who has connected, and starts a process for each request: a
-//! [`Session`]. The session speaks git's protocol, checks what arrives, and has a [`Deployer`] put each branch in force. The
-//! deployer runs the pusher's code in a [`Sandbox`].
+//! An [`Endpoint`] runs alongside a server. It authenticates clients and spawns a [`Session`] process per request. The session speaks the
+//! git protocol, validates the pack, and has a [`Deployer`] apply each branch. The deployer runs the pushed code in a [`Sandbox`].
 //!
 //! | module | purpose |
 //! |---|---|
@@ -17,20 +16,20 @@
 //! | `sandbox/` | bubblewrap, and the limits of a build |
 //! | `propose` | a declaration for a repository that has none |
 //!
-//! No repository on a server's disk is the truth. Each session makes its own from the cluster's record and a cache of packs,
-//! so any server can take any push, and a crash leaves no locks behind.
+//! No on-disk repository is the source of truth. Each session assembles its own from the cluster's record and a pack cache, so any server
+//! can accept any push, and a crash leaves no stale locks.
 //!
-//! # Words
+//! # Terminology
 //!
-//! - **release**: one spec that a team's declaration has had, with its commit.
-//! - **environment**: the namespace of a branch other than `main`. It shares the limits of its team's.
+//! - **release**: one applied spec of a team's stack, with its commit.
+//! - **environment**: the namespace of a branch other than `main`. It shares the limits of its team's namespace.
 //!
 //! # Invariants
 //!
-//! - A branch moves only after a majority of the servers has its objects, and after its declaration is in force. If a push ends between
-//!   those two steps, the leader takes its release back (`cluster/src/reconcile/pushes.rs`).
-//! - No program of a pushed repository runs outside of a sandbox, and nothing that comes out of one is trusted: packages and closures are
-//!   checked against their names, and the spec by the servers, like any user's.
+//! - A branch is updated only after a quorum of servers has its objects and its stack is applied. If a push is interrupted between the
+//!   apply and the update, the leader rolls the release back (`cluster/src/reconcile/pushes.rs`).
+//! - Pushed code runs only in a sandbox, and all sandbox output is untrusted: packages and closures are verified against their content
+//!   hashes, and the servers validate the spec like any user's.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
@@ -40,7 +39,7 @@ mod error;
 #[doc(hidden)]
 pub mod fuzz;
 mod git;
-mod kept;
+mod repository;
 mod objects;
 mod pipeline;
 mod propose;
@@ -52,14 +51,14 @@ mod tree;
 mod wire;
 
 pub use directories::{Directories, random_hex, remove_tree};
-pub use endpoint::{Developer, Endpoint, HostKey, ask_socket, serve_https, serve_rounds, serve_socket, serve_ssh};
+pub use endpoint::{Developer, Endpoint, HostKey, call_socket, serve_https, serve_rounds, serve_socket, serve_ssh};
 pub use error::PushError;
 pub use git::Git;
-pub use kept::{KeptRepository, declaration_of};
 pub use pipeline::{BuildJob, BuildSettings, Evaluator, addresses, check_programs, push, rollback, run_build, sync, team_context};
+pub use repository::{LockedRepository, stack_of};
 pub use propose::{Proposal, flake_machine, propose};
 pub use receive::{Deploy, Deployer, PushOptions, serve_git};
 pub use remote::Remote;
 pub use sandbox::{Network, Sandbox, SandboxSettings, enter_sandbox};
-pub use session::{Connections, GitPhase, GitRequest, GitService, Lease, Session, Task, Ticket};
+pub use session::{Connections, GitPhase, GitRequest, GitService, Lease, Session, Task, SessionRequest};
 pub use wire::Progress;

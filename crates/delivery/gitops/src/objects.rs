@@ -14,7 +14,7 @@ use icefield_api::{BranchName, CommitId, Repository, StoredPack};
 use icefield_cache::{Packages, Source, StoreDir, UnpackedPackages};
 use icefield_spec::RepositoryName;
 
-use crate::git::{HARMLESS, run};
+use crate::git::{IGNORED_FSCK_CHECKS, run};
 use crate::{Git, PushError, Session};
 
 /// A temporary copy of a repository.
@@ -73,14 +73,13 @@ impl Objects {
         Ok(intact)
     }
 
-    /// Checks the pack that has arrived in the directory `staged`, and adds it. `shallow` are the commits whose parents the
-    /// client lacks. Returns those whose parents the repository now lacks.
+    /// Verifies and indexes the pack in `staged`. `shallow` is the client's set of shallow commits. Returns the repository's new set.
     pub(crate) fn index(&self, staged: &Path, shallow: &BTreeSet<CommitId>) -> Result<BTreeSet<CommitId>, PushError> {
         let git = &self.git;
         let mut all = self.available.shallow.clone();
         all.extend(shallow.difference(&git.commits(shallow)?).cloned());
         git.set_shallow(&all)?;
-        let ignored: Vec<String> = HARMLESS.iter().map(|check| format!("{check}=ignore")).collect();
+        let ignored: Vec<String> = IGNORED_FSCK_CHECKS.iter().map(|check| format!("{check}=ignore")).collect();
         let mut command = git.command(["index-pack", &format!("--strict={}", ignored.join(","))]);
         command.arg(staged.join("incoming.pack"));
         let hash = run(command, &[], "accept these objects")?;
@@ -95,8 +94,8 @@ impl Objects {
     }
 }
 
-/// Renames the directory of a pack to `cached`. The cache is trusted, so the files are flushed first: after a power cut,
-/// they are complete or absent.
+/// Renames the directory of a pack to `cached`. The cache is trusted, so the files are flushed first: after a power failure, they are
+/// complete or absent.
 pub(crate) fn move_into_cache(directory: &Path, cached: &Path) -> io::Result<()> {
     for file in fs::read_dir(directory)? {
         File::open(file?.path())?.sync_all()?;

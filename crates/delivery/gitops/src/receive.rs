@@ -1,4 +1,4 @@
-//! A push from its first byte to its verdicts, and a fetch.
+//! Serves `git push` (receive-pack) and `git fetch` (upload-pack).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -10,15 +10,15 @@ use std::sync::atomic::Ordering;
 
 use flate2::read::GzDecoder;
 use icefield_api::{BranchName, CommitId, Line, Repository};
-use icefield_cache::LARGEST_PACKAGE;
-use icefield_spec::{Bytes, DeclarationName, RepositoryName, StorePath};
+use icefield_cache::MAX_PACKAGE_SIZE;
+use icefield_spec::{Bytes, StackName, RepositoryName, StorePath};
 
 use crate::directories::remove_tree;
-use crate::kept::read_record;
+use crate::repository::read_record;
 use crate::objects::Objects;
-use crate::wire::{FLUSH, RefUpdate, UpdateRequest, Verdict, advertisement, copy_pack, packet};
+use crate::wire::{FLUSH, RefUpdate, UpdateRequest, RefStatus, advertisement, copy_pack, packet};
 use crate::{
-    Git, GitPhase, GitRequest, GitService, KeptRepository, Lease, Progress, PushError, Session, declaration_of, tree,
+    Git, GitPhase, GitRequest, GitService, LockedRepository, Lease, Progress, PushError, Session, stack_of, tree,
 };
 
 /// The options of `git push -o`.
@@ -28,7 +28,7 @@ pub struct PushOptions {
     pub dry_run: bool,
     /// True to move the branch without waiting for the rollout.
     pub no_wait: bool,
-    /// True to agree to what would otherwise wait for a person.
+    /// True to approve changes that would otherwise need manual confirmation.
     pub confirm: bool,
     /// The changes of the branch's variables; `None` removes one.
     pub variables: BTreeMap<String, Option<String>>,
@@ -43,13 +43,13 @@ impl PushOptions {
                 ["no-wait"] => options.no_wait = true,
                 ["confirm"] => options.confirm = true,
                 ["set", name @ ("environment" | "namespace"), _] => {
-                    return Err(PushError::refused(format!("the variable {name} follows from the branch")));
+                    return Err(PushError::refused(format!("cannot set variable {name}: it is derived from the branch")));
                 }
                 ["set", name, value] => drop(options.variables.insert(name.into(), Some(value.into()))),
                 ["unset", name] => drop(options.variables.insert(name.into(), None)),
                 _ => {
                     let known = "dry-run, no-wait, confirm, set=NAME=VALUE and unset=NAME";
-                    return Err(PushError::refused(format!("there is no option {text:?}; there are {known}")));
+                    return Err(PushError::refused(format!("unknown push option {text:?}; valid options are {known}")));
                 }
             }
         }
@@ -62,8 +62,8 @@ impl PushOptions {
 pub struct Deploy<'a> {
     /// The branch.
     pub branch: &'a BranchName,
-    /// Its declaration.
-    pub declaration: DeclarationName,
+    /// Its stack.
+    pub stack: StackName,
     /// The new commit, and the directory with its files; `None` if the branch is deleted.
     pub source: Option<(&'a CommitId, &'a Path)>,
     /// The options of the push.
@@ -74,28 +74,28 @@ pub struct Deploy<'a> {
     pub progress: &'a Progress,
 }
 
-/// The part of a session that knows declarations.
+/// Builds and applies stacks on behalf of a session.
 pub trait Deployer {
-    /// Returns the most bytes that the user may store.
+    /// Returns the user's storage quota.
     ///
     /// # Errors
-    /// The cluster does not answer.
+    /// The cluster is unreachable.
     fn storage(&self) -> Result<Bytes, PushError>;
 
-    /// Sends a package in [`Session::packages`] to a majority of the servers.
+    /// Sends a package in [`Session::packages`] to a quorum of servers.
     ///
     /// # Errors
-    /// They do not get it.
+    /// The upload fails.
     fn send(&self, package: &StorePath) -> Result<(), PushError>;
 
-    /// Builds a branch, puts it in force and waits until it is healthy.
+    /// Builds a branch, applies it, and waits until it is healthy.
     ///
     /// # Errors
-    /// The reason in a few words. The details have been shown, and the branch's declaration is as before.
+    /// Returns a short reason. The details have already been shown, and the stack is unchanged.
     fn deploy(&self, deploy: &Deploy<'_>) -> Result<(), PushError>;
 }
 
-/// Answers a request of git on standard input and output. Returns the exit code.
+/// Serves a git request on stdin and stdout. Returns the exit code.
 pub fn serve_git(session: &Session, request: &GitRequest, deployer: &dyn Deployer) -> u8 {
     let answered = request.repository().and_then(|name| match request.service {
         GitService::Receive => receive(session, request, &name, deployer).map(|()| 0),
@@ -103,7 +103,7 @@ pub fn serve_git(session: &Session, request: &GitRequest, deployer: &dyn Deploye
     });
     answered.unwrap_or_else(|error| {
         let head = if request.phase == GitPhase::Advertise { service_line(request) } else { Vec::new() };
-        // The client may be gone.
+        // The client may have disconnected.
         let _ = write(&[head, packet(format!("ERR {}", Line::from(error.to_string()).as_str()))].concat());
         1
     })
@@ -114,22 +114,22 @@ fn write(bytes: &[u8]) -> io::Result<()> {
     output.write_all(bytes).and_then(|()| output.flush())
 }
 
-/// Returns the line before the list of branches by HTTP.
+/// Returns the service announcement that precedes the ref advertisement over HTTP.
 fn service_line(request: &GitRequest) -> Vec<u8> {
     [&packet(format!("# service={}\n", request.service.name())), FLUSH].concat()
 }
 
 fn upload(session: &Session, request: &GitRequest, name: &RepositoryName) -> Result<u8, PushError> {
-    /// The most bytes of a client's wishes after decompression.
-    const WISHES: u64 = 16 << 20;
+    /// The maximum decompressed size of a fetch request, in bytes.
+    const MAX_FETCH_REQUEST_SIZE: u64 = 16 << 20;
     let record = read_record(session, name)?;
     if record.branches.is_empty() {
-        return Err(PushError::refused(format!("there is no repository {name}; the first push creates it")));
+        return Err(PushError::refused(format!("repository not found: {name}; the first push creates it")));
     }
     let Objects { git, available, .. } = Objects::fetch(session, name, &record)?;
     if available.branches.is_empty() {
         return Err(PushError::refused(format!(
-            "no server has the objects of {name}, as after a restore; push it again"
+            "no server has the objects of {name} (expected after a restore); push it again"
         )));
     }
     let mut command = git.command(["upload-pack", "--strict", "--timeout=600"]);
@@ -140,14 +140,14 @@ fn upload(session: &Session, request: &GitRequest, name: &RepositoryName) -> Res
             write(&service_line(request))?;
             command.args(["--stateless-rpc", "--advertise-refs"]);
         }
-        GitPhase::Answer { gzip } => {
+        GitPhase::Rpc { gzip } => {
             command.arg("--stateless-rpc").stdin(if gzip { Stdio::piped() } else { Stdio::inherit() });
         }
     }
     let mut child = command.arg(git.directory()).spawn()?;
     if let Some(mut wishes) = child.stdin.take() {
-        // Git reports a request that breaks off.
-        let _ = io::copy(&mut GzDecoder::new(io::stdin().lock()).take(WISHES), &mut wishes);
+        // Git itself reports a truncated request.
+        let _ = io::copy(&mut GzDecoder::new(io::stdin().lock()).take(MAX_FETCH_REQUEST_SIZE), &mut wishes);
     }
     Ok(u8::from(!child.wait()?.success()))
 }
@@ -166,8 +166,8 @@ fn receive(
     };
     let mut input: Box<dyn BufRead> = match request.phase {
         GitPhase::Advertise => return Ok(write(&[service_line(request), branches()].concat())?),
-        GitPhase::Answer { gzip: true } => Box::new(BufReader::new(GzDecoder::new(io::stdin().lock()))),
-        GitPhase::Answer { gzip: false } => Box::new(BufReader::with_capacity(64 << 10, io::stdin().lock())),
+        GitPhase::Rpc { gzip: true } => Box::new(BufReader::new(GzDecoder::new(io::stdin().lock()))),
+        GitPhase::Rpc { gzip: false } => Box::new(BufReader::with_capacity(64 << 10, io::stdin().lock())),
         GitPhase::Whole => {
             write(&branches())?;
             Box::new(BufReader::with_capacity(64 << 10, io::stdin().lock()))
@@ -181,13 +181,13 @@ fn receive(
     let progress = Progress::start(updates.has("side-band-64k"), Arc::clone(&session.stop));
     let stop = Arc::clone(&session.stop);
     Session::on_hang_up(move || stop.store(true, Ordering::Relaxed));
-    let verdicts = staged.and_then(|staged| {
+    let statuses = staged.and_then(|staged| {
         let push =
             Push { session, name, deployer, progress: &progress, options: PushOptions::parse(&updates.options)? };
         push.run(&updates, staged.as_deref())
     });
-    let verdicts = verdicts.unwrap_or_else(|error| vec![refuse(&progress, &error); updates.updates.len()]);
-    progress.finish(&updates.report(&verdicts));
+    let statuses = statuses.unwrap_or_else(|error| vec![reject(&progress, &error); updates.updates.len()]);
+    progress.finish(&updates.report(&statuses));
     Ok(())
 }
 
@@ -196,18 +196,18 @@ fn stage(session: &Session, input: &mut dyn BufRead, deployer: &dyn Deployer) ->
     let directory = session.new_path("pack");
     fs::create_dir(&directory)?;
     let mut file = BufWriter::with_capacity(256 << 10, File::create(directory.join("incoming.pack"))?);
-    let objects = copy_pack(input, &mut file, deployer.storage()?.min(Bytes::new(LARGEST_PACKAGE)))?;
+    let objects = copy_pack(input, &mut file, deployer.storage()?.min(Bytes::new(MAX_PACKAGE_SIZE)))?;
     file.flush()?;
     Ok((objects > 0).then_some(directory))
 }
 
-/// Shows an error in full, and returns the verdict with its first line.
-fn refuse(progress: &Progress, error: &PushError) -> Verdict {
+/// Prints the full error, and returns a rejection with its first line.
+fn reject(progress: &Progress, error: &PushError) -> RefStatus {
     let text = error.to_string();
     for (number, line) in text.lines().enumerate() {
         progress.say(&format!("{} {}", if number == 0 { "error:" } else { " " }, Line::from(line.to_owned()).as_str()));
     }
-    Verdict::Refused(text)
+    RefStatus::Refused(text)
 }
 
 /// A push whose pack has arrived.
@@ -220,51 +220,51 @@ struct Push<'a> {
 }
 
 impl Push<'_> {
-    /// Returns the verdict for each update. An error concerns all of them.
-    fn run(&self, request: &UpdateRequest, staged: Option<&Path>) -> Result<Vec<Verdict>, PushError> {
+    /// Returns the status of each ref update. An error fails all of them.
+    fn run(&self, request: &UpdateRequest, staged: Option<&Path>) -> Result<Vec<RefStatus>, PushError> {
         let waiting = |ahead| self.progress.say(&format!("… waiting for other pushes to {}: {ahead} ahead", self.name));
-        let mut kept = KeptRepository::enter(self.session, self.name, waiting)?;
-        let objects = match kept.open() {
+        let mut locked = LockedRepository::enter(self.session, self.name, waiting)?;
+        let objects = match locked.open() {
             // Deleting needs no objects.
             Err(_) if !request.has_pack() => Objects::fetch(self.session, self.name, &Repository::default())?,
             opened => opened?,
         };
         let shallow = staged.map(|staged| objects.index(staged, &request.shallow)).transpose()?;
-        let checked: Vec<_> = request.updates.iter().map(|update| self.check(&kept, &objects, update)).collect();
+        let checked: Vec<_> = request.updates.iter().map(|update| self.check(&locked, &objects, update)).collect();
         let good = request.updates.iter().zip(&checked).filter(|(_, checked)| checked.is_ok());
         let new: Vec<&CommitId> = good.filter_map(|(update, _)| update.to.as_ref()).collect();
         if let Some(pack) = staged.zip(shallow)
             && !new.is_empty()
             && !self.options.dry_run
         {
-            kept.store(&objects, pack, &new, &|package| self.deployer.send(package))?;
+            locked.store(&objects, pack, &new, &|package| self.deployer.send(package))?;
         }
         let verdict = |(update, checked): (&RefUpdate, Result<BranchName, PushError>)| {
             let to = update.to.as_ref().map_or("deleted", CommitId::short);
             let name = Line::from(update.name.trim_start_matches("refs/heads/").to_owned());
             self.progress.say(&format!("── {}: {to}", name.as_str()));
-            let done = checked.and_then(|branch| self.deploy(&mut kept, &objects.git, &branch, update.to.as_ref()));
-            done.unwrap_or_else(|error| refuse(self.progress, &error))
+            let done = checked.and_then(|branch| self.deploy(&mut locked, &objects.git, &branch, update.to.as_ref()));
+            done.unwrap_or_else(|error| reject(self.progress, &error))
         };
         Ok(request.updates.iter().zip(checked).map(verdict).collect())
     }
 
-    /// Checks an update without running anything of it. Returns its branch.
-    fn check(&self, kept: &KeptRepository<'_>, objects: &Objects, update: &RefUpdate) -> Result<BranchName, PushError> {
+    /// Validates a ref update without running any pushed code. Returns its branch.
+    fn check(&self, locked: &LockedRepository<'_>, objects: &Objects, update: &RefUpdate) -> Result<BranchName, PushError> {
         let branch = update.branch()?;
-        let current = kept.record.branches.get(&branch);
+        let current = locked.record.branches.get(&branch);
         let is_lost = objects.lost_branches.contains(&branch);
         if !is_lost && current != update.from.as_ref() {
-            return Err(PushError::refused("another push has moved the branch meanwhile; fetch first"));
+            return Err(PushError::refused("the branch was updated by another push; fetch first"));
         }
         let Some(commit) = &update.to else {
-            // Otherwise the name of a branch that never existed could remove a declaration.
-            return if current.is_some() { Ok(branch) } else { Err(PushError::refused("there is no such branch")) };
+            // Otherwise deleting a branch that never existed could remove a stack.
+            return if current.is_some() { Ok(branch) } else { Err(PushError::refused("branch not found")) };
         };
         if objects.intact_commits([commit])?.is_empty() {
-            return Err(PushError::refused("a branch must name a commit"));
+            return Err(PushError::refused("a branch must point to a commit"));
         }
-        // Git refuses a push that is no fast-forward only if it can see the branch.
+        // Git rejects a non-fast-forward push only if the branch was advertised to it.
         if let Some(current) = current
             && is_lost
             && !self.options.confirm
@@ -281,47 +281,47 @@ impl Push<'_> {
 
     fn deploy(
         &self,
-        kept: &mut KeptRepository<'_>,
+        locked: &mut LockedRepository<'_>,
         git: &Git,
         branch: &BranchName,
         to: Option<&CommitId>,
-    ) -> Result<Verdict, PushError> {
-        let declaration = declaration_of(self.name, branch)?;
+    ) -> Result<RefStatus, PushError> {
+        let stack = stack_of(self.name, branch)?;
         let is_below = |a: &BranchName, b: &BranchName| a.as_str().starts_with(&format!("{b}/"));
-        let directory_of = kept.record.branches.keys().find(|other| is_below(other, branch) || is_below(branch, other));
-        let same = kept.branch_of(&declaration).map(|(other, _)| other).filter(|other| *other != branch);
+        let directory_of = locked.record.branches.keys().find(|other| is_below(other, branch) || is_below(branch, other));
+        let same = locked.branch_of(&stack).map(|(other, _)| other).filter(|other| *other != branch);
         if let Some(other) = same.or(directory_of) {
-            return Err(PushError::refused(format!("its name is too similar to that of the branch {other}")));
+            return Err(PushError::refused(format!("the branch name is too similar to the existing branch {other}")));
         }
         if self.session.stop.load(Ordering::Relaxed) {
             return Err(PushError::Cancelled);
         }
-        if to.is_some() && declaration.branch.as_ref().is_some_and(|branch| *branch == "production") {
-            return Err(PushError::refused("production is the branch main; push to that"));
+        if to.is_some() && stack.branch.as_ref().is_some_and(|branch| *branch == "production") {
+            return Err(PushError::refused("production deploys from branch main; push to main"));
         }
         if !self.options.dry_run {
-            kept.begin_trial(branch, to)?;
+            locked.begin_trial(branch, to)?;
         }
         let directory = self.session.new_path("source");
         to.map_or(Ok(()), |commit| git.write_files(commit, &directory))?;
         let source = to.map(|commit| (commit, directory.as_path()));
         let deploy = Deploy {
             branch,
-            declaration,
+            stack,
             source,
             options: &self.options,
-            lease: kept.lease(),
+            lease: locked.lease(),
             progress: self.progress,
         };
         let deployed = self.deployer.deploy(&deploy);
         remove_tree(&directory);
         deployed?;
         if self.options.dry_run {
-            return Ok(Verdict::Tried);
+            return Ok(RefStatus::DryRun);
         }
         let failed = |error| {
-            PushError::refused(format!("the branch could not be moved, so the cluster goes back; push again\n{error}"))
+            PushError::refused(format!("cannot update the branch, so the deploy is being rolled back; push again\n{error}"))
         };
-        kept.move_branch(branch, to).map(|()| Verdict::Moved).map_err(failed)
+        locked.move_branch(branch, to).map(|()| RefStatus::Moved).map_err(failed)
     }
 }

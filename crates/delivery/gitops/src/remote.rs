@@ -1,4 +1,4 @@
-//! A followed repository. Everything that talks to it runs in a sandbox, because its URL and its server are a stranger's.
+//! The remote repository of a GitOps source. All access is sandboxed, because its URL and server are untrusted.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -6,16 +6,16 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use icefield_api::{BranchName, CommitId, Follow, SecretValue};
-use icefield_spec::{DeclarationName, PushPolicy};
+use icefield_api::{BranchName, CommitId, GitopsSource, SecretValue};
+use icefield_spec::{StackName, PushPolicy};
 use parking_lot::Mutex;
 
-use crate::git::{HARMLESS, run};
+use crate::git::{IGNORED_FSCK_CHECKS, run};
 use crate::{Git, PushError, Sandbox, SandboxSettings, Session};
 
-/// The start of each script. Its input is the login, and `$1` the URL. No code of the repository runs in this sandbox, and it
-/// has a directory of its own.
-const LOG_IN: &str = r#"set -e
+/// The prelude of every script. It reads the credentials from stdin; `$1` is the URL. This sandbox runs no repository code and has its own
+/// directory.
+const AUTH_PRELUDE: &str = r#"set -e
 (umask 077; cat > /tmp/login)
 export GIT_DIR=/work/repository GIT_TERMINAL_PROMPT=0 GIT_ALLOW_PROTOCOL=https:http:git:ssh
 export GIT_SSH_COMMAND='ssh -F /dev/null -o BatchMode=yes -o ConnectTimeout=20 -o ServerAliveInterval=20 -o StrictHostKeyChecking=accept-new -o UserKnownHostsFile=/work/known_hosts -o IdentitiesOnly=yes -i /tmp/login'
@@ -29,7 +29,7 @@ remote() {
 }
 "#;
 
-/// Prints the first of the commits in `$2` that no signer has signed, or else `signed`. Its input has the signers' keys.
+/// Prints the first commit in `$2` that no allowed signer has signed, or else `signed`. Reads the signers' keys from stdin.
 const VERIFY: &str = r#"set -e
 export GIT_DIR=/work/repository GIT_NO_REPLACE_OBJECTS=1 GNUPGHOME=/tmp/keys
 mkdir -m 700 "$GNUPGHOME"
@@ -44,16 +44,16 @@ done
 echo signed
 "#;
 
-/// The most new commits whose signatures are checked in one round.
-const SIGNED: usize = 1_000;
+/// The maximum number of new commits whose signatures are verified in one sync.
+const MAX_VERIFIED_COMMITS: usize = 1_000;
 
-/// The repository that a declaration follows.
+/// The remote repository that a stack syncs from.
 #[derive(Debug)]
 pub struct Remote<'a> {
     session: &'a Session,
     settings: &'a SandboxSettings,
     policy: &'a PushPolicy,
-    follow: &'a Follow,
+    source: &'a GitopsSource,
     credentials: Option<&'a SecretValue>,
     /// The sandbox's directory, with all that was fetched.
     fetched: PathBuf,
@@ -62,19 +62,19 @@ pub struct Remote<'a> {
 }
 
 impl<'a> Remote<'a> {
-    /// Prepares the work with the repository that `declaration` follows.
+    /// Sets up access to the remote repository of a stack.
     ///
     /// # Errors
     /// A directory cannot be created.
     pub fn new(
         session: &'a Session,
         (settings, policy): (&'a SandboxSettings, &'a PushPolicy),
-        declaration: Option<&DeclarationName>,
-        (follow, credentials): (&'a Follow, Option<&'a SecretValue>),
+        stack: Option<&StackName>,
+        (source, credentials): (&'a GitopsSource, Option<&'a SecretValue>),
     ) -> Result<Self, PushError> {
         let git = session.new_repository()?;
-        let fetched = session.directories.fetched(declaration)?;
-        Ok(Self { session, settings, policy, follow, credentials, fetched, git })
+        let fetched = session.directories.fetched(stack)?;
+        Ok(Self { session, settings, policy, source, credentials, fetched, git })
     }
 
     /// Fetches the branch, and returns its newest commit.
@@ -82,24 +82,24 @@ impl<'a> Remote<'a> {
     /// # Errors
     /// Git fails, or exceeds the limits of a build.
     pub fn fetch(&self) -> Result<CommitId, PushError> {
-        let ignored: String = HARMLESS.iter().map(|check| format!(" -c fetch.fsck.{check}=ignore")).collect();
+        let ignored: String = IGNORED_FSCK_CHECKS.iter().map(|check| format!(" -c fetch.fsck.{check}=ignore")).collect();
         let script = format!(
             "remote{ignored} fetch --quiet --no-tags --no-recurse-submodules -- \"$1\" \"+refs/heads/$2:refs/heads/followed\"\n\
              git rev-parse --verify 'refs/heads/followed^{{commit}}'"
         );
-        let output = self.run(&script, self.follow.branch.as_str(), "fetch the branch")?;
+        let output = self.run(&script, self.source.branch.as_str(), "fetch the branch")?;
         let objects = self.fetched.join("repository/objects");
         fs::write(self.git.directory().join("objects/info/alternates"), objects.as_os_str().as_encoded_bytes())?;
         output
             .trim()
             .parse()
-            .map_err(|_| PushError::Git { what: "fetch the branch", output: "it names no SHA-1 commit".into() })
+            .map_err(|_| PushError::Git { what: "fetch the branch", output: "the branch does not point to a SHA-1 commit".into() })
     }
 
     /// Runs a script that talks to the repository.
     fn run(&self, script: &str, argument: &str, what: &'static str) -> Result<String, PushError> {
         let login = self.credentials.map_or(&[][..], SecretValue::reveal);
-        self.run_sandboxed(&format!("{LOG_IN}{script}"), argument, login, what)
+        self.run_sandboxed(&format!("{AUTH_PRELUDE}{script}"), argument, login, what)
     }
 
     /// Runs a script in the sandbox, with the URL as `$1` and `argument` as `$2`.
@@ -123,7 +123,7 @@ impl<'a> Remote<'a> {
             scratch: &scratch,
             stop,
         };
-        let command = ["sh", "-c", script, "sh", self.follow.url.as_str(), argument].map(OsString::from);
+        let command = ["sh", "-c", script, "sh", self.source.url.as_str(), argument].map(OsString::from);
         let errors = Mutex::new(Vec::new());
         let on_line = |line: &str| {
             let mut errors = errors.lock();
@@ -142,30 +142,31 @@ impl<'a> Remote<'a> {
     /// signers.
     ///
     /// # Errors
-    /// A commit is not signed, or `commit` does not come after `applied`: then an old signed commit could be played again.
+    /// A commit is unsigned, or `commit` is not a descendant of `applied`, which would allow replaying an old signed commit.
     pub fn check_signatures(&self, applied: Option<&CommitId>, commit: &CommitId) -> Result<(), PushError> {
-        if self.follow.signers.is_empty() || applied == Some(commit) {
+        if self.source.signers.is_empty() || applied == Some(commit) {
             return Ok(());
         }
         let mut commits = commit.to_string();
         if let Some(applied) = applied {
             if !self.git.is_ancestor(applied, commit)? {
                 return Err(PushError::refused(format!(
-                    "{} does not come after {}, which is in force\nif the history was rewritten on purpose, run `icefield follow` again",
+                    "{} is not a descendant of the applied commit {}\nif the history was rewritten on purpose, run `icefield \
+                     gitops` again",
                     commit.short(),
                     applied.short()
                 )));
             }
-            let most = format!("--max-count={}", SIGNED + 1);
+            let max = format!("--max-count={}", MAX_VERIFIED_COMMITS + 1);
             commits = run(
-                self.git.command(["rev-list", &most, &format!("{applied}..{commit}")]),
+                self.git.command(["rev-list", &max, &format!("{applied}..{commit}")]),
                 &[],
                 "list the new commits",
             )?;
         }
-        if commits.lines().count() > SIGNED {
+        if commits.lines().count() > MAX_VERIFIED_COMMITS {
             return Err(PushError::refused(format!(
-                "there are more than {SIGNED} new commits; run `icefield follow` again"
+                "there are more than {MAX_VERIFIED_COMMITS} new commits; run `icefield gitops` again"
             )));
         }
         // A tenant chooses the keys and the signatures, and a kilobyte of either can keep GnuPG busy for hours.
@@ -176,18 +177,17 @@ impl<'a> Remote<'a> {
                 format!("signer namespaces=\"git\" {}\n", key.trim())
             }
         };
-        let keys: String = self.follow.signers.iter().map(entry).collect();
+        let keys: String = self.source.signers.iter().map(entry).collect();
         match self.run_sandboxed(VERIFY, &commits, keys.as_bytes(), "verify the signatures")?.trim() {
             "signed" => Ok(()),
-            commit => Err(PushError::refused(format!("commit {commit:.8} is not signed by one of the signers"))),
+            commit => Err(PushError::refused(format!("commit {commit:.8} is not signed by an allowed signer"))),
         }
     }
 
-    /// Pushes a commit after `parent` with these files to `branch`, in the place of what was there. The same changes give the
-    /// same commit. Returns the commit.
+    /// Commits these files on top of `parent` and force-pushes the result to `branch`. Returns the commit, which is deterministic.
     ///
     /// # Errors
-    /// Git fails, or the login may not write.
+    /// Git fails, or the credentials lack write access.
     pub fn propose(
         &self,
         parent: &CommitId,
@@ -195,7 +195,7 @@ impl<'a> Remote<'a> {
         message: &str,
         branch: &BranchName,
     ) -> Result<CommitId, PushError> {
-        const WHAT: &str = "make the commit for review";
+        const WHAT: &str = "create the commit for review";
         let git = |arguments: &[&str], input: &str| {
             let date = run(self.git.command(["log", "-1", "--format=%cI", parent.as_str()]), &[], WHAT)?;
             let mut command = self

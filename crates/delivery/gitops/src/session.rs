@@ -1,4 +1,4 @@
-//! The process that answers one request, with the rights of the user who has sent it.
+//! The process that serves one request, with the permissions of the requesting user.
 
 use std::ffi::OsString;
 use std::io;
@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use icefield_api::{GitUser, Turn};
+use icefield_api::{GitUser, GitLease};
 use icefield_client::{Client, ClientError, Http};
-use icefield_spec::{DeclarationName, Name, RepositoryName};
+use icefield_spec::{StackName, Name, RepositoryName};
 use rustix::event::{PollFd, PollFlags, poll};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
@@ -17,16 +17,16 @@ use tokio::task::JoinHandle;
 
 use crate::{Directories, Git, PushError};
 
-/// The order that an endpoint leaves in the directory of a session.
+/// The request that an endpoint passes to a session, as a file in the session directory.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Ticket {
-    /// The user; `None` for the developer of a cluster without users, and for a round, whose user is in the cluster's state.
+pub struct SessionRequest {
+    /// The user; `None` for the developer of a cluster without users, and for a GitOps sync, whose user is in the cluster state.
     pub user: Option<GitUser>,
     /// The request.
     pub task: Task,
 }
 
-impl Ticket {
+impl SessionRequest {
     /// The name of its file.
     pub(crate) const FILE: &str = "ticket.json";
 }
@@ -36,13 +36,13 @@ impl Ticket {
 pub enum Task {
     /// A push or a fetch.
     Git(GitRequest),
-    /// Any other command by SSH, as words.
+    /// Any other SSH command, split into arguments.
     Command(Vec<String>),
-    /// A round of a followed branch, which the endpoint has claimed.
+    /// A GitOps sync that the endpoint has claimed.
     Round {
-        /// The declaration; `None` for the fleet's.
-        declaration: Option<DeclarationName>,
-        /// The id of the turn.
+        /// The stack; `None` for the fleet's.
+        stack: Option<StackName>,
+        /// The ID of the claim.
         turn: u64,
     },
 }
@@ -69,15 +69,15 @@ pub enum GitService {
     Upload,
 }
 
-/// The part of an exchange that one request has.
+/// The protocol phase that a request covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GitPhase {
-    /// All of it, as by SSH.
+    /// The entire exchange, as over SSH.
     Whole,
-    /// The list of branches, which is the first request by HTTP.
+    /// The ref advertisement, which is the first HTTP request.
     Advertise,
-    /// The rest, by HTTP.
-    Answer {
+    /// The stateless RPC that follows it over HTTP.
+    Rpc {
         /// True if the request's body is compressed.
         gzip: bool,
     },
@@ -115,7 +115,7 @@ impl GitRequest {
     pub(crate) fn repository(&self) -> Result<RepositoryName, PushError> {
         let path = self.path.trim_matches('/');
         let name = path.strip_suffix(".git").unwrap_or(path).parse();
-        name.map_err(|error| PushError::refused(format!("a repository is called NAMESPACE or NAMESPACE/NAME; {error}")))
+        name.map_err(|error| PushError::refused(format!("invalid repository name: expected NAMESPACE or NAMESPACE/NAME; {error}")))
     }
 }
 
@@ -129,28 +129,28 @@ pub struct Connections {
 }
 
 impl Connections {
-    /// Returns a client with the rights of `user`; without one, with those of the server.
+    /// Returns a client that impersonates `user`, or acts as the server if there is none.
     pub fn client(&self, user: Option<&Name>) -> Client {
         let client = Client::over(self.http.clone(), self.servers.clone());
         match user {
-            Some(user) => client.with_token(&format!("{}{user}", GitUser::ACTING)),
+            Some(user) => client.with_token(&format!("{}{user}", GitUser::IMPERSONATION_PREFIX)),
             None => client,
         }
     }
 }
 
-/// Everything that the process of one request has.
+/// The state of the process that serves one request.
 #[derive(Debug)]
 pub struct Session {
-    /// The order.
-    pub ticket: Ticket,
+    /// The request and its user.
+    pub ticket: SessionRequest,
     /// The connections to the cluster.
     pub connections: Connections,
-    /// A client with the user's rights.
+    /// A client with the user's permissions.
     pub client: Client,
     /// The endpoint's directories.
     pub directories: Directories,
-    /// Set when the work is to end: the client has gone, or a lease is lost.
+    /// The cancellation flag, set when the client disconnects or a lease is lost.
     pub stop: Arc<AtomicBool>,
     /// The temporary directory, which the endpoint removes afterwards.
     directory: PathBuf,
@@ -169,7 +169,7 @@ impl Session {
         connections: Connections,
         search_path: OsString,
     ) -> io::Result<Self> {
-        let ticket: Ticket = serde_json::from_slice(&std::fs::read(directory.join(Ticket::FILE))?)?;
+        let ticket: SessionRequest = serde_json::from_slice(&std::fs::read(directory.join(SessionRequest::FILE))?)?;
         // Builds run as other users, who must read the files. The directories above keep everybody else out.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         let client = connections.client(ticket.user.as_ref().map(|user| &user.name));
@@ -187,12 +187,12 @@ impl Session {
         })
     }
 
-    /// Waits for a request to the cluster.
+    /// Blocks on a request to the cluster.
     pub fn wait<T>(&self, request: impl Future<Output = T>) -> T {
         self.runtime.block_on(request)
     }
 
-    /// Returns a path in the session's temporary directory that nothing has yet.
+    /// Returns an unused path in the session's temporary directory.
     pub fn new_path(&self, kind: &str) -> PathBuf {
         let paths = (0..).map(|number| self.directory.join(format!("{kind}-{number}")));
         paths.into_iter().find(|path| path.symlink_metadata().is_err()).unwrap_or_default()
@@ -212,7 +212,7 @@ impl Session {
         self.ticket.user.as_ref().is_none_or(|user| user.namespaces.is_empty() || user.namespaces.contains(team))
     }
 
-    /// Calls `then` on another thread when nobody reads standard output any more.
+    /// Calls `then` on another thread once the reader of stdout hangs up.
     pub fn on_hang_up(then: impl FnOnce() + Send + 'static) {
         std::thread::spawn(move || {
             let output = io::stdout();
@@ -230,14 +230,14 @@ impl Session {
         let is_lost = Arc::new(AtomicBool::new(false));
         let lost = Arc::clone(&is_lost);
         let task = self.runtime.spawn(async move {
-            let length = Turn::LEASE.duration();
+            let length = GitLease::LEASE.duration();
             let mut renewed = Instant::now();
             while renewed.elapsed() < length {
                 tokio::time::sleep(Duration::from_secs(3)).await;
                 let asked = Instant::now();
                 match tokio::time::timeout(length.saturating_sub(renewed.elapsed()), renew()).await {
                     Ok(Ok(())) => renewed = asked,
-                    Ok(Err(error)) if error.is_passing() => {}
+                    Ok(Err(error)) if error.is_transient() => {}
                     _ => break,
                 }
             }
@@ -256,7 +256,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Returns true if somebody else may have the turn by now.
+    /// Returns true if the lease may have expired and passed to another session.
     pub fn is_lost(&self) -> bool {
         self.is_lost.load(Ordering::Relaxed)
     }

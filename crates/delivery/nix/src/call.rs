@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::NixError;
 use crate::confinement::Confinement;
 
-/// A run of a program, which answers on standard output and reports progress on standard error.
+/// A subprocess invocation that returns its result on stdout and reports progress on stderr.
 pub(crate) struct Call<'a> {
     command: Command,
     what: String,
@@ -25,17 +25,17 @@ pub(crate) struct Call<'a> {
     confinement: Option<Confinement>,
 }
 
-/// The number of last lines that are shown after a failure.
-const SHOWN_LINES: usize = 25;
+/// The number of trailing stderr lines shown after a failure.
+const STDERR_TAIL_LINES: usize = 25;
 /// The longest line that is kept whole, in bytes.
 const MAX_LINE: u64 = 64 << 10;
-/// The longest answer, in bytes.
-const MAX_ANSWER: u64 = 64 << 20;
-/// The most bytes in a log.
+/// The maximum size of stdout, in bytes.
+const MAX_STDOUT: u64 = 64 << 20;
+/// The maximum size in bytes of a log.
 const MAX_LOG: u64 = 128 << 20;
-/// The interval for checking whether the program must be stopped.
+/// The interval for checking whether the process must be stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The time that the program has to end after SIGTERM.
+/// The grace period after SIGTERM.
 const STOP_GRACE: Duration = Duration::from_secs(3);
 /// The default timeout, for programs that only have to wait for the network.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -59,46 +59,46 @@ impl<'a> Call<'a> {
         self
     }
 
-    /// Appends everything from standard error to a file.
+    /// Appends everything from stderr to a file.
     pub(crate) fn log(mut self, log: impl Into<PathBuf>) -> Self {
         self.log = Some(log.into());
         self
     }
 
-    /// Passes each line from standard error to `on_line`.
+    /// Passes each line from stderr to `on_line`.
     pub(crate) const fn on_line(mut self, on_line: &'a (dyn Fn(&str) + Sync)) -> Self {
         self.on_line = Some(on_line);
         self
     }
 
-    /// Stops the program when `stop` is set.
+    /// Stops the process when `stop` is set.
     pub(crate) const fn stop(mut self, stop: &'a AtomicBool) -> Self {
         self.stop = Some(stop);
         self
     }
 
-    /// Hides all files from the program that `confinement` does not name, and limits its memory.
+    /// Restricts the file access and memory of the process to `confinement`.
     pub(crate) fn confined(mut self, confinement: Option<Confinement>) -> Self {
         self.confinement = confinement;
         self
     }
 
-    /// Runs the program to its end, and returns its response.
+    /// Runs the process to completion, and returns its stdout.
     pub(crate) fn run(mut self) -> Result<String, NixError> {
         let program = self.command.get_program().to_string_lossy().into_owned();
         let mut command = std::mem::replace(&mut self.command, Command::new(&program));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut transcript = Transcript::new(self.log.as_deref())?;
-        let follow = |mut child: Child| {
-            let end = self.follow(&mut child, &mut transcript);
-            if !matches!(end, Ok(End::Finished(..))) {
+        let mut transcript = StderrLog::new(self.log.as_deref())?;
+        let supervise = |mut child: Child| {
+            let end = self.supervise(&mut child, &mut transcript);
+            if !matches!(end, Ok(Outcome::Finished(..))) {
                 terminate(&mut child);
             }
             end
         };
         let started = match &self.confinement {
-            Some(confinement) => confinement.run(command, follow),
-            None => command.spawn().map(follow),
+            Some(confinement) => confinement.run(command, supervise),
+            None => command.spawn().map(supervise),
         };
         let end = started.map_err(|source| match source.kind() {
             ErrorKind::NotFound => NixError::Absent { program: program.clone() },
@@ -108,55 +108,55 @@ impl<'a> Call<'a> {
         let log = self.log;
         let output = transcript.last_lines();
         match end.map_err(|source| NixError::NotRun { program, source })? {
-            End::Finished(status, answer) if status.success() => Ok(answer),
-            End::Finished(status, _) if output.is_empty() => {
+            Outcome::Finished(status, response) if status.success() => Ok(response),
+            Outcome::Finished(status, _) if output.is_empty() => {
                 Err(NixError::Failed { what, output: status.to_string(), log })
             }
-            End::Finished(..) => Err(NixError::Failed { what, output, log }),
-            End::Stopped => Err(NixError::Stopped { what }),
-            End::TimedOut => Err(NixError::TimedOut { what, after: self.timeout, output, log }),
-            End::LongAnswer => Err(NixError::LongAnswer { what, limit: Bytes::new(MAX_ANSWER) }),
-            End::OutOfMemory(limit) => Err(NixError::OutOfMemory { what, limit }),
+            Outcome::Finished(..) => Err(NixError::Failed { what, output, log }),
+            Outcome::Stopped => Err(NixError::Stopped { what }),
+            Outcome::TimedOut => Err(NixError::TimedOut { what, after: self.timeout, output, log }),
+            Outcome::OutputTooLarge => Err(NixError::OutputTooLarge { what, limit: Bytes::new(MAX_STDOUT) }),
+            Outcome::OutOfMemory(limit) => Err(NixError::OutOfMemory { what, limit }),
         }
     }
 
-    /// Takes the program's output until it has ended, or must be stopped.
-    fn follow(&self, child: &mut Child, transcript: &mut Transcript) -> std::io::Result<End> {
+    /// Collects output until the process exits or must be killed.
+    fn supervise(&self, child: &mut Child, transcript: &mut StderrLog) -> std::io::Result<Outcome> {
         let outputs = read_outputs(child);
         let start = Instant::now();
-        let mut answer = String::new();
+        let mut response = String::new();
         let mut next_check = start;
         loop {
             match outputs.recv_timeout(POLL_INTERVAL) {
-                // Nix's garbage collector says so if it cannot read `/proc`, and does without.
+                // Nix's garbage collector prints this harmless warning when it cannot read `/proc`.
                 Ok(Output::Line(line))
                     if self.confinement.is_some() && line.starts_with("GC Warning: pthread_getattr_np") => {}
                 Ok(Output::Line(line)) => {
                     self.on_line.inspect(|on_line| on_line(&line));
                     transcript.add(line);
                 }
-                Ok(Output::Answer(all)) => answer = all,
-                Ok(Output::LongAnswer) => return Ok(End::LongAnswer),
+                Ok(Output::Stdout(all)) => response = all,
+                Ok(Output::OutputTooLarge) => return Ok(Outcome::OutputTooLarge),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => match child.try_wait()? {
-                    Some(status) => return Ok(End::Finished(status, answer)),
+                    Some(status) => return Ok(Outcome::Finished(status, response)),
                     None => std::thread::sleep(Duration::from_millis(1)),
                 },
             }
             if self.stop.is_some_and(|stop| stop.load(Ordering::Relaxed)) {
-                return Ok(End::Stopped);
+                return Ok(Outcome::Stopped);
             }
             if start.elapsed() > self.timeout {
-                return Ok(End::TimedOut);
+                return Ok(Outcome::TimedOut);
             }
             if let Some(confinement) = self.confinement.as_ref()
                 && Instant::now() >= next_check
             {
                 next_check = Instant::now() + POLL_INTERVAL;
                 if memory_of(child) > confinement.memory {
-                    // Within the grace time it could take gigabytes more.
+                    // Skip the grace period, in which it could allocate gigabytes more.
                     child.kill()?;
-                    return Ok(End::OutOfMemory(confinement.memory));
+                    return Ok(Outcome::OutOfMemory(confinement.memory));
                 }
             }
         }
@@ -164,42 +164,42 @@ impl<'a> Call<'a> {
 }
 
 /// The reason why a call no longer waits for output.
-enum End {
-    /// The program has ended, with this response.
+enum Outcome {
+    /// The process exited with this status and stdout.
     Finished(ExitStatus, String),
-    /// The caller wants the program to stop.
+    /// The caller cancelled the call.
     Stopped,
-    /// The program did not end in time.
+    /// The process timed out.
     TimedOut,
-    /// The program's response is longer than [`MAX_ANSWER`].
-    LongAnswer,
-    /// The program has taken more memory than this limit.
+    /// Stdout exceeded [`MAX_STDOUT`].
+    OutputTooLarge,
+    /// The process exceeded this memory limit.
     OutOfMemory(Bytes),
 }
 
-/// A piece of a program's output.
+/// A piece of a process's output.
 enum Output {
-    /// A line of standard error.
+    /// A line of stderr.
     Line(String),
-    /// All of standard output.
-    Answer(String),
-    /// Standard output goes on beyond [`MAX_ANSWER`].
-    LongAnswer,
+    /// All of stdout.
+    Stdout(String),
+    /// Stdout exceeded [`MAX_STDOUT`].
+    OutputTooLarge,
 }
 
-/// Reads both outputs of a program on threads. The channel is closed when both have ended. While it is full, the program waits.
+/// Reads stdout and stderr on threads. The channel closes once both reach EOF, and applies backpressure while it is full.
 fn read_outputs(child: &mut Child) -> Receiver<Output> {
     let (sender, outputs) = sync_channel(64);
     if let Some(stdout) = child.stdout.take() {
         let sender = sender.clone();
         std::thread::spawn(move || {
-            let mut stdout = stdout.take(MAX_ANSWER + 1);
-            let mut answer = Vec::new();
+            let mut stdout = stdout.take(MAX_STDOUT + 1);
+            let mut response = Vec::new();
             // If reading fails halfway, the response cannot be parsed, which the caller reports.
-            let _ = stdout.read_to_end(&mut answer);
+            let _ = stdout.read_to_end(&mut response);
             let _ = sender.send(match stdout.limit() {
-                0 => Output::LongAnswer,
-                _ => Output::Answer(String::from_utf8_lossy(&answer).into_owned()),
+                0 => Output::OutputTooLarge,
+                _ => Output::Stdout(String::from_utf8_lossy(&response).into_owned()),
             });
         });
     }
@@ -218,23 +218,23 @@ fn read_outputs(child: &mut Child) -> Receiver<Output> {
     outputs
 }
 
-/// The lines that a program has written to standard error: the last ones in memory, and the first [`MAX_LOG`] bytes in a file.
-struct Transcript {
+/// Captured stderr: the last lines in memory, and the first [`MAX_LOG`] bytes in a log file.
+struct StderrLog {
     last: VecDeque<String>,
     log: Option<File>,
     logged: u64,
 }
 
-impl Transcript {
+impl StderrLog {
     fn new(log: Option<&Path>) -> Result<Self, NixError> {
         Ok(Self { last: VecDeque::new(), log: log.map(create).transpose()?, logged: 0 })
     }
 
     fn add(&mut self, line: String) {
         self.logged += line.len() as u64 + 1;
-        // A full disk must not stop the program. The last lines are shown in any case.
+        // A full disk must not stop the process. The last lines are shown in any case.
         if let Some(mut full) = self.log.take_if(|_| self.logged > MAX_LOG) {
-            let _ = writeln!(full, "The log has reached {}; the rest is left out.", Bytes::new(MAX_LOG));
+            let _ = writeln!(full, "Log truncated at {}.", Bytes::new(MAX_LOG));
         } else if let Some(file) = &mut self.log {
             let _ = writeln!(file, "{line}");
         }
@@ -242,7 +242,7 @@ impl Transcript {
         if line.starts_with("       error:") {
             self.last.clear();
         }
-        if self.last.len() == SHOWN_LINES {
+        if self.last.len() == STDERR_TAIL_LINES {
             self.last.pop_front();
         }
         self.last.push_back(line);
@@ -260,14 +260,14 @@ fn create(path: &Path) -> Result<File, NixError> {
     File::options().create(true).append(true).open(path).map_err(NixError::file("create", path))
 }
 
-/// Returns the memory that a process has allocated and used, swapped or not.
+/// Returns the memory usage of a process, including swap.
 fn memory_of(child: &Child) -> Bytes {
     let status = Process::new(child.id().cast_signed()).and_then(|process| process.status());
     let kibibytes = status.map_or(0, |status| status.rssanon.unwrap_or(0) + status.vmswap.unwrap_or(0));
     Bytes::new(kibibytes << 10)
 }
 
-/// Sends SIGTERM first, so that the program can stop its own child processes. Kills it if it does not end in time.
+/// Sends SIGTERM, so that the process can stop its children, then SIGKILL after the grace period.
 fn terminate(child: &mut Child) {
     let _ = kill_process(Pid::from_child(child), Signal::TERM);
     let start = Instant::now();
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_given_and_what_is_said_is_logged() {
+    fn stdout_is_returned_and_stderr_is_logged() {
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("logs/a.log");
         assert_eq!(sh("echo well >&2; echo 42").log(&log).run().unwrap(), "42\n");
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_too_long_or_is_not_wanted_any_longer_is_ended() {
+    fn process_is_killed_on_timeout_or_cancellation() {
         let error = sh("echo before >&2; exec sleep 100").timeout(Duration::from_secs(2)).run().unwrap_err();
         assert!(matches!(&error, NixError::TimedOut { output, .. } if output == "before"), "{error}");
         let stop = AtomicBool::new(true);
@@ -325,24 +325,24 @@ mod tests {
     }
 
     #[test]
-    fn neither_an_answer_nor_a_log_grows_without_end() {
+    fn stdout_and_log_sizes_are_bounded() {
         let error = sh("exec cat /dev/zero").timeout(Duration::from_secs(30)).run().unwrap_err();
-        assert_eq!(error.to_string(), "trying: the answer of nix is longer than 64MiB");
+        assert_eq!(error.to_string(), "trying: nix output exceeds 64MiB");
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("a.log");
         let error = sh("head -c 140M /dev/zero >&2; echo the end >&2; exit 1").log(&log).run().unwrap_err();
         assert!(error.to_string().ends_with("the end"));
         let logged = std::fs::read(log).unwrap();
-        assert!(logged.len() as u64 <= MAX_LOG + 100 && logged.ends_with(b"the rest is left out.\n"));
+        assert!(logged.len() as u64 <= MAX_LOG + 100 && logged.ends_with(b"Log truncated at 128MiB.\n"));
     }
 
     #[test]
-    fn a_confined_program_is_ended_when_it_takes_too_much_memory() {
+    fn confined_process_is_killed_at_its_memory_limit() {
         let mut confinement = Confinement::new(&crate::NixConfig::default(), &[]).unwrap();
         confinement.memory = Bytes::new(16 << 20);
         let doubling = sh("x=a; for _ in $(seq 26); do x=$x$x; done; sleep 5");
         let error = doubling.confined(Some(confinement)).run().unwrap_err();
-        assert_eq!(error.to_string(), "trying: the evaluation takes more than 16MiB of memory");
+        assert_eq!(error.to_string(), "trying: evaluation exceeded the memory limit of 16MiB");
     }
 
     #[test]

@@ -4,7 +4,7 @@ use icefield_spec::StorePath;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// A store path and everything that it needs at runtime.
+/// A store path and its transitive runtime dependencies.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Closure {
     /// The paths, including the first one.
@@ -28,10 +28,10 @@ impl Closure {
         self.paths.values().map(|path| path.size).fold(0, u64::saturating_add)
     }
 
-    /// Parses the response of `nix path-info --json`: a list of paths (until Nix 2.18), or a map by path. Leaves out
-    /// paths that the store does not have.
-    pub(crate) fn parse(answer: &str) -> Option<Self> {
-        let value: Value = serde_json::from_str(answer).ok()?;
+    /// Parses the response of `nix path-info --json`: a list of paths (until Nix 2.18), or a map by path. Omits paths that the store does
+    /// not have.
+    pub(crate) fn parse(response: &str) -> Option<Self> {
+        let value: Value = serde_json::from_str(response).ok()?;
         let mut paths = BTreeMap::new();
         match &value {
             Value::Array(list) => {
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_answers_of_all_versions_are_read() {
+    fn path_info_of_all_nix_versions_is_parsed() {
         let a = "d8saylrbwdk1qrhr29965vdb9ahx5y0d-a";
         let b = "d8saylrbwdk1qrhr29965vdb9ahx5y0d-b";
         let list = format!(
@@ -83,8 +83,8 @@ mod tests {
         let newest = format!(
             r#"{{"version":2,"storeDir":"/s/x","info":{{"{a}":{{"narSize":7,"references":["{a}"]}},"{b}":null}}}}"#
         );
-        for answer in [list, set, newest] {
-            let closure = Closure::parse(&answer).unwrap_or_else(|| panic!("{answer}"));
+        for response in [list, set, newest] {
+            let closure = Closure::parse(&response).unwrap_or_else(|| panic!("{response}"));
             let path: StorePath = format!("/s/x/{a}").parse().unwrap();
             assert_eq!(closure.paths.keys().collect::<Vec<_>>(), [&path]);
             assert_eq!((closure.size(), &closure.paths[&path].references), (7, &vec![path.clone()]));

@@ -15,105 +15,104 @@ pub enum NixError {
         /// The store's directory.
         store: String,
     },
-    /// The program does not exist.
+    /// The `nix` executable was not found.
     #[error(
-        "there is no program {program:?}; install Nix (nixos.org/download, or the package nix-bin of Debian 13), or name it by \
-         ICEFIELD_NIX"
+        "executable {program:?} not found; install Nix (nixos.org/download, or the Debian 13 package nix-bin), or set ICEFIELD_NIX"
     )]
     Absent {
-        /// The program that was looked for.
+        /// The executable's name.
         program: String,
     },
     /// The installed Nix is too old.
-    #[error("{program} says it is {version:?}; Nix 2.18 or newer is needed")]
+    #[error("{program} reports version {version:?}; Nix 2.18 or newer is needed")]
     TooOld {
-        /// The program.
+        /// The executable.
         program: String,
-        /// Its response to `--version`.
+        /// The output of `--version`.
         version: String,
     },
-    /// The program could not be run.
+    /// `nix` could not be started.
     #[error("cannot run {program}: {source}")]
     NotRun {
-        /// The program.
+        /// The executable.
         program: String,
         /// The reason.
         source: io::Error,
     },
-    /// The program failed. The error includes its own message.
-    #[error("{what}: nix failed{}\n{output}", .log.as_ref().map_or_else(String::new, |log| format!("; the whole log is in {}", log.display())))]
+    /// `nix` exited with an error.
+    #[error("{what}: nix failed{}\n{output}", .log.as_ref().map_or_else(String::new, |log| format!("; the full log is in {}", log.display())))]
     Failed {
-        /// The purpose of the call.
+        /// The operation that failed.
         what: String,
         /// The last lines of its output.
         output: String,
-        /// The file with all of its output.
+        /// The full log file.
         log: Option<PathBuf>,
     },
-    /// The program did not end in time.
-    #[error("{what}: nix did not finish in {after:?}{}\n{output}", .log.as_ref().map_or_else(String::new, |log| format!("; the whole log is in {}", log.display())))]
+    /// `nix` timed out.
+    #[error("{what}: nix timed out after {after:?}{}\n{output}", .log.as_ref().map_or_else(String::new, |log| format!("; the full log is in {}", log.display())))]
     TimedOut {
-        /// The purpose of the call.
+        /// The operation that failed.
         what: String,
         /// The timeout.
         after: Duration,
         /// The last lines of its output.
         output: String,
-        /// The file with all of its output.
+        /// The full log file.
         log: Option<PathBuf>,
     },
-    /// A confined evaluation has taken too much memory.
-    #[error("{what}: the evaluation takes more than {limit} of memory")]
+    /// A confined evaluation exceeded its memory limit.
+    #[error("{what}: evaluation exceeded the memory limit of {limit}")]
     OutOfMemory {
-        /// The purpose of the call.
+        /// The operation that failed.
         what: String,
         /// The limit.
         limit: Bytes,
     },
-    /// The program's response is too long.
-    #[error("{what}: the answer of nix is longer than {limit}")]
-    LongAnswer {
-        /// The purpose of the call.
+    /// The output of `nix` is too large.
+    #[error("{what}: nix output exceeds {limit}")]
+    OutputTooLarge {
+        /// The operation that failed.
         what: String,
         /// The limit.
         limit: Bytes,
     },
-    /// The program was stopped, because something else had failed or the user asked for it.
-    #[error("{what}: not done, because something else failed")]
+    /// The call was cancelled by the user or by another failure.
+    #[error("{what}: cancelled because of another failure")]
     Stopped {
-        /// The purpose of the call.
+        /// The operation that failed.
         what: String,
     },
-    /// The program's response could not be parsed.
-    #[error("{what}: cannot parse the answer of nix: {answer}")]
+    /// The output of `nix` could not be parsed.
+    #[error("{what}: cannot parse nix output: {response}")]
     Unreadable {
-        /// The purpose of the call.
+        /// The operation that failed.
         what: String,
-        /// The beginning of the response.
-        answer: String,
+        /// The start of the output.
+        response: String,
     },
     /// A file is missing, or cannot be read or written.
-    #[error("cannot {doing} {}: {source}", .path.display())]
+    #[error("cannot {action} {}: {source}", .path.display())]
     File {
         /// The attempted operation.
-        doing: &'static str,
+        action: &'static str,
         /// The file.
         path: PathBuf,
         /// The reason.
         source: io::Error,
     },
     /// A flake uses files of this machine that pure evaluation must not read.
-    #[error("{what}: a flake takes {}, which is forbidden in pure evaluation", .path.display())]
+    #[error("{what}: a flake uses the local input {}, which is forbidden in pure evaluation", .path.display())]
     Forbidden {
-        /// The purpose of the call.
+        /// The operation that failed.
         what: String,
         /// The directory that the flake uses.
         path: PathBuf,
     },
-    /// A part of the declaration cannot be written as a Nix expression.
+    /// Part of the spec cannot be converted to a Nix expression.
     #[error("{what}: {reason}")]
     Declared {
-        /// The declared thing.
+        /// The affected part of the spec.
         what: String,
         /// The reason.
         reason: String,
@@ -130,7 +129,7 @@ impl NixError {
         }
     }
 
-    /// True if a confined evaluation has tried to build something itself.
+    /// True if a confined evaluation tried to run a build itself (import from derivation).
     pub fn needs_daemon(&self) -> bool {
         self.output().contains("opening pseudoterminal master")
     }
@@ -142,13 +141,13 @@ impl NixError {
         })
     }
 
-    /// True if a NixOS system does not say what it boots from.
+    /// True if a NixOS system lacks its hardware configuration.
     pub fn lacks_hardware(&self) -> bool {
         ["your root file system", "boot.loader.grub.devices"].iter().any(|words| self.output().contains(words))
     }
 
     /// True if the build failed because Nix cannot use a sandbox.
-    pub fn is_about_sandbox(&self) -> bool {
+    pub fn is_sandbox_error(&self) -> bool {
         self.output().contains("sandbox")
     }
 
@@ -160,8 +159,8 @@ impl NixError {
         }
     }
 
-    pub(crate) fn file(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn file(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
-        move |source| Self::File { doing, path, source }
+        move |source| Self::File { action, path, source }
     }
 }

@@ -6,17 +6,17 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use crate::call::Call;
-use crate::confinement::{Confinement, hide_variables};
+use crate::confinement::{Confinement, scrub_environment};
 use crate::expression::ROOT;
 use crate::{Nix, NixError, Scope};
 
-/// The access rights of a target's evaluation. Its expressions may come from a stranger.
+/// The access policy for evaluating a target, whose expressions may be untrusted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Evaluation {
     mode: EvaluationMode,
     /// The files and directories of this machine that Nix lets expressions read, beside stores.
     readable: Vec<PathBuf>,
-    /// Those that the kernel lets Nix read, if it is confined.
+    /// The paths that Landlock allows, if Nix is confined.
     confined_to: Option<Vec<PathBuf>>,
 }
 
@@ -60,17 +60,17 @@ impl Evaluation {
         }
         let mut evaluate = self.in_sandbox(nix, &["eval", "--raw"]);
         self.name_expression(&mut evaluate, directory);
-        let answer = run(evaluate, nix.confinement(sources.as_deref())?)?;
-        answer
+        let response = run(evaluate, nix.confinement(sources.as_deref())?)?;
+        response
             .parse()
-            .map_err(|_| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() })
+            .map_err(|_| NixError::Unreadable { what: what.into(), response: response.chars().take(200).collect() })
     }
 
-    /// Returns the command that builds a derivation. It is a step of its own, because a confined Nix cannot make a build's sandbox.
+    /// Returns the command that builds a derivation. It is a separate step because a confined Nix cannot set up the build sandbox.
     pub(crate) fn build_command(&self, nix: &Nix, derivation: &StorePath) -> Command {
         let mut build = self.in_sandbox(nix, &["build", "--json", "--print-build-logs", &format!("{derivation}^*")]);
         if self.confined_to.is_some() {
-            hide_variables(&mut build);
+            scrub_environment(&mut build);
         }
         build
     }
@@ -105,8 +105,8 @@ impl Evaluation {
     }
 }
 
-/// Refuses a flake with inputs that are on this machine, but not below `allowed`. In pure mode a flake may read its
-/// inputs, and without a lock file an input can be any directory. The reference `flake` is relative to `directory`.
+/// Rejects a flake with local inputs outside `allowed`. Pure evaluation may read a flake's inputs, and without a lock file an input can be
+/// any directory. `flake` is relative to `directory`.
 ///
 /// # Errors
 /// Fails if there is such an input, or if the flake or an input cannot be found. `what` describes the purpose in errors.
@@ -120,11 +120,11 @@ pub(crate) fn check_inputs(
 ) -> Result<(), NixError> {
     let mut command = nix.command(["flake", "metadata", "--json", "--no-write-lock-file", flake]);
     command.current_dir(directory);
-    let answer = Call::new(command, what).confined(confinement).run()?;
-    let answer: Value = serde_json::from_str(&answer)
-        .map_err(|_| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() })?;
+    let response = Call::new(command, what).confined(confinement).run()?;
+    let response: Value = serde_json::from_str(&response)
+        .map_err(|_| NixError::Unreadable { what: what.into(), response: response.chars().take(200).collect() })?;
     let allowed: Vec<PathBuf> = with_targets(allowed.iter().map(PathBuf::as_path)).collect();
-    for (_, node) in answer["locks"]["nodes"].as_object().into_iter().flatten() {
+    for (_, node) in response["locks"]["nodes"].as_object().into_iter().flatten() {
         let forbidden = |path| NixError::Forbidden { what: what.into(), path };
         for source in local_sources(&node["locked"]).map_err(forbidden)? {
             let source = std::fs::canonicalize(&source).unwrap_or(source);
@@ -138,12 +138,12 @@ pub(crate) fn check_inputs(
     Ok(())
 }
 
-/// Returns the paths on this machine that a flake's locked input may stand for; none if it is on a network.
+/// Returns the local paths that a locked flake input may resolve to; none for a remote input.
 ///
 /// # Errors
 /// Nix, git and curl may each take its URL for another path, so it cannot be checked. The error is the path as it is written.
 fn local_sources(locked: &Value) -> Result<Vec<PathBuf>, PathBuf> {
-    /// The schemes of networks. Every other URL counts as a path, because there are many ways to write one.
+    /// Remote URL schemes. Any other URL is treated as a local path, since paths have many spellings.
     const REMOTE: [&str; 4] = ["http://", "https://", "git://", "ssh://"];
     let text = |name: &str| locked[name].as_str();
     if text("type") == Some("path") {
@@ -164,7 +164,7 @@ fn local_sources(locked: &Value) -> Result<Vec<PathBuf>, PathBuf> {
     Ok(undecoded.into_iter().chain([PathBuf::from(&*decoded)]).collect())
 }
 
-/// Returns the paths, and for each symbolic link also its target, because Nix checks both.
+/// Returns the paths, and for each symlink also its target, because Nix checks both.
 fn with_targets<'a>(paths: impl Iterator<Item = &'a Path>) -> impl Iterator<Item = PathBuf> {
     paths.flat_map(|path| {
         let target = std::fs::canonicalize(path).ok().filter(|target| target != path);
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inputs_of_this_machine_are_told_from_those_of_networks() {
+    fn local_and_remote_inputs_are_distinguished() {
         for (locked, place) in [
             (json!({"type": "path", "path": "/home/me/x"}), Some("/home/me/x")),
             (json!({"type": "git", "url": "file:///home/me/x?dir=y"}), Some("/home/me/x")),
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_that_could_mean_several_paths_is_refused() {
+    fn ambiguous_local_url_is_rejected() {
         for url in
             ["file:x", "file://host/x", "file:///a/../x", "file:///a/%2e%2e/x", "file:///%252e", "/a#b", "ext::x"]
         {

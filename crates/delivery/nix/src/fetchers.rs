@@ -1,4 +1,4 @@
-//! Search for calls of Nix's fetchers whose result can change although the expression stays the same.
+//! Detects unpinned fetcher calls, whose result can change while the expression does not.
 
 use rnix::SyntaxKind::{
     NODE_APPLY, NODE_ATTR_SET, NODE_ATTRPATH, NODE_ATTRPATH_VALUE, NODE_HAS_ATTR, NODE_IDENT, NODE_IDENT_PARAM,
@@ -14,8 +14,8 @@ const FETCHERS: [&str; 7] =
 /// The types of trees whose `rev` is a commit that Nix checks. For other types it is only a remark.
 const REPOSITORIES: [&str; 4] = ["git", "github", "gitlab", "sourcehut"];
 
-/// Returns the first fetcher in the expression `root` that may give another result next time. Each call is judged by its
-/// own arguments. A fetcher whose arguments are not written out beside it counts as unpinned.
+/// Returns the first fetcher in the expression `root` that may give another result next time. Each call is judged by its own arguments. A
+/// fetcher whose arguments are not written out alongside it counts as unpinned.
 pub(crate) fn unpinned(root: &SyntaxNode) -> Option<String> {
     let tokens = root.descendants_with_tokens().filter_map(NodeOrToken::into_token);
     let mut fetchers = tokens.filter(|token| token.kind() == TOKEN_IDENT && FETCHERS.contains(&token.text()));
@@ -23,7 +23,7 @@ pub(crate) fn unpinned(root: &SyntaxNode) -> Option<String> {
     Some(found.text().to_owned())
 }
 
-/// True if the token gives a name to something or asks whether it exists, but does not use it.
+/// True if the token is only a binding name or an attribute test, not a use.
 fn is_only_named(token: &SyntaxToken) -> bool {
     let Some(ident) = token.parent().filter(|node| node.kind() == NODE_IDENT) else { return false };
     let Some(parent) = ident.parent() else { return false };
@@ -90,7 +90,7 @@ fn has_argument(arguments: &SyntaxNode, name: &str) -> bool {
 /// Returns the value of the argument `name` if it is plain text.
 fn text_argument(arguments: &SyntaxNode, name: &str) -> Option<String> {
     let string = value(arguments, name).filter(|value| value.kind() == NODE_STRING)?;
-    // Inserted values are nodes within the string.
+    // Interpolations are child nodes of the string.
     if string.first_child().is_some() {
         return None;
     }

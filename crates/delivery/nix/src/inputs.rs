@@ -26,7 +26,7 @@ pub(crate) struct Inputs {
     bytes: u64,
 }
 
-/// The limits on the collected files. Beyond them, examining everything takes longer than asking Nix again.
+/// Limits on the collected inputs. Beyond them, hashing is slower than evaluating again.
 const MAX_FILES: usize = 50_000;
 const MAX_BYTES: u64 = 1 << 30;
 /// Built-in functions whose result depends on the clock or on the environment.
@@ -163,7 +163,7 @@ impl Inputs {
     /// Adds the result of a search like `<nixpkgs>`. It is reproducible as long as the search path leads into a store.
     fn search(&mut self, name: &str, search_path: Option<&str>) {
         let Some(search_path) = search_path else {
-            return self.mark_uncacheable(format!("<{name}> is searched for on Nix's own search path"));
+            return self.mark_uncacheable(format!("<{name}> is looked up on Nix's default search path"));
         };
         for entry in search_path.split(':').filter(|entry| !entry.is_empty()) {
             let path = entry.split_once('=').map_or(entry, |(_, path)| path);
@@ -172,13 +172,13 @@ impl Inputs {
                     self.hashes.insert(format!("NIX_PATH {entry}"), found.to_string_lossy().into_owned());
                 }
                 Ok(found) if found.exists() && is_small(&found) => self.path(&found, Some(search_path)),
-                _ => self.mark_uncacheable(format!("<{name}> is searched for outside of the store ({entry})")),
+                _ => self.mark_uncacheable(format!("<{name}> is looked up outside the store ({entry})")),
             }
         }
     }
 }
 
-/// Reads a file up to its stated size. Those in `/proc` state none, and may never end or never answer.
+/// Reads a file up to its `stat` size. Files in `/proc` report none, and may be endless or block.
 fn read_at_most(path: &Path, size: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     fs::File::open(path)?.take(size).read_to_end(&mut bytes)?;
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_file_can_reach_goes_in_and_nothing_else() {
+    fn inputs_are_exactly_the_reachable_files() {
         let directory = tempfile::tempdir().unwrap();
         let at = directory.path();
         write(at, "web.nix", "let lib = import ./lib; in derivation { src = ./src/web.sh; x = ./conf/${lib.name}; }");
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn what_depends_on_more_than_files_is_told() {
+    fn impure_expressions_are_reported() {
         let directory = tempfile::tempdir().unwrap();
         for (text, uncacheable) in [
             ("{ t = builtins.currentTime; }", true),

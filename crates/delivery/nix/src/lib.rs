@@ -1,4 +1,4 @@
-//! Builds the parts of a spec that need Nix, each of them once, and fetches the results.
+//! Builds the parts of a spec that need Nix, once each, and substitutes the results.
 //!
 //! All work is done by the real `nix`, which [`Nix`] represents. [`targets`] lists what has to be built for a spec: one [`Target`]
 //! for each base and each revision of a service. [`Builder`] builds several targets at once. Targets that were already built from
@@ -18,7 +18,7 @@ mod error;
 mod evaluation;
 mod expression;
 mod fetchers;
-mod handover;
+mod transfer;
 mod inputs;
 mod lock_file;
 mod nix;
@@ -40,6 +40,6 @@ pub use error::NixError;
 pub use lock_file::LockFile;
 pub use nix::{Nix, NixConfig};
 pub use scope::Scope;
-pub use source::{Copies, neighbours};
+pub use source::{Copies, referenced_files};
 pub use store::Sources;
 pub use target::{ImageRequest, Kind, Target, Targets, fill_in, image_target, is_needed, targets};

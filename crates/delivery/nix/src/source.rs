@@ -1,4 +1,4 @@
-//! The files of this machine that reach the Nix store, which all users can read. Those that git ignores never do.
+//! Selects the local files that are copied to the world-readable Nix store. Git-ignored files never are.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -38,12 +38,12 @@ pub(crate) fn flake_url(directory: &Path) -> String {
     format!("git+file://{}?{}", encode(root), parameters.join("&")).trim_end_matches('?').to_owned()
 }
 
-/// Returns the other files that `modules` reach through path literals, within the declaration's `directory`. Their destinations fit
+/// Returns the other files in the project `directory` that `modules` reference through path literals. Their destinations match
 /// [`icefield_emit::module_files`] with the same `destination`.
 ///
 /// # Errors
 /// They are too many, or git cannot say which ones it ignores.
-pub fn neighbours(directory: &Path, modules: &[NixModule], destination: &str) -> Result<Copies, NixError> {
+pub fn referenced_files(directory: &Path, modules: &[NixModule], destination: &str) -> Result<Copies, NixError> {
     let directory = directory.canonicalize().map_err(NixError::file("read", directory))?;
     let mut inputs = Inputs::default();
     for module in modules {

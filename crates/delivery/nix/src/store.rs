@@ -11,13 +11,13 @@ use crate::{Closure, Nix, NixError};
 /// The sources from which an agent fetches closures.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sources {
-    /// URLs of binary caches. They are asked before the caches in the machine's own configuration.
+    /// Substituter URLs, queried before those in the machine's `nix.conf`.
     pub substituters: Vec<String>,
     /// Public keys whose signatures are accepted, in addition to those that the machine trusts already.
     pub trusted_keys: Vec<String>,
-    /// True to ignore Nix's record of earlier answers of the caches.
-    pub ignore_answer_cache: bool,
-    /// True to leave out the caches in the machine's own configuration.
+    /// True to bypass Nix's narinfo cache.
+    pub ignore_narinfo_cache: bool,
+    /// True to ignore the substituters in the machine's `nix.conf`.
     pub exclusive: bool,
 }
 
@@ -33,7 +33,7 @@ impl Sources {
         if !self.trusted_keys.is_empty() {
             option("extra-trusted-public-keys", &self.trusted_keys.join(" "));
         }
-        if self.ignore_answer_cache {
+        if self.ignore_narinfo_cache {
             option("narinfo-cache-negative-ttl", "0");
             option("narinfo-cache-positive-ttl", "0");
         }
@@ -59,12 +59,11 @@ impl FlakeMetadata {
     }
 }
 
-/// The longest time that fetching or copying a closure may take.
+/// The timeout for fetching or copying a closure.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 impl Nix {
-    /// Makes sure that `path` and everything it needs are in the store, and keeps them there as long as the link `root`
-    /// exists. Missing paths are fetched; nothing is evaluated or built from source.
+    /// Substitutes the closure of `path` and registers `root` as its GC root. Nothing is evaluated or built from source.
     ///
     /// # Errors
     /// Fails if no source has the path, if it has no trusted signature, or if it is a derivation or not directly in this
@@ -108,32 +107,32 @@ impl Nix {
             return Ok(Closure::default());
         }
         let arguments = ["path-info", "--json", "--offline"].into_iter().chain(paths.iter().map(StorePath::as_str));
-        self.path_info(arguments, "asking which paths the store has")
+        self.path_info(arguments, "querying valid store paths")
     }
 
-    /// Returns `path` and everything that it needs.
+    /// Returns the closure of `path`.
     ///
     /// # Errors
     /// Fails if a part of the closure is missing in the store.
     pub fn closure(&self, path: &StorePath) -> Result<Closure, NixError> {
-        let what = format!("asking what {path} needs");
+        let what = format!("querying the closure of {path}");
         self.path_info(["path-info", "--json", "--recursive", path.as_str()], &what)
     }
 
     fn path_info<'a>(&self, arguments: impl IntoIterator<Item = &'a str>, what: &str) -> Result<Closure, NixError> {
-        let answer = Call::new(self.command(arguments), what).run()?;
-        Closure::parse(&answer)
-            .ok_or_else(|| NixError::Unreadable { what: what.into(), answer: answer.chars().take(200).collect() })
+        let response = Call::new(self.command(arguments), what).run()?;
+        Closure::parse(&response)
+            .ok_or_else(|| NixError::Unreadable { what: what.into(), response: response.chars().take(200).collect() })
     }
 
     /// Returns the metadata of a flake, without evaluating it. With `sources`, Nix is confined to them.
     pub(crate) fn flake_metadata(&self, url: &str, sources: Option<&[PathBuf]>) -> Result<FlakeMetadata, NixError> {
-        let what = format!("looking for the flake {url}");
+        let what = format!("resolving flake {url}");
         let mut command = self.command(["flake", "metadata", "--json", "--no-write-lock-file", "--refresh", url]);
         command.current_dir("/");
-        let answer = Call::new(command, &*what).confined(self.confinement(sources)?).run()?;
-        serde_json::from_str(&answer)
-            .map_err(|_| NixError::Unreadable { what, answer: answer.chars().take(200).collect() })
+        let response = Call::new(command, &*what).confined(self.confinement(sources)?).run()?;
+        serde_json::from_str(&response)
+            .map_err(|_| NixError::Unreadable { what, response: response.chars().take(200).collect() })
     }
 
     /// Copies a file into the store, and returns its path there.
@@ -143,23 +142,23 @@ impl Nix {
         Ok(Call::new(command, format!("adding {} to the store", file.display())).run()?.trim().to_owned())
     }
 
-    /// Signs `paths` and everything they need with the secret key in a file. `nix key generate-secret` creates a key.
+    /// Signs the closures of `paths` with a secret key file, as created by `nix key generate-secret`.
     ///
     /// # Errors
     /// Fails if the key cannot be read or is invalid.
     pub fn sign(&self, paths: &[StorePath], key: &Path) -> Result<(), NixError> {
         let mut command = self.command(["store", "sign", "--recursive", "--key-file"]);
         command.arg(key).args(paths.iter().map(StorePath::as_str));
-        Call::new(command, "signing what was built").run().map(drop)
+        Call::new(command, "signing build outputs").run().map(drop)
     }
 
-    /// Copies `paths` and everything they need to another store: `https://cache.example`, `file:///srv/cache`, `ssh-ng://node`.
+    /// Copies the closures of `paths` to another store: `https://cache.example`, `file:///srv/cache`, `ssh-ng://node`.
     ///
     /// # Errors
-    /// Fails if the other store cannot be reached or refuses the paths.
+    /// Fails if the other store cannot be reached or rejects the paths.
     pub fn copy_to(&self, paths: &[StorePath], store: &str) -> Result<(), NixError> {
         let mut command = self.command(["copy", "--to", store]);
         command.args(paths.iter().map(StorePath::as_str));
-        Call::new(command, format!("copying what was built to {store}")).timeout(COPY_TIMEOUT).run().map(drop)
+        Call::new(command, format!("copying build outputs to {store}")).timeout(COPY_TIMEOUT).run().map(drop)
     }
 }

@@ -8,7 +8,7 @@ use crate::evaluation::Evaluation;
 use crate::expression::{FLAKE, Files, Writer};
 use crate::inputs::{Inputs, relative_path};
 use crate::scope::Scope;
-use crate::source::{Copies, neighbours};
+use crate::source::{Copies, referenced_files};
 use crate::{Built, LockFile, Nix, NixError};
 
 /// The kinds of targets.
@@ -37,7 +37,7 @@ impl Kind {
     }
 }
 
-/// Something that is built once for all nodes of a system type.
+/// A build target, built once for all nodes of a system type.
 #[derive(Debug, Clone)]
 pub struct Target {
     /// The kind of the target.
@@ -50,12 +50,12 @@ pub struct Target {
     pub key: Revision,
     /// The reason why the result is not cached, if there is one.
     pub uncacheable: Option<String>,
-    /// The path of the link that protects the result from garbage collection, relative to the directory of all links.
+    /// The path of its GC root, relative to the roots directory.
     pub(crate) root: String,
     pub(crate) files: Files,
     /// The files that its modules refer to.
     pub(crate) copies: Copies,
-    /// The access rights of its expressions.
+    /// The access policy for its evaluation.
     pub(crate) evaluation: Evaluation,
 }
 
@@ -130,14 +130,14 @@ pub struct ImageRequest<'a> {
 ///
 /// # Errors
 /// As [`targets`].
-pub fn image_target(spec: &Spec, order: &ImageRequest<'_>, scope: &Scope, nix: &Nix) -> Result<Targets, NixError> {
+pub fn image_target(spec: &Spec, request: &ImageRequest<'_>, scope: &Scope, nix: &Nix) -> Result<Targets, NixError> {
     collect(scope, nix, |collector| {
-        let what = title(Kind::Image, order.name.as_str(), order.system);
-        let files = collector.writer.image(spec, &what, order)?;
-        let (name, base) = order.base;
+        let what = title(Kind::Image, request.name.as_str(), request.system);
+        let files = collector.writer.image(spec, &what, request)?;
+        let (name, base) = request.base;
         let mut inputs = Inputs::default();
         let copies = collector.modules(&what, &base.modules, &format!("bases/{name}"), &mut inputs)?;
-        collector.add(Kind::Image, order.name, order.system, (files, copies), inputs);
+        collector.add(Kind::Image, request.name, request.system, (files, copies), inputs);
         Ok(())
     })
 }
@@ -188,7 +188,7 @@ struct Collector<'a, 'w> {
 }
 
 impl Collector<'_, '_> {
-    /// Adds what `modules` refer to to the inputs, and returns the files that belong beside them in `destination`.
+    /// Adds what `modules` refer to to the inputs, and returns the files that belong alongside them in `destination`.
     fn modules(
         &self,
         what: &str,
@@ -203,7 +203,7 @@ impl Collector<'_, '_> {
                 None => self.text(what, &module.text, inputs)?,
             }
         }
-        neighbours(&scope.directory, modules, destination)
+        referenced_files(&scope.directory, modules, destination)
     }
 
     fn base(&mut self, spec: &Spec, name: &Name, base: &Base) -> Result<(), NixError> {
@@ -269,7 +269,7 @@ impl Collector<'_, '_> {
                 Ok(())
             }
             NixSource::Text(text) => self.text(what, &text.text, inputs),
-            // The writer notes these.
+            // The writer tracks these inputs.
             NixSource::Reference(_) => Ok(()),
         }
     }
@@ -278,7 +278,7 @@ impl Collector<'_, '_> {
     fn text(&self, what: &str, text: &str, inputs: &mut Inputs) -> Result<(), NixError> {
         if let Some(path) = relative_path(text) {
             let reason = format!(
-                "{path} is relative, but an expression without a file has no directory; give a file, or an absolute path"
+                "{path} is relative, but an inline expression has no base directory; use a file, or an absolute path"
             );
             return Err(NixError::Declared { what: what.to_owned(), reason });
         }

@@ -65,7 +65,7 @@ impl From<Failure> for RegistryError {
     fn from(failure: Failure) -> Self {
         match failure {
             Failure::OutOfMemory => Self::OutOfMemory,
-            Failure::OutOfTime => Self::TooSlow,
+            Failure::TimedOut => Self::TooSlow,
             other => Self::Worker(other),
         }
     }

@@ -1,11 +1,15 @@
 //! Join tokens, node names and server URLs for new machines.
 
-use icefield_api::{JoinRole, JoinTokenRequest, NodeStatus, PoolLimit};
+use icefield_api::JoinRole;
+use icefield_api::JoinTokenRequest;
+use icefield_api::NodeStatus;
+use icefield_api::PoolLimit;
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::format::count;
 use icefield_pki::JoinToken;
-use icefield_spec::{Millis, Name};
+use icefield_spec::Millis;
+use icefield_spec::Name;
 
 /// The machines that a join token is for.
 #[derive(Debug, Clone)]
@@ -18,8 +22,8 @@ pub enum TokenHolder {
     Pool(PoolLimit),
 }
 
-/// Makes a join token, and registers it with the cluster.
-pub async fn create_token(client: &Client, holder: TokenHolder, valid: Millis) -> Result<JoinToken, CommandError> {
+/// Creates a join token, and registers it with the cluster.
+pub async fn create_token(client: &Client, holder: TokenHolder, ttl: Millis) -> Result<JoinToken, CommandError> {
     let token = JoinToken::generate(client.trust().await?.signer);
     let token = token.map_err(|error| CommandError::caused_by("no token can be made", &error))?;
     let (role, name, pool) = match holder {
@@ -27,7 +31,7 @@ pub async fn create_token(client: &Client, holder: TokenHolder, valid: Millis) -
         TokenHolder::Node(name) => (JoinRole::Node, name, None),
         TokenHolder::Pool(pool) => (JoinRole::Node, None, Some(pool)),
     };
-    client.create_join_token(&JoinTokenRequest { id: token.id(), hash: token.hash(), role, name, pool, valid }).await?;
+    client.create_join_token(&JoinTokenRequest { id: token.id(), hash: token.hash(), role, name, pool, ttl }).await?;
     Ok(token)
 }
 
@@ -36,12 +40,12 @@ pub async fn server_urls(client: &Client) -> Result<Vec<String>, CommandError> {
     let urls: Vec<String> = client.members().await?.servers.into_iter().map(|server| server.api).collect();
     if urls.iter().any(|url| !url.starts_with("https://")) {
         return Err(CommandError::new("no other machine can join a dev cluster")
-            .hint("`icefield dev --stop` ends it; --server names another cluster"));
+            .hint("stop it with `icefield dev --stop`, or select another cluster with --server"));
     }
     Ok(urls)
 }
 
-/// Returns the lowest `wanted` names of a pool that are neither enrolled nor `is_taken`, or all of them, each with its number.
+/// Returns the lowest `wanted` names of a pool (or all) that are neither registered nor `is_taken`, each with its number.
 pub fn free_names(
     nodes: &[NodeStatus],
     pool: &Name,

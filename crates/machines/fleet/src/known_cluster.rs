@@ -1,18 +1,20 @@
-//! The cluster that the machines of a state were made for.
+//! Records which cluster a Terraform state's machines belong to.
 //!
-//! In any other cluster they are no nodes, so they would look as if they had never joined, and be destroyed without a drain.
+//! Checked against any other cluster, they would appear never to have joined, and be destroyed without a drain.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
+use icefield_command::CommandError;
+use icefield_client::Client;
+use icefield_fs::write_private;
+use icefield_pki::Fingerprint;
+use serde::Deserialize;
+use serde::Serialize;
+use crate::join::server_urls;
 
-use icefield_command::{CommandError};
-use icefield_client::{Client};
-use icefield_fs::{write_private};
-use icefield_pki::{Fingerprint};
-use serde::{Deserialize, Serialize};
 
-use crate::join::{server_urls};
 
-/// The marks of a cluster. Its CA is rotated and its servers move, but not both between two commands.
+/// Identifies a cluster. Its CA or its server URLs may change between two commands, but not both.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct KnownCluster {
     authority: Fingerprint,
@@ -29,7 +31,7 @@ impl KnownCluster {
         Self::path(directory).exists()
     }
 
-    /// Asks a cluster for its marks. Fails if `directory` remembers another one.
+    /// Identifies the cluster. Fails if `directory` records a different one.
     pub(super) async fn recognise(client: &Client, directory: &Path) -> Result<Self, CommandError> {
         let now = Self { servers: server_urls(client).await?, authority: client.trust().await?.signer };
         let path = Self::path(directory);
@@ -40,9 +42,9 @@ impl KnownCluster {
             let then = known.servers.join(", ");
             let now = now.servers.join(", ");
             return Err(CommandError::new(format!(
-                "the machines were made for the cluster at {then}, and this is the one at {now}"
+                "the machines were created for the cluster at {then}, not the one at {now}"
             ))
-            .hint(format!("log in to that one; if it is gone for good, delete {}", path.display())));
+            .hint(format!("log in to that cluster; if it no longer exists, delete {}", path.display())));
         }
         now.remember(directory).map(|()| now)
     }

@@ -1,14 +1,21 @@
 //! The seeds of Kubernetes machines, and the state on this computer that goes with a file's infrastructure.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
+use icefield_command::local_secret::local_secret;
+use icefield_command::environment::home;
+use icefield_command::CommandError;
+use icefield_command::Reporter;
+use icefield_infra::KubernetesPool;
+use icefield_infra::KubernetesRole;
+use icefield_provision::kubernetes::BootstrapToken;
+use icefield_provision::kubernetes::Kubectl;
+use icefield_provision::kubernetes::KubernetesCa;
+use icefield_provision::seed::ControlPlaneSeed;
+use icefield_provision::seed::KubernetesSeed;
+use icefield_provision::seed::Seed;
+use icefield_spec::Name;
 
-use icefield_command::local_secret::{local_secret};
-use icefield_command::environment::{home};
-use icefield_command::{CommandError, Reporter};
-use icefield_infra::{KubernetesPool, KubernetesRole};
-use icefield_provision::kubernetes::{BootstrapToken, Kubectl, KubernetesCa};
-use icefield_provision::seed::{ControlPlaneSeed, KubernetesSeed, Seed};
-use icefield_spec::{Name};
 
 
 /// Returns the directory with Terraform's states and the CA of Kubernetes. It is not beside the file, where a commit, a package or
@@ -39,8 +46,8 @@ impl KubernetesSeeder {
             }
             KubernetesRole::Worker { endpoint, credentials: None } => {
                 let authority = KubernetesCa::read(&directory)?.ok_or_else(|| {
-                    CommandError::new(format!("{} has no authority of the control plane", directory.display())).hint(
-                        "the control plane's seed comes first; if another computer has made it, copy that directory",
+                    CommandError::new(format!("{} does not contain the control plane's CA", directory.display())).hint(
+                        "create the control plane's seed first; if it was created on another computer, copy that directory",
                     )
                 })?;
                 let kubectl = Kubectl { kubeconfig: authority.write_kubeconfig(endpoint)? };

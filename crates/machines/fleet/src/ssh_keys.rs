@@ -1,11 +1,12 @@
 //! Reads public SSH keys.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
+use icefield_command::CommandError;
+use icefield_api::SshKey;
+use icefield_provision::seed::authorized_keys;
 
-use icefield_command::{CommandError};
-use icefield_api::{SshKey};
-use icefield_provision::seed::{authorized_keys};
 
 
 /// Reads the public keys in files like `~/.ssh/id_ed25519.pub`, without their comments.
@@ -18,7 +19,7 @@ pub fn read_ssh_keys(files: &[PathBuf]) -> Result<BTreeSet<SshKey>, CommandError
             .and_then(|lines| lines.iter().map(without_comment).collect::<Option<Vec<_>>>());
         keys.extend(found.ok_or_else(|| {
             CommandError::new(format!("{} has no public SSH key", file.display()))
-                .hint("name the file that ends in .pub")
+                .hint("pass the .pub file")
         })?);
     }
     Ok(keys)
@@ -26,8 +27,8 @@ pub fn read_ssh_keys(files: &[PathBuf]) -> Result<BTreeSet<SshKey>, CommandError
 
 /// Reads a file with keys or certificates.
 pub fn read_text(file: &Path) -> Result<String, CommandError> {
-    /// More than any of them has, in bytes.
-    const LARGEST: u64 = 1 << 20;
-    let text = std::fs::File::open(file).and_then(|file| std::io::read_to_string(std::io::Read::take(file, LARGEST)));
+    /// A generous size limit, in bytes.
+    const MAX_SIZE: u64 = 1 << 20;
+    let text = std::fs::File::open(file).and_then(|file| std::io::read_to_string(std::io::Read::take(file, MAX_SIZE)));
     text.map_err(|error| CommandError::caused_by(format!("cannot read {}", file.display()), &error))
 }

@@ -7,14 +7,14 @@ use icefield_spec::Name;
 use crate::reference::references;
 use crate::{Address, InfraError, Infrastructure, Reference, Resource, Settings, Subject, Target};
 
-/// A resource with the declaration that it comes from.
+/// A resource, with the config item that defines it.
 #[derive(Debug)]
 pub(crate) struct Block {
     pub(crate) subject: Subject,
     pub(crate) settings: Settings,
-    /// The pool for whose machines it exists once each.
+    /// The pool, if the resource is instantiated once per machine.
     pub(crate) pool: Option<Name>,
-    /// True if it is a machine, or a part that Icefield makes for one.
+    /// True for a machine or one of its generated resources.
     pub(crate) is_part: bool,
 }
 
@@ -34,15 +34,15 @@ impl Block {
 }
 
 impl Graph {
-    /// Collects the resources, and adds duplicates, circles and mixed pools to `mistakes`.
-    pub(crate) fn new(cluster: &Name, infrastructure: &Infrastructure, mistakes: &mut Vec<InfraError>) -> Self {
+    /// Collects the resources, and adds duplicates, cycles and cross-pool references to `errors`.
+    pub(crate) fn new(cluster: &Name, infrastructure: &Infrastructure, errors: &mut Vec<InfraError>) -> Self {
         let mut graph = Self::default();
         for (at, Resource { address, settings }) in infrastructure.resources.iter().cloned().enumerate() {
             let block = Block { subject: Subject::Resource(at), settings, pool: None, is_part: false };
             if graph.blocks.insert(address.clone(), block).is_some() {
-                let mistake = InfraError::new(Subject::Resource(at), format!("there is a {address} already"));
-                mistakes
-                    .push(mistake.help("give one of them another name; without settings, the call only refers to it"));
+                let error = InfraError::new(Subject::Resource(at), format!("{address} is already declared"));
+                errors
+                    .push(error.help("rename one of them, or omit the settings to reference the existing one"));
             }
         }
         for (name, pool) in &infrastructure.pools {
@@ -54,8 +54,8 @@ impl Graph {
                 graph.blocks.insert(address, Block { subject: Subject::Pool(name.clone()), settings, pool, is_part });
             }
         }
-        for address in graph.order(mistakes) {
-            graph.find_pool(&address, mistakes);
+        for address in graph.order(errors) {
+            graph.find_pool(&address, errors);
         }
         graph
     }
@@ -71,8 +71,8 @@ impl Graph {
         }
     }
 
-    /// Returns the resources so that each follows those that it refers to (Kahn's algorithm), and reports one circle.
-    fn order(&self, mistakes: &mut Vec<InfraError>) -> Vec<Address> {
+    /// Sorts the resources topologically (Kahn's algorithm), and reports one cycle if there is any.
+    fn order(&self, errors: &mut Vec<InfraError>) -> Vec<Address> {
         let mut waits_for: BTreeMap<&Address, BTreeSet<&Address>> = BTreeMap::new();
         let mut users: BTreeMap<&Address, Vec<&Address>> = BTreeMap::new();
         for (address, block) in &self.blocks {
@@ -91,13 +91,13 @@ impl Graph {
                 }
             }
         }
-        // Each one that is left waits for another of them, so any walk among them comes back to itself.
+        // Every remaining resource depends on another remaining one, so any walk finds a cycle.
         let mut walk = Vec::new();
         let mut places = BTreeMap::new();
         let mut next = waits_for.keys().next().copied();
         while let Some(address) = next {
             if let Some(start) = places.insert(address, walk.len()) {
-                mistakes.push(self.circle(&walk[start..]));
+                errors.push(self.cycle(&walk[start..]));
                 break;
             }
             walk.push(address);
@@ -106,7 +106,7 @@ impl Graph {
         order
     }
 
-    fn circle(&self, members: &[&Address]) -> InfraError {
+    fn cycle(&self, members: &[&Address]) -> InfraError {
         const SHOWN: usize = 8;
         let name = |address: &&Address| match &self.blocks[*address].subject {
             Subject::Pool(pool) => format!("pool {pool}"),
@@ -118,22 +118,22 @@ impl Graph {
         let first = &self.blocks[members[0]];
         let second = members[1 % members.len()];
         let key = first.references().find(|(_, one)| self.needed(one) == Some(second)).map(|(key, _)| key);
-        InfraError::new(first.subject.clone(), format!("references go in a circle: {}", names.join(" → ")))
+        InfraError::new(first.subject.clone(), format!("dependency cycle: {}", names.join(" → ")))
             .at(key)
-            .help("none of them can be made first; move one reference into a resource of its own, such as a rule or an attachment")
+            .help("break the cycle by moving one reference into a separate resource, such as a rule or an attachment")
     }
 
-    /// Gives a resource the pool of the single machines that it refers to.
-    fn find_pool(&mut self, address: &Address, mistakes: &mut Vec<InfraError>) {
+    /// Assigns a resource to the pool whose per-machine values it references.
+    fn find_pool(&mut self, address: &Address, errors: &mut Vec<InfraError>) {
         let block = &self.blocks[address];
         let mut found = block.pool.clone();
         for (key, reference) in block.references() {
             let Some(pool) = self.pool_of(&reference) else { continue };
             let first = found.get_or_insert_with(|| pool.clone());
             if first != pool {
-                let message = format!("this refers to single machines of two pools, {first} and {pool}");
+                let message = format!("this refers to individual machines of two pools, {first} and {pool}");
                 let help = format!("machines(\"{pool}\") is the list of all its machines");
-                mistakes.push(InfraError::new(block.subject.clone(), message).at(Some(key)).help(help));
+                errors.push(InfraError::new(block.subject.clone(), message).at(Some(key)).help(help));
             }
         }
         self.blocks.entry(address.clone()).and_modify(|block| block.pool = found);

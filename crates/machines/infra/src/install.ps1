@@ -1,5 +1,5 @@
 #
-# Makes this Windows machine a node. Run it as an administrator, as the user who will own the distribution. It can be repeated.
+# Makes this Windows machine a node. Run it as an administrator, as the user who will own the distribution. It is idempotent.
 #Requires -RunAsAdministrator
 param(
     # A root file system with systemd, as a tar archive.
@@ -8,7 +8,7 @@ param(
     [Parameter(Mandatory = $true)] [string] $Program,
     # The URL of a server of the cluster.
     [Parameter(Mandatory = $true)] [string] $Server,
-    # A file with the output of `icefield join-token create`.
+    # A file with the output of `icefield auth join-token create`.
     [Parameter(Mandatory = $true)] [string] $TokenFile,
     # The name of the node.
     [string] $Name = '@NAME@',
@@ -29,7 +29,7 @@ function Invoke-Wsl {
     param([string[]] $Words)
     wsl.exe $Words
     if ($LASTEXITCODE -ne 0) {
-        throw "wsl.exe $Words ended with $LASTEXITCODE."
+        throw "wsl.exe $Words exited with $LASTEXITCODE."
     }
 }
 

@@ -1,4 +1,4 @@
-//! Pools whose machines serve Kubernetes. kubeadm sets them up at boot; the NixOS modules here run the programs.
+//! Pools of Kubernetes nodes. kubeadm bootstraps them at boot; the NixOS modules here run the components.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,25 +22,25 @@ pub struct KubernetesPool {
     pub labels: BTreeMap<String, String>,
     /// The taints of its nodes, as `KEY` or `KEY=VALUE`. Their effect is `NoSchedule`.
     pub taints: BTreeSet<String>,
-    /// The part that its machines play.
+    /// The role of its machines.
     pub role: KubernetesRole,
 }
 
-/// The part that a machine plays in Kubernetes.
+/// The role of a machine in Kubernetes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KubernetesRole {
     /// It runs pods.
     Worker {
         /// The API server.
         endpoint: Endpoint,
-        /// The means to join it; `None` if the same file declares the control plane.
+        /// The join credentials; `None` if the same file declares the control plane.
         credentials: Option<WorkerCredentials>,
     },
     /// It runs etcd, the API server, the controller manager and the scheduler.
     ControlPlane(ControlPlane),
 }
 
-/// The means to join a cluster, as `kubeadm token create --print-join-command` shows them.
+/// Join credentials, as printed by `kubeadm token create --print-join-command`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerCredentials {
     /// The secret with a bootstrap token.
@@ -52,11 +52,11 @@ pub struct WorkerCredentials {
 /// The settings of a control plane.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlPlane {
-    /// The address at which workers and people reach it.
+    /// The address at which workers and users reach it.
     pub endpoint: Endpoint,
-    /// The addresses of pods, in CIDR notation.
+    /// The pod CIDR.
     pub pods: String,
-    /// The addresses of services, in CIDR notation.
+    /// The service CIDR.
     pub services: String,
 }
 
@@ -103,7 +103,7 @@ impl KubernetesPool {
         }
     }
 
-    /// Returns the NixOS modules that its image has beside its base.
+    /// Returns the NixOS modules that its image has alongside its base.
     pub fn modules(&self) -> Vec<NixModule> {
         let module = |name: &str, text: String| NixModule { name: name.into(), text, path: None };
         let mut modules = vec![module("kubernetes-node.nix", include_str!("kubernetes-node.nix").into())];
@@ -133,33 +133,33 @@ impl Infrastructure {
         Some(Spec { bases: [(name.clone(), base)].into(), pools, ..Spec::empty(spec.cluster.clone()) })
     }
 
-    pub(crate) fn check_kubernetes(&self, spec: &Spec, mistakes: &mut Vec<InfraError>) {
+    pub(crate) fn check_kubernetes(&self, spec: &Spec, errors: &mut Vec<InfraError>) {
         let is_plane = |pool: &&KubernetesPool| matches!(pool.role, KubernetesRole::ControlPlane(_));
         let plane = self.kubernetes.values().find(is_plane);
         let mut machines = spec.node_count();
         for (name, pool) in &self.kubernetes {
             let mut report = |key: &str, message: String, help: &str| {
-                let mistake = InfraError::new(Subject::Pool(name.clone()), message).at(Some(key));
-                mistakes.push(if help.is_empty() { mistake } else { mistake.help(help) });
+                let error = InfraError::new(Subject::Pool(name.clone()), message).at(Some(key));
+                errors.push(if help.is_empty() { error } else { error.help(help) });
             };
             machines += u64::from(pool.count);
             if machines > Spec::MAX_NODES {
-                report("count", format!("a file declares at most {} machines", Spec::MAX_NODES), "");
+                report("count", format!("a file may declare at most {} machines", Spec::MAX_NODES), "");
             }
             if spec.pools.contains_key(name) {
-                report("name", format!("there is a pool {name} already"), "give one of them another name");
+                report("name", format!("pool {name} is already declared"), "rename one of them");
             }
             if Name::new(&format!("{name}-{}", pool.count)).is_err() {
                 report("name", "the names of its machines would be too long".into(), "");
             }
             let base = pool.base.as_ref().map(|base| (base, spec.bases.get(base)));
             if let Some((base, None)) = base {
-                report("base", format!("there is no base {base}"), "");
+                report("base", format!("base {base} not found"), "");
             }
             let pairs = pool.labels.iter().map(|(key, value)| ("labels", key.as_str(), value.as_str()));
             let taints = pool.taints.iter().map(|taint| taint.split_once('=').unwrap_or((taint, "")));
             for (field, key, value) in pairs.chain(taints.map(|(key, value)| ("taints", key, value))) {
-                if let Some(reason) = label_mistake(key, value, field == "labels") {
+                if let Some(reason) = label_error(key, value, field == "labels") {
                     report(field, format!("{key:?} {reason}"), "");
                 }
             }
@@ -167,28 +167,28 @@ impl Infrastructure {
                 KubernetesRole::Worker { endpoint, credentials: None }
                     if plane.map(KubernetesPool::endpoint) != Some(endpoint) =>
                 {
-                    let help = "give token and ca_hash, which `kubeadm token create --print-join-command` shows";
+                    let help = "set token and ca_hash from the output of `kubeadm token create --print-join-command`";
                     report("join", format!("this file declares no control plane at {endpoint}"), help);
                 }
                 KubernetesRole::Worker { .. } => {}
                 KubernetesRole::ControlPlane(_) if plane.is_some_and(|first| !std::ptr::eq(first, pool)) => {
                     report(
                         "base",
-                        "there is a control plane already".into(),
+                        "a control plane is already declared".into(),
                         "declare each Kubernetes cluster in its own file",
                     );
                 }
                 KubernetesRole::ControlPlane(_) if pool.count > 1 => {
                     report(
                         "count",
-                        "a control plane is one machine".into(),
-                        "for several, make it with kubeadm, and join workers to it",
+                        "a control plane must be a single machine".into(),
+                        "for a highly available control plane, create it with kubeadm and join workers to it",
                     );
                 }
                 KubernetesRole::ControlPlane(_)
                     if base.is_some_and(|(_, base)| base.is_some_and(|base| base.root.is_some())) =>
                 {
-                    report("base", "a control plane is NixOS, and this base has a root file system".into(), "");
+                    report("base", "a control plane must run NixOS, but this base has a custom root file system".into(), "");
                 }
                 KubernetesRole::ControlPlane(_) => {}
             }
@@ -196,8 +196,8 @@ impl Infrastructure {
     }
 }
 
-/// Returns the reason for which a kubelet would refuse a label or a taint.
-fn label_mistake(key: &str, value: &str, is_label: bool) -> Option<&'static str> {
+/// Returns the reason why a kubelet would reject a label or a taint.
+fn label_error(key: &str, value: &str, is_label: bool) -> Option<&'static str> {
     let is_word = |text: &str| {
         let is_alphanumeric = |letter: char| letter.is_ascii_alphanumeric();
         text.len() <= 63
@@ -217,5 +217,5 @@ fn label_mistake(key: &str, value: &str, is_label: bool) -> Option<&'static str>
         || is_within(".kubelet.kubernetes.io")
         || ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"].contains(&key);
     (is_label && !is_allowed && (is_within(".kubernetes.io") || is_within(".k8s.io")))
-        .then_some("is a label that a kubelet may not give itself")
+        .then_some("is a label that a kubelet may not set on its own node")
 }

@@ -1,12 +1,12 @@
-//! The infrastructure that a file declares beside its spec: clouds, Kubernetes machines and Windows machines.
+//! The infrastructure that a file declares alongside its spec: clouds, Kubernetes machines and Windows machines.
 //!
-//! It stays on the operator's computer. Servers never get it, so they need no credentials of a cloud. This crate is pure: it
-//! checks the declarations and turns them into files. `icefield-provision` runs the programs.
+//! It stays on the operator's workstation, so servers need no cloud credentials. This crate does no I/O: it validates the configuration and
+//! generates files. `icefield-provision` runs the tools.
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `declaration` | the types that the language fills in |
-//! | `reference` | references within the texts of settings |
+//! | `config` | the types that the language fills in |
+//! | `reference` | references within the strings of settings |
 //! | `cloud` | the resources that make one machine, for each cloud |
 //! | `catalog` | the resource types of providers, and the machine types of clouds |
 //! | `check`, `graph` | errors, and the dependencies between resources |
@@ -14,14 +14,14 @@
 //! | `kubernetes` | pools of Kubernetes machines, and their NixOS modules |
 //! | `wsl` | the files for Windows machines |
 //!
-//! # Words
+//! # Terminology
 //!
-//! - **infrastructure**: what a file declares beside its spec: resources of clouds, Kubernetes machines, Windows machines, switches and
+//! - **infrastructure**: what a file declares alongside its spec: resources of clouds, Kubernetes machines, Windows machines, switches and
 //!   flows.
 //!
 //! # Invariants, also of `icefield-provision`
 //!
-//! - The infrastructure stays on the operator's computer. Servers get neither it nor a cloud's credentials.
+//! - The infrastructure stays on the operator's workstation. Servers get neither it nor a cloud's credentials.
 //! - A machine's resource and state follow from its number alone, so a new count touches no other machine.
 //! - No plan of Terraform is applied that destroys a machine which still serves, or more than was shown (`machine/cloud/steps.rs`).
 
@@ -30,7 +30,7 @@
 mod catalog;
 mod check;
 mod cloud;
-mod declaration;
+mod config;
 mod graph;
 mod kubernetes;
 mod reference;
@@ -40,7 +40,7 @@ mod wsl;
 pub use catalog::{MachineSize, UnknownMachineType};
 pub use check::{InfraError, Subject};
 pub use cloud::{Cloud, CloudMachine};
-pub use declaration::{Backend, CloudPool, Infrastructure, Output, Provider, Resource, Role, Settings};
+pub use config::{Backend, CloudPool, Infrastructure, Output, Provider, Resource, Role, Settings};
 pub use kubernetes::{ControlPlane, Endpoint, KubernetesPool, KubernetesRole, WorkerCredentials};
 pub use reference::{Address, Reference, Target, find_reference};
 pub use terraform::{Layout, MachineAddress, Machines, State, secret_variable};

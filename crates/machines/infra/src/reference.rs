@@ -1,7 +1,7 @@
-//! References within texts.
+//! Resource references embedded in strings.
 //!
-//! A reference is written between two signs that no script uses, like `⟦aws_vpc.main.id⟧`. So Starlark's own operations on texts
-//! work with references, and `${` has no special meaning for users.
+//! A reference is wrapped in delimiters that no script uses, like `⟦aws_vpc.main.id⟧`. Ordinary Starlark string operations therefore work
+//! on references, and users need not escape `${`.
 
 use std::fmt;
 
@@ -47,7 +47,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// The thing that a reference leads to.
+/// The target of a reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
     /// A resource or a data source.
@@ -56,7 +56,7 @@ pub enum Target {
     EachMachine(Name),
     /// The list of a pool's machines.
     AllMachines(Name),
-    /// A secret on the operator's computer.
+    /// A secret on the operator's workstation.
     Secret(Name),
     /// The number of a service's fixed port.
     Port(ServiceName, Name),
@@ -65,7 +65,7 @@ pub enum Target {
 /// A value that is not known while the file is evaluated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
-    /// The thing that it leads to.
+    /// The referenced object.
     pub target: Target,
     /// The attributes and indexes after it, like `.network[0].ip`.
     pub(crate) path: String,
@@ -89,7 +89,7 @@ impl Reference {
             .then(|| Self { target: self.target.clone(), path: format!("{}{step}", self.path) })
     }
 
-    /// Reads a text that is exactly one reference.
+    /// Reads a string that is exactly one reference.
     pub fn parse(text: &str) -> Option<Self> {
         let inner = text.strip_prefix(OPEN)?.strip_suffix(CLOSE)?;
         let (target, path) = match inner.split_once(':').filter(|(kind, _)| Address::is_identifier(kind)) {
@@ -144,12 +144,12 @@ fn is_of_identifier(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || "_-".contains(letter)
 }
 
-/// Splits a text after its first identifier.
+/// Splits a string after its first identifier.
 fn word(text: &str) -> (&str, &str) {
     text.split_at(text.find(|letter| !is_of_identifier(letter)).unwrap_or(text.len()))
 }
 
-/// Returns true if `path` has only attributes and indexes, so that it cannot add anything else to an expression.
+/// Returns true if `path` contains only attributes and indexes, which prevents expression injection.
 fn is_path(mut path: &str) -> bool {
     let is_key = |key: &str| key.chars().all(|letter| is_of_identifier(letter) || "./:@ *".contains(letter));
     while !path.is_empty() {
@@ -170,15 +170,15 @@ fn is_path(mut path: &str) -> bool {
     true
 }
 
-/// A part of a text.
+/// A part of a string.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Piece<'a> {
+pub(crate) enum Segment<'a> {
     Text(&'a str),
     Reference(Reference),
 }
 
-/// Splits a text into plain parts and references.
-pub(crate) fn pieces(text: &str) -> Vec<Piece<'_>> {
+/// Splits a string into plain parts and references.
+pub(crate) fn segments(text: &str) -> Vec<Segment<'_>> {
     let mut found = Vec::new();
     let mut plain_from = 0;
     let mut opened = None;
@@ -189,34 +189,34 @@ pub(crate) fn pieces(text: &str) -> Vec<Piece<'_>> {
             && let Some(start) = opened.take()
             && let Some(reference) = Reference::parse(&text[start..at + CLOSE.len_utf8()])
         {
-            found.extend([Piece::Text(&text[plain_from..start]), Piece::Reference(reference)]);
+            found.extend([Segment::Text(&text[plain_from..start]), Segment::Reference(reference)]);
             plain_from = at + CLOSE.len_utf8();
         }
     }
-    found.push(Piece::Text(&text[plain_from..]));
-    found.retain(|piece| *piece != Piece::Text(""));
+    found.push(Segment::Text(&text[plain_from..]));
+    found.retain(|piece| *piece != Segment::Text(""));
     found
 }
 
-/// Returns the references in a text.
+/// Returns the references in a string.
 pub(crate) fn references_in(text: &str) -> impl Iterator<Item = Reference> {
-    pieces(text).into_iter().filter_map(|piece| match piece {
-        Piece::Reference(reference) => Some(reference),
-        Piece::Text(_) => None,
+    segments(text).into_iter().filter_map(|piece| match piece {
+        Segment::Reference(reference) => Some(reference),
+        Segment::Text(_) => None,
     })
 }
 
-/// Returns true if a text has the remains of a reference that was cut or changed.
+/// Returns true if a string has the remains of a reference that was cut or changed.
 pub(crate) fn has_damaged_reference(text: &str) -> bool {
-    pieces(text).iter().any(|piece| matches!(piece, Piece::Text(plain) if plain.contains([OPEN, CLOSE])))
+    segments(text).iter().any(|piece| matches!(piece, Segment::Text(plain) if plain.contains([OPEN, CLOSE])))
 }
 
-/// Returns the first reference in a text.
+/// Returns the first reference in a string.
 pub fn find_reference(text: &str) -> Option<Reference> {
     text.contains(OPEN).then(|| references_in(text).next()).flatten()
 }
 
-/// Returns all texts in a value, with the keys of its objects.
+/// Returns all strings in a value, with the keys of its objects.
 pub(crate) fn texts(value: &Value) -> Vec<&str> {
     match value {
         Value::String(text) => vec![text],
@@ -253,7 +253,7 @@ mod tests {
             ["⟦a_b.c⟧", "⟦data.a_b.c.d[0]['x:y']⟧", "⟦each:web.node⟧", "⟦all:web.id⟧", "⟦secret:a⟧", "⟦port:a/b:c⟧"]
         {
             assert_eq!(Reference::parse(text).unwrap().to_string(), text);
-            assert_eq!(pieces(&format!("⟦ {text}⟧")).len(), 3);
+            assert_eq!(segments(&format!("⟦ {text}⟧")).len(), 3);
         }
     }
 
@@ -261,7 +261,7 @@ mod tests {
     fn nothing_but_a_path_gets_into_an_expression() {
         for text in ["⟦a.b}${file(\"/etc/shadow\")⟧", "⟦a.b[\"${x}\"]⟧", "⟦a.b[x]⟧", "⟦a.b + 1⟧", "⟦a⟧", "⟦⟧", "⟧⟦"]
         {
-            assert_eq!(pieces(text), [Piece::Text(text)]);
+            assert_eq!(segments(text), [Segment::Text(text)]);
         }
     }
 }

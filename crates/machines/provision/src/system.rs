@@ -1,4 +1,4 @@
-//! Files, programs and the time of the machine that this process runs on.
+//! Helpers for local files, subprocesses and the clock.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use icefield_spec::Timestamp;
 
-/// The most bytes that are read of a program's output.
+/// The maximum number of bytes that are read of a program's output.
 const OUTPUT: u64 = 16 << 10;
 
 /// Adds the failed action to an error.
@@ -24,26 +24,26 @@ impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
     }
 }
 
-/// Reads a file of at most `most` bytes; `None` if there is none.
-pub(crate) fn read_small(path: &Path, most: usize) -> io::Result<Option<Vec<u8>>> {
+/// Reads a file of at most `max_bytes` bytes; `None` if there is none.
+pub(crate) fn read_small(path: &Path, max_bytes: usize) -> io::Result<Option<Vec<u8>>> {
     let mut content = Vec::new();
-    match File::open(path).and_then(|file| file.take(most as u64 + 1).read_to_end(&mut content)) {
-        Ok(size) if size > most => Err(io::Error::other(format!("{} has more than {most} bytes", path.display()))),
+    match File::open(path).and_then(|file| file.take(max_bytes as u64 + 1).read_to_end(&mut content)) {
+        Ok(size) if size > max_bytes => Err(io::Error::other(format!("{} has more than {max_bytes} bytes", path.display()))),
         Ok(_) => Ok(Some(content)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).context(format_args!("read {}", path.display())),
     }
 }
 
-/// Returns the last `most` bytes of a file as text.
-pub(crate) fn tail(mut file: &File, most: u64) -> io::Result<String> {
-    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(most)))?;
+/// Returns the last `max_bytes` bytes of a file as text.
+pub(crate) fn tail(mut file: &File, max_bytes: u64) -> io::Result<String> {
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(max_bytes)))?;
     let mut end = Vec::new();
-    file.take(most).read_to_end(&mut end)?;
+    file.take(max_bytes).read_to_end(&mut end)?;
     Ok(String::from_utf8_lossy(&end).trim().to_owned())
 }
 
-/// Runs a program with `input`, and returns the end of its output. If it fails, the error has the end of its messages.
+/// Runs a command with `input` on stdin, and returns the tail of its stdout. On failure, the error contains the tail of its stderr.
 pub(crate) fn run_with(command: &mut Command, input: Stdio) -> io::Result<String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let child = command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
@@ -56,7 +56,7 @@ pub(crate) fn run_with(command: &mut Command, input: Stdio) -> io::Result<String
     });
     match child.wait()? {
         status if status.success() => Ok(out),
-        status if messages.is_empty() => Err(io::Error::other(format!("{program} ended with {status}"))),
+        status if messages.is_empty() => Err(io::Error::other(format!("{program} failed with {status}"))),
         _ => Err(io::Error::other(messages)),
     }
 }

@@ -1,7 +1,7 @@
 //! The cluster's HTTP API for agents, commands and servers: the types on the wire, the table of [`operations`], and the
 //! OpenAPI document. It knows nothing of connections; the client is in `icefield-client`.
 //!
-//! All bodies are JSON. Answers carry the version of their format in `schema`. Within one version, fields are only added.
+//! All bodies are JSON. Responses carry the version of their format in `schema`. Within one version, fields are only added.
 
 mod auth;
 mod delivery;
@@ -22,28 +22,28 @@ pub use auth::local::{admit_local, is_local_url};
 pub use auth::login::{DeviceAuthorization, LoginGrant, LoginOptions, LoginRequest, LoginResponse, SessionToken};
 pub use auth::mesh::{DeniedCalls, ServiceCertificate, ServiceCertificateRequest};
 pub use auth::registry_login::{RegistryLogin, RegistryLoginRequest};
-pub use auth::role::Role;
+pub use auth::role::{InvalidRole, Role};
 pub use auth::secret::{
     BackupKeyRequest, BackupKeyResponse, Done, NodeSecrets, SecretList, SecretRequest, SecretResponse, SecretStatus,
     SecretValue, ServerKeyRequest,
 };
-pub use auth::sso::{
-    CiProvider, Rights, RoleBinding, SSO_USER_PREFIX, SsoConfig, TrustedIssuer, UserProvider, is_secure_url,
+pub use auth::sso::{InvalidSsoConfig,
+    CiProvider, GrantedRole, RoleBinding, SSO_USER_PREFIX, SsoConfig, TrustedIssuer, UserProvider, is_secure_url,
 };
 pub use auth::trust::{CaCertificateStatus, CaStatus, RotateRequest, RotationPhase, TrustResponse, TrustRevisions};
 pub use auth::user_token::{
-    AdminTokenRequest, SshKeys, TokenProof, UserTokenRequest, UserTokenRotation, UserTokenStatus, UserTokens,
+    AdminTokenRequest, SshKeys, TokenVerifier, UserTokenRequest, UserTokenRotation, UserTokenStatus, UserTokens,
 };
 pub use auth::validity::Validity;
 pub use delivery::closure_manifest::{ClosureManifest, ClosureProgress, ManifestPath};
 pub use delivery::closure_peers::{ClosurePeer, ClosurePeers};
-pub use delivery::follow::{
-    Follow, FollowOutcome, FollowReport, FollowRequest, FollowStatus, Follows, RoundResponse, RoundStep,
+pub use delivery::gitops::{
+    GitopsSource, SyncOutcome, SyncReport, GitopsSourceRequest, GitopsStatus, GitopsSources, SyncResponse, SyncStep,
 };
 pub use delivery::package::{FilePart, PackageProgress};
 pub use delivery::repository::{
     BranchTrial, GitCredential, GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep,
-    StoredPack, Turn,
+    StoredPack, GitLease,
 };
 pub use fleet::agent_url::{AgentUrl, InvalidAgentUrl};
 pub use fleet::base::{
@@ -55,7 +55,7 @@ pub use fleet::driver::{Driver, InvalidDriver};
 pub use fleet::heartbeat::{Alive, Capacity, Endpoints, Exit, Heartbeat, HeartbeatReply, ReplicaReport};
 pub use fleet::heartbeat_lines::HeartbeatLines;
 pub use fleet::node::{NodeAction, NodeAddresses, NodeState};
-pub use fleet::node_condition::{FullDisk, NodeCondition, NodeConditionKind, runaway_words};
+pub use fleet::node_condition::{FullDisk, NodeCondition, NodeConditionKind, describe_runaway};
 pub use fleet::past_generation::PastGeneration;
 pub use fleet::reachability::{Reach, Unreachable, WatchedNode};
 pub use fleet::relay::{LivenessReport, NodeMessage, NodeResponse, RelayBatch, RelayResponse};
@@ -71,7 +71,7 @@ pub use observability::dashboard::{
     CallerStatus, EvaluateRequest, EvaluateResponse, LiveNode, LiveService, LiveUpdate, NodeReplicas, ServiceDetail,
 };
 pub use observability::event::{Event, EventKind, Events, NoteRequest, NoteResponse};
-pub use observability::kpi::{Kpis, ObjectiveStatus, ServiceKpis, Severity};
+pub use observability::slo::{SloReport, ObjectiveStatus, ServiceSlos, Severity};
 pub use observability::log_entry::{LogEntry, TIMED_LOG};
 pub use observability::log_sink::LogSinkFailure;
 pub use observability::sample::{NodeSample, RoundTrips, SampleResponse, ServiceSample};
@@ -86,7 +86,7 @@ pub use operations::OPERATIONS;
 pub use protocol::checked_text::{BranchName, CommitId, GitUrl, InvalidText, SshKey};
 pub use protocol::cluster_version::ClusterVersion;
 pub use protocol::error::{ErrorBody, ErrorCode};
-pub use protocol::idempotency::IdempotencyKey;
+pub use protocol::idempotency::{IdempotencyKey, InvalidIdempotencyKey};
 pub use protocol::line::Line;
 pub use protocol::log_index::LogIndex;
 pub use protocol::operation::{BodySchema, Operation, Text, TypedOperation};
@@ -111,9 +111,9 @@ pub use storage::volume::{
 pub use storage::volume_copy::{CopyFailure, CopyProgress, CopyState, VolumeCopy};
 pub use storage::volume_inventory::{StatefulReplica, StoredVolume, VolumeFault, VolumeInventory, VolumeMetadata};
 pub use workloads::apply::{ApplyRequest, ApplyResponse, History, HistoryEntry, PlanBasis};
-pub use workloads::declaration::{Declaration, Release, Releases};
+pub use workloads::stack::{Stack, Release, Releases};
 pub use workloads::endpoints::{
-    EndpointChanges, EndpointDifference, EndpointMark, EndpointUpdate, EndpointWatch, NameChanges, ServiceEndpoints,
+    EndpointChanges, EndpointDifference, EndpointCursor, EndpointUpdate, EndpointWatch, NameChanges, ServiceEndpoints,
 };
 pub use workloads::job::{
     AttemptOutcome, JobAttempt, JobHistory, JobRun, JobRunRequest, JobRunResponse, JobStatus, Jobs, RunCause,

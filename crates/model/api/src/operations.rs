@@ -1,9 +1,9 @@
 //! The table of the API's operations. Everything that servers, clients and the OpenAPI document know of an operation
 //! comes from its entry here.
 //!
-//! An entry has a summary, the types of the request and the response, the method, the operation's id, its path, the
-//! clients that may use it, and the kind of its requests, which decides how many a server accepts at once. After that
-//! come the details that few operations have, such as query parameters.
+//! An entry has a summary, the types of the request and the response, the method, the operation's ID, its path, the clients that may use
+//! it, and the kind of its requests, which decides how many a server accepts at once. After that come the details that few operations have,
+//! such as query parameters.
 //!
 //! A service or job of a namespace is `shop.web` in a path. `shop%2Fweb` works, too.
 
@@ -15,21 +15,21 @@ use crate::Access::{
     Admin, Anyone, Deployer, DeployerOfAll, Known, Machine, Node, NodeOrAdmin, Server, Viewer, ViewerOfAll,
 };
 use crate::BodySize::{self, Large};
-use crate::RequestKind::{Compute, Heartbeat as Report, NodePlan, Read, Session, Stream, Write};
+use crate::RequestKind::{Compute, Heartbeat as Report, NodeConfig, Read, Session, Stream, Write};
 use crate::protocol::operation::{STALE, delete, get, post};
 use crate::{
     AdminTokenRequest, Alive, ApplyRequest, ApplyResponse, ArchivedLogs, AuditLog, BackupKeyRequest, BackupKeyResponse,
     BaseHistory, BaseRolloutResponse, BlockPage, CaStatus, CallerStatus, ClosureManifest, ClosurePeers,
     ClosureProgress, DeniedCalls, DeviceAuthorization, Done, DrainReport, EndpointChanges, EndpointUpdate,
-    EndpointWatch, EnrollRequest, EnrollResponse, EvaluateRequest, EvaluateResponse, Events, FilePart, FollowRequest,
-    Follows, Forecast, GitCredential, GitUser, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed,
-    JobHistory, JobRunRequest, JobRunResponse, Jobs, JoinRequest, JoinResponse, JoinTokenRequest, JoinTokens, Kpis,
+    EndpointWatch, EnrollRequest, EnrollResponse, EvaluateRequest, EvaluateResponse, Events, FilePart, GitopsSourceRequest,
+    GitopsSources, Forecast, GitCredential, GitUser, Heartbeat, HeartbeatReply, History, HistoryBlocks, HostKeySeed,
+    JobHistory, JobRunRequest, JobRunResponse, Jobs, JoinRequest, JoinResponse, JoinTokenRequest, JoinTokens, SloReport,
     LoginOptions, LoginRequest, LoginResponse, NodeAction, NodeAddresses, NodeHistory, NodeReplicas, NodeSample,
     NodeSecrets, NodeStatus, NoteRequest, NoteResponse, Operation, PackageProgress, PastGeneration, PlanReport, Reach,
     RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal, RebalanceRequest, RebalanceResponse,
     RebalanceStart, RebalanceStop, RegistryLogin, RegistryLoginRequest, RelayBatch, RelayResponse, Releases,
     RenewRequest, RenewResponse, Replay, Repositories, Repository, RepositoryChange, RolloutAction, RolloutHistory,
-    RolloutResponse, RotateRequest, RoundResponse, RoundStep, SampleResponse, ScaleRequest, ScaleResponse,
+    RolloutResponse, RotateRequest, SyncResponse, SyncStep, SampleResponse, ScaleRequest, ScaleResponse,
     ScrapeTargets, SecretList, SecretRequest, SecretResponse, ServerKeyRequest, ServerMove, Servers,
     ServiceCertificate, ServiceCertificateRequest, ServiceDetail, ServiceEndpoints, ServiceExplanation, SessionRequest,
     SshKeys, SsoConfig, Status, Text, TimeSeries, TrustResponse, TypedOperation, Unreachable, Usage, UserTokenRequest,
@@ -42,13 +42,12 @@ const READ: &[(&str, &str)] = &[STALE];
 
 /// The query of an operation that can wait for a change.
 const WATCH: &[(&str, &str)] = &[
-    ("after", "Waits until the index is greater than this. Without it, the answer comes at once."),
-    ("wait", "The longest time to wait, in milliseconds; at most 60000. Then the current state is returned."),
+    ("after", "Blocks until the index exceeds this value. If omitted, the request returns immediately."),
+    ("wait", "The long-poll timeout in milliseconds, at most 60000. On timeout, the current state is returned."),
     STALE,
 ];
 
-/// Makes a unit type of each entry, which stands for the operation in servers and clients, and lists all in
-/// [`OPERATIONS`].
+/// Generates a marker type for each entry, which identifies the operation in servers and clients, and lists all in [`OPERATIONS`].
 macro_rules! operations {
     ($(#[doc = $summary:literal] $name:ident($($request:ident)?) -> $response:ident = $operation:expr;)*) => {
         $(
@@ -97,7 +96,7 @@ operations! {
     Apply(ApplyRequest) -> ApplyResponse = post("apply", "/v1/apply", Deployer, Compute).body(Large).works_for(300);
     /// Searches for a better layout and proposes it; changes nothing.
     ProposeRebalance(RebalanceRequest) -> RebalanceProposal = post("rebalance", "/v1/rebalance", DeployerOfAll, Compute)
-        .works_for(RebalanceRequest::LONGEST)
+        .works_for(RebalanceRequest::MAX_SECONDS)
         .changes_nothing();
     /// Returns the placement problem for an external solver; changes nothing.
     GetRebalanceProblem(RebalanceProblemRequest) -> RebalanceProblem =
@@ -105,22 +104,22 @@ operations! {
     /// Checks an external solver's layout and turns it into a proposal; changes nothing.
     ProposeLayout(RebalanceLayout) -> RebalanceProposal =
         post("rebalance-layout", "/v1/rebalance/layout", DeployerOfAll, Compute).body(Large).works_for(60).changes_nothing();
-    /// Starts to carry out a proposal, a few moves at a time.
+    /// Starts to apply a rebalance proposal, a few moves at a time.
     StartRebalance(RebalanceStart) -> RebalanceResponse =
         post("rebalance-start", "/v1/rebalance/start", DeployerOfAll, Write).body(Large);
     /// Stops the rebalancing.
     StopRebalance(RebalanceStop) -> RebalanceResponse =
         post("rebalance-stop", "/v1/rebalance/stop", DeployerOfAll, Write);
-    /// Lists the specs that were put in force, newest first.
+    /// Lists the specs that were applied, newest first.
     GetHistory() -> History = get("history", "/v1/history", Viewer, Read).query(READ);
     /// Returns a past spec, if it is still stored.
     GetPastSpec() -> Spec = get("past-spec", "/v1/history/{version}", Viewer, Read).query(READ);
-    /// Lists the releases of a declaration, with their specs.
-    GetReleases() -> Releases = get("releases", "/v1/declarations/{declaration}", Viewer, Read).query(READ);
+    /// Lists the releases of a stack, with their specs.
+    GetReleases() -> Releases = get("releases", "/v1/stacks/{stack}", Viewer, Read).query(READ);
     /// Lists the events, oldest first.
     ListEvents() -> Events = get("events", "/v1/events", Viewer, Read).query(&[
         ("after", "Only events with a greater number; waits for one as long as `wait` allows."),
-        ("wait", "The longest time to wait, in milliseconds; at most 60000."),
+        ("wait", "The long-poll timeout in milliseconds, at most 60000."),
         STALE,
     ]);
     /// Adds a note to the events.
@@ -134,13 +133,13 @@ operations! {
     RunJob(JobRunRequest) -> JobRunResponse = post("job-run", "/v1/jobs/{job}/run", Deployer, Write);
     /// Cancels the current run of a job.
     CancelJob() -> JobRunResponse = post("job-cancel", "/v1/jobs/{job}/cancel", Deployer, Write);
-    /// Explains each replica's place.
+    /// Explains the placement of each replica.
     ExplainService() -> ServiceExplanation =
         get("explain", "/v1/services/{service}/explain", Viewer, Compute).query(READ);
     /// Lists the last rollouts, newest first.
     ListRollouts() -> RolloutHistory = get("rollouts", "/v1/services/{service}/rollouts", Viewer, Read).query(READ);
-    /// Pauses, resumes, confirms, undoes or retries a rollout, or restarts replicas.
-    SteerRollout(RolloutAction) -> RolloutResponse =
+    /// Pauses, resumes, promotes, undoes or retries a rollout, or restarts replicas.
+    ControlRollout(RolloutAction) -> RolloutResponse =
         post("rollout", "/v1/services/{service}/rollout", Deployer, Write);
     /// Sets the number of replicas without changing the file.
     ScaleService(ScaleRequest) -> ScaleResponse = post("scale", "/v1/services/{service}/scale", Deployer, Compute);
@@ -148,13 +147,13 @@ operations! {
     GetEndpoints() -> ServiceEndpoints =
         get("endpoints", "/v1/services/{service}/endpoints", Known, Read).query(WATCH);
     /// Returns the endpoints of all services, or the changes since a given index.
-    GetAllEndpoints() -> EndpointChanges = get("endpoints-of-all", "/v1/endpoints", Known, NodePlan).query(&[
+    GetAllEndpoints() -> EndpointChanges = get("all-endpoints", "/v1/endpoints", Known, NodeConfig).query(&[
         (
             "after",
             "The last known index: waits for newer changes, and returns only those. Returns everything without it.",
         ),
-        ("epoch", "The epoch that the index belongs to. If another server leads now, the answer has everything."),
-        ("wait", "The longest time to wait for a change in milliseconds, at most 60000. Then the answer has none."),
+        ("epoch", "The epoch of the index. If the leader has changed since, the response is a full snapshot."),
+        ("wait", "The long-poll timeout in milliseconds, at most 60000. On timeout, the response has no changes."),
     ]);
     /// Returns the log of a replica.
     GetLogs() -> Text = get("logs", "/v1/services/{service}/replicas/{index}/logs", Viewer, Stream).query(&[
@@ -164,58 +163,58 @@ operations! {
         ("until", "Only lines written before this time, in milliseconds since 1970."),
         ("grep", "Only lines that match this regular expression, in the syntax of the Rust library `regex`."),
         ("times", "`true` to begin each line with its time in milliseconds since 1970, or `-`, and a space."),
-        ("node", "The node that has the log, if the replica no longer runs there; see `ended-logs`."),
+        ("node", "The node that has the log, if the replica no longer runs there; see `archived-logs`."),
         STALE,
     ]);
     /// Lists the nodes that still have logs of a service's replicas which no longer run there.
-    ListEndedLogs() -> ArchivedLogs = get("ended-logs", "/v1/services/{service}/logs", Viewer, Read);
+    ListArchivedLogs() -> ArchivedLogs = get("archived-logs", "/v1/services/{service}/logs", Viewer, Read);
 
-    /// Opens a session with a running replica, which shows its secrets. The body's first line is JSON; see docs/reach.md.
+    /// Opens a session with a running replica, which exposes its secrets. The body's first line is JSON; see docs/debugging.md.
     OpenSession(SessionRequest) -> Text =
         post("session", "/v1/services/{service}/replicas/{index}/session", Deployer, Session).changes_nothing().duplex();
 
-    /// Measures what replicas use at the moment, by asking their nodes.
+    /// Returns the current resource usage of replicas, queried from their nodes.
     GetUsage() -> Usage = get("usage", "/v1/usage", Viewer, Compute)
         .query(&[("service", "Only the replicas of this service.")]);
 
-    /// Lists the servers, and shows which of them answer.
+    /// Lists the servers and their reachability.
     ListServers() -> Servers = get("servers", "/v1/servers", Viewer, Read);
-    /// Adds a server, which gets a vote once it has caught up.
+    /// Adds a server, which becomes a voter once it has caught up.
     AddServer(JoinRequest) -> JoinResponse = post("join", "/v1/servers", Server, Write);
     /// Changes the URL of a server.
     MoveServer(ServerMove) -> Servers = post("move", "/v1/servers/{server}", Server, Write);
     /// Removes a server.
     RemoveServer() -> Servers = delete("remove", "/v1/servers/{server}", Admin, Write)
-        .query(&[("force", "`true` to remove it even if too few of the remaining servers answer.")]);
-    /// Returns the whole state, for `icefield restore`.
+        .query(&[("force", "`true` to remove the server even if that loses the quorum.")]);
+    /// Returns the whole state, for `icefield cluster restore`.
     GetBackup() -> Text = get("backup", "/v1/backup", Admin, Read);
 
     /// Cordons, drains, uncordons, rolls back or removes a node.
-    SteerNode(NodeAction) -> NodeStatus = post("node", "/v1/nodes/{node}", Admin, Write);
+    ControlNode(NodeAction) -> NodeStatus = post("node", "/v1/nodes/{node}", Admin, Write);
     /// Shows what draining a node would do, or what is left to do if it is draining; changes nothing.
     GetDrainReport() -> DrainReport = get("node-drain", "/v1/nodes/{node}/drain", ViewerOfAll, Compute);
-    /// Lists the NixOS systems that a node was told to run, newest first.
+    /// Lists the NixOS systems that were assigned to a node, newest first.
     GetNodeHistory() -> NodeHistory = get("node-history", "/v1/nodes/{node}/history", ViewerOfAll, Read).query(READ);
     /// Returns one of the last generations of a node, from its agent.
     GetNodeGeneration() -> PastGeneration =
         get("node-generation", "/v1/nodes/{node}/generations/{number}", ViewerOfAll, Read);
     /// Lists a base's last rollouts, newest first.
     ListBaseRollouts() -> BaseHistory = get("base-rollouts", "/v1/bases/{base}/rollouts", ViewerOfAll, Read).query(READ);
-    /// Pauses, resumes, confirms or undoes the rollout of a base.
-    SteerBaseRollout(RolloutAction) -> BaseRolloutResponse =
+    /// Pauses, resumes, promotes or undoes the rollout of a base.
+    ControlBaseRollout(RolloutAction) -> BaseRolloutResponse =
         post("base-rollout", "/v1/bases/{base}/rollout", DeployerOfAll, Write);
 
-    /// Returns a node's generation; 404 if it has none. Units in `icefield-known-units` are left out; then 204 means no change.
-    GetNodePlan() -> Generation = get("node-plan", "/v1/nodes/{node}/plan", NodeOrAdmin, NodePlan).query(WATCH).relayed();
-    /// Reports and registers a node.
+    /// Returns a node's generation; 404 if it has none. Units in `icefield-known-units` are omitted; then 204 means no change.
+    GetNodeConfig() -> Generation = get("node-config", "/v1/nodes/{node}/config", NodeOrAdmin, NodeConfig).query(WATCH).relayed();
+    /// Reports a node's state. The first heartbeat registers the node.
     SendHeartbeat(Heartbeat) -> HeartbeatReply = post("heartbeat", "/v1/nodes/{node}/heartbeat", Node, Report)
         .body(BodySize::Heartbeat)
         .changes_nothing()
         .relayed();
 
-    /// Lists the volumes on nodes' own disks, also orphaned ones.
+    /// Lists the local volumes, including orphaned ones.
     ListVolumes() -> Volumes = get("volumes", "/v1/volumes", Viewer, Read).query(READ);
-    /// Gives up the data of a replica or job, which gets empty volumes. The old ones stay on their node.
+    /// Releases the volumes of a replica or job, which gets empty ones. The old ones stay on their node.
     ReleaseVolumes(VolumeRelease) -> Volumes = post("volume-release", "/v1/volumes/release", DeployerOfAll, Write);
     /// Chooses the copies on one node as the data of a replica or job.
     UseVolumes(VolumeChoice) -> Volumes = post("volume-use", "/v1/volumes/use", DeployerOfAll, Write);
@@ -231,15 +230,15 @@ operations! {
         post("volume-move-check", "/v1/volumes/move/preview", DeployerOfAll, Compute).works_for(30).changes_nothing();
     /// Begins to move the volumes of a replica to another node. The replica stops until they are copied.
     MoveVolumes(VolumeMoveRequest) -> Volumes = post("volume-move", "/v1/volumes/move", DeployerOfAll, Write);
-    /// Cancels the move of a replica's volumes. The replica goes on where it was.
+    /// Cancels a volume move. The replica resumes on its original node.
     CancelVolumeMove(VolumeRelease) -> Volumes =
         post("volume-cancel", "/v1/volumes/move/cancel", DeployerOfAll, Write);
 
     /// Returns the trusted CAs, and the servers.
     GetTrust() -> TrustResponse = get("trust", "/v1/trust", Anyone, Read).query(READ);
     /// Issues a machine's first certificate, for a join token.
-    Enrol(EnrollRequest) -> EnrollResponse = post("enrol", "/v1/join", Anyone, Write);
-    /// Issues a machine's next certificate.
+    Enroll(EnrollRequest) -> EnrollResponse = post("enroll", "/v1/join", Anyone, Write);
+    /// Renews a machine's certificate.
     RenewCertificate(RenewRequest) -> RenewResponse = post("renew", "/v1/renew", Machine, Write);
     /// Returns the certificate authorities, and the progress of a rotation.
     GetCa() -> CaStatus = get("ca", "/v1/ca", Viewer, Read);
@@ -251,7 +250,7 @@ operations! {
     CreateJoinToken(JoinTokenRequest) -> JoinTokens = post("join-token-create", "/v1/join-tokens", Admin, Write);
     /// Revokes a join token.
     RevokeJoinToken() -> JoinTokens = delete("join-token-revoke", "/v1/join-tokens/{id}", Admin, Write);
-    /// Lists the tokens of users and programs.
+    /// Lists the tokens of users and API clients.
     ListTokens() -> UserTokens = get("tokens", "/v1/tokens", Admin, Read);
     /// Registers a user's token.
     CreateToken(UserTokenRequest) -> UserTokens = post("token-create", "/v1/tokens", Admin, Write);
@@ -263,7 +262,7 @@ operations! {
     RevokeTokens() -> UserTokens = delete("token-revoke", "/v1/tokens/{name}", Admin, Write);
     /// Gives an admin a new token, for when no admin has a valid one.
     RecoverAdmin(AdminTokenRequest) -> Done = post("admin-token", "/v1/admin-token", Server, Write);
-    /// Lists the audit log: changes and refused requests, oldest first.
+    /// Lists the audit log: changes and rejected requests, oldest first.
     GetAuditLog() -> AuditLog = get("audit", "/v1/audit", Admin, Read)
         .query(&[("after", "Only entries with a greater number.")]);
 
@@ -271,34 +270,34 @@ operations! {
     ListSecrets() -> SecretList = get("secrets", "/v1/secrets", Viewer, Read).query(READ);
     /// Sets the value of a secret.
     SetSecret(SecretRequest) -> SecretResponse = post("secret-set", "/v1/secrets", Deployer, Write);
-    /// Removes a secret; refused while services use it.
+    /// Removes a secret; rejected while services use it.
     RemoveSecret() -> SecretList = delete("secret-remove", "/v1/secrets/{name}", Deployer, Write)
         .query(&[("namespace", "Its namespace, if it has one."), ("force", "`true` to remove a secret in use.")]);
-    /// Returns the login for one registry from a secret with such logins, so that the client can pull an image. It is audited.
+    /// Returns the credentials for one registry from a pull secret, so that the client can pull an image. It is audited.
     GetRegistryLogin(RegistryLoginRequest) -> RegistryLogin = post("registry-login", "/v1/registry-login", Deployer, Write);
-    /// Returns the values of the secrets that the node's plan names.
+    /// Returns the values of the secrets that the node's config names.
     GetNodeSecrets() -> NodeSecrets = get("node-secrets", "/v1/nodes/{node}/secrets", Node, Read)
-        .query(&[("only", "The numbers of the versions that the node lacks, with commas between them. All without it.")]);
+        .query(&[("only", "Comma-separated numbers of the secret versions that the node is missing. Defaults to all.")]);
     /// Lists the addresses of all nodes, for the firewall of a node.
     GetNodeAddresses() -> NodeAddresses = get("node-addresses", "/v1/nodes/{node}/addresses", Node, Read);
-    /// Issues the certificate for the mesh of a service on the node.
+    /// Issues the mesh certificate of a service on the node.
     IssueServiceCertificate(ServiceCertificateRequest) -> ServiceCertificate =
         post("service-certificate", "/v1/nodes/{node}/service-certificate", Node, Write).changes_nothing();
-    /// Makes events of calls that no rule of the mesh allows, unless there have been many.
+    /// Records denied mesh calls as events, subject to a rate limit.
     ReportDeniedCalls(DeniedCalls) -> Done = post("denied-calls", "/v1/nodes/{node}/denied-calls", Node, Write).changes_nothing();
     /// Lists the nodes that a node may fetch a closure from, nearest first.
-    GetClosurePeers() -> ClosurePeers = get("node-peers", "/v1/nodes/{node}/peers", Node, NodePlan)
+    GetClosurePeers() -> ClosurePeers = get("node-peers", "/v1/nodes/{node}/peers", Node, NodeConfig)
         .query(&[("hash", "The hash at the start of the closure's store path: 32 characters.")]);
     /// Registers the public key with which the cluster key is sealed for a server.
     RegisterServerKey(ServerKeyRequest) -> Done = post("server-key", "/v1/servers/{server}/key", Server, Write);
-    /// Returns the key that opens the secrets of a backup, sealed for the client.
+    /// Returns the key that decrypts the secrets in a backup, sealed for the client.
     GetBackupKey(BackupKeyRequest) -> BackupKeyResponse = post("backup-key", "/v1/backup/key", Admin, Write);
-    /// Sends the next part of a package, a directory of files that a program comes with.
+    /// Uploads the next chunk of a package: a directory of files that a workload needs.
     SendPackage(FilePart) -> PackageProgress = post("package-send", "/v1/packages/{package}", Deployer, Write)
         .body(BodySize::Part)
         .changes_nothing()
         .query(&[
-            ("at", "The number of bytes before this part. If others are there, the part is ignored; an empty one asks."),
+            ("at", "The byte offset of this part. A part at the wrong offset is ignored; send an empty one to query the progress."),
             ("size", "The size of the whole package, in bytes."),
         ]);
     /// Adds a Nix closure to the cluster's cache, so that nodes trust it. A token for some namespaces can do so only by `git push`.
@@ -306,37 +305,37 @@ operations! {
         post("closure-publish", "/v1/closures", Deployer, Write).body(BodySize::Large).works_for(60);
     /// Returns the contents of a closure in the cluster's cache, by the last part of its path.
     GetClosure() -> ClosureManifest = get("closure", "/v1/closures/{closure}", DeployerOfAll, Read);
-    /// Returns the description of a package, as a binary cache of Nix has it.
+    /// Returns the narinfo of a package, like a Nix binary cache.
     GetPackageInfo() -> Text = get("package-info", "/v1/packages/{package}", Machine, Read).query(&[
-        ("fetch", "`true` if the server is to get the package from the others first, if it lacks it."),
+        ("fetch", "`true` to fetch the package from other servers first if it is missing."),
         STALE,
     ]);
-    /// Returns the files of a package, in the archive format of Nix.
+    /// Returns the files of a package as a NAR.
     GetPackage() -> Text = get("package", "/v1/packages/nar/{file}", Machine, Stream).query(&[
-        ("hash", "Ignored; caches that pass a package on add it."),
+        ("hash", "Ignored; added by caches that proxy a package."),
         STALE,
     ]);
-    /// Confirms an agent's last report.
-    ConfirmHeartbeat(Alive) -> HeartbeatReply =
+    /// Sends a keepalive, which confirms an agent's last report.
+    SendKeepalive(Alive) -> HeartbeatReply =
         post("alive", "/v1/nodes/{node}/alive", Node, Report).changes_nothing().relayed();
 
     /// Lists the repositories of the user's namespaces.
     ListRepositories() -> Repositories = get("repositories", "/v1/repositories", Deployer, Read);
     /// Returns a repository of the user's namespaces; an empty one if it does not exist.
     GetRepository() -> Repository = get("repository", "/v1/repositories/{repository}", Deployer, Read);
-    /// Takes a step of a push. Only a server's git endpoint may, for a user.
+    /// Executes a step of a push. Restricted to a server's git endpoint, acting for a user.
     ChangeRepository(RepositoryChange) -> Repository =
         post("push", "/v1/repositories/{repository}", Deployer, Write).works_for(10);
     /// Returns the user that a key or a token belongs to.
     IdentifyGitUser(GitCredential) -> GitUser = post("git-user", "/v1/git/user", Server, Read).changes_nothing();
     /// Returns the secret of the git endpoints' host key, and creates it if there is none.
     GetHostKeySeed() -> HostKeySeed = post("git-host-key", "/v1/git/host-key", Server, Write).changes_nothing();
-    /// Lists the branches that the cluster follows.
-    ListFollows() -> Follows = get("follows", "/v1/follows", Known, Read);
-    /// Begins, changes or ends the following of a branch.
-    SetFollow(FollowRequest) -> Follows = post("follow", "/v1/follows", Deployer, Write);
-    /// Begins or ends a round of a followed branch, or makes one due.
-    StepRound(RoundStep) -> RoundResponse = post("follow-round", "/v1/follows/rounds", Server, Write).changes_nothing();
+    /// Lists the GitOps sources.
+    ListGitopsSources() -> GitopsSources = get("gitops", "/v1/gitops", Known, Read);
+    /// Creates, updates or removes a GitOps source.
+    SetGitopsSource(GitopsSourceRequest) -> GitopsSources = post("gitops-set", "/v1/gitops", Deployer, Write);
+    /// Triggers, starts or finishes a GitOps sync.
+    StepSync(SyncStep) -> SyncResponse = post("gitops-sync", "/v1/gitops/sync", Server, Write).changes_nothing();
 
     /// Returns the metrics of this server as OpenMetrics. The leader adds those of the whole cluster.
     GetMetrics() -> Text = get("metrics", "/metrics", ViewerOfAll, Read).local().works_for(30);
@@ -350,41 +349,41 @@ operations! {
         .query(&[("port", "The port of `icefield agent --metrics`, to scrape nodes there and not through the servers.")]);
     /// Reports the measurements of a node, and returns what to measure next.
     SendSample(NodeSample) -> SampleResponse =
-        post("sample", "/v1/nodes/{node}/sample", Node, NodePlan).body(BodySize::Heartbeat).changes_nothing().relayed();
+        post("sample", "/v1/nodes/{node}/sample", Node, NodeConfig).body(BodySize::Heartbeat).changes_nothing().relayed();
     /// Returns the measurements of a subject over time.
     GetSeries() -> TimeSeries = get("series", "/v1/series", Viewer, Read).local().works_for(5).query(&[
         ("service", "A service. Without it and without `node`, the subject is the cluster."),
         ("replica", "The index of a replica of that service."),
         ("node", "A node."),
-        ("since", "The length of the time until now, such as `6h`; one hour by default."),
-        ("points", "The most points; 240 by default, at most 3000."),
+        ("since", "The lookback window, such as `6h`; one hour by default."),
+        ("points", "The maximum number of points; 240 by default, at most 3000."),
     ]);
-    /// Returns the key performance indicators and the objectives of services.
-    GetKpis() -> Kpis = get("kpis", "/v1/kpis", Viewer, Compute).works_for(60).query(&[
+    /// Returns the SLIs and SLOs of services.
+    GetSlos() -> SloReport = get("slos", "/v1/slos", Viewer, Compute).works_for(60).query(&[
         ("service", "Only this service."),
-        ("since", "The length of the time until now, such as `7d`; 24 hours by default."),
+        ("since", "The lookback window, such as `7d`; 24 hours by default."),
     ]);
-    /// Returns the expected load of a service whose number of replicas the cluster chooses.
+    /// Returns the load forecast of an autoscaled service.
     GetForecast() -> Forecast = get("forecast", "/v1/services/{service}/forecast", Viewer, Compute).works_for(60);
-    /// Runs the history of a service through the rules for its number of replicas.
+    /// Replays a service's load history against each autoscaling rule.
     GetReplay() -> Replay = get("replay", "/v1/services/{service}/replay", Viewer, Compute).works_for(60).query(&[
-        ("days", "The number of the service's days until now; 7 by default, at most 30."),
+        ("days", "The number of days of history to replay; 7 by default, at most 30."),
     ]);
     /// Lists the blocks of this server's history.
     ListBlocks() -> HistoryBlocks = get("blocks", "/v1/blocks", Server, Read).local().query(&[("recent", "`true` for only those of the last half hour.")]);
     /// Returns a part of a block of this server's history.
     GetBlock() -> BlockPage =
-        get("block", "/v1/blocks/{key}", Server, Read).local().query(&[("from", "The last subject of the part before.")]);
-    /// Returns the status of one service, with the programs of its revisions.
+        get("block", "/v1/blocks/{key}", Server, Read).local().query(&[("from", "Pagination cursor: the last subject of the previous page.")]);
+    /// Returns the status of one service, with the unit of each revision.
     GetService() -> ServiceDetail = get("service", "/v1/services/{service}", Viewer, Read);
     /// Lists the replicas on a node.
     ListNodeReplicas() -> NodeReplicas = get("node-replicas", "/v1/nodes/{node}/replicas", Viewer, Read);
-    /// Follows the nodes and the services, as server-sent events with JSON.
+    /// Streams changes of nodes and services as server-sent events with JSON.
     WatchFleet() -> Text = get("live", "/v1/live", Viewer, Stream);
     /// Evaluates Starlark files; changes nothing.
     Evaluate(EvaluateRequest) -> EvaluateResponse =
         post("evaluate", "/v1/evaluate", Deployer, Compute).body(BodySize::Part).works_for(30).changes_nothing();
-    /// Returns the caller's name and rights.
+    /// Returns the caller's name and permissions.
     GetCaller() -> CallerStatus = get("caller", "/v1/caller", Viewer, Read);
     /// Returns the ways to log in besides a token.
     GetLoginOptions() -> LoginOptions = get("login-options", "/v1/login", Anyone, Read).works_for(20);
@@ -396,15 +395,15 @@ operations! {
     GetSso() -> SsoConfig = get("sso", "/v1/sso", Admin, Read);
     /// Replaces the single sign-on configuration, and ends the sessions of role bindings that it no longer has.
     SetSso(SsoConfig) -> Done = post("sso-set", "/v1/sso", Admin, Write).works_for(30);
-    /// Passes on the messages of agents to the leader.
+    /// Forwards a batch of agent messages to the leader.
     Relay(RelayBatch) -> RelayResponse = post("relay", "/v1/relay", Server, Report).body(BodySize::Large).changes_nothing();
-    /// Waits for changes of the endpoints of some services, and returns them as differences.
-    WatchEndpoints(EndpointWatch) -> EndpointUpdate = post("watch-endpoints", "/v1/endpoints/watch", Machine, NodePlan)
+    /// Long-polls the endpoints of some services, and returns deltas.
+    WatchEndpoints(EndpointWatch) -> EndpointUpdate = post("watch-endpoints", "/v1/endpoints/watch", Machine, NodeConfig)
         .body(BodySize::Heartbeat)
         .works_for(300)
         .changes_nothing()
         .relayed();
-    /// Reports that the node which this one watches no longer answers. The leader then has others try it.
+    /// Reports that the peer which this node probes is unreachable. The leader then has other nodes probe it.
     ReportUnreachable(Unreachable) -> Reach =
         post("unreachable", "/v1/nodes/{node}/unreachable", Node, Report).changes_nothing();
     /// Confirms an agent's last report with each line. An empty line repeats the last heartbeat; a number repeats the last response at that time.

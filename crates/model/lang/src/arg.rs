@@ -15,8 +15,8 @@ use crate::report::Report;
 use crate::session::Session;
 use crate::value::{Builtin, ComponentRef, Placeholder};
 
-/// A value that was given to a call, or a part of such a value. Its methods read it as a certain type. If the value
-/// does not fit, they report the error and return `None`.
+/// An argument of a call, or a value nested in one. Its methods convert it to a Rust type; on a mismatch they report a diagnostic and
+/// return `None`.
 pub(crate) struct Arg<'c, 'v> {
     session: &'c Session<'c>,
     site: &'c Rc<CallSite>,
@@ -29,7 +29,7 @@ pub(crate) struct Arg<'c, 'v> {
 }
 
 impl<'c, 'v> Arg<'c, 'v> {
-    /// The deepest nesting of values that are converted to JSON. Without a limit, a list that contains itself would never end.
+    /// The maximum nesting depth of values that are converted to JSON. Without a limit, a list that contains itself would never end.
     const MAX_DEPTH: usize = 64;
 
     pub(crate) fn new(
@@ -79,20 +79,20 @@ impl<'c, 'v> Arg<'c, 'v> {
     }
 
     /// Reports `message` about the value.
-    pub(crate) fn refuse<T>(&self, message: impl Into<String>, help: impl Into<Option<String>>) -> Option<T> {
+    pub(crate) fn reject<T>(&self, message: impl Into<String>, help: impl Into<Option<String>>) -> Option<T> {
         self.session.report(Report::new(self.location(), message).help(help));
         None
     }
 
     /// Reports that the value has the wrong type.
-    pub(crate) fn mismatch<T>(&self, wanted: &str, help: Option<String>) -> Option<T> {
+    pub(crate) fn mismatch<T>(&self, expected: &str, help: Option<String>) -> Option<T> {
         if self.is_placeholder() {
             return None;
         }
         let forgot = Builtin::from_value(self.value)
             .map(|builtin| format!("{builtin} is a function; call it: {}", builtin.doc().signature()))
             .or(help);
-        let message = format!("{} must be {wanted}", self.what());
+        let message = format!("{} must be {expected}", self.what());
         let report = Report::new(self.location(), message).label(format!("this is {}", describe(self.value)));
         self.session.report(report.help(forgot));
         None
@@ -102,10 +102,10 @@ impl<'c, 'v> Arg<'c, 'v> {
         if let Some(text) = self.value.unpack_str() {
             return Some(text.to_owned());
         }
-        self.mismatch("text", self.with_quotes())
+        self.mismatch("a string", self.with_quotes())
     }
 
-    /// Returns the advice to put a plain value in quotes.
+    /// Returns a hint to put a plain value in quotes.
     pub(crate) fn with_quotes(&self) -> Option<String> {
         let plain = matches!(self.value.get_type(), "int" | "float" | "bool");
         plain.then(|| format!("put it in quotes: \"{}\"", self.value))
@@ -118,7 +118,7 @@ impl<'c, 'v> Arg<'c, 'v> {
 
     /// Reads `text` as a name. It is the value or a part of it.
     pub(crate) fn as_name(&self, text: &str) -> Option<Name> {
-        Name::new(text).map_err(|error| self.refuse::<()>(error.to_string(), name_help(text))).ok()
+        Name::new(text).map_err(|error| self.reject::<()>(error.to_string(), name_help(text))).ok()
     }
 
     /// Reads the name of another service: `db`, or `bank/db` for one of another namespace.
@@ -129,25 +129,25 @@ impl<'c, 'v> Arg<'c, 'v> {
     /// Reads `text` as the name of a service or job. It is the value or a part of it.
     pub(crate) fn as_service_name(&self, text: &str) -> Option<ServiceName> {
         let help = || if text.contains('/') { None } else { name_help(text) };
-        text.parse().map_err(|error: icefield_spec::InvalidName| self.refuse::<()>(error.to_string(), help())).ok()
+        text.parse().map_err(|error: icefield_spec::InvalidName| self.reject::<()>(error.to_string(), help())).ok()
     }
 
-    /// Reads a whole number from `least` to `most`. `T` must be able to hold both.
-    pub(crate) fn whole<T: TryFrom<i64>>(&self, least: i64, most: i64) -> Option<T> {
+    /// Reads an integer from `min` to `max`. `T` must be able to hold both.
+    pub(crate) fn integer<T: TryFrom<i64>>(&self, min: i64, max: i64) -> Option<T> {
         if self.value.get_type() != "int" {
-            return self.mismatch("a whole number", self.without_quotes());
+            return self.mismatch("an integer", self.without_quotes());
         }
         let number = i64::unpack_value(self.value).ok().flatten();
         let bound = match number {
-            Some(number) if number < least => format!("at least {least}"),
-            None if self.value.to_str().starts_with('-') => format!("at least {least}"),
-            Some(number) if number <= most => return T::try_from(number).ok(),
-            _ => format!("at most {most}"),
+            Some(number) if number < min => format!("at least {min}"),
+            None if self.value.to_str().starts_with('-') => format!("at least {min}"),
+            Some(number) if number <= max => return T::try_from(number).ok(),
+            _ => format!("at most {max}"),
         };
-        self.refuse(format!("{} must be {bound}", self.what()), None)
+        self.reject(format!("{} must be {bound}", self.what()), None)
     }
 
-    /// Returns the advice to remove the quotes around a number.
+    /// Returns a hint to remove the quotes around a number.
     fn without_quotes(&self) -> Option<String> {
         let quoted = self.value.unpack_str().filter(|text| text.trim().parse::<i64>().is_ok());
         quoted.map(|text| format!("without the quotes: {}", text.trim()))
@@ -157,11 +157,11 @@ impl<'c, 'v> Arg<'c, 'v> {
         self.value.unpack_bool().or_else(|| self.mismatch("True or False", None))
     }
 
-    /// Returns the advice to call a function, if the value is its name or its argument in quotes.
-    fn as_call(&self, wanted: &str) -> Option<String> {
+    /// Returns a hint to call a function, if the value is its name or its argument in quotes.
+    fn as_call(&self, expected: &str) -> Option<String> {
         let text = self.value.unpack_str()?;
         let functions = || FUNCTIONS.iter().map(|function| function.doc.name);
-        let mut possible = functions().filter(|name| wanted.contains(&format!("{name}()")));
+        let mut possible = functions().filter(|name| expected.contains(&format!("{name}()")));
         match (possible.clone().find(|name| *name == text), possible.next(), possible.next()) {
             (Some(name), _, _) => Some(format!("without the quotes: {name}()")),
             (None, Some(only), None) => Some(format!("write {only}({text:?})")),
@@ -169,7 +169,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         }
     }
 
-    /// Reads one of a few words.
+    /// Reads a string from a fixed set of choices.
     pub(crate) fn choice<T: Copy>(&self, choices: &[(&str, T)]) -> Option<T> {
         let known: Vec<String> = choices.iter().map(|(word, _)| format!("{word:?}")).collect();
         let known = match known.split_last() {
@@ -185,7 +185,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         let upper = text.to_ascii_uppercase();
         let longer = || words().find(|word| upper.ends_with(&word.to_ascii_uppercase()));
         let help = nearest(text, words()).or_else(longer).map(|near| format!("did you mean {near:?}?"));
-        self.refuse(format!("{} must be {known}", self.what()), help)
+        self.reject(format!("{} must be {known}", self.what()), help)
     }
 
     pub(crate) fn cpu(&self) -> Option<Cpu> {
@@ -206,30 +206,30 @@ impl<'c, 'v> Arg<'c, 'v> {
         )
     }
 
-    /// Reads an amount of a resource: a whole number, or bytes as text.
+    /// Reads an amount of a resource: an integer, or bytes as text.
     pub(crate) fn amount(&self) -> Option<Amount> {
-        let wanted = "a whole number, or bytes like \"10GiB\"";
+        let expected = "an integer, or bytes like \"10GiB\"";
         if self.value.get_type() == "int" {
-            return self.whole(0, Amount::MAX as i64).map(Amount::Count);
+            return self.integer(0, Amount::MAX as i64).map(Amount::Count);
         }
         if self.value.unpack_str().is_none() || self.without_quotes().is_some() {
-            return self.mismatch(wanted, self.without_quotes());
+            return self.mismatch(expected, self.without_quotes());
         }
         let parse =
-            |text: &str| text.parse().map_err(|error: InvalidQuantity| error.with_kind("an amount of a resource"));
-        self.quantity(parse, Bytes::from_number, wanted).map(Amount::Bytes)
+            |text: &str| text.parse().map_err(|error: InvalidQuantity| error.with_kind("a resource quantity"));
+        self.quantity(parse, Bytes::from_number, expected).map(Amount::Bytes)
     }
 
     pub(crate) fn millis(&self) -> Option<Millis> {
-        self.quantity(str::parse, Millis::from_number, "a length of time like \"2s\" or \"500ms\"")
+        self.quantity(str::parse, Millis::from_number, "a duration like \"2s\" or \"500ms\"")
     }
 
     pub(crate) fn nanos(&self) -> Option<Nanos> {
         match self.value.unpack_str() {
             Some(text) => {
-                text.parse().map_err(|error: InvalidQuantity| self.refuse::<()>(error.to_string(), None)).ok()
+                text.parse().map_err(|error: InvalidQuantity| self.reject::<()>(error.to_string(), None)).ok()
             }
-            None => self.mismatch("a length of time like \"2ms\" or \"50us\"", None),
+            None => self.mismatch("a duration like \"2ms\" or \"50us\"", None),
         }
     }
 
@@ -237,16 +237,16 @@ impl<'c, 'v> Arg<'c, 'v> {
         &self,
         parse: impl Fn(&str) -> Result<T, InvalidQuantity>,
         from_number: impl Fn(f64) -> Result<T, InvalidQuantity>,
-        wanted: &str,
+        expected: &str,
     ) -> Option<T> {
         let read = if let Some(text) = self.value.unpack_str() {
             parse(text)
         } else if let Some(number) = number(self.value) {
             from_number(number)
         } else {
-            return self.mismatch(wanted, None);
+            return self.mismatch(expected, None);
         };
-        read.map_err(|error| self.refuse::<()>(error.to_string(), format!("{} is {wanted}", self.what()))).ok()
+        read.map_err(|error| self.reject::<()>(error.to_string(), format!("{} is {expected}", self.what()))).ok()
     }
 
     /// True if the value is a list or a tuple.
@@ -281,7 +281,7 @@ impl<'c, 'v> Arg<'c, 'v> {
                     }
                     _ => format!("put it in quotes: \"{key}\""),
                 };
-                return self.within(step, key).mismatch("text", Some(help));
+                return self.within(step, key).mismatch("a string", Some(help));
             };
             let entry = read(text, &self.within(Step::Value(text.to_owned()), value))?;
             Some((text.to_owned(), entry))
@@ -300,14 +300,14 @@ impl<'c, 'v> Arg<'c, 'v> {
         ComponentRef::from_value(self.value).is_some()
     }
 
-    /// Reads a component, which another function of the language made. `wanted` says which functions are allowed.
-    pub(crate) fn component<T>(&self, wanted: &str, pick: impl FnOnce(Component) -> Option<T>) -> Option<T> {
+    /// Reads a component, which another builtin made. `expected` says which functions are allowed.
+    pub(crate) fn component<T>(&self, expected: &str, pick: impl FnOnce(Component) -> Option<T>) -> Option<T> {
         let found = ComponentRef::from_value(self.value).and_then(|component| self.session.component(component.number));
         match found.and_then(|(component, _)| pick(component)) {
             Some(picked) => Some(picked),
             None => {
-                let number = if wanted.ends_with("number") { self.without_quotes() } else { None };
-                self.mismatch(wanted, number.or_else(|| self.as_call(wanted)))
+                let number = if expected.ends_with("number") { self.without_quotes() } else { None };
+                self.mismatch(expected, number.or_else(|| self.as_call(expected)))
             }
         }
     }
@@ -328,7 +328,7 @@ impl<'c, 'v> Arg<'c, 'v> {
             return text.map(Json::String);
         }
         if depth > Self::MAX_DEPTH {
-            return self.refuse(format!("{} nests too deeply", self.what()), None);
+            return self.reject(format!("{} nests too deeply", self.what()), None);
         }
         if value.is_none() {
             return Some(Json::Null);
@@ -343,7 +343,7 @@ impl<'c, 'v> Arg<'c, 'v> {
             && value.get_type() == "float"
         {
             let number = serde_json::Number::from_f64(number).map(Json::Number);
-            return number.or_else(|| self.refuse(format!("{} is not a finite number", self.what()), None));
+            return number.or_else(|| self.reject(format!("{} is not a finite number", self.what()), None));
         }
         if let Some(text) = value.unpack_str() {
             return Some(Json::String(text.to_owned()));
@@ -355,7 +355,7 @@ impl<'c, 'v> Arg<'c, 'v> {
             let entries = self.entries(|_, entry| entry.json_within(depth + 1, special))?;
             return Some(Json::Object(entries.into_iter().collect::<Map<_, _>>()));
         }
-        self.mismatch("text, a number, True, False, None, a list or a dictionary", None)
+        self.mismatch("a string, a number, True, False, None, a list or a dictionary", None)
     }
 }
 
@@ -383,10 +383,10 @@ fn describe(value: Value<'_>) -> String {
     }
     match value.get_type() {
         "NoneType" => "None".into(),
-        "string" => "text".into(),
-        "int" => "a whole number".into(),
-        "float" if number(value).is_some_and(|number| !number.is_finite()) => format!("{value}, which is no number"),
-        "float" => "a number with a fraction".into(),
+        "string" => "a string".into(),
+        "int" => "an integer".into(),
+        "float" if number(value).is_some_and(|number| !number.is_finite()) => format!("{value}, which is not a number"),
+        "float" => "a float".into(),
         "bool" => value.to_str(),
         "dict" => "a dictionary".into(),
         other => format!("a {other}"),
@@ -401,5 +401,5 @@ fn name_help(text: &str) -> Option<String> {
         .map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' })
         .collect();
     let name = mapped.trim_matches('-');
-    Name::new(name).ok().map(|name| format!("{:?} would do", name.as_str()))
+    Name::new(name).ok().map(|name| format!("try {:?}", name.as_str()))
 }

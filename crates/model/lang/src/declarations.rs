@@ -10,7 +10,7 @@ use crate::functions::objective::UnresolvedObjective;
 use crate::infrastructure::DeclaredInfrastructure;
 use crate::report::Report;
 
-/// The declarations so far, and the place of each.
+/// The declarations so far, and the location of each.
 pub(crate) struct Declarations {
     /// The declared spec. It has a placeholder for the cluster's name until that is known.
     pub(crate) spec: Spec,
@@ -49,7 +49,7 @@ pub(crate) enum Kind {
     LogSinks,
 }
 
-/// The place of a declaration, and its invalid fields.
+/// The location of a declaration, and its invalid fields.
 pub(crate) struct Origin {
     pub(crate) site: Rc<CallSite>,
     pub(crate) broken: Vec<&'static str>,
@@ -69,7 +69,7 @@ impl Origin {
 
 impl Default for Declarations {
     fn default() -> Self {
-        let stand_in = Name::new("cluster").expect("a constant that is a name");
+        let stand_in = Name::new("cluster").expect("the constant is a valid name");
         Self {
             spec: Spec::empty(stand_in),
             cluster: None,
@@ -163,14 +163,14 @@ impl Declarations {
 
     /// Counts a declaration. If there are too many, reports it and returns false.
     pub(crate) fn count(&mut self, call: &Call<'_, '_>) -> bool {
-        let most = call.session.limits.declarations;
+        let max = call.session.limits.declarations;
         self.count += 1;
-        if self.count > most {
-            let message = format!("more than {most} things are declared");
+        if self.count > max {
+            let message = format!("more than {max} objects are declared");
             let report = Report::new(Location::callee(&call.site), message);
-            call.session.report(report.help("declare machines that are alike as one pool".to_owned()));
+            call.session.report(report.help("declare identical machines as one pool".to_owned()));
         }
-        self.count <= most
+        self.count <= max
     }
 
     /// Adds the declaration that `call` makes under `name`. Reports a name that is already taken.
@@ -184,10 +184,10 @@ impl Declarations {
         let full = declared.full_name(&name);
         if let Some(first) = self.origins.get(&(kind, full.clone())) {
             let step = Step::Parameter { name: "name", position: 0 };
-            let message = format!("there is a {} {:?} already", kind.word(), full.as_str());
+            let message = format!("duplicate {} {:?}", kind.word(), full.as_str());
             let mut report = Report::new(call.location(step.clone()), message).label("declared a second time");
-            report.related = Some(("the first is here".into(), Location::at(&first.site, step)));
-            call.session.report(report.help("give one of them another name".to_owned()));
+            report.related = Some(("first declared here".into(), Location::at(&first.site, step)));
+            call.session.report(report.help("rename one of them".to_owned()));
             return;
         }
         self.origins.insert((kind, full.clone()), Origin::take(call));
@@ -220,8 +220,8 @@ impl Declarations {
     /// Sets the cluster's name and lease. Reports a second call.
     pub(crate) fn name_cluster(&mut self, call: &Call<'_, '_>, name: Option<Name>, lease: Option<Millis>) {
         if let Some(first) = &self.cluster {
-            let mut report = Report::new(Location::callee(&call.site), "the cluster has a name already");
-            report.related = Some(("it was named here".into(), Location::callee(first)));
+            let mut report = Report::new(Location::callee(&call.site), "cluster() was already called");
+            report.related = Some(("the first call is here".into(), Location::callee(first)));
             call.session.report(report.help("keep one of the two calls".to_owned()));
             return;
         }
@@ -235,9 +235,9 @@ impl Declarations {
     /// Sets the placement policy. Reports a second call.
     pub(crate) fn set_policy(&mut self, call: &mut Call<'_, '_>, policy: Policy) {
         if let Some(first) = &self.policy {
-            let mut report = Report::new(Location::callee(&call.site), "placement() was called already");
+            let mut report = Report::new(Location::callee(&call.site), "placement() was already called");
             report.related = Some(("the first call is here".into(), Location::callee(&first.site)));
-            call.session.report(report.help("put all of it into one call".to_owned()));
+            call.session.report(report.help("merge the calls".to_owned()));
             return;
         }
         self.policy = Some(Origin::take(call));

@@ -1,6 +1,6 @@
 use serde::{Deserialize, Serialize};
 
-/// A message to the author of a file: an error, its place, and advice.
+/// An error or warning with its source location and a hint.
 ///
 /// It contains the line that it refers to, so it can be shown without the file, which may have changed since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -9,13 +9,13 @@ pub struct Diagnostic {
     pub level: Level,
     /// The error, described in one line.
     pub message: String,
-    /// The place of the error, or `None` if it belongs to no place in a file.
+    /// The location of the error, or `None` if it belongs to no location in a file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub place: Option<Place>,
+    pub place: Option<SourceSpan>,
     /// A short label for the underlined text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// Advice on how to fix the error.
+    /// A hint for fixing the error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub help: Option<String>,
     /// Related information, such as the calls that led to the error, or the first of two declarations.
@@ -38,14 +38,14 @@ pub enum Level {
 pub struct Note {
     /// The text of the note.
     pub message: String,
-    /// The place that the note refers to, if any.
+    /// The location that the note refers to, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub place: Option<Place>,
+    pub place: Option<SourceSpan>,
 }
 
 /// A range of text in a file. Lines and columns start at 1, and columns count characters.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Place {
+pub struct SourceSpan {
     /// The file's path, relative to the root file's directory.
     pub file: String,
     /// The line of the first character.
@@ -73,7 +73,7 @@ pub struct Excerpt {
 }
 
 impl Diagnostic {
-    /// Creates an error without a place.
+    /// Creates an error without a location.
     pub fn error(message: impl Into<String>) -> Self {
         Self { level: Level::Error, message: message.into(), place: None, label: None, help: None, notes: Vec::new() }
     }
@@ -85,7 +85,7 @@ impl Diagnostic {
         self
     }
 
-    /// Limits the length of all texts, and moves further lines of the message into notes.
+    /// Limits the length of all strings, and moves further lines of the message into notes.
     pub(crate) fn tidy(&mut self) {
         let mut lines = self.message.lines().map(|line| clip(line, Self::MAX_TEXT)).filter(|line| !line.is_empty());
         let first = lines.next().unwrap_or_default();
@@ -106,11 +106,11 @@ impl Diagnostic {
     }
 }
 
-impl Place {
+impl SourceSpan {
     /// The longest line that is shown, in bytes. Longer lines are usually minified or generated.
     const MAX_LINE: usize = 2_000;
 
-    /// Creates the place for the bytes from `start` to `end` of a file's `text`.
+    /// Creates the location for the bytes from `start` to `end` of a file's `text`.
     pub(crate) fn new(file: &str, text: &str, start: usize, end: usize) -> Self {
         let start = floor_boundary(text, start);
         let end = floor_boundary(text, end).max(start);
@@ -134,8 +134,8 @@ impl Place {
     }
 }
 
-fn clip(text: &str, most: usize) -> String {
-    match text.char_indices().nth(most) {
+fn clip(text: &str, max: usize) -> String {
+    match text.char_indices().nth(max) {
         Some((at, _)) => format!("{}…", &text[..at]),
         None => text.to_owned(),
     }
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn counts_characters_and_shows_the_first_line() {
         let text = "a = 1\nπ = f(\n  2)\n";
-        let place = Place::new("x.star", text, 11, 17);
+        let place = SourceSpan::new("x.star", text, 11, 17);
         assert_eq!((place.line, place.column, place.end_line, place.end_column), (2, 5, 3, 4));
         let excerpt = place.excerpt.unwrap();
         assert_eq!(excerpt.text, "π = f(");
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn never_panics_on_odd_positions() {
         for (start, end) in [(0, 0), (1, 2), (3, 1), (90, 99)] {
-            Place::new("x.star", "ππ\r\n", start, end);
+            SourceSpan::new("x.star", "ππ\r\n", start, end);
         }
     }
 }

@@ -11,8 +11,8 @@ use crate::functions::objective::attach_objectives;
 use crate::infrastructure::check_infrastructure;
 use crate::module::Modules;
 use crate::session::Session;
-use crate::team::left_out;
-use crate::watch::busy_place;
+use crate::team::ignored_note;
+use crate::watch::current_location;
 use crate::{Diagnostic, Level, Limits, Loader, TeamContext};
 
 /// The result of an evaluation.
@@ -45,8 +45,8 @@ impl Evaluation {
 
 /// Evaluates the file `root` and the files it loads. `vars` has the values for `var()`.
 ///
-/// The result depends only on the files' texts, `vars` and `limits`. A malicious file can exceed `limits` for a moment,
-/// or overflow the stack. Use [`crate::evaluate_isolated`] for untrusted files.
+/// The result depends only on the files' strings, `vars` and `limits`. A malicious file can exceed `limits` for a moment, or overflow the
+/// stack. Use [`crate::evaluate_isolated`] for untrusted files.
 pub fn evaluate(root: &str, loader: &dyn Loader, vars: &BTreeMap<String, String>, limits: &Limits) -> Evaluation {
     evaluate_for(None, root, loader, vars, limits)
 }
@@ -75,10 +75,10 @@ pub(crate) fn evaluate_for(
     }
     if session.exhausted.get()
         && let Some(limit) = diagnostics.iter_mut().find(|diagnostic| diagnostic.place.is_none())
-        && let Some(place) = busy_place(root, loader, vars, limits)
+        && let Some(place) = current_location(root, loader, vars, limits)
     {
         limit.place = Some(place);
-        limit.label = Some("it was still busy here".to_owned());
+        limit.label = Some("evaluation stopped here".to_owned());
     }
     diagnostics.iter_mut().for_each(Diagnostic::tidy);
     let files = session.files.take();
@@ -92,7 +92,7 @@ pub(crate) fn evaluate_for(
     }
     let Declarations { mut spec, infrastructure, .. } = session.declarations.take();
     if let Some(team) = team {
-        session.notes.borrow_mut().extend(left_out(&spec, &infrastructure.all));
+        session.notes.borrow_mut().extend(ignored_note(&spec, &infrastructure.all));
         spec = team.own(spec);
     }
     let good = whole && !diagnostics.iter().any(Diagnostic::is_error);
@@ -109,14 +109,14 @@ fn validate(session: &Session<'_>, root: &str) {
     let of_templates = icefield_template::check_templates(&mut session.declarations.borrow_mut().spec);
     let declarations = session.declarations.borrow();
     if declarations.cluster.is_none() && session.team.is_none() && !declarations.incomplete {
-        let message = format!("{root} does not name the cluster");
+        let message = format!("{root} does not call cluster()");
         session.diagnose(Diagnostic::error(message).with_help("start the file with a line like: cluster(\"shop\")"));
     }
     let mut problems = match session.team {
         Some(team) => {
-            // Of the others, a team knows only names and ports.
+            // A team only sees the names and ports of other stacks' services.
             let whole = team.whole(&declarations.spec);
-            whole.validate_only(|name| whole.declared_by.get(name) == Some(&team.declaration))
+            whole.validate_only(|name| whole.declared_by.get(name) == Some(&team.stack))
         }
         None => declarations.spec.validate(),
     };
@@ -147,9 +147,9 @@ fn unread_vars(session: &Session<'_>) -> Vec<Diagnostic> {
         let help = match nearest(name, read.iter().map(String::as_str)) {
             Some(near) => format!("did you mean -D {near}={value}?"),
             None if read.is_empty() => format!("read it in a file: var({name:?})"),
-            None => format!("they read {}", read.iter().map(String::as_str).collect::<Vec<_>>().join(", ")),
+            None => format!("known variables: {}", read.iter().map(String::as_str).collect::<Vec<_>>().join(", ")),
         };
-        let diagnostic = Diagnostic::error(format!("-D {name}={value} is read by no file")).with_help(help);
+        let diagnostic = Diagnostic::error(format!("-D {name}={value} is not used by any file")).with_help(help);
         Diagnostic { level: Level::Warning, ..diagnostic }
     });
     diagnostics.collect()

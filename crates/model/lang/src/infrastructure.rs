@@ -1,4 +1,4 @@
-//! The declarations beside the spec, and the way from their errors to the text.
+//! Infrastructure declared outside the spec, and the mapping of its errors to source locations.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -36,19 +36,19 @@ impl DeclaredInfrastructure {
         self.is_network_broken |= part.is_none() || !call.broken.is_empty();
         let place = Location::callee(&call.site);
         if part.is_some_and(|part| self.network_origins.insert(part, place.clone()).is_some()) {
-            let report = Report::new(place, "tsn() was called already");
-            call.session.report(report.help("put all of it into one call".to_owned()));
+            let report = Report::new(place, "tsn() was already called");
+            call.session.report(report.help("merge the calls".to_owned()));
         }
     }
 
     /// Returns the report of an error, unless it may follow from one that was reported.
-    fn report(&self, mistake: InfraError) -> Option<Report> {
-        let (origin, doc) = self.origins.get(&mistake.subject).filter(|(origin, _)| origin.broken.is_empty())?;
+    fn report(&self, error: InfraError) -> Option<Report> {
+        let (origin, doc) = self.origins.get(&error.subject).filter(|(origin, _)| origin.broken.is_empty())?;
         let parameter = |name: &str| {
             let position = doc.parameters.iter().position(|parameter| parameter.name == name)?;
             Some(Step::Parameter { name: doc.parameters[position].name, position })
         };
-        let steps: Vec<Step> = match (&mistake.subject, mistake.key) {
+        let steps: Vec<Step> = match (&error.subject, error.key) {
             (Subject::Pool(_), key) => {
                 key.and_then(|key| parameter(&key)).or(parameter("machine")).into_iter().collect()
             }
@@ -56,7 +56,7 @@ impl DeclaredInfrastructure {
             (_, Some(key)) => parameter("settings").into_iter().chain([Step::Value(key)]).collect(),
             (_, None) => parameter(doc.parameters[0].name).into_iter().collect(),
         };
-        Some(Report::new(Location { site: Rc::clone(&origin.site), steps }, mistake.message).help(mistake.help))
+        Some(Report::new(Location { site: Rc::clone(&origin.site), steps }, error.message).help(error.help))
     }
 }
 
@@ -67,8 +67,8 @@ pub(crate) fn check_infrastructure(session: &Session<'_>) {
         return;
     }
     let declared = &declarations.infrastructure;
-    for mistake in declared.all.check(&declarations.spec) {
-        declared.report(mistake).into_iter().for_each(|report| session.report(report));
+    for error in declared.all.check(&declarations.spec) {
+        declared.report(error).into_iter().for_each(|report| session.report(report));
     }
     if !declared.is_network_broken
         && !declarations.any_broken(Kind::Nodes, "name")
@@ -82,7 +82,7 @@ pub(crate) fn check_infrastructure(session: &Session<'_>) {
         && let Some(reference) = find_reference(&declarations.spec.canonical_json())
     {
         let error =
-            Diagnostic::error(format!("only Terraform knows {reference}, so services and bases cannot have it"));
-        session.diagnose(error.with_help("hand it over as a secret: env = {\"URL\": terraform_output(\"url\", …)}"));
+            Diagnostic::error(format!("{reference} is only known after Terraform runs, so services and bases cannot use it"));
+        session.diagnose(error.with_help("pass it as a secret: env = {\"URL\": terraform_output(\"url\", …)}"));
     }
 }

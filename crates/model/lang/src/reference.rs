@@ -9,7 +9,7 @@ use starlark::any::ProvidesStaticType;
 use starlark::starlark_simple_value;
 use starlark::values::{Heap, StarlarkPagable, StarlarkValue, Value, starlark_value};
 
-/// A [`Reference`] in its written form. It has any attribute and any index, and becomes a part of a text that it is added to.
+/// A Terraform [`Reference`] as a Starlark value. It supports any attribute or index, and string concatenation.
 #[derive(Debug, ProvidesStaticType, StarlarkPagable, Allocative)]
 pub(crate) struct ReferenceValue {
     pub(crate) text: String,
@@ -21,7 +21,7 @@ impl ReferenceValue {
         heap.alloc(Self { text: reference.to_string() })
     }
 
-    /// Returns the text of a text or of a reference.
+    /// Returns the content of a string or a reference.
     pub(crate) fn text_of(value: Value<'_>) -> Option<&str> {
         value.unpack_str().or_else(|| Self::from_value(value).map(|reference| reference.text.as_str()))
     }
@@ -52,13 +52,13 @@ impl<'v> StarlarkValue<'v> for ReferenceValue {
 
     fn at(&self, index: Value<'v>, heap: Heap<'v>) -> starlark::Result<Value<'v>> {
         let index = index.to_repr();
-        let invalid = || std::io::Error::other(format!("{index} is not an index that {self} can have"));
+        let invalid = || std::io::Error::other(format!("invalid index {index} for {self}"));
         self.then(&format!("[{index}]"), heap).ok_or_else(|| starlark::Error::new_other(invalid()))
     }
 
     fn iterate_collect(&self, _heap: Heap<'v>) -> starlark::Result<Vec<Value<'v>>> {
         let advice =
-            "only Terraform will know this list; a resource that refers to each_machine() exists once for each machine";
+            "cannot iterate over a Terraform reference; use each_machine() to create one resource per machine";
         Err(starlark::Error::new_other(std::io::Error::other(advice)))
     }
 

@@ -8,15 +8,15 @@ use crate::clue::Clue;
 use crate::diagnostic::{Level, Note};
 use crate::session::Session;
 use crate::source::range;
-use crate::{Diagnostic, Place};
+use crate::{Diagnostic, SourceSpan};
 
-/// A diagnostic whose place has not been looked up yet.
+/// A diagnostic whose location has not been looked up yet.
 pub(crate) struct Report {
     pub(crate) location: Location,
     pub(crate) message: String,
     pub(crate) label: Option<String>,
     pub(crate) help: Option<String>,
-    /// A related message and its place.
+    /// A related message and its location.
     pub(crate) related: Option<(String, Location)>,
     /// The clue to the text to underline, and the calls that made the values in the location. The text is searched for in
     /// the location first, and then in these calls.
@@ -38,7 +38,7 @@ impl Report {
         self
     }
 
-    /// Looks up the place and makes a diagnostic.
+    /// Looks up the location and makes a diagnostic.
     fn into_diagnostic(self, session: &Session<'_>) -> Diagnostic {
         let mut notes: Vec<Note> = Vec::new();
         if let Some((message, location)) = &self.related {
@@ -54,7 +54,7 @@ impl Report {
         Diagnostic { level: Level::Error, message: self.message, place, label, help, notes }
     }
 
-    fn clue_place(&self, session: &Session<'_>) -> Option<Place> {
+    fn clue_place(&self, session: &Session<'_>) -> Option<SourceSpan> {
         let (clue, component_sites) = self.clue.as_ref()?;
         let site = &self.location.site;
         let source = session.source(site.call.filename())?;
@@ -81,29 +81,29 @@ pub(crate) fn called_from(session: &Session<'_>, caller: &FileSpan) -> Note {
     Note { message: "called from here".into(), place }
 }
 
-fn place(session: &Session<'_>, location: &Location) -> Option<Place> {
+fn place(session: &Session<'_>, location: &Location) -> Option<SourceSpan> {
     let call = &location.site.call;
     let source = session.source(call.filename())?;
     Some(source.place(source.locate(call.span, &location.steps)))
 }
 
-/// The reports of an evaluation. An error in a loop occurs many times, so duplicates are dropped, and only a few
-/// reports are kept for each place.
+/// The reports of an evaluation. An error in a loop occurs many times, so duplicates are dropped, and only a few reports are kept for each
+/// location.
 #[derive(Default)]
 pub(crate) struct Reports {
     /// The reports, in the order in which they were made.
     list: Vec<Report>,
-    /// The reports by their place.
-    by_place: HashMap<PlaceKey, PlaceReports>,
+    /// The reports by their location.
+    by_location: HashMap<LocationKey, LocationReports>,
     dropped: usize,
 }
 
 /// A location without the callers of its call.
-type PlaceKey = (FileSpan, Vec<Step>);
+type LocationKey = (FileSpan, Vec<Step>);
 
-/// The reports for one place.
+/// The reports for one location.
 #[derive(Default)]
-struct PlaceReports {
+struct LocationReports {
     /// The positions of the reports in [`Reports::list`].
     listed: Vec<usize>,
     /// The number of further reports that were dropped.
@@ -111,16 +111,16 @@ struct PlaceReports {
 }
 
 impl Reports {
-    const MAX_PER_PLACE: usize = 3;
+    const MAX_PER_LOCATION: usize = 3;
     const MAX: usize = 100;
 
     pub(crate) fn push(&mut self, report: Report) {
         let key = (report.location.site.call.clone(), report.location.steps.clone());
-        let here = self.by_place.entry(key).or_default();
+        let here = self.by_location.entry(key).or_default();
         if here.listed.iter().any(|&at| self.list[at].message == report.message) {
             return;
         }
-        if here.listed.len() >= Self::MAX_PER_PLACE {
+        if here.listed.len() >= Self::MAX_PER_LOCATION {
             here.dropped += 1;
         } else if self.list.len() >= Self::MAX {
             self.dropped += 1;
@@ -132,9 +132,9 @@ impl Reports {
 
     /// Returns the diagnostics, and the number of further ones that were dropped.
     pub(crate) fn finish(self, session: &Session<'_>) -> (Vec<Diagnostic>, usize) {
-        // The last report for a place mentions those that were dropped there.
+        // The last report for a location mentions those that were dropped there.
         let mut more: HashMap<usize, usize> = HashMap::new();
-        for here in self.by_place.values() {
+        for here in self.by_location.values() {
             if let Some(last) = here.listed.last()
                 && here.dropped > 0
             {

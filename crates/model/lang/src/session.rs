@@ -17,13 +17,13 @@ pub(crate) struct Session<'a> {
     pub(crate) loader: &'a dyn Loader,
     pub(crate) vars: &'a BTreeMap<String, String>,
     pub(crate) limits: &'a Limits,
-    /// The surroundings of a team's file; `None` for the file of a whole cluster.
+    /// The team context; `None` when evaluating a whole cluster's file.
     pub(crate) team: Option<&'a TeamContext>,
     pub(crate) sources: RefCell<BTreeMap<String, Rc<Source>>>,
     /// Every file that was requested, readable or not, in order.
     pub(crate) files: RefCell<Vec<String>>,
     pub(crate) reports: RefCell<Reports>,
-    /// Diagnostics whose place is already known.
+    /// Diagnostics whose location is already known.
     pub(crate) diagnostics: RefCell<Vec<Diagnostic>>,
     pub(crate) declarations: RefCell<Declarations>,
     pub(crate) notes: RefCell<Vec<String>>,

@@ -1,34 +1,34 @@
 use icefield_infra::Infrastructure;
-use icefield_spec::{DeclarationName, Name, Spec};
+use icefield_spec::{StackName, Name, Spec};
 use serde::{Deserialize, Serialize};
 
-/// The surroundings of a team's file, which declares only a part of a cluster.
+/// The context for evaluating a team's stack, which covers only part of a cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TeamContext {
-    /// The declaration that the file is.
-    pub declaration: DeclarationName,
+    /// The stack that the file defines.
+    pub stack: StackName,
     /// The namespace of everything in the file.
     pub namespace: Name,
     /// The applied spec. The file's references and rules are checked against it.
-    pub in_force: Spec,
+    pub applied: Spec,
 }
 
 impl TeamContext {
-    /// Returns the applied spec with the services, jobs and log sinks of `file` in the place of the declaration.
+    /// Returns the applied spec with the services, jobs and log sinks of `file` in the place of the stack.
     pub(crate) fn whole(&self, file: &Spec) -> Spec {
-        self.in_force.clone().with_part(Some(&self.declaration), file.clone().into_workloads())
+        self.applied.clone().with_part(Some(&self.stack), file.clone().into_workloads())
     }
 
     /// Returns the services, jobs and log sinks of `file` with the fleet's machines, which they must be built for.
     pub(crate) fn own(&self, file: Spec) -> Spec {
-        let Spec { cluster, nodes, pools, .. } = &self.in_force;
+        let Spec { cluster, nodes, pools, .. } = &self.applied;
         Spec { cluster: cluster.clone(), nodes: nodes.clone(), pools: pools.clone(), ..file.into_workloads() }
     }
 }
 
-/// Returns a note about the declarations in a team's file that only the fleet's may have. They are no error: with them, the
-/// same file runs under `icefield dev`.
-pub(crate) fn left_out(file: &Spec, infrastructure: &Infrastructure) -> Option<String> {
+/// Returns a note about fleet-only declarations in a team's file. They are ignored rather than rejected, so that the same file works with
+/// `icefield dev`.
+pub(crate) fn ignored_note(file: &Spec, infrastructure: &Infrastructure) -> Option<String> {
     let kinds = [
         ("node()", !file.nodes.is_empty()),
         ("pool()", !file.pools.is_empty() || !infrastructure.kubernetes.is_empty()),
@@ -42,5 +42,5 @@ pub(crate) fn left_out(file: &Spec, infrastructure: &Infrastructure) -> Option<S
         ("terraform()", infrastructure.uses_terraform()),
     ];
     let kinds: Vec<&str> = kinds.into_iter().filter_map(|(kind, is_there)| is_there.then_some(kind)).collect();
-    (!kinds.is_empty()).then(|| format!("left out, because the fleet declares them: {}", kinds.join(", ")))
+    (!kinds.is_empty()).then(|| format!("ignored because only the fleet's stack declares them: {}", kinds.join(", ")))
 }

@@ -12,7 +12,7 @@ use starlark::eval::{BeforeStmtFuncDyn, Evaluator};
 use crate::module::Modules;
 use crate::session::Session;
 use crate::source::range;
-use crate::{Limits, Loader, Place};
+use crate::{Limits, Loader, SourceSpan};
 
 /// The statement that is currently running.
 #[derive(Default)]
@@ -39,13 +39,13 @@ impl<'e> BeforeStmtFuncDyn<'e> for Watcher {
     }
 }
 
-/// Returns the place that the evaluation of `root` reaches when it has used up a fraction of `limits`.
-pub(crate) fn busy_place(
+/// Returns the location that the evaluation of `root` reaches when it has used up a fraction of `limits`.
+pub(crate) fn current_location(
     root: &str,
     loader: &dyn Loader,
     vars: &BTreeMap<String, String>,
     limits: &Limits,
-) -> Option<Place> {
+) -> Option<SourceSpan> {
     let fraction = Limits { steps: limits.steps / 20, memory: limits.memory / 8, ..*limits };
     let watch = Rc::new(Watch::default());
     let mut session = Session::new(loader, vars, &fraction);

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use icefield_placement::{Assignment, Placement, ReplicaId};
 use icefield_spec::{FleetNode, LogSink, Name, ResolvedSpec, Revision, Run, ServiceName, Spec, TimeSync, Unit};
 
-use crate::{Endpoint, NodePlan, PLAN_SCHEMA, PlannedGateway, PlannedMesh, PlannedReplica, PlannedUnit};
+use crate::{Endpoint, NodeConfig, NODE_CONFIG_SCHEMA, PlannedGateway, PlannedMesh, PlannedReplica, PlannedUnit};
 
-/// The inputs of node plans, besides the placement.
+/// The inputs of node configs, besides the placement.
 #[derive(Debug, Clone)]
 pub struct Fleet<'a> {
     /// The applied spec.
@@ -25,7 +25,7 @@ impl Fleet<'_> {
     }
 }
 
-/// Returns the unit of each service and job of `spec`, by revision. This is [`Fleet::units`] when no rollout is under way.
+/// Returns the unit of each service and job of `spec`, by revision. This is [`Fleet::units`] when no rollout is in progress.
 ///
 /// Services with equal units share a revision and so an entry, which names the first of them in alphabetical order.
 pub fn units_of(spec: &ResolvedSpec) -> BTreeMap<Revision, PlannedUnit> {
@@ -39,16 +39,16 @@ pub fn units_of(spec: &ResolvedSpec) -> BTreeMap<Revision, PlannedUnit> {
     spec.services.iter().rev().map(unit).chain(spec.jobs.iter().rev().map(attempt)).collect()
 }
 
-/// Makes the plan of one node from the replicas on it.
+/// Compiles the config of one node from the replicas on it.
 ///
-/// Leaves out a replica whose revision is not in [`Fleet::units`], since nothing could start it.
-pub fn node_plan<'a>(
+/// Skips a replica whose revision is not in [`Fleet::units`], since nothing could start it.
+pub fn node_config<'a>(
     fleet: &Fleet<'_>,
     node: &FleetNode<'_>,
     replicas: impl IntoIterator<Item = (ReplicaId, &'a Assignment)>,
-) -> NodePlan {
-    let mut plan = NodePlan {
-        schema: PLAN_SCHEMA,
+) -> NodeConfig {
+    let mut config = NodeConfig {
+        schema: NODE_CONFIG_SCHEMA,
         cluster: fleet.spec.cluster.clone(),
         node: node.name.clone(),
         address: fleet.address(node),
@@ -70,9 +70,9 @@ pub fn node_plan<'a>(
     };
     for (replica, assignment) in replicas {
         let Some(unit) = fleet.units.get(&assignment.revision) else { continue };
-        let entry = plan.units.entry(assignment.revision);
+        let entry = config.units.entry(assignment.revision);
         // Services with equal units share a revision. The entry's service name is chosen from this node's replicas
-        // alone: otherwise a change of a service elsewhere would change this plan's hash.
+        // alone: otherwise a change of a service elsewhere would change this config's hash.
         let planned =
             entry.or_insert_with(|| PlannedUnit { service: replica.service.clone(), unit: Arc::clone(&unit.unit) });
         if replica.service < planned.service {
@@ -91,23 +91,23 @@ pub fn node_plan<'a>(
             && let Some(gateway) = fleet.spec.services.get(&replica.service).and_then(|own| own.gateway.clone())
         {
             // The spec does not have the versions of these secrets: the caller fills them in.
-            plan.gateways.insert(replica.service.clone(), PlannedGateway { gateway, secrets: BTreeMap::new() });
+            config.gateways.insert(replica.service.clone(), PlannedGateway { gateway, secrets: BTreeMap::new() });
         }
-        plan.replicas.insert(replica, wiring);
+        config.replicas.insert(replica, wiring);
     }
-    plan.teams = plan.replicas.keys().filter_map(|replica| environment_of(fleet.spec, &replica.service)).collect();
+    config.teams = config.replicas.keys().filter_map(|replica| environment_of(fleet.spec, &replica.service)).collect();
     // Only these nodes get the secrets of a log sink.
-    let is_used = |sink: &LogSink| plan.replicas.keys().any(|replica| sink.covers(&replica.service));
+    let is_used = |sink: &LogSink| config.replicas.keys().any(|replica| sink.covers(&replica.service));
     let used = fleet.spec.log_sinks.iter().filter(|(_, sink)| is_used(sink));
-    plan.log_sinks = used.map(|(name, sink)| (name.clone(), sink.clone())).collect();
-    plan.mesh = PlannedMesh::of(fleet.spec, &plan).map(Arc::new);
-    if !plan.gateways.is_empty() || plan.mesh.is_some() {
-        plan.zone = node.machine.labels.get(Endpoint::ZONE).cloned();
+    config.log_sinks = used.map(|(name, sink)| (name.clone(), sink.clone())).collect();
+    config.mesh = PlannedMesh::of(fleet.spec, &config).map(Arc::new);
+    if !config.gateways.is_empty() || config.mesh.is_some() {
+        config.zone = node.machine.labels.get(Endpoint::ZONE).cloned();
     }
     if let Some(TimeSync::Gps(gps)) = fleet.spec.time_of(node) {
-        plan.receiver = Some(gps.receiver.clone());
+        config.receiver = Some(gps.receiver.clone());
     }
-    plan
+    config
 }
 
 /// Returns the namespace of `service` and its team, if those differ.
@@ -116,15 +116,15 @@ fn environment_of(spec: &Spec, service: &ServiceName) -> Option<(Name, Name)> {
     Some((namespace.clone(), quota.team.clone().filter(|team| team != namespace)?))
 }
 
-/// Makes the plans of all declared nodes, in the fleet's order.
-pub fn compile(fleet: &Fleet<'_>, placement: &Placement) -> Vec<NodePlan> {
+/// Compiles the configs of all declared nodes, in the fleet's order.
+pub fn compile(fleet: &Fleet<'_>, placement: &Placement) -> Vec<NodeConfig> {
     let mut by_node: BTreeMap<&Name, Vec<(ReplicaId, &Assignment)>> = BTreeMap::new();
     for (replica, assignment) in placement.iter() {
         by_node.entry(&assignment.node).or_default().push((replica, assignment));
     }
-    let plan = |node: FleetNode<'_>| {
+    let config = |node: FleetNode<'_>| {
         let replicas = by_node.remove(&node.name).unwrap_or_default();
-        node_plan(fleet, &node, replicas)
+        node_config(fleet, &node, replicas)
     };
-    fleet.spec.fleet().map(plan).collect()
+    fleet.spec.fleet().map(config).collect()
 }

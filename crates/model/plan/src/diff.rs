@@ -2,11 +2,11 @@ use icefield_placement::ReplicaId;
 use icefield_spec::{Name, StorePath};
 use serde::{Deserialize, Serialize};
 
-use crate::{NodePlan, PlannedSystem};
+use crate::{NodeConfig, PlannedSystem};
 
-/// The difference between two plans of the same node.
+/// The difference between two configs of the same node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct PlanDiff {
+pub struct ConfigDiff {
     /// The base before and after, if it changed.
     pub base: Option<(Option<Name>, Option<Name>)>,
     /// The address before and after, if it changed.
@@ -15,7 +15,7 @@ pub struct PlanDiff {
     pub system: Option<(String, String)>,
     /// The NixOS system before and after, if it changed.
     pub nixos: Option<(Option<StorePath>, Option<StorePath>)>,
-    /// The settings for activating the NixOS system before and after, if both plans name a system and any setting other than
+    /// The settings for activating the NixOS system before and after, if both configs name a system and any setting other than
     /// the path changed.
     pub activation: Option<(PlannedSystem, PlannedSystem)>,
     /// The replicas that changed, ordered by service and index.
@@ -32,25 +32,25 @@ pub enum ReplicaChange {
     Removed,
     /// The replica has another revision.
     Revised,
-    /// The replica has the same revision and other ports.
+    /// Only the replica's ports changed.
     Rewired,
-    /// The replica has the same revision and ports, and other volumes.
+    /// The replica's volumes changed, but not its revision or ports.
     Remounted,
-    /// The replica has another process, because a user requested a restart between the two plans.
+    /// A user requested a restart between the two configs.
     Restarted,
 }
 
-impl PlanDiff {
+impl ConfigDiff {
     /// True if no difference was found.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// Returns the difference from `old` to `new`, two plans of the same node. `old` may be the newer one.
+/// Returns the difference from `old` to `new`, two configs of the same node. `old` may be the newer one.
 ///
 /// Units are compared by revision only, since a revision is the hash of its unit.
-pub fn diff(old: &NodePlan, new: &NodePlan) -> PlanDiff {
+pub fn diff(old: &NodeConfig, new: &NodeConfig) -> ConfigDiff {
     let mut replicas = Vec::new();
     for (id, replica) in &new.replicas {
         let change = match old.replicas.get(id) {
@@ -66,8 +66,8 @@ pub fn diff(old: &NodePlan, new: &NodePlan) -> PlanDiff {
     let removed = old.replicas.keys().filter(|id| !new.replicas.contains_key(*id));
     replicas.extend(removed.map(|id| (id.clone(), ReplicaChange::Removed)));
     replicas.sort_by(|a, b| a.0.cmp(&b.0));
-    let system = |plan: &NodePlan| plan.nixos.as_ref().map(|planned| planned.path.clone());
-    PlanDiff {
+    let system = |config: &NodeConfig| config.nixos.as_ref().map(|planned| planned.path.clone());
+    ConfigDiff {
         base: (old.base != new.base).then(|| (old.base.clone(), new.base.clone())),
         address: (old.address != new.address).then(|| (old.address.clone(), new.address.clone())),
         system: (old.system != new.system).then(|| (old.system.clone(), new.system.clone())),
@@ -77,7 +77,7 @@ pub fn diff(old: &NodePlan, new: &NodePlan) -> PlanDiff {
     }
 }
 
-fn activation(old: &NodePlan, new: &NodePlan) -> Option<(PlannedSystem, PlannedSystem)> {
+fn activation(old: &NodeConfig, new: &NodeConfig) -> Option<(PlannedSystem, PlannedSystem)> {
     let before = old.nixos.as_ref()?;
     let after = new.nixos.as_ref()?;
     let same_path = PlannedSystem { path: after.path.clone(), ..before.clone() };

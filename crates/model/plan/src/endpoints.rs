@@ -5,7 +5,7 @@ use icefield_spec::{Name, Protocols, ReplicaIndex, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::NodePlan;
+use crate::NodeConfig;
 
 /// The address and ports of one replica of a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -22,7 +22,7 @@ pub struct Endpoint {
     /// The protocols of those ports that are not for both TCP and UDP.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub protocols: BTreeMap<Name, Protocols>,
-    /// The zone of its node. Only nodes with a proxy are told.
+    /// The zone of its node. Only sent to nodes with a proxy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
     /// Its share of the service's requests, relative to the weights of the others. Absent while all have the same.
@@ -50,18 +50,18 @@ pub fn endpoints(service: &str, placement: &Placement, address: &dyn Fn(&Name) -
     all.collect()
 }
 
-/// Returns the endpoints of every service with a replica in `plans`, ordered by index. The result is the same as that
-/// of [`endpoints`] with the protocols, for callers that have all plans but no placement.
-pub fn endpoints_in(plans: &[NodePlan]) -> BTreeMap<ServiceName, Vec<Endpoint>> {
+/// Returns the endpoints of every service with a replica in `configs`, ordered by index. The result is the same as that
+/// of [`endpoints`] with the protocols, for callers that have all configs but no placement.
+pub fn endpoints_in(configs: &[NodeConfig]) -> BTreeMap<ServiceName, Vec<Endpoint>> {
     let mut all: BTreeMap<ServiceName, Vec<Endpoint>> = BTreeMap::new();
-    for plan in plans {
-        for (replica, planned) in &plan.replicas {
+    for config in configs {
+        for (replica, planned) in &config.replicas {
             let endpoint = Endpoint {
                 index: replica.index,
-                node: plan.node.clone(),
-                address: plan.address.clone(),
+                node: config.node.clone(),
+                address: config.address.clone(),
                 ports: planned.ports.clone(),
-                protocols: plan.unit(replica).map(|planned| planned.unit.port_protocols()).unwrap_or_default(),
+                protocols: config.unit(replica).map(|planned| planned.unit.port_protocols()).unwrap_or_default(),
                 zone: None,
                 weight: None,
             };

@@ -1,4 +1,4 @@
-//! The identity of volumes, and what a node plan says about them.
+//! The identity of volumes, and what a node config says about them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 #[schemars(with = "String")]
 pub struct VolumeId(u64);
 
-/// The error for a text that is not a [`VolumeId`].
+/// An error parsing a [`VolumeId`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a volume ID looks like vol-3f9a0c41d27be856")]
+#[error("invalid volume ID: expected one like vol-3f9a0c41d27be856")]
 pub struct InvalidVolumeId;
 
 impl VolumeId {
@@ -98,7 +98,7 @@ pub struct PlannedVolume {
     pub preparation: Option<Preparation>,
 }
 
-/// A step that gives a copy its planned epoch. Each can be repeated.
+/// An idempotent step that brings a copy to its planned epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Preparation {

@@ -1,4 +1,4 @@
-/// The largest number of candidates that are compared. Each comparison takes a few microseconds.
+/// The maximum number of candidates that are compared. Each comparison takes a few microseconds.
 const MAX_CANDIDATES: usize = 10_000;
 
 /// Returns the candidate with the smallest edit distance to `word`, or `None` if none is near enough to be a likely typo.
@@ -24,7 +24,7 @@ pub(crate) fn likely_unit<'a>(given: &str, known: &[&'a str]) -> Option<&'a str>
     let find = |is: &dyn Fn(&str) -> bool| known.iter().find(|unit| is(&unit.to_ascii_lowercase())).copied();
     let other_case = find(&|unit| unit == given);
     let shortened = || find(&|unit| unit.starts_with(&given));
-    // Milliseconds are no minutes.
+    // Do not suggest `m` for "milliseconds".
     let spelt_out = || find(&|unit| unit.len() == 1 && given.starts_with(unit) && !given.starts_with("mil"));
     other_case.or_else(shortened).or_else(spelt_out)
 }
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_slips_of_the_hand() {
+    fn finds_typos() {
         let words = ["replicas", "require", "prefer", "ports"];
         assert_eq!(nearest("replica", words), Some("replicas"));
         assert_eq!(nearest("repilcas", words), Some("replicas"));

@@ -39,7 +39,7 @@ mod volumes;
 pub(crate) use self::syntax::is_label;
 use declared::Declared;
 
-use crate::{DeclarationName, Problem, Problems, SCHEMA_VERSION, ServiceIndex, ServiceName, Spec};
+use crate::{StackName, Problem, Problems, SCHEMA_VERSION, ServiceIndex, ServiceName, Spec};
 
 impl Spec {
     /// Returns all errors in the spec itself, in the order of its declarations. The fleet's current state does not matter.
@@ -50,9 +50,9 @@ impl Spec {
         self.validate_only(|_| true)
     }
 
-    /// Validates the spec after a change of one declaration, or of the fleet's if `part` is `None`. The other declarations of teams
-    /// were valid when they were applied. Their references may dangle now, which must not block this change.
-    pub fn validate_change_of(&self, part: Option<&DeclarationName>) -> Problems {
+    /// Validates the spec after a change to one stack (the fleet's if `part` is `None`). Other teams' stacks were valid when applied; their
+    /// references may now dangle, which must not block this change.
+    pub fn validate_change_of(&self, part: Option<&StackName>) -> Problems {
         self.validate_only(|name| self.declared_by.get(name).is_none_or(|owner| Some(owner) == part))
     }
 
@@ -107,7 +107,7 @@ impl<'a> Check<'a> {
         if spec.schema != SCHEMA_VERSION {
             self.report(
                 "schema",
-                format!("this is schema {}, this icefield reads schema {SCHEMA_VERSION}", spec.schema),
+                format!("unsupported schema {}: this version of icefield reads schema {SCHEMA_VERSION}", spec.schema),
             );
         }
         if spec.lease.is_some_and(|lease| !(Spec::MIN_LEASE..=Spec::MAX_LEASE).contains(&lease)) {
@@ -115,12 +115,12 @@ impl<'a> Check<'a> {
         }
         if spec.node_count() > Spec::MAX_NODES {
             let count = spec.node_count();
-            self.report("pools", format!("{count} nodes are declared; at most {} may be", Spec::MAX_NODES));
+            self.report("pools", format!("{count} nodes are declared; the limit is {}", Spec::MAX_NODES));
         }
         let count = spec.replica_count();
-        let most = spec.max_replicas();
-        if count > most {
-            self.report("services", format!("{count} replicas are declared; at most {most} may be"));
+        let max = spec.max_replicas();
+        if count > max {
+            self.report("services", format!("{count} replicas are declared; the limit is {max}"));
         }
         spec.bases.iter().for_each(|(name, base)| self.base(name, base));
         self.machines();

@@ -2,15 +2,15 @@ use icefield_spec::template::TemplateError;
 use minijinja::machinery::{Token, WhitespaceConfig, tokenize};
 use minijinja::syntax::SyntaxConfig;
 
-/// The largest number of tokens in a pair of braces. By measurement, a thread with a stack of 2 MiB copes with three
-/// times as many. The same is true of [`MAX_BRANCHES`].
+/// The maximum number of tokens in a pair of braces. By measurement, a thread with a stack of 2 MiB copes with three times as many. The
+/// same is true of [`MAX_BRANCHES`].
 pub(super) const MAX_TAG_TOKENS: usize = 2_000;
 
 /// The largest number of `elif`s in a template.
 const MAX_BRANCHES: usize = 200;
 
-/// Refuses a template that is nested so deeply that parsing it could overflow the stack. The library limits the depth
-/// of brackets and blocks, but parses a chain (`a + a + a + …`) recursively without a limit.
+/// Rejects a template that is nested so deeply that parsing it could overflow the stack. The library limits the depth of brackets and
+/// blocks, but parses a chain (`a + a + a + …`) recursively without a limit.
 ///
 /// # Errors
 /// Returns the line at fault.
@@ -29,8 +29,8 @@ pub(super) fn check_nesting(template: &str) -> Result<(), TemplateError> {
             _ => length += 1,
         }
         if length > MAX_TAG_TOKENS {
-            let message = format!("more than {MAX_TAG_TOKENS} words and signs are in one pair of braces");
-            return error(message, "give parts of it names with set");
+            let message = format!("more than {MAX_TAG_TOKENS} tokens in one tag");
+            return error(message, "extract subexpressions with set");
         }
         if branches > MAX_BRANCHES {
             let message = format!("the template has more than {MAX_BRANCHES} elif");

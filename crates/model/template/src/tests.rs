@@ -79,25 +79,25 @@ fn services_of_other_namespaces_are_below_the_name_of_the_namespace() {
 }
 
 #[test]
-fn what_it_needs_is_known_before_also_where_it_is_not_reached() {
+fn references_are_found_statically_even_in_dead_branches() {
     let template = "{% if index > 100 %}{{ secrets.key }}{% else %}{{ ports.http }}{% endif %}{% set a = 1 %}{{ a }}";
     let found = references(template).unwrap();
     assert_eq!(found, [Reference::Port(name("http")), Reference::Secret(name("key"))]);
 }
 
 #[test]
-fn mistakes_are_told_with_their_line() {
-    let mistake = |template: &str| references(template).unwrap_err();
-    assert_eq!(mistake("a\n{{ seckrets.key }}").to_string(), "line 2: there is no \"seckrets\" in templates");
-    assert_eq!(mistake("{{ seckrets.key }}").help.unwrap(), "did you mean \"secrets\"?");
-    assert!(mistake("{{ endpoints.api }}").to_string().contains("written like endpoints.api.http"));
-    assert!(mistake("{{ secrets[\"key\"] }}").to_string().contains("written like secrets.db_password"));
-    assert!(mistake("{% for x in %}").to_string().starts_with("line 1: "));
-    assert!(mistake("{{ secrets.a.b }}").to_string().contains("does not say which"));
+fn errors_report_their_line() {
+    let error = |template: &str| references(template).unwrap_err();
+    assert_eq!(error("a\n{{ seckrets.key }}").to_string(), "line 2: unknown template variable \"seckrets\"");
+    assert_eq!(error("{{ seckrets.key }}").help.unwrap(), "did you mean \"secrets\"?");
+    assert!(error("{{ endpoints.api }}").to_string().contains("write it like endpoints.api.http"));
+    assert!(error("{{ secrets[\"key\"] }}").to_string().contains("write it like secrets.db_password"));
+    assert!(error("{% for x in %}").to_string().starts_with("line 1: "));
+    assert!(error("{{ secrets.a.b }}").to_string().contains("is incomplete"));
 }
 
 #[test]
-fn neither_endless_work_nor_endless_text_comes_of_it() {
+fn steps_and_output_are_bounded() {
     let loops = "{% for a in range(100000) %}{% for b in range(100000) %}{% endfor %}{% endfor %}";
     assert!(render(loops, &data()).unwrap_err().message.contains("steps"));
     let long = "{% for a in range(2000) %}".to_owned() + &"x".repeat(1000) + "{% endfor %}";
@@ -109,7 +109,7 @@ fn what_would_overflow_the_stack_is_refused_unread() {
     let long = 100_000;
     for link in ["+1", ".a", "|e", " and a", "[0]", "()", " is odd", " if 1 else a"] {
         let error = references(&format!("\n{{{{ a{} }}}}", link.repeat(long))).unwrap_err();
-        assert!(error.to_string().starts_with("line 2: more than 2000 words"), "{error}");
+        assert!(error.to_string().starts_with("line 2: more than 2000 tokens"), "{error}");
     }
     let branches = format!("{{% if a %}}{}{{% endif %}}", "{% elif a %}".repeat(long));
     assert!(check_nesting(&branches).unwrap_err().message.contains("200 elif"));
@@ -119,11 +119,11 @@ fn what_would_overflow_the_stack_is_refused_unread() {
     check_nesting(&most).unwrap();
     let read = move || references(&most).map_err(|error| error.message);
     let thread = std::thread::Builder::new().stack_size(2 << 20).spawn(read).unwrap();
-    assert!(thread.join().unwrap().unwrap_err().contains("there is no \"a\""));
+    assert!(thread.join().unwrap().unwrap_err().contains("unknown template variable \"a\""));
 }
 
 #[test]
-fn a_mistake_never_tells_a_secret() {
+fn errors_never_leak_secrets() {
     for template in ["{{ secrets.db_password | int }}", "{{ secrets.db_password.x }}", "{{ secrets.db_password() }}"] {
         let error = format!("{:?}", render(template, &data()).unwrap_err());
         assert!(!error.contains("hunter2"), "{error}");

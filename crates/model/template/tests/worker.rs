@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use icefield_spec::template::TemplateData;
 use icefield_spec::{Name, ReplicaIndex, Spec};
-use icefield_worker::{Failure, Limits, TemplateWorker, run_worker};
+use icefield_worker::{WorkerError, Limits, TemplateWorker, run_worker};
 use libtest_mimic::{Arguments, Trial};
 use serde_json::json;
 
@@ -38,14 +38,14 @@ const TESTS: [(&str, fn()); 9] = [
     ("all_templates_of_a_replica_are_rendered", all_templates_of_a_replica_are_rendered),
     ("a_text_that_doubles", a_text_that_doubles),
     ("steps_that_take_long", steps_that_take_long),
-    ("what_fails_tells_no_secret", what_fails_tells_no_secret),
+    ("failures_never_leak_secrets", failures_never_leak_secrets),
     ("a_spec_is_checked_with_its_templates", a_spec_is_checked_with_its_templates),
     ("a_spec_without_templates_needs_no_process", a_spec_without_templates_needs_no_process),
-    ("long_questions_and_answers_cross", long_questions_and_answers_cross),
+    ("large_requests_and_responses_are_transferred", large_requests_and_responses_are_transferred),
     ("the_kernel_sets_the_limits", the_kernel_sets_the_limits),
 ];
 
-/// A template that doubles a text forty times.
+/// A template that doubles a string forty times.
 const DOUBLING: &str =
     r#"{% set n=namespace(x="aaaaaaaa") %}{% for i in range(40) %}{% set n.x=n.x~n.x %}{% endfor %}"#;
 
@@ -78,17 +78,17 @@ fn a_text_that_doubles() {
 fn steps_that_take_long() {
     let slow = r#"{% set n=namespace(x="aaaaaaaa") %}{% for i in range(21) %}{% set n.x=n.x~n.x %}{% endfor %}
         {% for i in range(100000) %}{% set y=n.x~"" %}{% endfor %}"#;
-    assert_eq!(failure(&[slow]), (0, "the template takes longer than 5 s".into()));
+    assert_eq!(failure(&[slow]), (0, "the template timed out after 5 s".into()));
 }
 
-fn what_fails_tells_no_secret() {
+fn failures_never_leak_secrets() {
     for template in ["{{ secrets.key | int }}", "{{ secrets.key.x }}", "{{ secrets.key() }}"] {
         let (_, error) = failure(&[template]);
         assert!(!error.contains("hunter2"), "{error}");
     }
     let missing = TemplateWorker::new(vec!["/nonexistent/worker".into()]);
     let (_, error) = missing.render(&data(), &[""]).unwrap_err();
-    assert!(error.message.contains("cannot be started"), "{error}");
+    assert!(error.message.contains("cannot start the worker"), "{error}");
 }
 
 /// Returns a spec with one service that has these templates.
@@ -108,11 +108,11 @@ fn a_spec_is_checked_with_its_templates() {
     let peers = "{{ endpoints.web.http[0] }}";
     let mut bad = spec(&[peers, "{{ secrets.key | int }}", "{{ nothing }}", DOUBLING, "{{ service | int }}"]);
     let problems = worker().check(&mut bad).lines();
-    assert!(problems[2].contains("there is no \"nothing\""), "{problems:#?}");
+    assert!(problems[2].contains("unknown template variable \"nothing\""), "{problems:#?}");
     assert!(problems[0].contains("when there are no endpoints"), "{problems:#?}");
     assert!(problems[1].starts_with("services.web.files.f1: "), "{problems:#?}");
-    let doubling = "services.web.files.f3: the file \"f3\", the template needs more than 64 MiB of memory (does a text or \
-                    a list in it grow far beyond what was meant?)";
+    let doubling = "services.web.files.f3: the file \"f3\", the template needs more than 64 MiB of memory (check for a string or \
+                    list that grows without bound)";
     assert_eq!(problems[3..], [doubling], "what is after it is not tried");
 }
 
@@ -133,12 +133,12 @@ fn a_spec_without_templates_needs_no_process() {
 
 const SOME: Limits = Limits { memory: 64 << 20, time: Duration::from_secs(20), answer: 64 << 20 };
 
-fn long_questions_and_answers_cross() {
+fn large_requests_and_responses_are_transferred() {
     let long = "x".repeat(1 << 20);
     let answer = run_worker(Command::new("cat"), iter::repeat_n(&long, 20), &SOME);
     assert_eq!((answer.output.len(), answer.result), (20 * ((1 << 20) + 3), Ok(())));
     let answer = run_worker(Command::new("cat"), iter::repeat_n(&long, 20), &Limits { answer: 1 << 20, ..SOME });
-    assert_eq!(answer.result, Err(Failure::TooLong));
+    assert_eq!(answer.result, Err(WorkerError::TooLong));
     // A worker that reads no input must not block the caller.
     assert_eq!(run_worker(Command::new("true"), iter::repeat(&long), &SOME).result, Ok(()));
     let answer = run_worker(
@@ -146,7 +146,7 @@ fn long_questions_and_answers_cross() {
         iter::repeat(&long),
         &Limits { time: Duration::from_millis(300), answer: usize::MAX - 1, ..SOME },
     );
-    assert_eq!(answer.result, Err(Failure::OutOfTime));
+    assert_eq!(answer.result, Err(WorkerError::TimedOut));
 }
 
 fn the_kernel_sets_the_limits() {

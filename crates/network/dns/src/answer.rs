@@ -5,10 +5,10 @@ use domain::base::message_builder::{AdditionalBuilder, AnswerBuilder, MessageBui
 use domain::base::name::{Name, ParsedName, ToLabelIter};
 use domain::base::{Header, HeaderSection, Message, Serial, Ttl};
 use domain::rdata::{A, Aaaa, Soa, Srv};
-use icefield_spec::DOMAIN;
+use icefield_spec::{DOMAIN};
 
-use crate::client::Client;
-use crate::look_up::Lookup;
+use crate::client::{Client};
+use crate::lookup::{Lookup};
 use crate::zone::{Replica, Service, TTL, Zone};
 
 /// The largest answer over UDP, in bytes. It passes all common networks without fragmentation.
@@ -17,9 +17,9 @@ pub(crate) const MAX_UDP_ANSWER: u16 = 1232;
 /// The size of a UDP answer that every client accepts, in bytes.
 const MIN_UDP_ANSWER: u16 = 512;
 
-/// The largest ratio between the lengths of an answer over UDP to a stranger and of its query. It is the same as for
-/// addresses that QUIC has not validated (RFC 9000, section 8). The limit makes the server useless for amplification
-/// attacks with forged source addresses. Clients with longer answers ask again over TCP.
+/// The maximum size ratio of a UDP answer to its query for remote clients, the same as QUIC's for unvalidated addresses (RFC 9000, section
+/// 8). It makes the server useless for amplification attacks with spoofed source addresses. Clients that need a longer answer retry over
+/// TCP.
 const MAX_AMPLIFICATION: usize = 3;
 
 /// The length of an OPT record without options, in bytes.
@@ -41,8 +41,8 @@ pub(crate) enum Verdict {
     Answered,
     /// The name is outside the clusters' domain.
     Outside,
-    /// The endpoints have to be fetched first. The answer that is ready says that the server has failed.
-    Lacking,
+    /// The endpoints must be fetched first. Until then, the prepared answer is SERVFAIL.
+    NotLoaded,
     /// The query must not be answered.
     Drop,
 }
@@ -51,8 +51,7 @@ pub(crate) enum Verdict {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QueryContext {
     pub(crate) transport: Transport,
-    /// A number that selects which of several equal records comes first. It changes with every query, so that clients
-    /// spread over all replicas.
+    /// The round-robin offset. It changes with every query, so that clients spread over all replicas.
     pub(crate) rotation: u64,
     /// True if queries for other names are forwarded.
     pub(crate) recursive: bool,
@@ -80,7 +79,7 @@ pub(crate) fn answer(zone: &Zone, query: &[u8], context: QueryContext, out: &mut
     let mut labels = [""; MAX_LABELS];
     let Some(count) = lower_case(question.qname(), &mut text, &mut labels) else {
         // The name has too many labels to be one of ours: it does not exist, or is outside our domain.
-        return outside_or_nothing(zone, message, question.qname(), context, out);
+        return outside_or_nxdomain(zone, message, question.qname(), context, out);
     };
     let labels = &labels[..count];
     if !Zone::covers(labels) {
@@ -92,9 +91,9 @@ pub(crate) fn answer(zone: &Zone, query: &[u8], context: QueryContext, out: &mut
         refuse(query, Rcode::REFUSED, context.recursive, out);
         return Verdict::Answered;
     }
-    let found = zone.cluster.as_ref().map(|_| zone.look_up(labels));
+    let found = zone.cluster.as_ref().map(|_| zone.lookup(labels));
     Answer { zone, message, context }.write(question.qname(), question.qtype(), found.filter(Lookup::is_resolved), out);
-    if matches!(found, Some(Lookup::Listed)) { Verdict::Lacking } else { Verdict::Answered }
+    if matches!(found, Some(Lookup::Listed)) { Verdict::NotLoaded } else { Verdict::Answered }
 }
 
 /// Writes an answer without any records.
@@ -122,7 +121,7 @@ pub(crate) fn refuse(query: &[u8], rcode: Rcode, recursive: bool, out: &mut Vec<
     *out = builder.into_target();
 }
 
-/// Writes a truncated answer, which makes the client ask again over TCP.
+/// Writes a truncated answer (TC bit), which makes the client retry over TCP.
 pub(crate) fn truncated(query: &[u8], out: &mut Vec<u8>) {
     refuse(query, Rcode::NOERROR, true, out);
     if out.len() >= size_of::<HeaderSection>() {
@@ -141,7 +140,7 @@ pub(crate) fn max_udp_length(query: &[u8], client: Client) -> usize {
     }
 }
 
-/// The largest number of labels in a name of ours: `_http._tcp.web.shop.prod.icefield`.
+/// The maximum number of labels in a name of ours: `_http._tcp.web.shop.prod.icefield`.
 const MAX_LABELS: usize = 6;
 
 /// Writes the labels of `name` in lower case to `text`, without the root label, and makes `labels` refer to them.
@@ -169,7 +168,7 @@ fn lower_case<'t>(name: &ParsedName<&[u8]>, text: &'t mut [u8; 255], labels: &mu
 }
 
 /// Handles a name whose form shows that it cannot be one of ours.
-fn outside_or_nothing(
+fn outside_or_nxdomain(
     zone: &Zone,
     message: &Message<[u8]>,
     name: &ParsedName<&[u8]>,
@@ -180,7 +179,7 @@ fn outside_or_nothing(
     if !last.is_some_and(|label| label.as_slice().eq_ignore_ascii_case(DOMAIN.as_bytes())) {
         return Verdict::Outside;
     }
-    let found = zone.cluster.is_some().then_some(Lookup::Nothing);
+    let found = zone.cluster.is_some().then_some(Lookup::NxDomain);
     Answer { zone, message, context }.write(name, Rtype::ANY, found, out);
     Verdict::Answered
 }
@@ -192,23 +191,23 @@ struct Answer<'a> {
     context: QueryContext,
 }
 
-/// The error that a section has no more room.
+/// The error for a section that would exceed the message size limit.
 struct Full;
 
 impl Answer<'_> {
     fn write(&self, name: &ParsedName<&[u8]>, rtype: Rtype, found: Option<Lookup<'_>>, out: &mut Vec<u8>) {
         let rcode = match found {
             None => Rcode::SERVFAIL,
-            Some(Lookup::Nothing) => Rcode::NXDOMAIN,
+            Some(Lookup::NxDomain) => Rcode::NXDOMAIN,
             Some(_) => Rcode::NOERROR,
         };
         let opt = self.message.opt();
-        let most = match self.context.transport {
+        let max_length = match self.context.transport {
             Transport::Udp => max_udp_length(self.message.as_slice(), self.context.client),
             Transport::Tcp => usize::from(u16::MAX),
         };
         // The builder expects the first length that is too long.
-        let limit = most + 1 - opt.as_ref().map_or(0, |_| OPT_LENGTH);
+        let limit = max_length + 1 - opt.as_ref().map_or(0, |_| OPT_LENGTH);
         let Ok(mut builder) = MessageBuilder::from_target(StaticCompressor::new(std::mem::take(out)));
         builder.set_push_limit(limit);
         let bad_version = opt.as_ref().is_some_and(|opt| opt.version() > 0);
@@ -226,7 +225,7 @@ impl Answer<'_> {
             // TCP. There, as many records are sent as fit.
             Err(Full) if self.context.transport == Transport::Udp => answer.tc_rewind_into().additional(),
             _ if bad_version || found.is_none() => answer.additional(),
-            _ if answer.counts().ancount() == 0 => self.nothing(answer),
+            _ if answer.counts().ancount() == 0 => self.negative_answer(answer),
             _ => self.addresses(found, answer),
         };
         if opt.is_some() {
@@ -297,8 +296,8 @@ impl Answer<'_> {
         }
     }
 
-    /// Adds a record that says how long clients may cache that there is nothing.
-    fn nothing(&self, answer: AnswerBuilder<Target>) -> AdditionalBuilder<Target> {
+    /// Adds the SOA record that sets the TTL for negative caching.
+    fn negative_answer(&self, answer: AnswerBuilder<Target>) -> AdditionalBuilder<Target> {
         let mut authority = answer.authority();
         if let (Some(apex), Some(soa)) = (joined(&[DOMAIN]), self.soa()) {
             // Without room for the record, the answer is still correct, but it is not cached.
@@ -343,8 +342,8 @@ impl Answer<'_> {
     fn soa(&self) -> Option<Soa<Name<Vec<u8>>>> {
         let ttl = Ttl::from_secs(TTL);
         let server = joined(&["ns", DOMAIN])?;
-        let person = joined(&["hostmaster", DOMAIN])?;
-        Some(Soa::new(server, person, Serial(self.zone.serial), ttl, ttl, ttl, ttl))
+        let mailbox = joined(&["hostmaster", DOMAIN])?;
+        Some(Soa::new(server, mailbox, Serial(self.zone.serial), ttl, ttl, ttl, ttl))
     }
 }
 

@@ -17,14 +17,14 @@ use crate::resolv_conf::nameservers;
 /// The DNS resolvers for names outside the cluster. Without any, queries for such names are refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Forward {
-    /// These, in the order in which they are asked.
+    /// A fixed list of resolvers, tried in order.
     To(Vec<SocketAddr>),
     /// Those in a file like `/etc/resolv.conf`. Changes of the file take effect within two seconds.
     ResolvConf(PathBuf),
 }
 
 impl Forward {
-    /// Returns the present resolvers, without the server's own address `own`.
+    /// Returns the current resolvers, without the server's own address `own`.
     fn resolvers(&self, own: SocketAddr) -> Vec<SocketAddr> {
         let mut resolvers = match self {
             Self::To(resolvers) => resolvers.clone(),
@@ -46,7 +46,7 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    /// The largest number of queries in progress. It also ends forwarding loops between resolvers.
+    /// The maximum number of queries in progress. It also ends forwarding loops between resolvers.
     const MAX_QUERIES: usize = 256;
     /// The timeout for each resolver.
     const TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -59,8 +59,8 @@ impl Forwarder {
         Self { forward: forward.clone(), own, resolvers, permits: Semaphore::new(Self::MAX_QUERIES) }
     }
 
-    /// Reads the resolvers again and again, for as long as it is polled. DHCP clients change them, also long after a boot.
-    pub(crate) async fn follow_changes(&self) {
+    /// Periodically reloads the list of resolvers. DHCP clients can change it long after boot.
+    pub(crate) async fn watch_resolvers(&self) {
         if matches!(self.forward, Forward::To(_)) {
             return std::future::pending().await;
         }
@@ -70,7 +70,7 @@ impl Forwarder {
         }
     }
 
-    /// True if there are resolvers to ask.
+    /// True if any upstream resolver is configured.
     pub(crate) fn has_resolvers(&self) -> bool {
         !self.resolvers.borrow().is_empty()
     }
@@ -83,14 +83,14 @@ impl Forwarder {
         for resolver in &resolvers {
             let answer = async {
                 match transport {
-                    Transport::Udp => by_packet(query, *resolver).await,
-                    Transport::Tcp => by_connection(query, *resolver).await,
+                    Transport::Udp => query_udp(query, *resolver).await,
+                    Transport::Tcp => query_tcp(query, *resolver).await,
                 }
             };
             match timeout(Self::TIMEOUT, answer).await {
                 Ok(Ok(answer)) => return Some(answer),
-                Ok(Err(error)) => tracing::debug!(%resolver, %error, "the resolver cannot be asked"),
-                Err(_) => tracing::debug!(%resolver, "the resolver does not answer"),
+                Ok(Err(error)) => tracing::debug!(%resolver, %error, "cannot query the upstream resolver"),
+                Err(_) => tracing::debug!(%resolver, "upstream resolver timed out"),
             }
         }
         None
@@ -98,7 +98,7 @@ impl Forwarder {
 }
 
 /// Forwards a query over UDP. The port and the query's ID are random, so that only somebody who sees the query can forge an answer.
-async fn by_packet(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
+async fn query_udp(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
     let any = match resolver {
         SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
         SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
@@ -117,14 +117,14 @@ async fn by_packet(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
     }
 }
 
-async fn by_connection(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
+async fn query_tcp(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(resolver).await?;
     let question = Question::new(query);
     let length = u16::try_from(question.sent.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes()[..], &question.sent].concat()).await?;
     let mut answer = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut answer).await?;
-    question.answer(&answer).ok_or_else(|| io::Error::other("the answer is to another question"))
+    question.answer(&answer).ok_or_else(|| io::Error::other("the response does not match the query"))
 }
 
 /// A forwarded query.
@@ -136,7 +136,7 @@ struct Question<'a> {
 impl<'a> Question<'a> {
     fn new(query: &'a [u8]) -> Self {
         let mut sent = query.to_vec();
-        renumber(&mut sent, &OsRng.r#gen::<[u8; 2]>());
+        copy_id(&mut sent, &OsRng.r#gen::<[u8; 2]>());
         Self { query, sent }
     }
 
@@ -147,13 +147,13 @@ impl<'a> Question<'a> {
             return None;
         }
         let mut answer = answer.to_vec();
-        renumber(&mut answer, self.query);
+        copy_id(&mut answer, self.query);
         Some(answer)
     }
 }
 
 /// Copies the ID from the first two bytes of `like` to a message.
-fn renumber(message: &mut [u8], like: &[u8]) {
+fn copy_id(message: &mut [u8], like: &[u8]) {
     if let (Some(number), Some(like)) = (message.get_mut(..2), like.get(..2)) {
         number.copy_from_slice(like);
     }

@@ -1,6 +1,6 @@
 use std::net::{IpAddr, SocketAddr};
 
-/// Returns the resolvers in a text like `/etc/resolv.conf`. Like the C library, it uses three at most.
+/// Parses the name servers of a `resolv.conf`. Like libc, it uses at most three.
 pub(crate) fn nameservers(text: &str) -> Vec<SocketAddr> {
     let address = |line: &str| {
         let mut words = line.split_whitespace();
@@ -16,7 +16,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_there_is() {
+    fn parses_nameserver_lines() {
         let text = "# by hand\nsearch lan\nnameserver 10.0.0.1\n nameserver\tfd00::1 \nnameserver x\noptions edns0\n\
                     nameserver 127.0.0.53\nnameserver 10.0.0.9\n";
         let found: Vec<String> = nameservers(text).iter().map(SocketAddr::to_string).collect();

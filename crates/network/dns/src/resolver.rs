@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::forward::{Forward, Forwarder};
 use crate::zone::Zone;
 
-/// The numbers of queries that a server has got.
+/// The query counters of a server.
 #[derive(Debug, Default)]
 pub struct QueryCounts([AtomicU64; 3]);
 
@@ -28,13 +28,13 @@ pub(crate) struct Resolver {
     zone: Arc<RwLock<Zone>>,
     pub(crate) forwarder: Forwarder,
     rotation: AtomicU64,
-    /// The places of the queries that wait for endpoints.
+    /// Limits the number of queries that wait for endpoints.
     waiting: tokio::sync::Semaphore,
     pub(crate) counts: Arc<QueryCounts>,
 }
 
 impl Resolver {
-    /// Creates the resolver of a server at `address`. `seed` determines which of several equal records comes first at the start.
+    /// Creates the resolver of a server at `address`. `seed` is the initial round-robin offset.
     pub(crate) fn new(zone: Arc<RwLock<Zone>>, forward: &Forward, address: SocketAddr, seed: u64) -> Self {
         Self {
             zone,
@@ -50,7 +50,7 @@ impl Resolver {
         match self.answer_from_zone(query, transport, client, out) {
             Verdict::Drop => return false,
             Verdict::Answered => {}
-            Verdict::Lacking => self.answer_when_loaded(query, transport, client, out).await,
+            Verdict::NotLoaded => self.answer_when_loaded(query, transport, client, out).await,
             Verdict::Outside => self.forward(query, transport, out).await,
         }
         true
@@ -64,7 +64,7 @@ impl Resolver {
         client: Client,
         out: &mut Vec<u8>,
     ) -> Verdict {
-        let rotation = mixed(self.rotation.fetch_add(1, Ordering::Relaxed));
+        let rotation = splitmix64(self.rotation.fetch_add(1, Ordering::Relaxed));
         let recursive = client == Client::Local && self.forwarder.has_resolvers();
         let context = QueryContext { transport, rotation, recursive, client };
         let zone = self.zone.read();
@@ -81,13 +81,14 @@ impl Resolver {
             Verdict::Answered => answered,
             Verdict::Outside => forwarded,
             Verdict::Drop => dropped,
-            Verdict::Lacking => return verdict,
+            Verdict::NotLoaded => return verdict,
         };
         count.fetch_add(1, Ordering::Relaxed);
         verdict
     }
 
-    /// Has the endpoints for a query fetched, and answers it. If that takes too long, or too many queries wait, `out` keeps its failure.
+    /// Triggers a fetch of the endpoints, then answers the query. On a timeout, or if too many queries are waiting, `out` keeps its
+    /// SERVFAIL.
     pub(crate) async fn answer_when_loaded(
         &self,
         query: &[u8],
@@ -95,18 +96,18 @@ impl Resolver {
         client: Client,
         out: &mut Vec<u8>,
     ) {
-        /// The longest wait. Clients repeat a query after five seconds.
+        /// Shorter than the five seconds after which clients retry.
         const QUERY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
-        let (lacking, loaded) = {
+        let (cache_miss, loaded) = {
             let zone = self.zone.read();
-            (zone.lacking(), Arc::clone(&zone.loaded))
+            (zone.cache_miss(), Arc::clone(&zone.loaded))
         };
-        lacking.notify_one();
+        cache_miss.notify_one();
         let Ok(_place) = self.waiting.try_acquire() else { return };
         let answered = async {
             loop {
                 let next = loaded.notified();
-                if self.answer_from_zone(query, transport, client, out) != Verdict::Lacking {
+                if self.answer_from_zone(query, transport, client, out) != Verdict::NotLoaded {
                     return;
                 }
                 next.await;
@@ -132,11 +133,11 @@ fn wants_recursion(query: &[u8]) -> bool {
 }
 
 /// Distributes consecutive numbers evenly over all 64-bit numbers (the finalizer of splitmix64).
-fn mixed(number: u64) -> u64 {
-    let mut mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
+fn splitmix64(number: u64) -> u64 {
+    let mut splitmix64 = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    splitmix64 = (splitmix64 ^ (splitmix64 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    splitmix64 = (splitmix64 ^ (splitmix64 >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    splitmix64 ^ (splitmix64 >> 31)
 }
 
 #[cfg(test)]
@@ -147,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_names_are_looked_up_for_this_machine_alone() {
+    fn external_names_are_forwarded_for_local_clients_only() {
         let forward = Forward::To(vec![([192, 0, 2, 1], 53).into()]);
         let zone = Arc::new(RwLock::new(Zone::new()));
         let resolver = Resolver::new(zone, &forward, ([10, 0, 0, 1], 53).into(), 1);

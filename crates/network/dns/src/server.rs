@@ -18,11 +18,11 @@ use crate::zone::Zone;
 /// The reason why a DNS server cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum DnsError {
-    /// The address stands for all addresses of the machine, so the server would answer everyone who can reach it.
-    #[error("{0} stands for all addresses of the machine, but DNS is for this node alone; use its own or 127.0.0.1")]
+    /// The address is a wildcard, so the server would answer everyone who can reach the machine.
+    #[error("invalid DNS listen address {0}: must not be a wildcard, because DNS is for this node only; use its own address or 127.0.0.1")]
     Unspecified(SocketAddr),
     /// The server cannot listen on the address.
-    #[error("cannot answer DNS on {address}: {source}")]
+    #[error("cannot serve DNS on {address}: {source}")]
     Listen {
         /// The address.
         address: SocketAddr,
@@ -44,8 +44,8 @@ pub struct DnsServer {
 }
 
 impl DnsServer {
-    /// Starts a server on `address` that answers from the current state of `zone`. With port 0, it uses a free port.
-    /// `seed` determines which of several equal records comes first at the start.
+    /// Starts a server on `address` that answers from the current state of `zone`. Port 0 picks a free port. `seed` is the initial
+    /// round-robin offset.
     ///
     /// # Errors
     /// Fails if the server cannot listen on `address` over both UDP and TCP, or if `address` stands for all addresses
@@ -62,17 +62,19 @@ impl DnsServer {
         let runtime = Builder::new_current_thread().enable_all().build().map_err(listen)?;
         let (stop, stopped) = oneshot::channel();
         let serve = move || {
+            // The runtime is single-threaded, so this span covers all of its tasks.
+            let _span = tracing::info_span!("dns", %address).entered();
             runtime.block_on(async {
                 let resolver = Arc::new(resolver);
                 let (Ok(udp), Ok(tcp)) = (UdpSocket::from_std(udp), TcpListener::from_std(tcp)) else {
-                    tracing::error!("cannot answer DNS: the sockets are unusable");
+                    tracing::error!("cannot serve DNS: the sockets are unusable");
                     return;
                 };
                 tokio::select! {
                     _ = stopped => {}
                     () = serve_udp(Arc::new(udp), Arc::clone(&resolver)) => {}
                     () = tcp::serve(tcp, Arc::clone(&resolver)) => {}
-                    () = resolver.forwarder.follow_changes() => {}
+                    () = resolver.forwarder.watch_resolvers() => {}
                 }
             });
         };
@@ -80,7 +82,7 @@ impl DnsServer {
         Ok(Self { address, queries, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// Returns the numbers of its queries, which go on counting.
+    /// Returns the live query counters.
     pub fn queries(&self) -> Arc<QueryCounts> {
         Arc::clone(&self.queries)
     }
@@ -106,8 +108,8 @@ impl Drop for DnsServer {
 /// Binds sockets for UDP and TCP to the same port.
 fn bind(address: SocketAddr) -> io::Result<(std::net::UdpSocket, std::net::TcpListener)> {
     /// The number of attempts to find a port that is free for both protocols.
-    const TRIES: u32 = 16;
-    let mut tries = if address.port() == 0 { TRIES } else { 1 };
+    const BIND_ATTEMPTS: u32 = 16;
+    let mut tries = if address.port() == 0 { BIND_ATTEMPTS } else { 1 };
     loop {
         let tcp = std::net::TcpListener::bind(address)?;
         match std::net::UdpSocket::bind(tcp.local_addr()?) {
@@ -123,18 +125,18 @@ fn bind(address: SocketAddr) -> io::Result<(std::net::UdpSocket, std::net::TcpLi
 }
 
 async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
-    /// The largest number of packets in a row. Then TCP connections and forwarded queries get their turn.
-    const BATCH: usize = 64;
+    /// The maximum number of packets to handle before yielding to TCP connections and forwarded queries.
+    const MAX_BATCH: usize = 64;
     /// The longest query that is read, in bytes. Longer ones are truncated, and then refused as malformed.
     const MAX_MESSAGE: usize = 4_096;
     let mut query = vec![0; MAX_MESSAGE];
     let mut out = Vec::with_capacity(MAX_MESSAGE);
     loop {
         if let Err(error) = socket.readable().await {
-            tracing::error!(%error, "DNS is not answered any more");
+            tracing::error!(%error, "the DNS server has stopped");
             return;
         }
-        for _ in 0..BATCH {
+        for _ in 0..MAX_BATCH {
             let (length, from) = match socket.try_recv_from(&mut query) {
                 Ok(received) => received,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
@@ -148,14 +150,14 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
                     // If the answer gets lost, the client asks again.
                     let _ = socket.try_send_to(&out, from);
                 }
-                verdict @ (Verdict::Outside | Verdict::Lacking) => {
+                verdict @ (Verdict::Outside | Verdict::NotLoaded) => {
                     let socket = Arc::clone(&socket);
                     let resolver = Arc::clone(&resolver);
                     let query = query.to_vec();
-                    let mut out = if verdict == Verdict::Lacking { out.clone() } else { Vec::new() };
+                    let mut out = if verdict == Verdict::NotLoaded { out.clone() } else { Vec::new() };
                     tokio::spawn(async move {
                         match verdict {
-                            Verdict::Lacking => {
+                            Verdict::NotLoaded => {
                                 resolver
                                     .answer_when_loaded(&query, Transport::Udp, Client::at(from.ip()), &mut out)
                                     .await

@@ -1,28 +1,29 @@
-//! The proxy of a gateway, or of the mesh.
+//! The reverse proxy behind gateways (ingress) and the service mesh.
 //!
 //! It is two processes. The supervisor ([`supervise`]) holds the listening sockets and does nothing else, so they stay open while the
 //! worker ([`work`]) is replaced after a crash or an upgrade. The worker serves the traffic.
 //!
-//! The proxy knows neither the agent nor the servers. It follows files: an [`icefield_spec::ProxyConfig`], and the endpoints of each
-//! service. `follow` turns them into an immutable `Table`, and each request uses the table that was current when it arrived.
+//! The proxy knows neither the agent nor the servers. It watches files: an [`icefield_spec::ProxyConfig`], and the endpoints of each
+//! service. `config_watcher` builds an immutable routing `Table` from them, and each request uses the table that was current when it
+//! arrived.
 //!
 //! # Invariants
 //!
-//! - Routes and their secrets are in the node plan, and not in the unit. So changing them restarts nothing.
+//! - Routes and their secrets are in the node config, and not in the unit. So changing them restarts nothing.
 //! - The agent gives a proxy new routes only once it has their secrets and endpoints. A proxy talks to no server.
 //! - A replica of the mesh starts only once the firewall has its user and ports, and the proxy has reported its certificate.
 //! - A node gets certificates only for the services that are placed on it. Rules are applied on the node of the called replica.
 //!
 //! # Words
 //!
-//! - **gateway**: a daemon that leads traffic from outside to services, by its *routes*. Its program is the *proxy*.
-//! - **mesh**: the proxies on all nodes that carry the connections between services, in *tunnels* with a certificate at both ends.
+//! - **gateway**: the ingress, a daemon that forwards external traffic to services according to its *routes*. It runs the *proxy*.
+//! - **mesh**: the per-node proxies that carry connections between services in mTLS *tunnels*.
 
 mod access_log;
 mod balancer;
 mod certificates;
 mod directory;
-mod follow;
+mod config_watcher;
 mod handover;
 mod http;
 mod limits;
@@ -30,7 +31,7 @@ mod listener;
 mod mesh;
 mod overload;
 mod read_to_end;
-mod record;
+mod stats;
 mod replica;
 mod request_counts;
 mod stream;
@@ -46,7 +47,7 @@ pub use listener::{InvalidPort, ListeningPort};
 pub use supervisor::supervise;
 pub use worker::work;
 
-/// The files that a proxy follows.
+/// The files that a proxy watches.
 #[derive(Debug, Clone)]
 pub struct ProxyFiles {
     /// The file with the [`icefield_spec::ProxyConfig`].

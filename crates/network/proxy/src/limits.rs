@@ -1,4 +1,4 @@
-//! Limits for each client: of what it has open, and of its rate.
+//! Per-client concurrency limits and rate limits.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 use icefield_spec::{Gateway, RateLimit};
 use parking_lot::Mutex;
 
-/// Returns the address that stands for a client. With IPv6, each one has a whole /64.
-pub(crate) fn client_of(address: IpAddr) -> IpAddr {
+/// Returns the key under which a client is counted: its address, or its /64 prefix for IPv6.
+pub(crate) fn client_key(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
     }
 }
 
-/// A count of open things, in all and by client.
+/// Counts open connections, streams or sessions, in total and per client.
 #[derive(Default)]
 pub(crate) struct Slots(Arc<Mutex<Counts>>);
 
@@ -27,7 +27,7 @@ struct Counts {
     by_client: HashMap<IpAddr, u32>,
 }
 
-/// One open thing. Dropping it makes room for another one.
+/// A permit for one connection, stream or session. Dropping it releases the permit.
 pub(crate) struct Slot {
     counts: Arc<Mutex<Counts>>,
     /// The address that it was taken for.
@@ -37,21 +37,21 @@ pub(crate) struct Slot {
 }
 
 impl Slots {
-    /// Takes one of [`Gateway::connections`], unless all are taken or the client has its quarter. A trusted proxy may have all.
+    /// Acquires one of [`Gateway::connections`] slots. A client may hold a quarter of them, and a trusted proxy all.
     pub(crate) fn take(&self, address: IpAddr, gateway: &Gateway) -> Option<Slot> {
-        self.take_of_part(address, gateway, 4)
+        self.take_with_share(address, gateway, 4)
     }
 
-    /// Takes one like [`Self::take`], for a client that may have one of `parts` equal parts.
-    pub(crate) fn take_of_part(&self, address: IpAddr, gateway: &Gateway, parts: u32) -> Option<Slot> {
+    /// Like [`Self::take`], but a client may hold `1 / parts` of the slots.
+    pub(crate) fn take_with_share(&self, address: IpAddr, gateway: &Gateway, parts: u32) -> Option<Slot> {
         let is_proxy = gateway.trusted_proxies.iter().any(|range| range.contains(&address));
         let mut counts = self.0.lock();
-        let own = counts.by_client.get(&client_of(address)).copied().unwrap_or(0);
+        let own = counts.by_client.get(&client_key(address)).copied().unwrap_or(0);
         if counts.all >= gateway.connections || !is_proxy && own >= gateway.connections.div_ceil(parts) {
             return None;
         }
         counts.all += 1;
-        counts.by_client.insert(client_of(address), own + 1);
+        counts.by_client.insert(client_key(address), own + 1);
         Some(Slot { counts: Arc::clone(&self.0), address, unread: Arc::default() })
     }
 
@@ -63,7 +63,7 @@ impl Slots {
 impl Drop for Slot {
     fn drop(&mut self) {
         let mut counts = self.counts.lock();
-        let client = client_of(self.address);
+        let client = client_key(self.address);
         counts.all -= 1;
         match counts.by_client.get_mut(&client) {
             Some(own @ 2..) => *own -= 1,
@@ -77,19 +77,19 @@ impl Drop for Slot {
 /// The rate limits of all routes, by the generic cell rate algorithm (ITU-T I.371).
 #[derive(Default)]
 pub(crate) struct RateLimiter {
-    /// The time at which each client has its whole allowance again, by a hash of the route and by client.
+    /// The time at which each bucket is full again, by route hash and client.
     restored: Mutex<HashMap<(u64, IpAddr), Instant>>,
 }
 
 impl RateLimiter {
-    /// The most pairs of a route and a client that are remembered. Others are not limited: refusing them would let somebody with many
-    /// addresses shut everybody out.
+    /// The maximum number of tracked (route, client) pairs. Beyond it the limiter fails open, or an attacker with many addresses could lock
+    /// everyone out.
     const CAPACITY: usize = 200_000;
 
-    /// Counts a request. Returns the time to wait if it is one too many.
+    /// Counts a request. If it exceeds the limit, returns the time until the client may retry.
     pub(crate) fn count(&self, route: u64, limit: RateLimit, address: IpAddr, now: Instant) -> Result<(), Duration> {
         let mut restored = self.restored.lock();
-        let key = (route, client_of(address));
+        let key = (route, client_key(address));
         let known = restored.get(&key).copied();
         let window = limit.per.duration();
         let next = known.map_or(now, |known| known.max(now)) + window / limit.requests.max(1);
@@ -102,7 +102,7 @@ impl RateLimiter {
         Ok(())
     }
 
-    /// Forgets the clients that have their whole allowance.
+    /// Drops the entries of clients whose bucket is full.
     pub(crate) fn sweep(&self, now: Instant) {
         self.restored.lock().retain(|_, restored| *restored > now);
     }
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn an_allowance_can_be_spent_at_once_and_comes_back_evenly() {
+    fn the_rate_limit_allows_a_burst_and_refills_evenly() {
         let limiter = RateLimiter::default();
         let start = Instant::now();
         let limit = RateLimit { requests: 4, per: Millis::new(1_000) };

@@ -1,7 +1,7 @@
-//! Keeps strangers from filling a gateway's memory.
+//! Load shedding: keeps untrusted clients from exhausting a gateway's memory.
 //!
-//! Each connection is bounded, but a client decides how near it comes to its bound: by unfinished handshakes and heads, or by answers that
-//! it does not read. So the worker watches its own memory. Before the kernel would end it, the clients that hold most lose their connections.
+//! Memory per connection is bounded, but a client can push it to the bound with unfinished handshakes and heads, or unread responses. So
+//! the worker monitors its memory, and disconnects the clients that use the most before it is OOM-killed.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -14,32 +14,33 @@ use icefield_spec::Bytes;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-use crate::limits::client_of;
+use crate::limits::client_key;
 use crate::worker::Proxy;
 
-/// The time between two looks at the memory.
-const LOOK: Duration = Duration::from_millis(50);
+/// The interval at which memory usage is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The bytes that an unfinished handshake or head can take. All that a client holds is counted in these units.
-const UNIT: u64 = 80 << 10;
-/// The units of a response that is not read.
-const UNREAD: u32 = 4;
+const UNIT_BYTES: u64 = 80 << 10;
+/// The cost of an unread response, in units.
+const UNREAD_RESPONSE_UNITS: u32 = 4;
 
-/// The tasks that serve the connections of a gateway, each with its client and its number of unread answers.
+/// The connection tasks of a gateway, each with its client and its number of unread responses.
 #[derive(Default)]
 pub(crate) struct ClientTasks(Mutex<Vec<(IpAddr, Arc<AtomicU32>, AbortHandle)>>);
 
 impl ClientTasks {
     pub(crate) fn add(&self, address: IpAddr, unread: Arc<AtomicU32>, task: AbortHandle) {
-        self.0.lock().push((client_of(address), unread, task));
+        self.0.lock().push((client_key(address), unread, task));
     }
 }
 
 /// Evicts clients whenever the memory of this process is above two thirds of `limit`, and still grows. It needs a thread of its own,
 /// because a flood keeps those of the runtime busy.
+#[tracing::instrument(name = "load_shedding", skip_all)]
 pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
     let mut before = 0;
     loop {
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
         let mut tasks = tasks.0.lock();
         tasks.retain(|(.., task)| !task.is_finished());
         let Some(used) = (!tasks.is_empty()).then(anonymous_memory).flatten() else { continue };
@@ -52,12 +53,12 @@ pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
         for (client, unread, _) in
             tasks.iter().filter(|(client, ..)| !trusted.iter().any(|range| range.contains(client)))
         {
-            *held.entry(*client).or_default() += u64::from(1 + UNREAD * unread.load(Relaxed));
+            *held.entry(*client).or_default() += u64::from(1 + UNREAD_RESPONSE_UNITS * unread.load(Relaxed));
         }
-        let evicted = greediest(held, limit.get() / UNIT / 4);
+        let evicted = top_consumers(held, limit.get() / UNIT_BYTES / 4);
         if let Some(one) = evicted.iter().min() {
             tracing::warn!(
-                "the memory is nearly full; the clients that hold most are cut off, such as {one} ({} in all)",
+                "near the memory limit; disconnecting the clients that use the most, such as {one} ({} in total)",
                 evicted.len()
             );
             tasks.iter().filter(|(client, ..)| evicted.contains(client)).for_each(|(.., task)| task.abort());
@@ -65,8 +66,8 @@ pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
     }
 }
 
-/// Returns the clients that hold most, until they hold a third of all together; none if all hold less than `harmless`.
-fn greediest(held: HashMap<IpAddr, u64>, harmless: u64) -> HashSet<IpAddr> {
+/// Returns the top clients that together hold a third of the total; none if the total is below `harmless`.
+fn top_consumers(held: HashMap<IpAddr, u64>, harmless: u64) -> HashSet<IpAddr> {
     let all = held.values().sum::<u64>();
     let mut clients = Vec::from_iter(held);
     let mut left = if all < harmless { 0 } else { all.div_ceil(3) };
@@ -79,7 +80,7 @@ fn greediest(held: HashMap<IpAddr, u64>, harmless: u64) -> HashSet<IpAddr> {
     clients.into_iter().take_while(|(_, units)| is_needed(*units)).map(|(client, _)| client).collect()
 }
 
-/// Returns the bytes of this process that are not pages of files.
+/// Returns the anonymous memory of this process, in bytes.
 fn anonymous_memory() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     Some(status.split_once("RssAnon:")?.1.split_whitespace().next()?.parse::<u64>().ok()? << 10)
@@ -90,11 +91,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_greediest_go_first_and_nobody_goes_for_memory_that_clients_do_not_hold() {
+    fn top_consumers_are_evicted_first_and_only_for_memory_that_clients_hold() {
         let evicted = |counts: &[u64]| {
             let held =
                 HashMap::from_iter((0..).map(|last| IpAddr::from([192, 0, 2, last])).zip(counts.iter().copied()));
-            let mut evicted = Vec::from_iter(greediest(held.clone(), 100).iter().map(|client| held[client]));
+            let mut evicted = Vec::from_iter(top_consumers(held.clone(), 100).iter().map(|client| held[client]));
             evicted.sort_unstable();
             evicted
         };

@@ -8,38 +8,38 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::{Duration, Instant};
 
 use icefield_spec::{Mesh, ServiceName};
-use parking_lot::Mutex;
-use tokio::net::TcpStream;
+use parking_lot::{Mutex};
+use tokio::net::{TcpStream};
 use tokio::sync::{Semaphore, SetOnce};
 
-use crate::http::Pool;
-use crate::listener;
-use crate::record::Record;
+use crate::http::{Pool};
+use crate::{listener};
+use crate::stats::{ReplicaStats};
 
-/// The longest wait for a connection. It has room for one repeated SYN.
-const CONNECT: Duration = Duration::from_millis(1_500);
+/// The connect timeout. It allows for one SYN retransmission.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 pub(crate) struct Replica {
     pub(crate) address: SocketAddr,
-    /// Its service, if it is reached through the mesh's proxy on its node.
+    /// Its service, if it is reached through the mesh proxy on its node.
     pub(crate) tunnel: Option<ServiceName>,
     pub(crate) pool: Pool,
-    /// The room for tunnels that are being opened. The other proxy takes only so many at once.
+    /// Limits concurrent tunnel handshakes, because the remote proxy limits them too.
     pub(crate) handshakes: Semaphore,
-    pub(crate) record: Mutex<Record>,
+    pub(crate) stats: Mutex<ReplicaStats>,
     /// The number of [`Load`]s.
     load: AtomicU32,
-    /// A copy of what `record` says, which needs no lock.
+    /// A lock-free copy of the ejection state in `stats`.
     is_ejected: AtomicBool,
     /// Set once its machine is known to be gone.
     pub(crate) vanished: SetOnce<()>,
 }
 
-/// A request or a connection that a replica has to do with.
+/// A guard that counts one in-flight request or connection of a replica.
 pub(crate) struct Load(pub(crate) Arc<Replica>);
 
 impl Replica {
-    /// Creates a replica. One that `is_new` starts slowly.
+    /// Creates a replica. If it `is_new`, it gets a slow start.
     pub(crate) fn new(address: SocketAddr, tunnel: Option<ServiceName>, is_new: bool) -> Self {
         let (pool, load, is_ejected, vanished) = Default::default();
         Self {
@@ -47,7 +47,7 @@ impl Replica {
             tunnel,
             pool,
             handshakes: Semaphore::new(16),
-            record: Record::new(Instant::now(), is_new).into(),
+            stats: ReplicaStats::new(Instant::now(), is_new).into(),
             load,
             is_ejected,
             vanished,
@@ -69,34 +69,34 @@ impl Replica {
 
     /// Opens a connection to it, or to the proxy on its node. If that fails, the replica is ejected.
     pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
-        let result = tokio::time::timeout(CONNECT, TcpStream::connect(self.next_hop())).await;
+        let result = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(self.next_hop())).await;
         let socket = result.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(|error| self.eject(error))?;
         listener::tune(&socket)?;
         Ok(socket)
     }
 
-    /// Makes balancers avoid the replica for a while.
+    /// Temporarily removes the replica from load balancing.
     pub(crate) fn eject(&self, reason: &dyn std::fmt::Display) {
-        let mut record = self.record.lock();
+        let mut stats = self.stats.lock();
         self.is_ejected.store(true, Relaxed);
-        if record.eject(Instant::now()) {
-            tracing::warn!("{} is avoided for now: {reason}", self.address);
+        if stats.eject(Instant::now()) {
+            tracing::warn!("ejected upstream {}: {reason}", self.address);
         }
     }
 
     /// Readmits the replica if its ejection is over, and closes connections that nobody has needed.
     pub(crate) fn sweep(&self, now: Instant) {
-        let mut record = self.record.lock();
-        if record.ejected_until.take_if(|until| *until <= now).is_some() {
+        let mut stats = self.stats.lock();
+        if stats.ejected_until.take_if(|until| *until <= now).is_some() {
             self.is_ejected.store(false, Relaxed);
         }
-        drop(record);
+        drop(stats);
         self.pool.sweep(now);
     }
 
-    /// Finds out if a replica that is no longer listed finishes its requests, or its machine is gone. TCP would take a minute to tell.
+    /// Probes a delisted replica to find out whether it is draining or its machine is down. TCP would take a minute to notice.
     pub(crate) async fn check_departure(self: Arc<Self>) {
-        let answer = tokio::time::timeout(CONNECT, TcpStream::connect(self.next_hop())).await;
+        let answer = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(self.next_hop())).await;
         let is_there =
             |result: io::Result<_>| result.err().is_none_or(|error| error.kind() != io::ErrorKind::HostUnreachable);
         if !answer.is_ok_and(is_there) {

@@ -1,4 +1,4 @@
-//! Counts the requests that a gateway routes to each service, and tells its agent by a file.
+//! Counts the requests that a gateway routes to each service, and reports them to the agent through a file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use hyper::StatusCode;
 use icefield_spec::{GatewayReport, RoutedRequests, ServiceName};
 use parking_lot::Mutex;
 
-/// The time between two reports.
+/// The interval between reports.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// They outlast the tables of routes.
+/// Global, so that the counters survive routing table reloads.
 static COUNTERS: Mutex<BTreeMap<ServiceName, Arc<RequestCounter>>> = Mutex::new(BTreeMap::new());
 
 /// The requests for one service since this worker started.
@@ -51,7 +51,7 @@ pub(crate) async fn report() {
         let report = GatewayReport { worker, services };
         let write = move || crate::mesh::write_report(GatewayReport::FILE, &report);
         if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
-            tracing::debug!(%error, "cannot tell the agent the numbers of requests");
+            tracing::debug!(%error, "cannot write the request counts for the agent");
         }
     }
 }

@@ -9,32 +9,32 @@ use std::time::Duration;
 use icefield_spec::{Gateway, ProxyConfig};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet};
 
-use crate::follow::{FileStamp, read_config};
+use crate::config_watcher::{FileStamp, read_config};
 use crate::listener::{Listener, ListeningPort};
 use crate::{ProxyFiles, handover};
 
-/// The program of this process. It stays the same when an upgrade replaces its file.
-const OWN_PROGRAM: &str = "/proc/self/exe";
+/// The running executable. It stays the same when an upgrade replaces the file.
+const SELF_EXE: &str = "/proc/self/exe";
 
-/// The seconds without a sign of life after which a worker is killed.
-const SILENCE: u32 = 10;
+/// The number of missed heartbeats, one per second, after which a worker is killed.
+const MAX_MISSED_HEARTBEATS: u32 = 10;
 
 struct Worker {
     process: Child,
-    /// The number of looks in a row that have found no sign of life. Unlike a clock, it stands still while the machine does.
-    silent: u32,
+    /// The number of consecutive checks without a heartbeat. Unlike a clock, it does not advance while the machine is paused.
+    missed_heartbeats: u32,
     channel: OwnedFd,
 }
 
 impl Worker {
     /// Kills the process if it hangs. This is called once a second.
     fn check(&mut self) {
-        self.silent = if handover::has_beaten(&self.channel) { 0 } else { self.silent + 1 };
-        if self.silent == SILENCE {
-            tracing::warn!("the worker has done nothing for {SILENCE} s, and is killed");
-            // It may just have ended by itself.
+        self.missed_heartbeats = if handover::has_heartbeat(&self.channel) { 0 } else { self.missed_heartbeats + 1 };
+        if self.missed_heartbeats == MAX_MISSED_HEARTBEATS {
+            tracing::warn!("killing the worker: no heartbeat for {MAX_MISSED_HEARTBEATS} s");
+            // It may have just exited.
             let _ = self.process.start_kill();
         }
     }
@@ -45,14 +45,14 @@ struct Supervisor {
     listeners: Vec<Listener>,
     /// The ports to open on 127.0.0.1 as well, once a route is for `localhost`.
     local_ports: Vec<ListeningPort>,
-    /// The program for new workers.
+    /// The executable for new workers.
     program: String,
     /// The workers that were replaced and still have connections.
     draining: JoinSet<()>,
 }
 
-/// Listens on `ports` and keeps a worker running, until SIGTERM or SIGINT. A worker is this program with `arguments`, which must lead to
-/// [`crate::work`]. It is replaced when it ends or hangs, at SIGUSR2, and when the configuration names another version of the program.
+/// Listens on `ports` and keeps a worker running, until SIGTERM or SIGINT. A worker is this executable with `arguments`, which must invoke
+/// [`crate::work`]. It is replaced when it exits or hangs, on SIGUSR2, and when the configuration names another version of the executable.
 ///
 /// If `node_address` is a loopback address, the proxy listens only there, because several nodes share the machine.
 ///
@@ -74,13 +74,14 @@ pub fn supervise(
         } else {
             Default::default()
         },
-        program: OWN_PROGRAM.into(),
+        program: SELF_EXE.into(),
         draining: JoinSet::new(),
     };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(supervisor.run(files))
 }
 
 impl Supervisor {
+    #[tracing::instrument(name = "proxy_supervisor", skip_all)]
     async fn run(mut self, files: &ProxyFiles) -> io::Result<()> {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
@@ -89,7 +90,7 @@ impl Supervisor {
         let first = read_config(&files.config)?;
         self.open_local_ports(&first);
         let mut version = first.version;
-        let mut worker = self.start(OWN_PROGRAM)?;
+        let mut worker = self.start(SELF_EXE)?;
         loop {
             tokio::select! {
                 biased;
@@ -97,10 +98,10 @@ impl Supervisor {
                 _ = interrupt.recv() => break,
                 _ = replace.recv() => self.replace(&mut worker, self.program.clone()),
                 status = worker.process.wait() => {
-                    tracing::warn!("the worker has ended ({}); another one starts", status?);
-                    // A worker that ends again and again must not take a whole CPU.
+                    tracing::warn!("the worker exited ({}); restarting it", status?);
+                    // A crash-looping worker must not use a whole CPU.
                     tokio::time::sleep(Duration::from_millis(50)).await;
-                    worker = self.start(&self.program).or_else(|_| self.start(OWN_PROGRAM))?;
+                    worker = self.start(&self.program).or_else(|_| self.start(SELF_EXE))?;
                 }
                 Some(_) = self.draining.join_next() => {}
                 () = tokio::time::sleep(Duration::from_secs(1)) => {
@@ -138,10 +139,10 @@ impl Supervisor {
         let (channel, theirs) = handover::channel()?;
         let mut command = Command::new(program);
         let process = command.arg0("icefield").args(&self.arguments).stdin(theirs).kill_on_drop(true).spawn()?;
-        // The command holds the worker's end of the channel, which would hide that the worker has ended.
+        // The command holds the worker's end of the channel, which would hide that the worker has exited.
         drop(command);
         handover::send(&channel, &self.listeners)?;
-        Ok(Worker { process, silent: 0, channel })
+        Ok(Worker { process, missed_heartbeats: 0, channel })
     }
 
     fn replace(&mut self, worker: &mut Worker, program: String) {
@@ -151,12 +152,12 @@ impl Supervisor {
                 self.retire(std::mem::replace(worker, next));
                 self.program = program;
             }
-            Err(error) => tracing::warn!("the worker stays, because {program} cannot replace it: {error}"),
+            Err(error) => tracing::warn!("keeping the current worker: cannot start {program}: {error}"),
         }
     }
 
     fn retire(&mut self, mut worker: Worker) {
-        handover::dismiss(&worker.channel);
+        handover::request_drain(&worker.channel);
         self.draining.spawn(async move {
             while tokio::time::timeout(Duration::from_secs(1), worker.process.wait()).await.is_err() {
                 worker.check();

@@ -10,22 +10,23 @@ use icefield_spec::{Bytes, Gateway, Mesh};
 use rustix::net::{SocketType, sockopt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
+use tokio::sync::{watch};
 use tokio::task::{JoinHandle, JoinSet};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{TlsAcceptor};
 
-use crate::access_log::AccessLog;
-use crate::follow::Follower;
-use crate::http::Role;
-use crate::limits::Slots;
-use crate::listener::Listener;
+use crate::access_log::{AccessLog};
+use crate::config_watcher::{ConfigWatcher};
+use crate::http::{Role};
+use crate::limits::{Slots};
+use crate::listener::{Listener};
 use crate::overload::{self, ClientTasks};
 use crate::table::{CurrentTable, Table};
 use crate::{ProxyFiles, certificates, handover, http, mesh, request_counts, stream};
 
-/// The most handshakes of the mesh at once. A stranger can make each take 80 KiB.
-const STRANGERS: u32 = 800;
-/// The most threads that look for the callers of new connections. A burst of them would otherwise start hundreds, each with a heap.
+/// The maximum number of concurrent mesh handshakes. An unauthenticated client can make each use 80 KiB.
+const MAX_UNAUTHENTICATED: u32 = 800;
+/// The maximum number of threads that look for the callers of new connections. A burst of them would otherwise start hundreds, each with a
+/// heap.
 const BLOCKING_THREADS: usize = 4;
 
 /// The state that all connections of a worker share.
@@ -37,16 +38,17 @@ pub(crate) struct Proxy {
     pub(crate) log: AccessLog,
     /// The open TCP connections.
     pub(crate) connections: Slots,
-    /// The connections from other nodes that have not shown a certificate yet. They cannot use up the room of those that have.
-    pub(crate) strangers: Slots,
+    /// Inbound mesh connections that have not authenticated yet. They are counted separately, so that they cannot starve authenticated
+    /// ones.
+    pub(crate) unauthenticated: Slots,
     pub(crate) denials: mesh::Denials,
     /// The requests in progress over HTTP/2, which has many for each connection.
     pub(crate) streams: Slots,
-    /// The UDP sessions. Their addresses can be forged, so they cannot use up the room of connections.
+    /// The UDP sessions. Their addresses can be spoofed, so they are counted separately from connections.
     pub(crate) sessions: Slots,
-    /// The tasks of a gateway that has a limit of memory.
+    /// The connection tasks, for load shedding in a gateway with a memory limit.
     tasks: Option<Arc<ClientTasks>>,
-    /// True once the worker accepts nothing new.
+    /// True once the worker has stopped accepting connections.
     draining: watch::Sender<bool>,
 }
 
@@ -56,7 +58,7 @@ impl Proxy {
         self.table.get()
     }
 
-    /// Starts the task for a client's connection. It is ended if the client takes too much memory.
+    /// Spawns the task for a client's connection. It is aborted if the client uses too much memory.
     pub(crate) fn spawn_for(
         &self,
         (address, unread): (IpAddr, Arc<AtomicU32>),
@@ -73,15 +75,14 @@ impl Proxy {
         *self.draining.borrow()
     }
 
-    /// Waits until the worker accepts nothing new.
+    /// Waits until the worker starts draining.
     pub(crate) async fn until_draining(&self) {
         let _ = self.draining.subscribe().wait_for(|is_draining| *is_draining).await;
     }
 }
 
-/// Serves the sockets that [`crate::supervise`] sends over standard input, until that closes it or SIGTERM comes, and then until the last
-/// connection has ended. Writes the access log to `log`, and keeps a self-signed certificate in the working directory. With a `memory`,
-/// it evicts clients to stay below that.
+/// Serves the sockets that [`crate::supervise`] sends over stdin, until stdin closes or SIGTERM arrives, and then drains. Writes the access
+/// log to `log`, and keeps a self-signed certificate in the working directory. With a `memory` limit, it sheds load to stay below it.
 ///
 /// # Errors
 /// There is no supervisor, or the first configuration cannot be read.
@@ -92,7 +93,7 @@ pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
     let runtime = runtime.max_blocking_threads(BLOCKING_THREADS).enable_all().build()?;
-    let table = Follower::start(files, runtime.handle().clone())?;
+    let table = ConfigWatcher::start(files, runtime.handle().clone())?;
     let https = listeners.iter().find(|listener| listener.name == Gateway::HTTPS);
     let https = https.and_then(|listener| SocketAddr::try_from(rustix::net::getsockname(&listener.socket).ok()?).ok());
     let proxy = Arc::new(Proxy {
@@ -101,7 +102,7 @@ pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 
         https_port: https.map(|address| address.port()),
         log: AccessLog::start(log)?,
         connections: Slots::default(),
-        strangers: Slots::default(),
+        unauthenticated: Slots::default(),
         denials: mesh::Denials::default(),
         streams: Slots::default(),
         sessions: Slots::default(),
@@ -117,12 +118,13 @@ pub fn work(files: &ProxyFiles, memory: Option<Bytes>, log: impl Write + Send + 
     result
 }
 
+#[tracing::instrument(name = "proxy_worker", skip_all, fields(pid = std::process::id()))]
 async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut accepting = JoinSet::new();
     let is_mesh = listeners.iter().any(|listener| listener.name == Mesh::NAME);
-    let following = is_mesh.then(|| mesh::follow_table(Arc::clone(proxy)));
+    let following = is_mesh.then(|| mesh::watch_table(Arc::clone(proxy)));
     if is_mesh {
         accepting.spawn(mesh::report_traffic());
     } else {
@@ -139,7 +141,7 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
         };
     }
     handover::signal(io::stdin())?;
-    tokio::spawn(show_life(Arc::clone(proxy)));
+    tokio::spawn(send_heartbeats(Arc::clone(proxy)));
     let retired = Arc::clone(proxy);
     std::thread::Builder::new().spawn(move || {
         let _ = handover::wait(io::stdin());
@@ -156,17 +158,17 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
         // A task that has panicked has closed its sockets, too.
         let _ = following.await;
     }
-    while !proxy.strangers.is_empty() || !proxy.connections.is_empty() {
+    while !proxy.unauthenticated.is_empty() || !proxy.connections.is_empty() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
 }
 
-async fn show_life(proxy: Arc<Proxy>) {
+async fn send_heartbeats(proxy: Arc<Proxy>) {
     loop {
         // Each request needs these locks, so a worker in which one is stuck counts as hung, too.
         let _ = (proxy.table(), proxy.connections.is_empty());
-        handover::beat(io::stdin());
+        handover::send_heartbeat(io::stdin());
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
@@ -175,7 +177,7 @@ async fn show_life(proxy: Arc<Proxy>) {
 pub(crate) async fn accept(proxy: &Arc<Proxy>, port: &Arc<str>, listener: &TcpListener) {
     loop {
         match listener.accept().await {
-            // A socket for both families shows IPv4 addresses as IPv6 ones.
+            // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
             Ok((socket, peer)) => drop(spawn_connection(Arc::clone(proxy), port, socket, peer.ip().to_canonical())),
             // The usual cause is a lack of file descriptors, which ends when connections do.
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
@@ -183,7 +185,7 @@ pub(crate) async fn accept(proxy: &Arc<Proxy>, port: &Arc<str>, listener: &TcpLi
     }
 }
 
-/// Starts the task for a connection; `None` if there is no room for it.
+/// Spawns the task for a connection; `None` if a connection limit is reached.
 pub(crate) fn spawn_connection(
     proxy: Arc<Proxy>,
     port: &Arc<str>,
@@ -198,7 +200,7 @@ pub(crate) fn spawn_connection(
         return Some(tokio::spawn(mesh::serve_outbound(proxy, socket, target, slot)));
     }
     let slot = match &**port {
-        Mesh::NAME => proxy.strangers.take(peer, &Gateway { connections: STRANGERS, ..Gateway::default() }),
+        Mesh::NAME => proxy.unauthenticated.take(peer, &Gateway { connections: MAX_UNAUTHENTICATED, ..Gateway::default() }),
         _ => proxy.connections.take(peer, &table.gateway),
     }?;
     let own = Arc::clone(&proxy);

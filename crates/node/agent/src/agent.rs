@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_cgroup::Groups;
+use icefield_cgroup::Cgroups;
 use icefield_dns::DnsServer;
 use icefield_runtime::accounts::Accounts;
 use icefield_runtime::data::{DataDir, access};
@@ -24,18 +24,18 @@ use crate::activation::Activation;
 use crate::agent_loop::{AgentLoop, Alarms, Listeners};
 use crate::api::defer_accept;
 use crate::discovery::Discovery;
-use crate::generation::GenerationChoice;
+use crate::generation::GenerationSelector;
 use crate::metrics::Meter;
 use crate::replica::{Launcher, free_address};
 use crate::shutdown::Shutdown;
 use crate::volumes::removal;
 use crate::{AgentConfig, AgentError, DnsConfig, GuestConfig, NixConfig, ServiceUsers, format};
 
-/// The number of attempts to lock the data directory, and the pause between them.
-const LOCK_TRIES: u32 = 20;
-const LOCK_PAUSE: Duration = Duration::from_millis(10);
+/// The number of attempts to lock the data directory, and the delay between them.
+const LOCK_ATTEMPTS: u32 = 20;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// A running agent. Dropping it has the same effect as killing it: its replicas go on.
+/// A running agent. Dropping it has the same effect as killing it: its replicas keep running.
 #[derive(Debug)]
 pub struct Agent {
     api: SocketAddr,
@@ -57,30 +57,30 @@ impl Agent {
         }
         format::check_format(&config.data)?;
         let data = prepare(&config.data).map_err(|source| directory(&config.data, source))?;
-        let home = DataDir::new(&data);
-        format::mark(&home)?;
-        let lock = lock(&home).await?;
-        removal::delete_removed(&home);
-        icefield_runtime::data::trash::empty(&home);
-        let generation = GenerationChoice::open(&home, config.node.clone(), config.timings.clone());
-        if let Some(plan) = generation.plan().filter(|plan| plan.node != config.node) {
-            return Err(AgentError::OtherNode { directory: data, owner: plan.node.clone(), node: config.node });
+        let dirs = DataDir::new(&data);
+        format::mark(&dirs)?;
+        let lock = lock(&dirs).await?;
+        removal::delete_removed(&dirs);
+        icefield_runtime::data::trash::empty(&dirs);
+        let generation = GenerationSelector::open(&dirs, config.node.clone(), config.timings.clone());
+        if let Some(node_config) = generation.node_config().filter(|node_config| node_config.node != config.node) {
+            return Err(AgentError::OtherNode { directory: data, owner: node_config.node.clone(), node: config.node });
         }
         if let (ServiceUsers::Own { .. }, Some(path)) = (&config.users, config.base_env.get_mut("PATH")) {
             *path = access::path_for_services(path);
         }
-        let listener = bind(&home, config.listen).await?;
+        let listener = bind(&dirs, config.listen).await?;
         let api = defer_accept(&listener).and_then(|()| listener.local_addr());
         let api = api.map_err(|source| AgentError::Listen { address: config.listen, source })?;
         let mut dns = None;
         let mut discovery = None;
         if let Some(DnsConfig { listen: address, forward }) = config.dns.take() {
-            let found = Discovery::open(&home, config.timings.clone());
-            free_address(&home, address, SocketType::DGRAM).await;
-            free_address(&home, address, SocketType::STREAM).await;
+            let found = Discovery::open(&dirs, config.timings.clone());
+            free_address(&dirs, address, SocketType::DGRAM).await;
+            free_address(&dirs, address, SocketType::STREAM).await;
             let server = DnsServer::start(address, found.zone(), &forward, seed())?;
             config.base_env.insert("ICEFIELD_DNS".into(), server.address().to_string());
-            tracing::info!(address = %server.address(), "DNS is answered");
+            tracing::info!(address = %server.address(), "serving DNS");
             dns = Some(server);
             discovery = Some(found);
         }
@@ -94,13 +94,13 @@ impl Agent {
             separates_users: matches!(config.users, ServiceUsers::Own { .. }),
             shim: config.shim_command.clone(),
             dns: dns.as_ref().map(DnsServer::address),
-            ..DriverHost::new(home.clone(), config.base_env.clone(), config.nix.clone(), &config.guests)
+            ..DriverHost::new(dirs.clone(), config.base_env.clone(), config.nix.clone(), &config.guests)
         };
         let launcher = Launcher {
-            home: home.clone(),
+            dirs: dirs.clone(),
             drivers: Arc::new(Drivers::new(host)),
-            groups: Groups::detect(&instance),
-            accounts: Accounts::open(config.users.clone(), &home),
+            groups: Cgroups::detect(&instance),
+            accounts: Accounts::open(config.users.clone(), &dirs),
             log: config.log,
             secrets_on_disk: config.secrets_on_disk,
             systemd,
@@ -110,14 +110,14 @@ impl Agent {
             None => None,
         };
         let cache = match config.exchange.as_ref().map(|exchange| exchange.listen) {
-            Some(address) => Some(bind(&home, address).await?),
+            Some(address) => Some(bind(&dirs, address).await?),
             None => None,
         };
         let metrics = match config.metrics {
-            Some(address) => Some(bind(&home, address).await?),
+            Some(address) => Some(bind(&dirs, address).await?),
             None => None,
         };
-        let meter = Meter::new(config.node.clone(), home, dns.as_ref().map(DnsServer::queries).unwrap_or_default());
+        let meter = Meter::new(config.node.clone(), dirs, dns.as_ref().map(DnsServer::queries).unwrap_or_default());
         let clock = match config.clock.clone() {
             Some(clock) => Some(icefield_clock::ClockMonitor::start(clock).await),
             None => None,
@@ -142,24 +142,24 @@ impl Agent {
         self.api
     }
 
-    /// Returns the address on which it answers DNS, if it does.
+    /// Returns the address of the DNS server, if enabled.
     pub fn dns(&self) -> Option<SocketAddr> {
         self.dns.as_ref().map(DnsServer::address)
     }
 
-    /// Waits until the agent's work ends unexpectedly, because of a bug. Only a new agent helps then.
+    /// Waits until the agent's main task exits unexpectedly because of a bug. The agent must then be restarted.
     pub async fn failed(&mut self) -> AgentError {
         let _ = (&mut self.work).await;
         AgentError::Failed
     }
 
-    /// Shuts the agent down, and returns when it has ended.
+    /// Shuts the agent down, and returns when it has exited.
     ///
     /// # Errors
     /// If it failed before.
     pub async fn shut_down(mut self, how: Shutdown) -> Result<(), AgentError> {
         if let Some(shutdown) = self.shutdown.take() {
-            // If nobody receives this, the agent has ended already.
+            // If nobody receives this, the agent has exited already.
             let _ = shutdown.send(how);
         }
         (&mut self.work).await.map_err(|_| AgentError::Failed)
@@ -172,12 +172,12 @@ impl Drop for Agent {
     }
 }
 
-async fn bind(home: &DataDir, address: SocketAddr) -> Result<TcpListener, AgentError> {
-    free_address(home, address, SocketType::STREAM).await;
+async fn bind(dirs: &DataDir, address: SocketAddr) -> Result<TcpListener, AgentError> {
+    free_address(dirs, address, SocketType::STREAM).await;
     TcpListener::bind(address).await.map_err(|source| AgentError::Listen { address, source })
 }
 
-/// Returns a random start for the rotation of equal DNS records, so that each node and each start begins with another one.
+/// Returns a random offset for DNS round-robin, so that it differs between nodes and restarts.
 fn seed() -> u64 {
     RandomState::new().build_hasher().finish()
 }
@@ -197,18 +197,18 @@ fn prepare(data: &Path) -> io::Result<PathBuf> {
     }
 }
 
-async fn lock(home: &DataDir) -> Result<File, AgentError> {
+async fn lock(dirs: &DataDir) -> Result<File, AgentError> {
     // Anybody who can read the file could lock it.
-    let open = File::options().create(true).truncate(false).write(true).mode(0o600).open(home.lock());
-    let file = open.map_err(|source| directory(home.root(), source))?;
-    let mut tries = LOCK_TRIES;
+    let open = File::options().create(true).truncate(false).write(true).mode(0o600).open(dirs.lock());
+    let file = open.map_err(|source| directory(dirs.root(), source))?;
+    let mut tries = LOCK_ATTEMPTS;
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(file),
-            // If an agent was killed while it started a process, the child holds the lock until it executes another program.
-            Err(TryLockError::WouldBlock) if tries > 0 => tokio::time::sleep(LOCK_PAUSE).await,
-            Err(TryLockError::WouldBlock) => return Err(AgentError::Running { directory: home.root().into() }),
-            Err(TryLockError::Error(source)) => return Err(directory(home.root(), source)),
+            // If an agent was killed between fork and exec, its child holds the lock until the exec.
+            Err(TryLockError::WouldBlock) if tries > 0 => tokio::time::sleep(LOCK_RETRY_DELAY).await,
+            Err(TryLockError::WouldBlock) => return Err(AgentError::Running { directory: dirs.root().into() }),
+            Err(TryLockError::Error(source)) => return Err(directory(dirs.root(), source)),
         }
         tries -= 1;
     }

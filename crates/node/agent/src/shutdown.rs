@@ -4,21 +4,21 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// The way in which an ending agent treats its replicas.
+/// The fate of the replicas when the agent shuts down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shutdown {
-    /// The replicas go on, and the next agent adopts them.
+    /// The replicas keep running, and the next agent adopts them.
     Leave,
     /// The replicas are stopped first, each within its grace period.
     Stop,
 }
 
 /// Returns true if the machine is shutting down or restarting, according to systemd.
-pub(crate) async fn machine_stops() -> bool {
-    // A machine that stops all its services at once is slow to answer.
+pub(crate) async fn is_host_shutting_down() -> bool {
+    // systemd responds slowly while it is stopping all services.
     const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
     let mut ask = Command::new("systemctl");
     ask.arg("is-system-running").stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    let answer = timeout(SHUTDOWN_TIMEOUT, ask.output()).await;
-    answer.is_ok_and(|answer| answer.is_ok_and(|answer| answer.stdout.trim_ascii() == b"stopping"))
+    let reply = timeout(SHUTDOWN_TIMEOUT, ask.output()).await;
+    reply.is_ok_and(|reply| reply.is_ok_and(|reply| reply.stdout.trim_ascii() == b"stopping"))
 }

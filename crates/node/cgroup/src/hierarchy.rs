@@ -1,28 +1,28 @@
 use std::path::{Path, PathBuf};
 
-/// The directory beneath the agent's own group for all groups that Icefield creates.
+/// The directory beneath the agent's own cgroup for all cgroups that Icefield creates.
 pub(crate) const DIRECTORY: &str = "icefield";
 
 /// The directories of the cgroups that the calling process belongs to.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct OwnGroups {
-    /// The group in version 2.
+pub(crate) struct OwnCgroups {
+    /// The cgroup in the unified (v2) hierarchy.
     pub(crate) unified: Option<PathBuf>,
-    /// The group in the version 1 hierarchy that has the memory controller.
+    /// The cgroup in the v1 memory hierarchy.
     pub(crate) memory: Option<PathBuf>,
-    /// The group in the version 1 hierarchy that has the CPU controller.
+    /// The cgroup in the v1 CPU hierarchy.
     pub(crate) cpu: Option<PathBuf>,
 }
 
 /// Returns the directories of the cgroups that limit the process `pid`.
 pub fn groups_of(pid: u32) -> Vec<PathBuf> {
     let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let OwnGroups { unified, memory, cpu } =
-        OwnGroups::parse(&text("/proc/self/mountinfo"), &text(&format!("/proc/{pid}/cgroup")));
+    let OwnCgroups { unified, memory, cpu } =
+        OwnCgroups::parse(&text("/proc/self/mountinfo"), &text(&format!("/proc/{pid}/cgroup")));
     [unified, memory, cpu].into_iter().flatten().collect()
 }
 
-impl OwnGroups {
+impl OwnCgroups {
     /// Parses the contents of `/proc/self/mountinfo` and `/proc/self/cgroup`.
     pub(crate) fn parse(mounts: &str, groups: &str) -> Self {
         let mut own = Self::default();
@@ -41,7 +41,7 @@ impl OwnGroups {
     }
 }
 
-/// Returns the directories of a process's groups in all hierarchies, from the same files as [`OwnGroups::parse`].
+/// Returns the directories of a process's cgroups in all hierarchies, from the same files as [`OwnCgroups::parse`].
 pub(crate) fn own_directories(mounts: &str, groups: &str) -> Vec<PathBuf> {
     let own = |mount: CgroupMount<'_>| {
         let group = match mount.kind {
@@ -82,7 +82,7 @@ fn unescape(text: &str) -> String {
     text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
 }
 
-/// Returns the group in the hierarchy with `controller`, from lines like `4:memory:/a/b`. Version 2 has the line `0::/a/b`.
+/// Returns the cgroup in the hierarchy with `controller`, from lines like `4:memory:/a/b`. Cgroup v2 has the line `0::/a/b`.
 fn group_of<'a>(groups: &'a str, controller: &str) -> Option<&'a str> {
     groups.lines().find_map(|line| {
         let (_, line) = line.split_once(':')?;
@@ -94,7 +94,7 @@ fn group_of<'a>(groups: &'a str, controller: &str) -> Option<&'a str> {
 /// Returns the directory of `group`, if the mount shows it: a mount may show only the part of the hierarchy below `root`.
 fn own_directory(mount: &CgroupMount<'_>, group: &str) -> Option<PathBuf> {
     let within = Path::new(group).strip_prefix(mount.root).ok()?;
-    // An agent that has moved into a group of its own (see `Groups`) counts as a member of the group above.
+    // An agent that has moved into a cgroup of its own (see `Cgroups`) counts as a member of the cgroup above.
     let mut directory = PathBuf::from(&mount.point);
     directory.extend(within.components().take_while(|part| part.as_os_str() != DIRECTORY));
     Some(directory)
@@ -116,8 +116,8 @@ mod tests {
 
     #[test]
     fn a_hybrid_machine() {
-        let own = OwnGroups::parse(HYBRID, "4:memory:/jobs/7\n1:cpu,cpuacct:/\n0::/\n");
-        let expected = OwnGroups {
+        let own = OwnCgroups::parse(HYBRID, "4:memory:/jobs/7\n1:cpu,cpuacct:/\n0::/\n");
+        let expected = OwnCgroups {
             unified: path("/sys/fs/cgroup/unified"),
             memory: path("/sys/fs/cgroup/memory/jobs/7"),
             cpu: path("/sys/fs/cgroup/cpu,cpuacct/"),
@@ -126,26 +126,26 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_with_version_2_alone() {
+    fn a_machine_with_only_cgroup_v2() {
         let mounts = "30 23 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw,nsdelegate";
-        let own = OwnGroups::parse(mounts, "0::/system.slice/icefield.service\n");
+        let own = OwnCgroups::parse(mounts, "0::/system.slice/icefield.service\n");
         assert_eq!(
             own,
-            OwnGroups { unified: path("/sys/fs/cgroup/system.slice/icefield.service"), ..OwnGroups::default() }
+            OwnCgroups { unified: path("/sys/fs/cgroup/system.slice/icefield.service"), ..OwnCgroups::default() }
         );
-        let own = OwnGroups::parse(mounts, "0::/a/icefield/n1-0123456789/agent\n");
+        let own = OwnCgroups::parse(mounts, "0::/a/icefield/n1-0123456789/agent\n");
         assert_eq!(own.unified, path("/sys/fs/cgroup/a"), "it found itself in its own group");
     }
 
     #[test]
-    fn a_container_that_sees_a_part() {
+    fn a_container_that_sees_a_subtree() {
         let mounts = "30 23 0:26 /docker/abc /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory";
-        assert_eq!(OwnGroups::parse(mounts, "4:memory:/docker/abc/x").memory, path("/sys/fs/cgroup/memory/x"));
-        assert_eq!(OwnGroups::parse(mounts, "4:memory:/elsewhere").memory, None);
+        assert_eq!(OwnCgroups::parse(mounts, "4:memory:/docker/abc/x").memory, path("/sys/fs/cgroup/memory/x"));
+        assert_eq!(OwnCgroups::parse(mounts, "4:memory:/elsewhere").memory, None);
     }
 
     #[test]
-    fn junk_is_nothing() {
-        assert_eq!(OwnGroups::parse("\0 - \n - - -\n1 2 3", ":::\n\n7"), OwnGroups::default());
+    fn malformed_input_yields_no_cgroups() {
+        assert_eq!(OwnCgroups::parse("\0 - \n - - -\n1 2 3", ":::\n\n7"), OwnCgroups::default());
     }
 }

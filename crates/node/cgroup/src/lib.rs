@@ -1,23 +1,22 @@
-//! Memory and CPU limits by cgroups, where this process may create them. Agents limit replicas with them, and
-//! git endpoints builds.
+//! Memory and CPU limits with cgroups, where this process may create them. They limit replicas on agents, and builds on git endpoints.
 //!
-//! Groups are created beneath the agent's own, so that limits of the agent also apply to its replicas:
-//! `OWN/icefield/INSTANCE/REPLICA`. Version 2 is used if its controllers are delegated there, else version 1.
+//! Cgroups are created beneath the agent's own, so that limits of the agent also apply to its replicas: `OWN/icefield/INSTANCE/REPLICA`.
+//! Cgroup v2 is used if its controllers are delegated there, else cgroup v1.
 
 mod group;
 mod hierarchy;
-mod leftovers;
-mod memory_kills;
+mod orphans;
+mod oom;
 mod runtime;
 mod setting;
 mod tasks;
 
-pub use group::Groups;
+pub use group::Cgroups;
 pub use hierarchy::groups_of;
-pub use leftovers::OrphanProcesses;
-pub use memory_kills::{killed_singly, last_killed, memory_kills};
+pub use orphans::{OrphanProcesses};
+pub use oom::{without_group_oom, last_killed, oom_kills};
 pub use runtime::{
-    delegate_to_container, group_for_monitor, groups_of_container, has_version_1, path_for_runtime,
+    delegate_to_container, group_for_monitor, groups_of_container, has_cgroup_v1, path_for_runtime,
     prepare_for_runtime, with_subgroups,
 };
-pub use tasks::most_tasks;
+pub use tasks::max_tasks;

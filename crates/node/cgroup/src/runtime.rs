@@ -1,4 +1,4 @@
-//! The groups that a container runtime creates within those of a replica.
+//! The cgroups that a container runtime creates within those of a replica.
 
 use std::fs;
 use std::io;
@@ -6,22 +6,22 @@ use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 
 use super::group::create_directories;
-use super::hierarchy::{OwnGroups, own_directories};
+use super::hierarchy::{OwnCgroups, own_directories};
 
-/// The most groups within those of a replica that are looked at.
-const MOST: usize = 256;
+/// The maximum number of child cgroups that are visited per replica.
+const MAX_SUBGROUPS: usize = 256;
 
-/// True if this machine limits memory by version 1 of cgroups.
-pub fn has_version_1() -> bool {
+/// True if this machine uses cgroup v1 for memory limits.
+pub fn has_cgroup_v1() -> bool {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    OwnGroups::parse(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup")).memory.is_some()
+    OwnCgroups::parse(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup")).memory.is_some()
 }
 
-/// Returns the name by which a runtime that this process starts knows the groups of a replica.
+/// Returns a replica's cgroup path as an OCI runtime that this process starts expects it.
 pub fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
-    let below = below_own(groups.first()?)?;
-    if is_version_1(groups.first()?) {
-        // The agent's group has another path in each hierarchy. A relative path begins there.
+    let below = relative_path(groups.first()?)?;
+    if is_cgroup_v1(groups.first()?) {
+        // The agent's cgroup has another path in each hierarchy. A relative path begins there.
         return Some(below);
     }
     let group = groups.first()?;
@@ -29,28 +29,28 @@ pub fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
     Some(Path::new("/").join(group.strip_prefix(mount).ok()?))
 }
 
-/// Creates the groups of a replica in the hierarchies of version 1 in which only a runtime uses them.
+/// Creates a replica's cgroups in the v1 hierarchies that only the OCI runtime uses.
 ///
 /// The runtime would create them too, but it tries only once, and another agent may remove an empty directory above just then. For
 /// systemd's hierarchy runc ignores that failure, and can then never run a command in the container.
 pub fn prepare_for_runtime(groups: &[PathBuf]) {
     for group in groups.first().map(|group| in_all_hierarchies(group)).unwrap_or_default() {
-        // The runtime reports it if it needs a group that cannot be created.
+        // The runtime reports it if it needs a cgroup that cannot be created.
         let _ = create_directories(&group);
     }
 }
 
-/// Returns the group for the processes that run a container, given that of its replica.
+/// Returns the cgroup for the processes that run a container, given that of its replica.
 pub fn group_for_monitor(group: &Path) -> io::Result<PathBuf> {
-    if is_version_1(group) {
+    if is_cgroup_v1(group) {
         return Ok(group.to_owned());
     }
-    // In version 2, a group with limited groups in it can have no processes of its own.
+    // In cgroup v2, a cgroup that delegates controllers cannot contain processes.
     let own = group.join("monitor");
     fs::create_dir_all(&own).map(|()| own)
 }
 
-/// Returns the groups that Podman has made for a container within those of its replica.
+/// Returns the cgroups that Podman has made for a container within those of its replica.
 pub fn groups_of_container(groups: &[PathBuf]) -> Vec<PathBuf> {
     with_subgroups(groups).into_iter().filter(|group| is_podmans(group)).collect()
 }
@@ -74,19 +74,19 @@ pub fn delegate_to_container(pid: u32, owner: u32) -> io::Result<()> {
     let group = mount.zip(path).map(|(mount, path)| mount.join(path)).filter(|group| group.ancestors().any(is_podmans));
     let group = group.ok_or_else(|| io::Error::other("systemd in a container needs cgroup v2"))?;
     // The agent must be able to list and remove them all.
-    fs::write(group.join("cgroup.max.descendants"), (MOST - 16).to_string())?;
+    fs::write(group.join("cgroup.max.descendants"), (MAX_SUBGROUPS - 16).to_string())?;
     fs::write(group.join("cgroup.max.depth"), "10")?;
     ["", "cgroup.procs", "cgroup.threads", "cgroup.subtree_control"]
         .iter()
         .try_for_each(|file| chown(group.join(file), Some(owner), Some(owner)))
 }
 
-/// Returns `groups` and the groups within them, outer ones first.
+/// Returns `groups` and the cgroups within them, outer ones first.
 pub fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
     let mut all = groups.to_vec();
     let mut at = 0;
     while let Some(group) = all.get(at)
-        && all.len() < MOST
+        && all.len() < MAX_SUBGROUPS
     {
         let entries = fs::read_dir(group).into_iter().flatten().flatten();
         all.extend(entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path()));
@@ -95,11 +95,11 @@ pub fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
     all
 }
 
-/// Returns the directories with the name of a replica's group in all hierarchies of version 1. A runtime creates them even where the
-/// agent has none.
+/// Returns the directories with the name of a replica's cgroup in all hierarchies of cgroup v1. A runtime creates them even where the agent
+/// has none.
 pub(crate) fn in_all_hierarchies(group: &Path) -> Vec<PathBuf> {
-    let Some(below) = below_own(group) else { return Vec::new() };
-    if !is_version_1(group) {
+    let Some(below) = relative_path(group) else { return Vec::new() };
+    if !is_cgroup_v1(group) {
         return Vec::new();
     }
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
@@ -109,11 +109,11 @@ pub(crate) fn in_all_hierarchies(group: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Returns the end of a replica's group: `icefield/INSTANCE/REPLICA`.
-fn below_own(group: &Path) -> Option<PathBuf> {
+/// Returns the relative part of a replica's cgroup path: `icefield/INSTANCE/REPLICA`.
+fn relative_path(group: &Path) -> Option<PathBuf> {
     Some(group.strip_prefix(group.ancestors().nth(3)?).ok()?.to_owned())
 }
 
-fn is_version_1(group: &Path) -> bool {
+fn is_cgroup_v1(group: &Path) -> bool {
     group.ancestors().nth(3).is_some_and(|own| !own.join("cgroup.controllers").exists())
 }

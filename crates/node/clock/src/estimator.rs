@@ -1,4 +1,4 @@
-//! Makes an error bound and a grade of chrony's responses.
+//! Derives an error bound and a grade from chrony's responses.
 //!
 //! The bound is ClockBound's: |offset| + root dispersion + root delay / 2. Steps of the clock that chrony has not seen yet are
 //! added to it.
@@ -11,19 +11,19 @@ use icefield_spec::{MAX_DRIFT_PPM, Nanos, Timestamp, clock_grade};
 
 use crate::chrony::{Reading, Tracking};
 
-/// The time between two measurements.
+/// The interval between measurements.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
-/// The time for which the last estimate stands in while chrony restarts.
-const RESTART: Duration = Duration::from_secs(30);
-/// The shortest time for which a clock must be better before its grade is.
-const SETTLING: Duration = Duration::from_secs(10);
+/// The time for which the last estimate stays valid while chrony restarts.
+const RESTART_GRACE: Duration = Duration::from_secs(30);
+/// The minimum time for which a clock must be better before its grade improves.
+const SETTLING_TIME: Duration = Duration::from_secs(10);
 /// The updates after which chrony has taken a step into account. Its first one may still be from earlier samples.
 const UPDATES_AFTER_STEP: u8 = 2;
 
 /// A reading of the machine's two clocks.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Moment {
-    /// The time since 1970.
+    /// The time since the Unix epoch.
     pub(crate) wall: Duration,
     /// The monotonic time just before that was read.
     pub(crate) monotonic: Duration,
@@ -32,13 +32,13 @@ pub(crate) struct Moment {
 }
 
 impl Moment {
-    /// Returns the least by which the wall clock was stepped since `before`.
+    /// Returns a lower bound on how far the wall clock was stepped since `before`.
     fn step_since(&self, before: &Self) -> Duration {
         (self.wall + before.monotonic).abs_diff(before.wall + self.monotonic).saturating_sub(self.took + before.took)
     }
 }
 
-/// The knowledge about one clock.
+/// Estimates the error bound of one clock over time.
 #[derive(Debug, Default)]
 pub(crate) struct Estimator {
     previous: Option<Moment>,
@@ -52,7 +52,7 @@ pub(crate) struct Estimator {
     graded_since: Option<Duration>,
 }
 
-/// Returns the error that a clock can gain within `time`.
+/// Returns the maximum drift within `time`.
 fn drift(time: Duration) -> Duration {
     time.mul_f64(MAX_DRIFT_PPM as f64 / 1e6)
 }
@@ -66,7 +66,7 @@ fn timestamp(wall: Duration) -> Timestamp {
 }
 
 impl Estimator {
-    /// Takes chrony's state, or `None` if it did not answer.
+    /// Updates the estimate with chrony's state, or with `None` if chrony did not respond.
     pub(crate) fn update(&mut self, reading: Option<Reading>, now: Moment) -> ClockReport {
         let state = match &reading {
             None => ClockState::NoDaemon,
@@ -76,12 +76,12 @@ impl Estimator {
             Some(_) => ClockState::Holdover,
         };
         let tracking = reading.and_then(|reading| reading.tracking);
-        self.follow_steps(tracking.as_ref(), now);
+        self.track_steps(tracking.as_ref(), now);
         self.last = match tracking {
             // The source that it followed may be the one that is wrong.
             _ if state == ClockState::Conflict => None,
             Some(tracking) => Some((tracking, now.monotonic)),
-            None => self.last.take().filter(|(_, at)| now.monotonic.saturating_sub(*at) < RESTART),
+            None => self.last.take().filter(|(_, at)| now.monotonic.saturating_sub(*at) < RESTART_GRACE),
         };
         let mut report =
             ClockReport { at: timestamp(now.wall), state, source: None, bound: None, leap: false, receiver: None };
@@ -91,8 +91,8 @@ impl Estimator {
         };
         let age = now.monotonic.saturating_sub(at);
         let error = seconds(tracking.offset) + seconds(tracking.distance) + drift(age) + self.steps.0;
-        // The bound grows between two updates of chrony. The grade must not follow that up and down.
-        let settling = (seconds(tracking.interval) * 2).clamp(SETTLING, Duration::from_secs(3_600));
+        // The bound grows between chrony's updates. The grade must not flap with it.
+        let settling = (seconds(tracking.interval) * 2).clamp(SETTLING_TIME, Duration::from_secs(3_600));
         let graded = self.grade(error + drift(INTERVAL), settling, now);
         report.bound = Some(ClockBound {
             offset_ns: (tracking.offset * 1e9) as i64,
@@ -103,7 +103,7 @@ impl Estimator {
         ClockReport { source: Some(tracking.source.into()), leap: tracking.leap, ..report }
     }
 
-    fn follow_steps(&mut self, tracking: Option<&Tracking>, now: Moment) {
+    fn track_steps(&mut self, tracking: Option<&Tracking>, now: Moment) {
         let last = self.last.as_ref().map(|(last, _)| last);
         if tracking.is_some_and(|tracking| last.is_none_or(|last| last.update != tracking.update)) {
             self.steps = if self.steps.1 > 1 { (self.steps.0, self.steps.1 - 1) } else { Default::default() };
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_of_chrony_is_bridged_and_its_end_is_not() {
+    fn the_bound_survives_a_chrony_restart_but_not_an_outage() {
         let mut clock = Sample::default();
         clock.grade(100.0);
         let errors: Vec<_> = (0..15).map(|_| clock.take(None).bound.map(|bound| bound.error.rounded())).collect();
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_that_disagree_end_the_bound_at_once() {
+    fn conflicting_sources_withdraw_the_bound_immediately() {
         let mut clock = Sample::default();
         clock.grade(100.0);
         let report =

@@ -7,7 +7,7 @@
 //! | `chrony` | the requests to chrony |
 //! | `estimator` | its responses over time → an error bound and a grade; no I/O |
 //! | `segment` | the bound in the shared memory of ClockBound |
-//! | `sentences` | the output of a satellite receiver → samples; no I/O |
+//! | `nmea` | the output of a satellite receiver → samples; no I/O |
 //! | `receiver` | the serial line, and the socket by which chrony gets the samples |
 //! | `monitor` | the task that does all this for an agent |
 //! | `rate` | the comparison of a clock's rate with a server's; no I/O |
@@ -19,7 +19,7 @@
 //! # Invariants
 //!
 //! - Only chrony sets a running node's clock. Leases depend on the rates of clocks, and never on their offsets.
-//! - An error bound is absent or true, never guessed. A worse grade counts at once, and a better one only after a while.
+//! - An error bound is absent or true, never guessed. A worse grade counts immediately, and a better one only after a while.
 //! - The state has only grades, and only for nodes with a declared source. Offsets and bounds are observations.
 
 mod chrony;
@@ -28,9 +28,9 @@ mod monitor;
 mod rate;
 mod receiver;
 mod segment;
-mod sentences;
+mod nmea;
 
 pub use chrony::CHRONY_ADDRESS;
 pub use monitor::{ClockConfig, ClockMeter, ClockMonitor};
-pub use rate::RateWatch;
+pub use rate::RateMonitor;
 pub use segment::SEGMENT_PATH;

@@ -14,22 +14,22 @@ use crate::estimator::{Estimator, INTERVAL, Moment};
 use crate::segment::Segment;
 use crate::{chrony, receiver};
 
-/// The time between two measurements on a machine without chrony. It doubles with each, up to [`LONGEST_INTERVAL`].
+/// The interval between measurements on a machine without chrony. It doubles with each, up to [`MAX_INTERVAL`].
 const IDLE_INTERVAL: Duration = Duration::from_secs(6);
-const LONGEST_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The places by which an agent reaches chrony and the programs of its machine.
+/// The address and paths through which an agent talks to chrony and to ClockBound clients.
 #[derive(Debug, Clone)]
 pub struct ClockConfig {
     /// The address at which chrony takes requests.
     pub chrony: SocketAddr,
-    /// The socket at which chrony takes the time of a receiver.
+    /// The socket of chrony's `SOCK` reference clock, which gets the GNSS receiver's time.
     pub socket: PathBuf,
     /// The file in which the bound is published for ClockBound's clients.
     pub segment: PathBuf,
 }
 
-/// Measures the machine's clock whenever it is asked to.
+/// Measures the machine's clock on demand.
 #[derive(Debug)]
 pub struct ClockMeter {
     chrony: SocketAddr,
@@ -37,7 +37,7 @@ pub struct ClockMeter {
 }
 
 impl ClockMeter {
-    /// The time between two measurements that grades are made for.
+    /// The interval between measurements that grades are made for.
     pub const INTERVAL: Duration = INTERVAL;
 
     /// Creates a meter that asks the chrony at this address.
@@ -56,7 +56,7 @@ impl ClockMeter {
     }
 }
 
-/// Keeps measuring the machine's clock, publishes its bound, and reads its receiver. Dropping it ends all that.
+/// Background tasks that measure the clock, publish its error bound, and read the GNSS receiver. Dropping it stops them.
 #[derive(Debug)]
 pub struct ClockMonitor {
     report: watch::Receiver<Option<ClockReport>>,
@@ -100,30 +100,30 @@ async fn measure(
     let mut meter = ClockMeter::new(config.chrony);
     let mut segment = None;
     let mut has_warned = false;
-    let mut pause = INTERVAL;
+    let mut delay = INTERVAL;
     loop {
         let as_of = coarse_monotonic();
         let mut report = meter.measure().await;
         report.receiver = problems.borrow_and_update().clone().map(Into::into);
         let opened = match segment.take() {
-            // The bound that an earlier agent has left must be withdrawn.
+            // The bound that a previous agent has left must be withdrawn.
             None if report.bound.is_some() || config.segment.exists() => Some(Segment::open(&config.segment)),
             open => open.map(Ok),
         };
         match opened.map(|opened| opened.and_then(|mut open| open.write(&report, as_of).map(|()| open))) {
             Some(Ok(open)) => segment = Some(open),
             Some(Err(error)) if !std::mem::replace(&mut has_warned, true) => {
-                tracing::info!(%error, path = %config.segment.display(), "the clock's bound is not published");
+                tracing::info!(%error, path = %config.segment.display(), "cannot publish the clock error bound");
             }
             _ => {}
         }
         let has_news = report.state != ClockState::NoDaemon || report.bound.is_some() || report.receiver.is_some();
         reports.send_replace(has_news.then_some(report));
-        pause = if has_news { INTERVAL } else { (pause * 2).clamp(IDLE_INTERVAL, LONGEST_INTERVAL) };
+        delay = if has_news { INTERVAL } else { (delay * 2).clamp(IDLE_INTERVAL, MAX_INTERVAL) };
         tokio::select! {
-            () = sleep(pause) => {}
+            () = sleep(delay) => {}
             // A receiver has been declared, and chrony may have come with it.
-            Ok(()) = problems.changed(), if !has_news => pause = INTERVAL,
+            Ok(()) = problems.changed(), if !has_news => delay = INTERVAL,
         }
     }
 }
@@ -159,7 +159,7 @@ fn read(clock: ClockId) -> Duration {
     clock_gettime(clock).try_into().unwrap_or_default()
 }
 
-/// Returns the time since 1970 by the machine's clock.
+/// Returns the time since the Unix epoch by the machine's clock.
 pub(crate) fn wall() -> Duration {
     read(ClockId::Realtime)
 }

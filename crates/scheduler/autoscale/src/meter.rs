@@ -1,4 +1,4 @@
-//! Turns measurements into need.
+//! Converts metrics to a required replica count.
 
 use icefield_spec::{Level, LoadTarget, Service};
 
@@ -12,19 +12,19 @@ pub struct Reading {
     pub seconds: u32,
     /// The healthy replicas.
     pub healthy: Option<f32>,
-    /// The cores.
+    /// The CPU usage, in cores.
     pub cpu: Option<f32>,
     /// The number of requests.
     pub requests: Option<f32>,
-    /// The number of those that were too slow for the objective in the target.
+    /// The number of requests that missed the target's latency SLO.
     pub slow: Option<f32>,
-    /// The 99th percentile of their times, in seconds.
+    /// The p99 latency, in seconds.
     pub latency: Option<f32>,
-    /// The sums of the own metrics in the target, in their order.
+    /// The sums of the target's custom metrics, in order.
     pub metrics: Vec<Option<f32>>,
 }
 
-/// A part of a [`LoadTarget`].
+/// One metric of a [`LoadTarget`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
     /// [`LoadTarget::cpu`].
@@ -40,13 +40,13 @@ pub enum Signal {
 }
 
 impl Signal {
-    /// Returns its name for people.
+    /// Returns the display name.
     pub fn name(self, target: &LoadTarget) -> String {
         match self {
             Self::Cpu => "cpu".into(),
             Self::Requests => "requests".into(),
             Self::Latency => "latency".into(),
-            Self::Slo => target.slo.iter().map(|slo| format!("the objective {slo}")).collect(),
+            Self::Slo => target.slo.iter().map(|slo| format!("SLO {slo}")).collect(),
             Self::Metric(at) => target.metrics.keys().nth(at).cloned().unwrap_or_default(),
         }
     }
@@ -57,9 +57,9 @@ impl Signal {
 pub struct Need {
     /// Their number: finite, and not negative.
     pub replicas: f32,
-    /// The part of the target that needs most.
+    /// The signal that requires the most replicas.
     pub signal: Signal,
-    /// True if all parts were measured.
+    /// True if all signals were measured.
     pub is_complete: bool,
 }
 
@@ -85,7 +85,7 @@ impl Meter {
         let per_replica = |sum: Option<f32>, level: Level| Some(plausible(sum)? / f64::from(level) as f32);
         let pressed = |ratio: Option<f32>| match requests? {
             0.0 => Some(0.0),
-            _ => Some(under_pressure(plausible(reading.healthy).filter(|healthy| *healthy > 0.0)?, plausible(ratio)?)),
+            _ => Some(latency_need(plausible(reading.healthy).filter(|healthy| *healthy > 0.0)?, plausible(ratio)?)),
         };
         let cores = service.unit.cpu.millis() as f32 / 1e3;
         let budget = target.slo.as_ref().and_then(|slo| service.objectives.get(slo)).map(|slo| slo.budget() as f32);
@@ -108,15 +108,15 @@ impl Meter {
                 None => is_complete = false,
             }
         }
-        // More would change no decision, and one lie would outweigh weeks in a replay.
-        let limit = (10.0 * service.most_replicas() as f32).max(1_000.0);
+        // Clamp: a higher value would change no decision, and one bogus sample would outweigh weeks in a replay.
+        let limit = (10.0 * service.max_replicas() as f32).max(1_000.0);
         most.map(|(signal, replicas)| Need { replicas: replicas.min(limit), signal, is_complete })
     }
 }
 
-/// Returns the need of replicas whose answers take `ratio` times as long as they may. Latency does not fall in proportion to the number
-/// of replicas, so this says only in which direction to go, by a bounded step.
-fn under_pressure(healthy: f32, ratio: f32) -> f32 {
+/// Returns the need of replicas whose latency is `ratio` times the target. Latency does not fall in proportion to the replica count, so
+/// this gives only a direction and a bounded step.
+fn latency_need(healthy: f32, ratio: f32) -> f32 {
     match ratio {
         ..0.5 => (healthy * 0.8).min(healthy - 1.0).max(0.0),
         ..=1.0 => healthy,
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_part_that_needs_most_decides_and_nonsense_counts_as_not_measured() {
+    fn highest_signal_wins_and_implausible_values_are_ignored() {
         let level = |number: f64| Level::try_from(number).unwrap();
         let metrics = [("queue".into(), level(10.0))].into();
         let target =
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_answers_ask_for_at_most_twice_the_replicas() {
+    fn high_latency_at_most_doubles_the_replicas() {
         let target = LoadTarget { latency: Some(Millis::new(100)), ..LoadTarget::default() };
         let at = |p99| need(&target, &[Reading { latency: Some(p99), ..reading(50.0) }]).unwrap().0;
         assert_eq!([0.01, 0.08, 0.15, 60.0].map(at), [3.0, 4.0, 6.0, 8.0]);

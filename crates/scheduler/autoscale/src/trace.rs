@@ -1,4 +1,4 @@
-/// The need of a service at even intervals.
+/// A service's need as an evenly sampled time series.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Trace {
     /// The time of the first value.
@@ -10,8 +10,8 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// The most values of a trace. A longer time gets a longer step.
-    const MOST: u32 = 100_000;
+    /// The maximum number of samples. Longer periods are downsampled.
+    const MAX_SAMPLES: u32 = 100_000;
 
     /// Creates a trace from measurements in the order of time, each with its start and its seconds. Of several within one step, the
     /// highest counts.
@@ -20,7 +20,7 @@ impl Trace {
             return Self { step: step.max(1), ..Self::default() };
         };
         let length = last.saturating_add(*seconds).saturating_sub(*start);
-        let step = step.max(length.div_ceil(Self::MOST)).max(1);
+        let step = step.max(length.div_ceil(Self::MAX_SAMPLES)).max(1);
         let mut needs = vec![f32::NAN; length.div_ceil(step) as usize];
         for ((time, seconds), need) in rows {
             let from = time.saturating_sub(*start);

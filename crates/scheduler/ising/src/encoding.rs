@@ -12,22 +12,22 @@ use icefield_optimizer::{Problem, Quality, Random, State};
 use crate::Qubo;
 use crate::neighbourhood::{Neighbourhood, relocate};
 
-/// The penalty for one breach of a rule, and the reward for placing a replica, in typical costs of a move.
-const RULE: f64 = 3.0;
+/// The penalty for one violation of a rule, and the reward for placing a replica, in typical costs of a move.
+const VIOLATION_PENALTY: f64 = 3.0;
 
 /// The weights of the penalties, in typical costs of a move.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Penalties {
-    /// The penalty for a replica with no place or with two.
+    /// The penalty for assigning a replica to no node or to two.
     pub(crate) one_hot: f64,
-    /// The penalty for a load that is off by the node's room plus a typical replica.
+    /// The penalty for a load that is off by the node's free capacity plus a typical replica.
     pub(crate) load: f64,
 }
 
 impl Penalties {
-    /// Draws weights, evenly on a logarithmic scale. No single pair suits both full and empty nodes.
+    /// Samples the weights log-uniformly. No single pair suits both full and empty nodes.
     pub(crate) fn draw(random: &mut Random) -> Self {
-        let mut between = |least: f64, most: f64| least * (most / least).powf(random.fraction());
+        let mut between = |least: f64, max_choices: f64| least * (max_choices / least).powf(random.fraction());
         Self { one_hot: between(1.0, 3.0), load: between(0.3, 6.0) }
     }
 }
@@ -37,21 +37,21 @@ impl Penalties {
 struct Effect {
     /// The change in cost. Differences are taken in integers, since a cost can be too large for the precision of `f64`.
     amount: i128,
-    /// The change in the number of breaches and of unplaced replicas.
-    breaches: i128,
+    /// The change in the number of violations and of unplaced replicas.
+    violations: i128,
 }
 
 impl Effect {
     fn between(before: Quality, after: Quality) -> Self {
         Self {
             amount: i128::from(after.cost.amount) - i128::from(before.cost.amount),
-            breaches: i128::from(after.broken - before.broken)
+            violations: i128::from(after.broken - before.broken)
                 + i128::from((after.cost.unplaced - before.cost.unplaced).signum()),
         }
     }
 
     fn minus(self, other: Self) -> Self {
-        Self { amount: self.amount - other.amount, breaches: self.breaches - other.breaches }
+        Self { amount: self.amount - other.amount, violations: self.violations - other.violations }
     }
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn encode(
     let effects = effects(state, neighbourhood, stop)?;
     let unit = typical_cost(&effects);
     for ([a, b], effect) in effects {
-        qubo.add(a as u32, b as u32, effect.amount as f64 / unit + RULE * effect.breaches as f64);
+        qubo.add(a as u32, b as u32, effect.amount as f64 / unit + VIOLATION_PENALTY * effect.violations as f64);
     }
     for group in &neighbourhood.groups {
         let ones: Vec<(u32, f64)> = group.clone().map(|bit| (bit as u32, 1.0)).collect();
@@ -160,13 +160,13 @@ fn add_load(qubo: &mut Qubo, loads: &[Load], weight: f64) {
     let free_share = loads.iter().map(|load| load.free).sum::<f64>() / capacity.max(1.0);
     for load in loads {
         let all: f64 = load.amounts.iter().map(|(_, amount)| amount).sum();
-        // The square punishes packing, so it is left out where no setting can exceed the capacity.
+        // The square punishes packing, so it is omitted where no setting can exceed the capacity.
         if load.amounts.is_empty() || all <= load.present + load.free {
             continue;
         }
-        let room = free_share * load.capacity;
-        let tolerance = room.max(0.0) + all / load.amounts.len() as f64;
-        qubo.add_square(&load.amounts, load.present + load.free - room, weight / tolerance.powi(2));
+        let headroom = free_share * load.capacity;
+        let tolerance = headroom.max(0.0) + all / load.amounts.len() as f64;
+        qubo.add_square(&load.amounts, load.present + load.free - headroom, weight / tolerance.powi(2));
     }
 }
 

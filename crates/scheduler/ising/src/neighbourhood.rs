@@ -5,13 +5,13 @@ use icefield_optimizer::{Problem, Random, State};
 /// The limits of a neighbourhood.
 #[derive(Debug, Clone, Copy)]
 pub struct Extent {
-    /// The most nodes, at least 2.
+    /// The maximum number of nodes, at least 2.
     pub nodes: usize,
-    /// The most choices. Each becomes one bit.
+    /// The maximum number of choices. Each becomes one bit.
     pub choices: usize,
 }
 
-/// A place that a replica could take.
+/// A candidate node for a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Choice {
     pub(crate) replica: u32,
@@ -24,13 +24,13 @@ pub(crate) struct Choice {
 pub(crate) struct Neighbourhood {
     pub(crate) nodes: Vec<u32>,
     pub(crate) choices: Vec<Choice>,
-    /// The positions in `choices` of each replica's choices. The first of them is its present place.
+    /// The positions in `choices` of each replica's choices. The first of them is its current node.
     pub(crate) groups: Vec<Range<usize>>,
 }
 
 impl Neighbourhood {
-    /// Adds a movable replica with a choice for each node that it is allowed on, unless that makes more than `most`.
-    pub(crate) fn add(&mut self, problem: &Problem, state: &State<'_>, replica: u32, most: usize) {
+    /// Adds a movable replica with a choice for each node that it is allowed on, unless that makes more than `max_choices`.
+    pub(crate) fn add(&mut self, problem: &Problem, state: &State<'_>, replica: u32, max_choices: usize) {
         let facts = &problem.replicas[replica as usize];
         if !facts.movable || self.choices.iter().any(|choice| choice.replica == replica) {
             return;
@@ -41,7 +41,7 @@ impl Neighbourhood {
         let others = self.nodes.iter().filter(is_open).map(|node| Some(*node));
         let first = self.choices.len();
         self.choices.extend([present].into_iter().chain(others).map(|node| Choice { replica, node }));
-        if self.choices.len() == first + 1 || self.choices.len() > most {
+        if self.choices.len() == first + 1 || self.choices.len() > max_choices {
             self.choices.truncate(first);
         } else {
             self.groups.push(first..self.choices.len());
@@ -113,7 +113,7 @@ fn one_of<'a, T>(items: &'a [T], random: &mut Random) -> Option<&'a T> {
     items.get(random.below(items.len()))
 }
 
-/// Puts a replica in a place, whether the rules allow that or not. Returns the choice that undoes it.
+/// Assigns a replica without checking the rules. Returns the choice that undoes it.
 pub(crate) fn relocate(state: &mut State<'_>, Choice { replica, node }: Choice) -> Choice {
     let before = state.take(replica);
     if let Some(node) = node {

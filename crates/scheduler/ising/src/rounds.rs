@@ -5,16 +5,16 @@ use crate::encoding::{Penalties, encode};
 use crate::neighbourhood::{Choice, Extent, Neighbourhood, Neighbourhoods};
 use crate::repair::{Repair, relocate_all};
 
-/// The most threads. Each has a state of its own and they share nothing, so more would only take memory.
-const MOST_THREADS: usize = 8;
+/// The maximum number of threads. Each has a state of its own and they share nothing, so more would only take memory.
+const MAX_THREADS: usize = 8;
 
 /// The settings of a large neighbourhood search.
 #[derive(Debug, Clone, Copy)]
 pub struct Rounds {
     /// The size of the neighbourhood that each round draws.
     pub extent: Extent,
-    /// The number of steps that a round counts as. It is about the number that the annealing search makes in the same
-    /// time, so that one limit of steps suits solvers that run side by side.
+    /// The number of steps that a round counts as. It is about the number that the annealing search makes in the same time, so that one
+    /// limit of steps suits solvers that run in parallel.
     pub steps_per_round: u64,
 }
 
@@ -32,13 +32,13 @@ impl Rounds {
         effort: &Effort<'_>,
         progress: &mut dyn FnMut(&Progress),
     ) -> Result<Improved, InvalidProblem> {
-        let threads = effort.threads.clamp(1, MOST_THREADS) as u64;
+        let threads = effort.threads.clamp(1, MAX_THREADS) as u64;
         let steps = effort.steps.map(|steps| steps.div_ceil(threads));
         let search = |thread: u64, progress: &mut dyn FnMut(&Progress)| {
             let effort = Effort { seed: effort.seed ^ (thread << 56), steps, ..*effort };
             Ok(self.run(&mut sampler.clone(), problem, State::new(problem, start)?, &effort, progress))
         };
-        #[expect(clippy::disallowed_methods, reason = "the threads only compute, and have ended when this returns")]
+        #[expect(clippy::disallowed_methods, reason = "the threads only compute, and are joined before this returns")]
         std::thread::scope(|scope| {
             let others: Vec<_> = (1..threads).map(|thread| scope.spawn(move || search(thread, &mut |_| ()))).collect();
             let mut best = search(0, progress)?;
@@ -66,7 +66,7 @@ impl Rounds {
         let mut random = Random::new(effort.seed);
         let mut steps = 0;
         if let Some(neighbourhoods) = Neighbourhoods::new(problem) {
-            while effort.steps.is_none_or(|most| steps < most) && !(effort.stop)() {
+            while effort.steps.is_none_or(|max_choices| steps < max_choices) && !(effort.stop)() {
                 steps = steps.saturating_add(self.steps_per_round);
                 let neighbourhood = neighbourhoods.draw(&state, self.extent, &mut random);
                 let qubo = encode(problem, &mut state, &neighbourhood, Penalties::draw(&mut random), effort.stop);
@@ -85,8 +85,8 @@ impl Rounds {
     }
 }
 
-/// Repairs each setting, and carries out the best one that is in no respect worse than the layout before. One that is
-/// only as good counts, since it lets the search cross plateaus.
+/// Repairs each setting, and applies the best one that is in no respect worse than the layout before. One that is only as good counts,
+/// since it lets the search cross plateaus.
 fn keep_best(
     problem: &Problem,
     state: &mut State<'_>,

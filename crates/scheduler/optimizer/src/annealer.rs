@@ -13,24 +13,23 @@ use crate::annealer::possible_nodes::PossibleNodes;
 use crate::annealer::smoothing::Smoothing;
 use crate::annealer::temperature::{Noise, Temperature};
 use crate::effort::{Effort, Progress};
-use crate::model::NOWHERE;
+use crate::model::NO_NODE;
 use crate::random::Random;
 use crate::shared_best::SharedBest;
 use crate::state::Quality;
 
 /// The number of steps between two checks of the clock, after each of which the temperature is updated.
-const STRIDE: u64 = 256;
+const CLOCK_CHECK_INTERVAL: u64 = 256;
 
 /// One thread's search: simulated annealing over changes of one to a few replicas.
 ///
-/// Shifts and swaps are cheap and frequent. Chains get around resources that are held on two nodes at once.
-/// Rearrangements make room for large replicas. Every change that it considers is admitted by the rules, except that
-/// capacities may be exceeded for a while, at a rising cost: see [`ExcessPrice`]. A layout counts as the best one only if
-/// it exceeds capacities by no more than the start.
+/// Shifts and swaps are cheap and frequent. Chains work around resources that are held on two nodes at once. Rearrangements free capacity
+/// for large replicas. Every change satisfies the hard rules, except that nodes may be temporarily overcommitted at a rising cost; see
+/// [`ExcessPrice`]. A layout can become the best only if it is no more overcommitted than the initial one.
 pub(crate) struct Annealer<'p, 'a> {
     state: State<'p>,
     effort: &'a Effort<'a>,
-    /// The most steps that this thread may make.
+    /// The maximum number of steps that this thread may make.
     limit: Option<u64>,
     random: Random,
     noise: Noise,
@@ -40,10 +39,10 @@ pub(crate) struct Annealer<'p, 'a> {
     /// better that way. The others start at a higher temperature and stay valid, and so find the layouts that need it.
     may_exceed: bool,
     excess_price: ExcessPrice,
-    /// Takes the place of the temperature and of exceeded capacities in every second thread, if the replicas are small.
+    /// Replaces temperature and overcommit in every second thread, if replicas are small.
     smoothing: Option<Smoothing>,
     possible_nodes: PossibleNodes,
-    /// True if there are transient resources: a moved replica then takes up room on its start node until it goes back there.
+    /// True if there are transient resources, which a moved replica keeps consuming on its original node.
     has_transient: bool,
     /// The replicas that may move.
     movable: Vec<u32>,
@@ -87,7 +86,7 @@ impl<'p, 'a> Annealer<'p, 'a> {
         }
     }
 
-    /// Searches until the effort is spent. Returns the number of steps.
+    /// Searches until the budget is exhausted. Returns the number of steps.
     pub(crate) fn run(mut self, shared: &SharedBest, progress: &mut dyn FnMut(&Progress)) -> u64 {
         if self.movable.is_empty() || self.state.model().nodes == 0 {
             return 0;
@@ -114,10 +113,10 @@ impl<'p, 'a> Annealer<'p, 'a> {
                 reported = self.best.quality();
                 progress(&Progress { cost: reported.cost, steps: self.steps });
             }
-            for _ in 0..STRIDE {
+            for _ in 0..CLOCK_CHECK_INTERVAL {
                 self.step();
             }
-            self.steps += STRIDE;
+            self.steps += CLOCK_CHECK_INTERVAL;
         }
         shared.exchange(self.best.quality(), self.best.places(&self.state));
         self.steps
@@ -127,7 +126,7 @@ impl<'p, 'a> Annealer<'p, 'a> {
         self.limit.is_some_and(|limit| self.steps >= limit) || (self.effort.stop)()
     }
 
-    /// Returns the share of the effort that is spent, from 0 to 1, if that can be known.
+    /// Returns the fraction of the budget used, from 0 to 1, if known.
     fn spent(&self) -> Option<f64> {
         match (self.limit, self.effort.spent) {
             (Some(limit), _) => Some(self.steps as f64 / limit.max(1) as f64),
@@ -146,7 +145,7 @@ impl<'p, 'a> Annealer<'p, 'a> {
             }
         }
         for (replica, node) in (0..).zip(&places) {
-            if *node != NOWHERE && self.state.node_of(replica).is_none() {
+            if *node != NO_NODE && self.state.node_of(replica).is_none() {
                 self.state.put(replica, *node);
             }
         }
@@ -158,7 +157,7 @@ impl<'p, 'a> Annealer<'p, 'a> {
     /// Puts replicas on other nodes. The caller has checked that this is admitted.
     fn change(&mut self, to: &[(u32, u32)]) {
         for (replica, _) in to {
-            let from = self.state.take(*replica).unwrap_or(NOWHERE);
+            let from = self.state.take(*replica).unwrap_or(NO_NODE);
             self.best.note(*replica, from);
         }
         to.iter().for_each(|(replica, node)| self.state.put(*replica, *node));

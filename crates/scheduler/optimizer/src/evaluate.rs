@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Cost, InvalidProblem, Problem, Rule, Violation};
 
-/// Computes the cost of a layout and the hard rules that it breaks, straight from the definitions. This starts from
-/// nothing and shares no code with [`State`](crate::State), so that each can be checked against the other.
+/// Computes the cost of a layout and the hard rules that it violates, straight from the definitions. This starts from nothing and shares no
+/// code with [`State`](crate::State), so that each can be checked against the other.
 ///
 /// # Errors
 /// The problem does not pass [`Problem::check`], or the layout does not fit it.
@@ -98,7 +98,7 @@ impl<'a> View<'a> {
         for (number, node) in (0..).zip(&self.problem.nodes) {
             let used: Vec<i64> = (0..self.problem.resources.len()).map(|index| self.used(number, index)).collect();
             for (index, resource) in self.problem.resources.iter().enumerate() {
-                cost += resource.load_weight * (used[index] - node.comfort[index]).max(0);
+                cost += resource.load_weight * (used[index] - node.soft_capacity[index]).max(0);
             }
             for balance in &self.problem.balances {
                 let free = |resource: u32| node.capacity[resource as usize] - used[resource as usize];

@@ -1,7 +1,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::annealer::Annealer;
-use crate::model::NOWHERE;
+use crate::model::NO_NODE;
 use crate::shared_best::SharedBest;
 use crate::{Cost, Effort, InvalidProblem, Problem, Progress, State};
 
@@ -19,8 +19,8 @@ pub struct Improved {
 /// Searches for a better layout than `start` until the effort is spent. Reports each new best layout of the first
 /// thread to `progress`, except those that are soon replaced by a better one.
 ///
-/// The result is never worse than `start`: it breaks no hard rule that `start` does not break, and costs no more. With
-/// `steps` and one thread, it depends only on the arguments.
+/// The result is never worse than `start`: it violates no hard rule that `start` does not break, and costs no more. With `steps` and one
+/// thread, it depends only on the arguments.
 ///
 /// # Errors
 /// The problem does not pass [`Problem::check`], or `start` does not fit it.
@@ -35,7 +35,7 @@ pub fn improve(
     let steps = AtomicU64::new(0);
     let threads = effort.threads.max(1) as u64;
     let share = effort.steps.map(|steps| steps.div_ceil(threads));
-    #[expect(clippy::disallowed_methods, reason = "the threads only compute, and have ended when this returns")]
+    #[expect(clippy::disallowed_methods, reason = "the threads only compute, and are joined before this returns")]
     std::thread::scope(|scope| {
         for thread in 1..threads {
             let shared = &shared;
@@ -52,7 +52,7 @@ pub fn improve(
         steps.fetch_add(walked, Ordering::Relaxed);
     });
     let (quality, places) = shared.into_best();
-    let assignment = places.into_iter().map(|node| (node != NOWHERE).then_some(node)).collect();
+    let assignment = places.into_iter().map(|node| (node != NO_NODE).then_some(node)).collect();
     Ok(Improved { assignment, cost: quality.cost, steps: steps.into_inner() })
 }
 

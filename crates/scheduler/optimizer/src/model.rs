@@ -4,16 +4,16 @@ pub(crate) use service_rules::{Bound, Pair, ServiceRules, Step};
 
 use crate::Problem;
 
-/// The number for no node: the place of an unplaced replica, and the start of a new one.
-pub(crate) const NOWHERE: u32 = u32::MAX;
+/// The sentinel node index of an unplaced replica, and the start node of a new one.
+pub(crate) const NO_NODE: u32 = u32::MAX;
 
-/// A problem in the form that the search reads: flat vectors, with everything that follows from the problem computed once.
+/// A problem preprocessed for the search: flat vectors, with all derived values precomputed.
 #[derive(Debug)]
 pub(crate) struct Model<'p> {
     pub(crate) problem: &'p Problem,
     pub(crate) resources: usize,
     pub(crate) nodes: usize,
-    /// The cost of a unit above the comfort, by resource.
+    /// The cost of a unit above the soft capacity, by resource.
     pub(crate) weight: Vec<i64>,
     /// The needs, by kind and resource.
     need: Vec<i64>,
@@ -22,7 +22,7 @@ pub(crate) struct Model<'p> {
     steady: Vec<i64>,
     /// A need of 0, by resource.
     pub(crate) nothing: Vec<i64>,
-    /// Capacity minus comfort, by node and resource.
+    /// Capacity minus soft capacity, by node and resource.
     pub(crate) margin: Vec<i64>,
     pub(crate) kind_of: Vec<u32>,
     pub(crate) service_of: Vec<u32>,
@@ -50,7 +50,7 @@ impl<'p> Model<'p> {
         let transient = problem.resources.iter().map(|resource| resource.transient).cycle();
         let steady = need.iter().zip(transient).map(|(need, transient)| if transient { 0 } else { *need }).collect();
         let margin = |node: &crate::Node| -> Vec<i64> {
-            node.capacity.iter().zip(&node.comfort).map(|(capacity, comfort)| capacity - comfort).collect()
+            node.capacity.iter().zip(&node.soft_capacity).map(|(capacity, soft_capacity)| capacity - soft_capacity).collect()
         };
         let kind_of: Vec<u32> = problem.replicas.iter().map(|replica| replica.kind).collect();
         let service_of: Vec<u32> = problem.kinds.iter().map(|kind| kind.service).collect();
@@ -69,7 +69,7 @@ impl<'p> Model<'p> {
             margin: problem.nodes.iter().flat_map(margin).collect(),
             kind_of,
             service_of,
-            start: problem.replicas.iter().map(|replica| replica.start.unwrap_or(NOWHERE)).collect(),
+            start: problem.replicas.iter().map(|replica| replica.start.unwrap_or(NO_NODE)).collect(),
             move_cost: problem.kinds.iter().map(|kind| problem.moves.replica * kind.move_cost).collect(),
             service_move: problem.moves.service,
             rules,
@@ -125,7 +125,7 @@ impl<'p> Model<'p> {
     #[inline]
     pub(crate) fn is_away(&self, replica: u32, node: u32) -> bool {
         let start = self.start[replica as usize];
-        start != NOWHERE && start != node
+        start != NO_NODE && start != node
     }
 
     /// Returns the cost of the replica's move from its start to `node`.

@@ -19,10 +19,10 @@ use self::histogram::Histogram;
 use self::move_counts::MoveCounts;
 pub use self::quality::Quality;
 use self::tallies::Tallies;
-use crate::model::{Model, NOWHERE};
+use crate::model::{Model, NO_NODE};
 use crate::{Cost, InvalidProblem, Problem};
 
-/// A layout with all counts that rules and costs depend on, so that a change is cheap.
+/// A layout with incrementally maintained counts and costs, so that evaluating a change is cheap.
 #[derive(Debug, Clone)]
 pub struct State<'p> {
     model: Arc<Model<'p>>,
@@ -31,7 +31,7 @@ pub struct State<'p> {
     members: Vec<Vec<u32>>,
     /// The position of each replica among the members of its node.
     rank: Vec<u32>,
-    /// Use minus comfort, by node and resource.
+    /// Use minus soft capacity, by node and resource.
     over: Vec<i64>,
     /// Capacity minus use minus what is held for replicas that have left, by node and resource.
     free: Vec<i64>,
@@ -47,13 +47,13 @@ pub struct State<'p> {
     histograms: Vec<Histogram>,
     /// The number of placed replicas of each service.
     placed: Vec<u32>,
-    /// The exclusive things that are taken on each node. One that is taken twice is listed twice.
+    /// The exclusive resources that are taken on each node. One that is taken twice is listed twice.
     keys: Vec<Vec<u32>>,
     move_counts: MoveCounts,
     cost: Cost,
     /// The sum of all amounts above the capacities.
     excess: i64,
-    /// The number of breaches of all rules except capacities.
+    /// The number of violations of all rules except capacities.
     broken: i64,
 }
 
@@ -68,7 +68,7 @@ impl<'p> State<'p> {
         Ok(Self::of_checked(problem, layout))
     }
 
-    /// Does the same as [`Self::new`] for a problem and a layout that have been checked.
+    /// Same as [`Self::new`] for a problem and a layout that have been checked.
     pub(crate) fn of_checked(problem: &'p Problem, layout: &[Option<u32>]) -> Self {
         let mut state = Self::empty(Arc::new(Model::new(problem)));
         for (replica, node) in (0..).zip(layout) {
@@ -85,7 +85,7 @@ impl<'p> State<'p> {
         let replicas = problem.replicas.len();
         let mut free: Vec<i64> = problem.nodes.iter().flat_map(|node| node.capacity.iter().copied()).collect();
         for (replica, start) in (0..).zip(&model.start) {
-            if *start != NOWHERE {
+            if *start != NO_NODE {
                 let kind = model.kind(replica);
                 let held = model.need(kind).iter().zip(model.hold(replica, *start)).map(|(need, steady)| need - steady);
                 let free = &mut free[*start as usize * model.resources..][..model.resources];
@@ -95,10 +95,10 @@ impl<'p> State<'p> {
         let domains = |(label, size): &(u32, u32)| (problem.labels[*label as usize].domains, *size);
         let histograms = model.rules.iter().flat_map(|rules| &rules.skews);
         let mut state = Self {
-            place: vec![NOWHERE; replicas],
+            place: vec![NO_NODE; replicas],
             members: vec![Vec::new(); nodes],
             rank: vec![0; replicas],
-            over: problem.nodes.iter().flat_map(|node| node.comfort.iter().map(|comfort| -comfort)).collect(),
+            over: problem.nodes.iter().flat_map(|node| node.soft_capacity.iter().map(|soft_capacity| -soft_capacity)).collect(),
             excess: free.iter().map(|free| (-free).max(0)).sum(),
             free,
             node_cost: vec![0; nodes],
@@ -131,7 +131,7 @@ impl<'p> State<'p> {
         self.place[replica as usize] = node;
         self.rank[replica as usize] = self.members[node as usize].len() as u32;
         self.members[node as usize].push(replica);
-        self.use_more(&model, replica, node, 1);
+        self.update_usage(&model, replica, node, 1);
         self.join(&model.rules[service], service, node);
         if model.exclusive {
             self.take_keys(&model.problem.kinds[kind].exclusive, node);
@@ -152,13 +152,13 @@ impl<'p> State<'p> {
         let model = Arc::clone(&self.model);
         let kind = model.kind(replica);
         let service = model.service(replica);
-        self.place[replica as usize] = NOWHERE;
+        self.place[replica as usize] = NO_NODE;
         let rank = self.rank[replica as usize] as usize;
         self.members[node as usize].swap_remove(rank);
         if let Some(drawn) = self.members[node as usize].get(rank) {
             self.rank[*drawn as usize] = rank as u32;
         }
-        self.use_more(&model, replica, node, -1);
+        self.update_usage(&model, replica, node, -1);
         self.leave(&model.rules[service], service, node);
         if model.exclusive {
             self.return_keys(&model.problem.kinds[kind].exclusive, node);
@@ -177,7 +177,7 @@ impl<'p> State<'p> {
     /// Returns the node that the replica is on; `None` if it is unplaced.
     pub fn node_of(&self, replica: u32) -> Option<u32> {
         let node = self.place[replica as usize];
-        (node != NOWHERE).then_some(node)
+        (node != NO_NODE).then_some(node)
     }
 
     /// Returns the cost of the layout.
@@ -185,7 +185,7 @@ impl<'p> State<'p> {
         self.cost
     }
 
-    /// True if no capacity is exceeded and no rule is broken.
+    /// True if no capacity is exceeded and no rule is violated.
     pub fn is_valid(&self) -> bool {
         self.excess == 0 && self.broken == 0
     }
@@ -204,7 +204,7 @@ impl<'p> State<'p> {
         &self.members[node as usize]
     }
 
-    /// Returns the node of each replica, or [`NOWHERE`].
+    /// Returns the node of each replica, or [`NO_NODE`].
     pub(crate) fn places(&self) -> &[u32] {
         &self.place
     }
@@ -214,7 +214,7 @@ impl<'p> State<'p> {
         self.margins(node).1
     }
 
-    /// Returns the breaches and the cost of the layout.
+    /// Returns the violations and the cost of the layout.
     pub fn quality(&self) -> Quality {
         Quality { broken: self.broken, excess: self.excess, cost: self.cost }
     }

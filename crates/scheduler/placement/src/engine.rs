@@ -1,14 +1,14 @@
-//! The engine keeps all facts as numbers (`world`) and decides in a working copy of the placement (`state`).
+//! The engine interns its inputs into index-based tables (`world`) and schedules on a working copy of the placement (`state`).
 //!
-//! A decision has these steps:
+//! A scheduling pass has these steps:
 //!
-//! 1. `settle` removes the replicas that break a hard rule on their node.
-//! 2. `place` places the unplaced replicas, group by group. `preempt` evicts replicas of lower priority for them.
-//! 3. `fit` looks for room by moving other replicas. `backtrack` tries all combinations, if there are few enough.
-//! 4. `improve` searches for a better layout, if the caller asks for that.
-//! 5. `report` returns the changes with their reasons. `obstacles` finds the rules that exclude a replica.
+//! 1. `settle` evicts replicas that violate a hard rule on their node.
+//! 2. `place` places pending replicas group by group. `preempt` evicts lower-priority replicas for them.
+//! 3. `fit` repacks other replicas to free capacity. `backtrack` searches exhaustively if the problem is small.
+//! 4. `improve` optimizes the layout, if the caller requests it.
+//! 5. `report` returns the changes with their reasons. `exclusions` finds the rules that make a replica unschedulable.
 //!
-//! After that, the working copy returns to the real placement, until the caller reports that the changes were made.
+//! The working copy is then rolled back, until the caller reports that the changes were applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,27 +18,27 @@ use icefield_spec::{Amount, Bytes, Cpu, Name, Quota, ReplicaIndex, ServiceName, 
 
 use crate::{Assignment, Change, ChangeKind, Demand, Explanation, Host, Objective, Placement, ReplicaId, Solution};
 
-mod agenda;
+mod work_queue;
 mod backtrack;
 mod branch;
 mod change_log;
 mod column;
 mod compile;
 mod daemon;
-mod departure;
+mod eviction_reason;
 mod explain;
-mod feed;
-mod fewest;
+mod update;
+mod min_count;
 mod fit;
 mod gang;
 mod group;
 mod id;
 mod id_map;
 mod improve;
-mod ladder;
+mod fit_index;
 mod lower;
 mod node;
-mod obstacles;
+mod exclusions;
 mod place;
 mod port_set;
 mod preempt;
@@ -50,37 +50,36 @@ mod settle;
 mod side;
 mod state;
 mod tally;
-mod urgency;
-mod used;
+mod placement_order;
+mod quota_usage;
 mod world;
 
-pub(crate) use column::Column;
-use departure::Departures;
+pub(crate) use column::LabelColumn;
+use eviction_reason::Evictions;
 pub(crate) use group::Group;
 pub(crate) use id::{DomainId, LabelId, NodeId, QuotaId, ReplicaKey, ResourceId, ServiceId};
 pub use improve::{Cost, Effort, Improvement, Progress, SolverResult};
 use resource::Resources;
-pub(crate) use side::Side;
+pub(crate) use side::ReplicaSubset;
 pub(crate) use state::State;
 pub(crate) use world::World;
 
-/// The most attempts to find room by moving placed replicas.
-const ROUNDS: usize = 4;
+/// The maximum number of repacking attempts.
+const MAX_ROUNDS: usize = 4;
 
 /// Converts free amounts, which may be negative, into a size.
-fn room(free: impl Fn(ResourceId) -> i128) -> Size {
+fn free_size(free: impl Fn(ResourceId) -> i128) -> Size {
     let amount = |resource| u64::try_from(free(resource)).unwrap_or(0);
     Size { cpu: Cpu::from_millis(amount(ResourceId::CPU)), memory: Bytes::new(amount(ResourceId::MEMORY)) }
 }
 
-/// Decides where replicas run.
+/// The scheduler: decides where replicas run.
 ///
-/// A running replica is moved only if it breaks a hard rule on its node, and not just because another node is better. An
-/// unplaced replica goes to the node with the most points among those that every hard rule admits. Among nodes with
-/// equal points, the first by name wins.
+/// A running replica moves only if it violates a hard rule, never just because another node is better. A pending replica goes to the
+/// highest-scoring node that passes every hard rule. Ties are broken by node name.
 ///
-/// The engine indexes what it is fed, so that a small change costs little even in a large fleet. Its answers depend
-/// only on what it was fed, not on the order of feeding or on earlier answers.
+/// The engine indexes its inputs incrementally, so a small change is cheap even in a large fleet. It is deterministic: results depend only
+/// on the current inputs, not on update order or earlier results.
 #[derive(Debug, Default)]
 pub struct Engine {
     hosts: BTreeMap<Name, Arc<Host>>,
@@ -89,8 +88,8 @@ pub struct Engine {
     quotas: BTreeMap<Name, Quota>,
     objective: Objective,
     /// Placed replicas that no demand asks for.
-    unwanted: BTreeSet<ReplicaId>,
-    /// The facts above as numbers. Built on first use, and dropped when a change would give the numbers another meaning.
+    obsolete: BTreeSet<ReplicaId>,
+    /// The indexed form of the inputs above. Built lazily, and dropped when a change would invalidate the indexes.
     state: Option<State>,
 }
 
@@ -100,7 +99,7 @@ impl Engine {
         Self::default()
     }
 
-    /// Adds a node or updates its facts.
+    /// Adds or updates a node.
     pub fn set_host(&mut self, host: Host) {
         let name = host.name.clone();
         let host = Arc::new(host);
@@ -132,11 +131,11 @@ impl Engine {
         if let Some(state) = &mut self.state {
             if demands.iter().all(|demand| state.world.resources.includes(&demand.resources)) {
                 state.set_service(&service, demands.clone(), &self.current);
-                self.unwanted.retain(|id| id.service != service);
+                self.obsolete.retain(|id| id.service != service);
                 let replicas = state.world.find_service(&service).map(|id| state.world.service(id));
-                let wanted = |index: ReplicaIndex| replicas.is_some_and(|known| known.replica(index).is_some());
-                let left = self.current.service(service.as_str()).filter(|(index, _)| !wanted(*index));
-                self.unwanted.extend(left.map(|(index, _)| ReplicaId::new(service.clone(), index)));
+                let desired = |index: ReplicaIndex| replicas.is_some_and(|known| known.replica(index).is_some());
+                let left = self.current.service(service.as_str()).filter(|(index, _)| !desired(*index));
+                self.obsolete.extend(left.map(|(index, _)| ReplicaId::new(service.clone(), index)));
             } else {
                 self.state = None;
             }
@@ -148,7 +147,7 @@ impl Engine {
         }
     }
 
-    /// Sets the limits on what a namespace's replicas may need together. `None` removes the limits.
+    /// Sets the resource quota of a namespace. `None` removes it.
     pub fn set_quota(&mut self, namespace: Name, quota: Option<Quota>) {
         let before = match quota.clone() {
             Some(quota) => self.quotas.insert(namespace, quota),
@@ -167,7 +166,7 @@ impl Engine {
         }
     }
 
-    /// Sets the current place of `replica`; `None` if it is unplaced.
+    /// Sets the current assignment of `replica`; `None` if it is unplaced.
     pub fn set_replica(&mut self, replica: ReplicaId, assignment: Option<Assignment>) {
         let is_placed = assignment.is_some();
         match assignment {
@@ -176,14 +175,14 @@ impl Engine {
         };
         let Some(state) = &mut self.state else { return };
         state.set_replica(&replica.service, replica.index, &self.current);
-        if is_placed && !state.is_wanted(&replica) {
-            self.unwanted.insert(replica);
+        if is_placed && !state.is_desired(&replica) {
+            self.obsolete.insert(replica);
         } else {
-            self.unwanted.remove(&replica);
+            self.obsolete.remove(&replica);
         }
     }
 
-    /// Records that `changes` were carried out.
+    /// Records that `changes` were applied.
     pub fn accept(&mut self, changes: &[Change]) {
         for change in changes {
             let to = match &change.kind {
@@ -194,7 +193,7 @@ impl Engine {
         }
     }
 
-    /// Sets the current places of all replicas.
+    /// Sets the current assignments of all replicas.
     pub fn set_placement(&mut self, placement: &Placement) {
         self.current = placement.clone();
         self.state = None;
@@ -202,14 +201,14 @@ impl Engine {
 
     /// Returns the changes that meet every demand as well as possible.
     pub fn solve(&mut self) -> Solution {
-        self.with_decision(|state, current, unwanted, departures| report::report(state, current, unwanted, departures))
+        self.with_decision(|state, current, obsolete, evictions| report::report(state, current, obsolete, evictions))
     }
 
-    /// Returns the CPU and the memory that replicas on `node` can still get, without its reserve.
-    pub fn room_on(&mut self, node: &Name) -> Size {
+    /// Returns the unallocated CPU and memory of `node`, excluding its reserve.
+    pub fn free_capacity(&mut self, node: &Name) -> Size {
         let state = self.built();
         let Some(node) = state.world.find_node(node) else { return Size::default() };
-        room(|resource| {
+        free_size(|resource| {
             let reserve = if state.world.is_soft(resource) { state.world.reserve(node)[resource.at()] } else { 0 };
             i128::from(state.free(node)[resource.at()]) - i128::from(reserve)
         })
@@ -217,7 +216,7 @@ impl Engine {
 
     /// Returns the namespace whose quota `namespace` counts towards, and the CPU and the memory that are left of it. Returns `None`
     /// without a quota.
-    pub fn room_in(&mut self, namespace: &Name) -> Option<(Name, Size)> {
+    pub fn remaining_quota(&mut self, namespace: &Name) -> Option<(Name, Size)> {
         let state = self.built();
         let quota = state.world.find_quota(namespace)?;
         let limits = &state.world.quotas[quota.at()];
@@ -225,7 +224,7 @@ impl Engine {
             let most = limits.amounts[resource.at()].unwrap_or(i64::MAX);
             i128::from(most) - state.used(quota).amounts[resource.at()]
         };
-        Some((limits.namespace.clone(), room(left)))
+        Some((limits.namespace.clone(), free_size(left)))
     }
 
     fn built(&mut self) -> &State {
@@ -239,11 +238,10 @@ impl Engine {
         self.improve_and_report(&[&Annealing], effort, progress)
     }
 
-    /// Does the same as [`Self::improve`] with several solvers side by side, and takes the best valid placement; of
-    /// equal ones, that of the earlier solver.
+    /// Like [`Self::improve`], but runs several solvers in parallel and takes the best valid placement. The earlier solver wins ties.
     ///
-    /// The solvers share the threads, but each gets at least one, and all of the steps. None is trusted: a placement is
-    /// refused if it breaks a rule or does not have the cost that its solver claims.
+    /// The solvers share the threads, but each gets at least one, and all of the steps. None is trusted: a placement is rejected if it
+    /// violates a rule or does not have the cost that its solver claims.
     pub fn improve_with(&mut self, solvers: &[&dyn Solver], effort: &Effort<'_>) -> Improvement {
         self.improve_and_report(solvers, effort, &mut |_| ())
     }
@@ -261,11 +259,11 @@ impl Engine {
         effort: &Effort<'_>,
         progress: &mut dyn FnMut(&Progress),
     ) -> Improvement {
-        self.with_decision(|state, current, unwanted, departures| {
+        self.with_decision(|state, current, obsolete, evictions| {
             let improve::Gain { before, after, steps, results, winner } =
-                improve::improve(state, solvers, effort, departures, progress);
+                improve::improve(state, solvers, effort, evictions, progress);
             settle::keep_ports(state, current);
-            let Solution { changes, unplaced } = report::report(state, current, unwanted, departures);
+            let Solution { changes, unplaced } = report::report(state, current, obsolete, evictions);
             Improvement { changes, unplaced, before, after, steps, results, winner }
         })
     }
@@ -278,7 +276,7 @@ impl Engine {
         })
     }
 
-    /// Explains every wanted replica of `service`, ordered by index, like [`Self::explain`] but with a single decision.
+    /// Explains every desired replica of `service`, ordered by index, like [`Self::explain`] but with a single decision.
     pub fn explain_service(&mut self, service: &ServiceName) -> Vec<Explanation> {
         self.with_decision(|state, _, _, _| {
             let Some(service) = state.world.find_service(service) else { return Vec::new() };
@@ -289,8 +287,8 @@ impl Engine {
         })
     }
 
-    /// Returns the other nodes that `replica` could move to without breaking a rule or giving up a wish. The move may cost less than one
-    /// point, so the layout does not count. It makes no decision, so the placement must need no changes.
+    /// Returns the other nodes that `replica` could move to without violating a rule or losing a preference. A loss of less than one point
+    /// is allowed, so the layout score is ignored. No scheduling pass runs, so the placement must be up to date.
     pub fn equally_good_nodes(&mut self, replica: &ReplicaId) -> Vec<Name> {
         let mut state = self.state.take().unwrap_or_else(|| self.build());
         state.begin();
@@ -302,34 +300,34 @@ impl Engine {
         nodes.unwrap_or_default()
     }
 
-    /// Makes a whole decision, calls `read` with the resulting state, and then undoes the decision.
+    /// Runs a full scheduling pass, calls `read` with the resulting state, then rolls the pass back.
     fn with_decision<T>(
         &mut self,
-        read: impl FnOnce(&mut State, &Placement, &BTreeSet<ReplicaId>, &mut Departures) -> T,
+        read: impl FnOnce(&mut State, &Placement, &BTreeSet<ReplicaId>, &mut Evictions) -> T,
     ) -> T {
         let mut state = self.state.take().unwrap_or_else(|| self.build());
-        let mut departures = Departures::new();
+        let mut evictions = Evictions::new();
         state.begin();
-        settle::settle(&mut state, &self.current, &mut departures);
-        place::place(&mut state, &mut departures);
-        for _ in 0..ROUNDS {
-            if !fit::fit(&mut state, &mut departures) {
+        settle::settle(&mut state, &self.current, &mut evictions);
+        place::place(&mut state, &mut evictions);
+        for _ in 0..MAX_ROUNDS {
+            if !fit::fit(&mut state, &mut evictions) {
                 break;
             }
-            // The moves may have made room for more replicas.
-            place::place(&mut state, &mut departures);
+            // The moves may have freed capacity for more replicas.
+            place::place(&mut state, &mut evictions);
         }
         settle::keep_ports(&mut state, &self.current);
-        let nothing_left = departures.is_empty();
-        let result = read(&mut state, &self.current, &self.unwanted, &mut departures);
+        let nothing_left = evictions.is_empty();
+        let result = read(&mut state, &self.current, &self.obsolete, &mut evictions);
         state.undo();
         if nothing_left {
-            // No replica had to leave its node, so no node breaks a rule.
-            state.agenda.nodes.clear();
-            // A replica may have a service that it must be near only through the decision that was just undone.
-            let services = std::mem::take(&mut state.agenda.services);
-            state.agenda.services =
-                services.into_iter().filter(|service| state.any_lacks_neighbour(*service)).collect();
+            // No replica had to leave its node, so no node violates a rule.
+            state.work_queue.nodes.clear();
+            // A replica's affinity may have been satisfied only by the pass that was just rolled back.
+            let services = std::mem::take(&mut state.work_queue.services);
+            state.work_queue.services =
+                services.into_iter().filter(|service| state.any_violates_affinity(*service)).collect();
         }
         self.state = Some(state);
         result
@@ -350,8 +348,8 @@ impl Engine {
         for (name, demands) in &self.services {
             state.set_service(name, demands.clone(), &self.current);
         }
-        let left = self.current.iter().map(|(id, _)| id).filter(|id| !state.is_wanted(id));
-        self.unwanted = left.collect();
+        let left = self.current.iter().map(|(id, _)| id).filter(|id| !state.is_desired(id));
+        self.obsolete = left.collect();
         state
     }
 }

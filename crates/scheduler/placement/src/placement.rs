@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ReplicaId;
 
-/// The place of one replica: its node and ports.
+/// The node and ports assigned to one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Assignment {
     /// The node that the replica is on.
@@ -19,31 +19,31 @@ pub struct Assignment {
     pub ports: BTreeMap<Name, u16>,
 }
 
-/// The places of all placed replicas, by service and then by index.
+/// The assignments of all placed replicas, by service and then by index.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Placement {
-    // Copies share the services that have not changed.
+    // Copy-on-write: clones share the services that have not changed.
     services: BTreeMap<ServiceName, Arc<BTreeMap<ReplicaIndex, Assignment>>>,
 }
 
 impl Placement {
-    /// Returns the place of `replica`, if it is placed.
+    /// Returns the assignment of `replica`, if it is placed.
     pub fn get(&self, replica: &ReplicaId) -> Option<&Assignment> {
         self.at(&replica.service, replica.index)
     }
 
-    /// Returns the place of replica `index` of `service`, if it is placed.
+    /// Returns the assignment of replica `index` of `service`, if it is placed.
     pub fn at(&self, service: &ServiceName, index: ReplicaIndex) -> Option<&Assignment> {
         self.services.get(service)?.get(&index)
     }
 
-    /// Sets the place of `replica` and returns its previous one.
+    /// Sets the assignment of `replica` and returns its previous one.
     pub fn insert(&mut self, replica: ReplicaId, assignment: Assignment) -> Option<Assignment> {
         Arc::make_mut(self.services.entry(replica.service).or_default()).insert(replica.index, assignment)
     }
 
-    /// Removes `replica` and returns its previous place.
+    /// Removes `replica` and returns its previous assignment.
     pub fn remove(&mut self, replica: &ReplicaId) -> Option<Assignment> {
         let indexes = Arc::make_mut(self.services.get_mut(&replica.service)?);
         let removed = indexes.remove(&replica.index);

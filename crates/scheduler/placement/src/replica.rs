@@ -26,13 +26,13 @@ impl ReplicaId {
     }
 }
 
-/// An error for a text that is not a [`ReplicaId`].
+/// An error parsing a [`ReplicaId`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InvalidReplica(String);
 
 impl fmt::Display for InvalidReplica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is not a replica; write it like web/3", self.0)
+        write!(f, "invalid replica {:?}: expected a name like web/3", self.0)
     }
 }
 

@@ -1,9 +1,9 @@
 //! The placement rules, one per file: the check or the points, the messages, and the tests.
 //!
-//! Each rule is compiled once for a group of identical replicas and then evaluated for many nodes. A hard rule admits a
-//! node or refuses it; a soft rule gives it points.
+//! Each rule is compiled once per group of identical replicas, then evaluated for many nodes. Hard rules filter nodes; soft rules score
+//! them.
 
-mod acceptance;
+mod schedulability;
 mod affinity;
 mod anti_affinity;
 mod balance;
@@ -27,7 +27,7 @@ mod spread_max;
 mod taint;
 mod traffic;
 
-use crate::engine::{Group, LabelId, NodeId, Side, State, World};
+use crate::engine::{Group, LabelId, NodeId, ReplicaSubset, State, World};
 pub(crate) use evenness::step_of;
 pub(crate) use layout::Fill;
 pub(crate) use pin::Pin;
@@ -37,15 +37,15 @@ pub(crate) use traffic::Traffic;
 /// One point in the engine's units, billionths. Points are whole numbers, so that sums do not depend on their order.
 pub(crate) const POINT: i64 = 1_000_000_000;
 
-/// A hard rule: one that must hold.
-pub(crate) trait Hard: Send + Sync {
+/// A constraint that filters nodes.
+pub(crate) trait HardRule: Send + Sync {
     /// Returns the rule's name, such as `"require disk=ssd"`.
     fn name(&self, world: &World) -> String;
 
     /// True if one more replica of the group may be on `node`.
     fn admits(&self, state: &State, node: NodeId) -> bool;
 
-    /// Removes the nodes that the rule refuses from `nodes`, which all take replicas.
+    /// Removes the nodes that the rule rejects from `nodes`, all of which are schedulable.
     fn retain_admitted(&self, state: &State, nodes: &mut Vec<NodeId>) {
         nodes.retain(|node| self.admits(state, *node));
     }
@@ -55,17 +55,17 @@ pub(crate) trait Hard: Send + Sync {
         AppliesTo::All
     }
 
-    /// True if a refused node can be admitted later, after more replicas of the group were placed on other nodes.
+    /// True if a rejected node can be admitted later, after more replicas of the group were placed on other nodes.
     fn may_admit_later(&self) -> bool {
         false
     }
 
-    /// Returns a number that changes when refused nodes may be admitted, if the rule [may do that](Self::may_admit_later).
+    /// Returns a number that changes when rejected nodes may be admitted, if the rule [may do that](Self::may_admit_later).
     fn phase(&self, _state: &State) -> u64 {
         0
     }
 
-    /// True if replicas of other services can cause the refusal, so that evicting them can help.
+    /// True if replicas of other services can cause the rejection, so that evicting them can help.
     fn helped_by_eviction(&self) -> bool {
         false
     }
@@ -94,15 +94,15 @@ pub(crate) trait Hard: Send + Sync {
     }
 
     /// Returns the reason why a replica that was on `node` cannot stay.
-    fn departure(&self, state: &State, node: NodeId) -> String;
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String;
 
     /// Returns how far `node` is from being admitted, in the rule's own unit.
     fn distance(&self, _state: &State, _node: NodeId) -> u64 {
         0
     }
 
-    /// Returns the smallest change after which the rule admits the node. If an earlier broken rule is about the same
-    /// label, the earlier rule's remedy must satisfy both.
+    /// Returns the smallest change after which the rule admits the node. If an earlier violated rule is about the same label, the earlier
+    /// rule's remedy must satisfy both.
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy;
 
     /// True if the remedies of other rules for `node` can change whether this rule admits it. `relabelled` is true if
@@ -118,22 +118,22 @@ pub(crate) trait Hard: Send + Sync {
 
     /// Tells whether the rule would admit another node like `node`, on which nothing runs yet.
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
-        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Refused }
+        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
 }
 
 /// The replicas that a rule applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AppliesTo {
-    /// Only replicas that arrive on a node.
+    /// Only replicas that are being scheduled.
     Arriving,
-    /// Arriving replicas, and those already on the node once everything else is placed.
+    /// Replicas being scheduled, and running ones once everything else is placed.
     AllOncePlaced,
-    /// Arriving replicas, and those already on the node.
+    /// Replicas being scheduled, and running ones.
     All,
 }
 
-/// A change after which a node can take a replica.
+/// A suggested change that would make a node feasible for a replica.
 pub(crate) struct Remedy {
     pub(crate) text: String,
     pub(crate) new_node: NewNodeValue,
@@ -150,12 +150,12 @@ pub(crate) enum NewNodeValue {
     Better,
 }
 
-/// The answer to whether another node like the one in question would be admitted.
+/// The feasibility of a new, empty node like the excluded one.
 pub(crate) enum SimilarNode {
     Admitted,
     /// Admitted if it has more of something. The text follows `"at least"`, as in `"5 cpu"`.
     WithMore(String),
-    Refused,
+    Rejected,
 }
 
 /// A node that a rule excludes for the replicas of a group.
@@ -188,8 +188,8 @@ pub(crate) struct ByDomain {
     pub(crate) outside: i64,
 }
 
-/// A soft rule: one that gives points.
-pub(crate) trait Soft: Send + Sync {
+/// A preference that scores nodes.
+pub(crate) trait SoftRule: Send + Sync {
     /// Returns the rule's name, such as `"prefer zone=a"`.
     fn name(&self, world: &World) -> String;
 
@@ -217,7 +217,7 @@ pub(crate) trait Soft: Send + Sync {
         false
     }
 
-    /// Returns the fact behind the points, for people.
+    /// Returns a human-readable reason for the score.
     fn fact(&self, state: &State, node: NodeId) -> String;
 
     /// Returns the label whose domains share their points: a replica on one node then changes the points of all nodes
@@ -232,10 +232,10 @@ pub(crate) trait Soft: Send + Sync {
 pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRules) {
     let demand = std::sync::Arc::clone(&group.demand);
     let rules = &demand.rules;
-    let side = Side::of(&demand, service.is_accompanied);
+    let side = ReplicaSubset::of(&demand, service.has_parallel_set);
     let spreads = service.spreads(&demand);
-    let mut hard: Vec<Box<dyn Hard>> = Vec::new();
-    hard.extend(acceptance::compile(demand.survives_loss).map(boxed));
+    let mut hard: Vec<Box<dyn HardRule>> = Vec::new();
+    hard.extend(schedulability::compile(demand.survives_loss).map(boxed));
     hard.push(boxed(taint::Taint::new(&rules.tolerate)));
     hard.extend(demand.driver.as_deref().map(driver::Driver::new).map(boxed));
     hard.extend(demand.privileges.iter().cloned().map(privilege::Privilege::new).map(boxed));
@@ -260,7 +260,7 @@ pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRul
     hard.extend(spreads.domains.iter().cloned().map(boxed));
     group.hard = hard;
 
-    let mut soft: Vec<Box<dyn Soft>> = Vec::new();
+    let mut soft: Vec<Box<dyn SoftRule>> = Vec::new();
     for (position, rule) in rules.spread.iter().enumerate() {
         let label = state.world.columns.intern(&rule.label, &state.world.nodes);
         let step = step_of(rule, position);
@@ -273,13 +273,13 @@ pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRul
         let label = state.world.columns.intern(&rule.label, &state.world.nodes);
         soft.push(Box::new(prefer::Prefer::new(rule, label)));
     }
-    soft.extend(service.traffic.iter().cloned().map(|rule| Box::new(rule) as Box<dyn Soft>));
-    soft.extend(reserve::compile(group, &state.world).into_iter().map(|rule| Box::new(rule) as Box<dyn Soft>));
-    soft.extend(balance::compile(group, &state.world).into_iter().map(|rule| Box::new(rule) as Box<dyn Soft>));
-    soft.extend(layout::Fill::new(group).map(|rule| Box::new(rule) as Box<dyn Soft>));
+    soft.extend(service.traffic.iter().cloned().map(|rule| Box::new(rule) as Box<dyn SoftRule>));
+    soft.extend(reserve::compile(group, &state.world).into_iter().map(|rule| Box::new(rule) as Box<dyn SoftRule>));
+    soft.extend(balance::compile(group, &state.world).into_iter().map(|rule| Box::new(rule) as Box<dyn SoftRule>));
+    soft.extend(layout::Fill::new(group).map(|rule| Box::new(rule) as Box<dyn SoftRule>));
     group.soft = soft;
 }
 
-fn boxed(rule: impl Hard + 'static) -> Box<dyn Hard> {
+fn boxed(rule: impl HardRule + 'static) -> Box<dyn HardRule> {
     Box::new(rule)
 }

@@ -1,6 +1,6 @@
 use serde_json::{Value, json};
 
-use super::customer::heartbeat;
+use super::legitimate::heartbeat;
 use crate::random::Random;
 use crate::server_group::authorization;
 
@@ -24,11 +24,11 @@ pub(super) enum Delivery {
     Silently,
 }
 
-/// Makes the bytes of an attack of one family.
-type Make = fn(&mut Random) -> Vec<u8>;
+/// Generates the bytes of an attack of one family.
+type Generator = fn(&mut Random) -> Vec<u8>;
 
 /// All families. Attacks on the TLS handshake are in `certificates.rs`.
-const FAMILIES: &[(&str, Make, Delivery)] = &[
+const FAMILIES: &[(&str, Generator, Delivery)] = &[
     ("not HTTP", not_http, Delivery::AtOnce),
     ("malformed head", malformed_head, Delivery::AtOnce),
     ("large head", large_head, Delivery::AtOnce),
@@ -43,16 +43,16 @@ const FAMILIES: &[(&str, Make, Delivery)] = &[
     ("wrong query", wrong_query, Delivery::AtOnce),
     ("wrong key", wrong_key, Delivery::AtOnce),
     ("between servers", between_servers, Delivery::AtOnce),
-    ("foreign page", foreign_page, Delivery::AtOnce),
+    ("cross-origin", cross_origin, Delivery::AtOnce),
     ("growing spec", growing_spec, Delivery::AtOnce),
-    ("false heartbeat", false_heartbeat, Delivery::AtOnce),
+    ("forged heartbeat", forged_heartbeat, Delivery::AtOnce),
     ("pipelined junk", pipelined, Delivery::AtOnce),
     ("slow sender", slow, Delivery::Slowly),
     ("half-open", half, Delivery::Silently),
     ("no reader", many_reads, Delivery::Silently),
 ];
 
-/// Draws an attack.
+/// Generates a random attack.
 pub(super) fn attack(random: &mut Random) -> Attack {
     let (family, make, delivery) = FAMILIES[random.below(FAMILIES.len())];
     Attack { family, bytes: make(random), delivery }
@@ -192,9 +192,9 @@ fn wrong_path(random: &mut Random) -> Vec<u8> {
         "//",
         "/v1",
         "/v2/status",
-        "/v1/nodes//plan",
-        "/v1/nodes/%00/plan",
-        "/v1/nodes/%ff%fe/plan",
+        "/v1/nodes//config",
+        "/v1/nodes/%00/config",
+        "/v1/nodes/%ff%fe/config",
         "/v1/nodes/../../etc/passwd",
         "/v1/services/web/replicas/-1/logs",
         "/v1/services/web/replicas/99999999999999999999/logs",
@@ -217,7 +217,7 @@ fn wrong_query(random: &mut Random) -> Vec<u8> {
         "&&&",
         "stale=true&stale=true",
     ]);
-    let path = random.one_of(&["/v1/status", "/v1/events", "/v1/nodes/n1/plan", "/v1/spec"]);
+    let path = random.one_of(&["/v1/status", "/v1/events", "/v1/nodes/n1/config", "/v1/spec"]);
     head("GET", &format!("{path}?{query}"), "")
 }
 
@@ -241,9 +241,8 @@ fn between_servers(random: &mut Random) -> Vec<u8> {
     bytes
 }
 
-/// Requests of other users of the machine, who have no token, and of web pages from elsewhere: by DNS rebinding, or
-/// with a foreign origin.
-fn foreign_page(random: &mut Random) -> Vec<u8> {
+/// Requests from local users without a token, and from malicious web pages: by DNS rebinding, or cross-origin.
+fn cross_origin(random: &mut Random) -> Vec<u8> {
     let token = authorization();
     let lines = match random.below(3) {
         0 => "Host: 127.0.0.1\r\n".to_owned(),
@@ -257,7 +256,7 @@ fn foreign_page(random: &mut Random) -> Vec<u8> {
 fn growing_spec(random: &mut Random) -> Vec<u8> {
     let mut unit = json!({"run": {"kind": "exec", "command": ["true"]}, "cpu": "1m", "memory": "1MiB"});
     let mut tolerate = Vec::new();
-    // Servers try out templates in separate processes, whose CPU time the real clients need too. So they are rare
+    // Servers try out templates in separate processes, whose CPU time the legitimate clients need too. So they are rare
     // here.
     if random.below(8) == 0 {
         let template = "{% set n=namespace(x='aaaaaaaa') %}{% for i in range(40) %}{% set n.x=n.x~n.x %}{% endfor %}";
@@ -272,7 +271,7 @@ fn growing_spec(random: &mut Random) -> Vec<u8> {
 
 /// A heartbeat of a compromised node. One field tries to inject lines into files on other machines, to make servers
 /// send requests to another address, or to push other events out of the history.
-fn false_heartbeat(random: &mut Random) -> Vec<u8> {
+fn forged_heartbeat(random: &mut Random) -> Vec<u8> {
     let (field, value) = match random.below(5) {
         0 => ("address", Value::from("127.0.2.66;\n}\nload_module /tmp/evil.so;\n#")),
         1 => ("api", Value::from("http://127.0.0.1:8899/x?")),

@@ -1,4 +1,4 @@
-//! The cost of a fleet to which nothing happens, beside that with another build.
+//! The resource usage of an idle fleet, compared with another build.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,11 +11,11 @@ use serde_json::Value;
 
 use super::usage::{Usage, UsageRate};
 use crate::dev_cluster::{DevCluster, binary};
-use crate::figure::median;
+use crate::statistics::median;
 use crate::machine::Machine;
 use crate::{Common, Failure};
 
-/// Each node with room has two replicas. The others are too small for any.
+/// Each probing node has two replicas. The others are too small for any.
 const FLEET: &str = r#"
 cluster("rest")
 for n in range(PROBING):
@@ -25,11 +25,11 @@ for n in range(IDLE):
 service("web",
     run = exec(["python3", "-m", "http.server", "--bind", "$ICEFIELD_ADDRESS", "$PORT_HTTP"]),
     replicas = 2 * PROBING, cpu = "500m", memory = "64MiB",
-    ports = {"http": dynamic()}, health = http("/", port = "http", every = "1s"))
+    ports = {"http": dynamic()}, health = http("/", port = "http", interval = "1s"))
 "#;
 
-/// The time that a fleet gets to come to rest.
-const CALM: Duration = Duration::from_secs(15);
+/// The time allowed for the fleet to settle.
+const SETTLE_TIME: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
 pub(crate) struct IdleFleetArguments {
@@ -39,7 +39,7 @@ pub(crate) struct IdleFleetArguments {
     /// Number of nodes; a tenth of them has two replicas each
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(10..=64))]
     nodes: u32,
-    /// Number of turns
+    /// Number of rounds
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
     /// Length of each measurement, in seconds; some work is done once a minute
@@ -48,10 +48,10 @@ pub(crate) struct IdleFleetArguments {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct IdleFleetFigures {
+pub(crate) struct IdleFleetReport {
     before: Vec<FleetCost>,
     now: Vec<FleetCost>,
-    /// The median of the turns' ratios of `now` to `before`.
+    /// The median ratio of `now` to `before` over all rounds.
     ratio: FleetCost,
     machine: Machine,
 }
@@ -71,7 +71,7 @@ struct FleetCost {
     busiest_server_cpu: f64,
 }
 
-pub(crate) fn measure(common: &Common, arguments: &IdleFleetArguments) -> Result<IdleFleetFigures, Failure> {
+pub(crate) fn measure(common: &Common, arguments: &IdleFleetArguments) -> Result<IdleFleetReport, Failure> {
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("icefield.star");
     let probing = arguments.nodes / 10;
@@ -79,7 +79,7 @@ pub(crate) fn measure(common: &Common, arguments: &IdleFleetArguments) -> Result
     let binaries = [arguments.before.clone(), binary(common)?];
     let mut costs = [Vec::new(), Vec::new()];
     for run in 0..arguments.runs {
-        // The builds take turns at being first, so that a machine that gets slower favours neither.
+        // Alternate which build runs first, so that a machine that slows down favours neither.
         for build in if run % 2 == 0 { [0, 1] } else { [1, 0] } {
             costs[build].push(cost(&binaries[build], &file, Duration::from_secs(arguments.seconds))?);
         }
@@ -96,13 +96,13 @@ pub(crate) fn measure(common: &Common, arguments: &IdleFleetArguments) -> Result
         servers_cpu: ratio(|cost| cost.servers_cpu),
         busiest_server_cpu: ratio(|cost| cost.busiest_server_cpu),
     };
-    Ok(IdleFleetFigures { before, now, ratio, machine: Machine::this() })
+    Ok(IdleFleetReport { before, now, ratio, machine: Machine::this() })
 }
 
 /// Runs the fleet in `file` with one build, and measures it for `time`.
 fn cost(binary: &Path, file: &Path, time: Duration) -> Result<FleetCost, Failure> {
     let cluster = DevCluster::without_client(binary.to_owned(), file, Vec::new())?;
-    sleep(CALM);
+    sleep(SETTLE_TIME);
     let processes = cluster.processes()?;
     let pids = |list: &str, prefix: &str| -> Vec<u64> {
         let is_named = |process: &&Value| process["name"].as_str().is_some_and(|name| name.starts_with(prefix));

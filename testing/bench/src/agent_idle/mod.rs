@@ -17,9 +17,9 @@ use crate::{Common, Failure};
 /// The cost of agents that have nothing to do.
 #[derive(Debug, Serialize)]
 pub(crate) struct AgentIdle {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
-    /// The measurement, in words.
+    /// A description of what is measured.
     measures: &'static str,
     /// The length of the measurement.
     seconds: u64,
@@ -28,7 +28,7 @@ pub(crate) struct AgentIdle {
     /// The agent of a node with two replicas, whose health it checks over HTTP once a second each.
     probing: UsageRate,
     /// The CPU time of a thread that wakes up four times a second and does nothing, in percent of one core.
-    naps_cpu_percent: f64,
+    wakeup_baseline_cpu_percent: f64,
     /// The mean of three serf agents, which only track their group's members, measured at the same time.
     #[serde(skip_serializing_if = "Option::is_none")]
     serf: Option<UsageRate>,
@@ -39,7 +39,7 @@ pub(crate) struct AgentIdle {
     goal_cpu_percent: f64,
     /// True if the limit is kept.
     met: bool,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 
@@ -53,7 +53,7 @@ node("idle", cpu = "1m", memory = "1MiB")
 service("web",
     run = exec(["python3", "-m", "http.server", "--bind", "$ICEFIELD_ADDRESS", "$PORT_HTTP"]),
     replicas = 2, cpu = "250m", memory = "64MiB",
-    ports = {"http": dynamic()}, health = http("/", port = "http", every = "1s"))
+    ports = {"http": dynamic()}, health = http("/", port = "http", interval = "1s"))
 "#;
 
 /// Measures two agents for `seconds`, and with `serf` also three serf agents.
@@ -66,7 +66,7 @@ pub(crate) async fn measure(common: &Common, seconds: u64, serf: bool) -> Result
     cluster.until(all_healthy).await?;
     let processes = cluster.processes()?;
     let agent = |node: &str| -> Result<u64, Failure> {
-        let agents = processes["nodes"].as_array().ok_or("no agents run")?;
+        let agents = processes["nodes"].as_array().ok_or("no agents are running")?;
         let pid = agents.iter().find(|one| one["name"] == node).and_then(|one| one["pid"].as_u64());
         Ok(pid.ok_or("an agent has no process")?)
     };
@@ -74,7 +74,7 @@ pub(crate) async fn measure(common: &Common, seconds: u64, serf: bool) -> Result
     pids.extend(group.iter().flat_map(serf::SerfGroup::pids));
     let look = || pids.iter().map(|pid| Usage::of(*pid)).collect::<Result<Vec<_>, _>>();
     let baseline = WakeupBaseline::start()?;
-    // The cost of starting is not part of the figure.
+    // The cost of starting is not measured.
     tokio::time::sleep(Duration::from_secs(5)).await;
     let before = look()?;
     let baseline_cpu = baseline.time()?;
@@ -88,11 +88,11 @@ pub(crate) async fn measure(common: &Common, seconds: u64, serf: bool) -> Result
     let probing = used[1];
     Ok(AgentIdle {
         name: "agent-idle",
-        measures: "agents to which nothing happens",
+        measures: "resource usage of idle agents",
         seconds,
         idle,
         probing,
-        naps_cpu_percent: baseline_cpu as f64 / 1e7 / took,
+        wakeup_baseline_cpu_percent: baseline_cpu as f64 / 1e7 / took,
         serf: group.is_some().then(|| UsageRate::mean(&used[2..])),
         serf_version: group.is_some().then(serf::version).transpose()?,
         goal_cpu_percent: GOAL_CPU,

@@ -42,7 +42,7 @@ pub(crate) struct FanOut {
 
 /// Lets `nodes` nodes fetch a closure of `mib` MiB at the same time. Each has its own directory and server.
 pub(crate) async fn measure(nodes: usize, mib: usize, directory: &Path) -> Result<FanOut, Failure> {
-    allow_many_files();
+    raise_file_limit();
     let home = tempfile::tempdir_in(directory)?;
     let key = SecretKey::generate("bench-1")?;
     let origin_home = home.path().join("origin");
@@ -99,8 +99,7 @@ pub(crate) async fn measure(nodes: usize, mib: usize, directory: &Path) -> Resul
     let times = origin_sent_bytes as f64 / file_bytes as f64;
     Ok(FanOut {
         name: "fan-out",
-        measures: "all that the origin sends until every node has the closure, verified and on its disk; the nodes' caches \
-                   are parts of one process",
+        measures: "bytes sent by the origin until every node has verified and stored the closure; the nodes' caches share one process",
         nodes,
         paths: PATHS,
         nar_bytes,
@@ -161,7 +160,7 @@ pub(crate) async fn counted(to: String) -> Result<(String, Arc<AtomicU64>), Fail
 }
 
 /// Raises the limit of open files, since each node has some connections and both ends are in this process.
-fn allow_many_files() {
+fn raise_file_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;

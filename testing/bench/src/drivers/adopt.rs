@@ -10,14 +10,14 @@ use serde::Serialize;
 use super::microvm::{Guests, sleeping_guest};
 use super::node::{CONTAINER, Node, Workload, wait_for, workspace};
 use crate::dev_cluster::kill;
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
 use crate::{Common, Failure};
 
 /// The time after a takeover in which a wrong restart would show.
 const AFTERMATH: Duration = Duration::from_secs(5);
 
-/// The sizes of the measurement.
+/// The benchmark's parameters.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AdoptArguments {
     /// Number of restarts of the agent
@@ -39,9 +39,9 @@ pub(crate) struct AdoptArguments {
 /// Restarts of an agent whose replicas keep running.
 #[derive(Debug, Serialize)]
 pub(crate) struct Adopt {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
-    /// The measurement, in words.
+    /// A description of what is measured.
     measures: &'static str,
     /// The number of all replicas, and of the containers and microVMs among them.
     replicas: u32,
@@ -49,11 +49,11 @@ pub(crate) struct Adopt {
     microvms: u32,
     /// The times of the takeovers.
     takeover: TimeStatistics,
-    /// The number of replicas whose first run has ended; the goal is none.
+    /// The number of replicas whose first run has exited; the goal is none.
     restarted: usize,
     /// True if both goals are reached.
     met: bool,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 
@@ -110,7 +110,7 @@ fn time_takeover(node: &Node, replicas: usize) -> Result<Duration, Failure> {
 }
 
 fn takeovers(log: &Path) -> Result<usize, Failure> {
-    Ok(fs::read_to_string(log)?.matches("taken over").count())
+    Ok(fs::read_to_string(log)?.matches("adopted").count())
 }
 
 /// Returns the time from the machine's boot until the start of a process, rounded down to 10 ms.

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::node::{CONTAINER, Node, ReplicaFiles, Workload, median_ms, now, wait_for, workspace};
 use super::podman::Podman;
 use crate::dev_cluster::kill;
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
 use crate::{Common, Failure};
 
@@ -23,7 +23,7 @@ const BUSYBOX_NIX: &str = r#"derivation {
 }
 "#;
 
-/// The sizes of the measurement.
+/// The benchmark's parameters.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct ContainerArguments {
     /// Number of starts of each kind
@@ -37,12 +37,12 @@ pub(crate) struct ContainerArguments {
     kills: u32,
 }
 
-/// The starts and ends of containers.
+/// Container start latency and exit detection.
 #[derive(Debug, Serialize)]
 pub(crate) struct ContainerStart {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
-    /// The measurement, in words.
+    /// A description of what is measured.
     measures: &'static str,
     /// The number of starts of each kind.
     runs: u32,
@@ -55,7 +55,7 @@ pub(crate) struct ContainerStart {
     goal_overhead_ms: f64,
     /// The number of containers that ran at once.
     containers: usize,
-    /// The times from `kill -9` of one of them until its end is recorded.
+    /// The times from `kill -9` of a container until its exit is recorded.
     exit_known: TimeStatistics,
     /// The times from the agent's decision until a Nix closure runs as a container.
     closure_start: TimeStatistics,
@@ -63,11 +63,11 @@ pub(crate) struct ContainerStart {
     closure_images: usize,
     /// True if all goals are reached.
     met: bool,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 
-/// Measures the start of an image, the ends of containers on a full node, and the start of a closure.
+/// Measures starting an image, detecting container exits on a full node, and starting a closure.
 pub(crate) fn measure(common: &Common, arguments: ContainerArguments) -> Result<ContainerStart, Failure> {
     let ContainerArguments { runs, containers, kills } = arguments;
     let (closure_start, closure_images) = measure_closure(common, runs)?;
@@ -135,15 +135,15 @@ fn time_start(replica: &ReplicaFiles) -> Result<Duration, Failure> {
     Ok(ready - decided)
 }
 
-/// Kills a container, waits until it runs again, and returns the time until its end was known.
+/// Kills a container, waits for its restart, and returns the time until its exit was detected.
 fn time_exit(replica: &ReplicaFiles) -> Result<Duration, Failure> {
     let before = replica.decided();
     let pid = replica.container()?;
     let next_run = || replica.decided().filter(|decided| Some(*decided) != before);
     let killed = now();
     kill(pid)?;
-    // The next run deletes the record of the end. If that comes first, its decision is an upper bound.
-    let known = wait_for("the container's end", Duration::from_millis(1), || replica.ended().or_else(next_run))?;
+    // The next run deletes the exit record. If that happens first, its decision time is an upper bound.
+    let known = wait_for("the container to exit", Duration::from_millis(1), || replica.ended().or_else(next_run))?;
     wait_for("the next container", Duration::from_millis(20), || {
         let run = next_run()?;
         replica.is_running().then_some(run)

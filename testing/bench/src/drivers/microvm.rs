@@ -14,7 +14,7 @@ use crate::{Common, Failure};
 const QEMU: &str = "qemu-system-x86_64";
 const GOAL_VMM_START_MS: f64 = 20.0;
 
-/// The options of all figures with microVMs.
+/// The options of all benchmarks with microVMs.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Guests {
     /// Memory of each microVM, in MiB
@@ -49,7 +49,7 @@ pub(super) fn sleeping_guest(from_snapshot: bool) -> String {
     format!(r#"container(archive("image.tar"), ["sleep", "100000"], isolation = "vm", boot_timeout = "10m"{snapshot})"#)
 }
 
-/// The sizes of the measurement.
+/// The benchmark's parameters.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MicrovmArguments {
     /// Number of starts, both with and without a snapshot
@@ -65,9 +65,9 @@ pub(crate) struct MicrovmArguments {
 /// The starts of microVMs.
 #[derive(Debug, Serialize)]
 pub(crate) struct MicrovmStart {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
-    /// The measurement, in words.
+    /// A description of what is measured.
     measures: &'static str,
     /// The number of starts of each kind.
     runs: u32,
@@ -81,7 +81,7 @@ pub(crate) struct MicrovmStart {
     microvms: usize,
     /// True if the start is fast enough, and all microVMs ran at once.
     met: bool,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn measure(common: &Common, arguments: &MicrovmArguments) -> Result<M
     })
 }
 
-/// A script in QEMU's place that notes each start. The time that it takes itself counts against the agent.
+/// A QEMU wrapper script that records each start. Its own overhead counts against the agent.
 struct Wrapper {
     /// The file with a line for each start: the process, and the nanoseconds since 1970.
     notes: PathBuf,
@@ -150,7 +150,7 @@ impl Wrapper {
         let mut until_ready = Vec::new();
         for _ in 0..runs {
             let (decided, ready) = replica.restart(self.latest()?.0)?;
-            until_executed.push(self.latest()?.1.checked_sub(decided).ok_or("QEMU's start was not noted")?);
+            until_executed.push(self.latest()?.1.checked_sub(decided).ok_or("QEMU's start was not recorded")?);
             until_ready.push(ready - decided);
         }
         Ok((median_ms(until_executed), median_ms(until_ready)))

@@ -1,4 +1,4 @@
-//! The figures of containers and microVMs. Most times come from the records in the replicas' directories, so they contain
+//! Benchmarks of containers and microVMs. Most times come from the records in the replicas' directories, so they contain
 //! no delay of the control plane.
 
 mod adopt;
@@ -12,8 +12,8 @@ use clap::Subcommand;
 use crate::{Common, Failure, print};
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum DriverFigure {
-    /// Starts and ends of containers: goals a median at most 20 ms above `podman run -d`, each exit among 200 known
+pub(crate) enum DriverBenchmark {
+    /// Starts and exits of containers: goals a median at most 20 ms above `podman run -d`, each exit among 200 known
     /// within 300 ms, and a closure started in 0.5 s without an image. Needs `podman`, `nix` and a static BusyBox
     ContainerStart(container::ContainerArguments),
     /// Starts of microVMs: goals a median of 20 ms from the agent's decision to QEMU's start, and 50 at once on one
@@ -24,11 +24,11 @@ pub(crate) enum DriverFigure {
     Adopt(adopt::AdoptArguments),
 }
 
-/// Measures a figure and prints it.
-pub(crate) fn run(common: &Common, figure: &DriverFigure) -> Result<(), Failure> {
-    match figure {
-        DriverFigure::ContainerStart(arguments) => print(common, &container::measure(common, *arguments)?),
-        DriverFigure::MicrovmStart(arguments) => print(common, &microvm::measure(common, arguments)?),
-        DriverFigure::Adopt(arguments) => print(common, &adopt::measure(common, arguments)?),
+/// Runs a benchmark, and prints its report.
+pub(crate) fn run(common: &Common, benchmark: &DriverBenchmark) -> Result<(), Failure> {
+    match benchmark {
+        DriverBenchmark::ContainerStart(arguments) => print(common, &container::measure(common, *arguments)?),
+        DriverBenchmark::MicrovmStart(arguments) => print(common, &microvm::measure(common, arguments)?),
+        DriverBenchmark::Adopt(arguments) => print(common, &adopt::measure(common, arguments)?),
     }
 }

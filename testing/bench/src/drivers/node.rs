@@ -12,13 +12,13 @@ use tempfile::TempDir;
 use crate::dev_cluster::{DevCluster, kill};
 use crate::{Common, Failure};
 
-/// The longest time that a measurement waits for one event. Emulated guests boot slowly.
+/// The timeout when waiting for one event. Emulated guests boot slowly.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A container that only sleeps, on the network of its node.
 pub(super) const CONTAINER: &str = r#"container(archive("image.tar"), ["sleep", "100000"], network = "host")"#;
 
-/// Returns a directory for the declaration, with the image `image.tar`. The users of services can enter it.
+/// Returns a directory for the config, with the image `image.tar`. The users of services can enter it.
 pub(super) fn workspace() -> Result<TempDir, Failure> {
     let directory = tempfile::tempdir()?;
     fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))?;
@@ -33,7 +33,7 @@ pub(super) struct Node {
     workspace: TempDir,
     /// The agent's data directory.
     pub(super) data: PathBuf,
-    /// The declaration of each service, by name.
+    /// The config of each service, by name.
     services: BTreeMap<&'static str, String>,
 }
 
@@ -67,11 +67,11 @@ impl Node {
         let mut count = (0..replicas).take_while(|index| self.replica(name, *index).directory.exists()).count() as u32;
         while count < replicas {
             count = replicas.min(count + batch.max(1));
-            let declaration = format!(
+            let starlark = format!(
                 "service({name:?}, replicas = {count}, cpu = \"100m\", memory = \"{memory_mib}MiB\", run = {run}, \
-                 update = rolling(deadline = \"1h\"), restart = restart(max_pause = \"100ms\"))\n"
+                 update = rolling(deadline = \"1h\"), restart = restart(max_backoff = \"100ms\"))\n"
             );
-            self.services.insert(name, declaration);
+            self.services.insert(name, starlark);
             let file = self.workspace.path().join("services.star");
             fs::write(&file, Self::HEAD.to_owned() + &self.services.values().cloned().collect::<String>())?;
             self.cluster.run(&["apply".as_ref(), file.as_os_str(), "--yes".as_ref()])?;
@@ -101,7 +101,7 @@ impl ReplicaFiles {
         file.modified().ok()?.duration_since(UNIX_EPOCH).ok()
     }
 
-    /// Returns the time at which the end of the current run was known.
+    /// Returns the time at which the current run's exit was detected.
     pub(super) fn ended(&self) -> Option<Duration> {
         self.number("exit.json", "at").map(Duration::from_millis)
     }
@@ -111,7 +111,7 @@ impl ReplicaFiles {
         self.ready().is_some() && self.ended().is_none()
     }
 
-    /// Returns the first process of its container.
+    /// Returns the PID of the container's init process.
     pub(super) fn container(&self) -> Result<u32, Failure> {
         Ok(self.number("container.json", "pid").ok_or("the container has no recorded process")?.try_into()?)
     }
@@ -151,7 +151,7 @@ pub(super) fn wait_for<T>(event: &str, interval: Duration, mut find: impl FnMut(
         }
         sleep(interval);
     }
-    Err(format!("waited {WAIT_TIMEOUT:?} in vain for {event}").into())
+    Err(format!("timed out after {WAIT_TIMEOUT:?} waiting for {event}").into())
 }
 
 /// Returns the nearest-rank median in milliseconds, or NaN if there are no times.

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::Failure;
 
-/// The longest time that any wait may take. It is generous, for slow machines.
+/// The timeout for any wait. It is generous, for slow machines.
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// The host on which commands run.
 const OPERATOR: u16 = 1;
@@ -51,18 +51,18 @@ impl Fleet {
             fleet.ok(&["login", &url, "--token", token.trim()]).map_err(|error| error.to_string())
         })?;
         for name in ["s2", "s3"] {
-            let token = fleet.ok(&["join-token", "create", "--as-server"])?;
+            let token = fleet.ok(&["auth", "join-token", "create", "--as-server"])?;
             let server = format!("server --name {name} --listen ADDRESS:7700 --join {url}");
             fleet.add(name, &server, &["--token", token.trim()])?;
-            fleet.until("the server to vote", |fleet| {
+            fleet.until("the server to become a voter", |fleet| {
                 let Servers { servers, .. } =
-                    fleet.read(&["member", "list", "--json"]).map_err(|error| error.to_string())?;
-                let votes = servers.iter().any(|server| server.name == name && server.voter && server.answers);
+                    fleet.read(&["cluster", "member", "list", "--json"]).map_err(|error| error.to_string())?;
+                let votes = servers.iter().any(|server| server.name == name && server.voter && server.reachable);
                 if votes { Ok(()) } else { Err(format!("{servers:?}")) }
             })?;
         }
         for name in nodes {
-            let token = fleet.ok(&["join-token", "create", "--node", name])?;
+            let token = fleet.ok(&["auth", "join-token", "create", "--node", name])?;
             let agent =
                 format!("agent --node {name} --address ADDRESS --listen ADDRESS:7701 --dns ADDRESS:53 --server {url}");
             fleet.add(name, &agent, &["--join", token.trim()])?;
@@ -128,7 +128,7 @@ impl Fleet {
         Ok(self.hosts.set_plugged(self.members[name].host, plugged)?)
     }
 
-    /// Adds the binary to a command, without the `icefield` settings of the person who runs this program.
+    /// Adds the binary to a command, and clears the caller's `icefield` settings.
     fn icefield(&self, mut command: Command) -> Command {
         for name in ["ICEFIELD_SERVER", "ICEFIELD_TOKEN", "ICEFIELD_JOIN_TOKEN"] {
             command.env_remove(name);

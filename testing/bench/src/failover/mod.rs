@@ -1,4 +1,4 @@
-//! Failover of nodes that are machines of their own: cables that are pulled, and agents that stand still.
+//! Failover of nodes in separate network namespaces, under link failures and agent stalls.
 
 mod fleet;
 mod program;
@@ -13,7 +13,7 @@ use serde::Serialize;
 use self::fleet::Fleet;
 pub(crate) use self::program::serve;
 use crate::dev_cluster::binary;
-use crate::figure::Times;
+use crate::statistics::Times;
 use crate::random::Random;
 use crate::{Common, Failure};
 
@@ -30,13 +30,13 @@ pub(crate) struct FailoverArguments {
     stalls: usize,
 }
 
-/// The figures of failover.
+/// Benchmarks of failover.
 #[derive(Debug, Serialize)]
 pub(crate) struct Failover {
     #[serde(flatten)]
     times: Times,
-    /// The short cuts after which replicas were taken back, and those after which one ran in another process.
-    taken_back: usize,
+    /// The number of short link failures after which replicas were readopted, and of those after which one was restarted.
+    readopted: usize,
     disturbed_by_short_cuts: usize,
     /// The evacuations and losses of nodes during the stalls, and the replicas that then ran in another process.
     false_alarms: usize,
@@ -78,7 +78,7 @@ pub(crate) fn measure(
     let measures = "a node's cable is pulled, until its replicas are healthy on other nodes";
     Ok(Failover {
         times: Times::new("failover", measures, Duration::from_secs(1), times),
-        taken_back: events(&fleet, "reachable again")?,
+        readopted: events(&fleet, "reachable again")?,
         disturbed_by_short_cuts,
         false_alarms,
         disturbed_by_stalls,
@@ -112,7 +112,7 @@ fn fail_over(fleet: &Fleet, node: &str) -> Result<Duration, Failure> {
         let healthy = replicas.filter(|replica| replica.state == ReplicaState::Healthy);
         healthy.filter(|replica| replica.node.as_ref().is_some_and(|own| own != node)).count() == 3
     };
-    // Each look starts a command, which competes for the CPUs. So the first comes when it can succeed.
+    // Each poll starts a process that competes for the CPUs, so delay the first until it can succeed.
     sleep(Duration::from_millis(500));
     while !is_elsewhere(fleet.read(&["status", "--json"])?) {
         if began.elapsed() > Duration::from_secs(30) {
@@ -129,7 +129,7 @@ fn fail_over(fleet: &Fleet, node: &str) -> Result<Duration, Failure> {
     Ok(took)
 }
 
-/// Waits until all nodes are ready and the replicas healthy, and returns their places.
+/// Waits until all nodes are ready and all replicas healthy, and returns their placement.
 fn settled(fleet: &Fleet) -> Result<BTreeSet<Place>, Failure> {
     fleet.until("the cluster to settle", |fleet| {
         let status: Status = fleet.read(&["status", "--json"]).map_err(|error| error.to_string())?;

@@ -10,20 +10,20 @@ use serde_json::{Value, json};
 
 use super::succeed;
 use crate::dev_cluster::binary;
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::{Common, Failure};
 
 const ROUNDS: usize = 3;
 
-/// The machines are `terraform_data`, and workers of a Kubernetes that is not there, so that no cloud and no cluster is asked.
-const DECLARATION: &str = r#"
+/// The machines are `terraform_data` resources and workers of a nonexistent Kubernetes cluster, so no cloud or cluster is contacted.
+const STARLARK: &str = r#"
 cluster("bench")
 pool("web", count = var("count", default = 1), join = kubernetes("k8s:6443", token = secret("token"), ca_hash = "sha256:" + "0" * 64),
     machine = terraform_machine("terraform_data", {"input": each_machine("web").user_data}))
 "#;
 
 #[derive(Debug, Serialize)]
-pub(super) struct CloudFigures {
+pub(super) struct CloudReport {
     /// The time of `compile --target terraform` into a new directory.
     files: TimeStatistics,
     /// The time of `machine plan` while no machine exists.
@@ -36,11 +36,11 @@ pub(super) struct CloudFigures {
     one_less: (f64, usize),
 }
 
-pub(super) fn measure(common: &Common, terraform: &Path, count: u32) -> Result<CloudFigures, Failure> {
+pub(super) fn measure(common: &Common, terraform: &Path, count: u32) -> Result<CloudReport, Failure> {
     let directory = tempfile::tempdir()?;
     let directory = directory.path();
     let binary = std::path::absolute(binary(common)?)?;
-    fs::write(directory.join("icefield.star"), DECLARATION)?;
+    fs::write(directory.join("icefield.star"), STARLARK)?;
     let resource = json!({"resource": {"terraform_data": {"web": {"count": count, "input": "web-${count.index}"}}}});
     fs::write(directory.join("main.tf.json"), resource.to_string())?;
     let icefield = |arguments: &[&str], count: u32| -> Result<(Duration, Vec<u8>), Failure> {
@@ -72,7 +72,7 @@ pub(super) fn measure(common: &Common, terraform: &Path, count: u32) -> Result<C
     let apply_seconds = icefield(&["machine", "apply", "--yes"], count)?.0.as_secs_f64();
     let (time, plan) = icefield(&["machine", "plan", "--json"], count - 1)?;
     let touched = serde_json::from_slice::<Value>(&plan)?["changes"].as_array().map_or(0, Vec::len);
-    Ok(CloudFigures {
+    Ok(CloudReport {
         files: TimeStatistics::new(Duration::from_secs(1), files),
         plan: TimeStatistics::new(Duration::from_secs(10), plans),
         plan_of_count: TimeStatistics::new(Duration::from_secs(10), of_count),

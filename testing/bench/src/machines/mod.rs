@@ -13,12 +13,12 @@ use clap::Args;
 use icefield_api::NodeState;
 use serde::Serialize;
 
-use self::clouds::CloudFigures;
+use self::clouds::CloudReport;
 use self::seeds::Throughput;
 use crate::dev_cluster::binary;
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
-use crate::secured::Secured;
+use crate::secured::SecureCluster;
 use crate::{Common, Failure};
 
 #[derive(Debug, Args)]
@@ -44,16 +44,16 @@ pub(crate) struct Machines {
     /// The number of times that Nix is asked to evaluate and build: for the pool's image, and for the same again. Goal: 1 and 0.
     /// Absent without Nix.
     evaluations: Option<[usize; 2]>,
-    /// Seeds that are written, beside `ssh-keygen`, `mformat` and `mcopy`.
+    /// Seed generation, compared with `ssh-keygen`, `mformat` and `mcopy`.
     seeds: Throughput,
-    /// Boots that get all four files of cloud-init, each over a new connection, beside `python3 -m http.server`.
+    /// Boots that get all four files of cloud-init, each over a new connection, compared with `python3 -m http.server`.
     boots: Throughput,
     /// The time from the start of `icefield machine join` on a machine that has never joined until its node is ready.
     join: TimeStatistics,
     /// The seconds for building the image of `--root`, and from switching its machine on until its node is ready. They have no goal.
     image_and_boot_seconds: Option<[f64; 2]>,
     /// The same pool in a cloud. Absent without `--terraform`.
-    cloud: Option<CloudFigures>,
+    cloud: Option<CloudReport>,
     machine: Machine,
 }
 
@@ -62,11 +62,11 @@ pub(crate) async fn measure(common: &Common, arguments: &MachinesArguments) -> R
     let project = tempfile::tempdir()?;
     let directory = project.path();
     fs::write(directory.join("nixos.nix"), icefield_lab::NIXOS)?;
-    fs::write(directory.join("icefield.star"), declaration(count, "nixpkgs = \"./nixos.nix\""))?;
+    fs::write(directory.join("icefield.star"), starlark(count, "nixpkgs = \"./nixos.nix\""))?;
     let evaluations =
         Command::new("nix").arg("--version").output().is_ok().then(|| evaluations(common, directory)).transpose()?;
 
-    let mut cluster = Secured::start(common, None).await?;
+    let mut cluster = SecureCluster::start(common, None).await?;
     cluster.run(&["apply", "--yes", "--no-wait", &directory.to_string_lossy()])?;
     let out = tempfile::tempdir()?;
     let seeds = seeds::write(&cluster, out.path(), count)?;
@@ -87,7 +87,7 @@ pub(crate) async fn measure(common: &Common, arguments: &MachinesArguments) -> R
             }
             after = events.last().map(|event| event.number).or(after);
             if began.elapsed() > Duration::from_secs(60) {
-                return Err(format!("{name} does not join").into());
+                return Err(format!("{name} did not join").into());
             }
         }
         let nodes = client.status(None, Duration::ZERO).await?.nodes;
@@ -110,7 +110,7 @@ pub(crate) async fn measure(common: &Common, arguments: &MachinesArguments) -> R
     })
 }
 
-fn declaration(count: u32, base: &str) -> String {
+fn starlark(count: u32, base: &str) -> String {
     format!(
         "cluster(\"bench\")\nbase(\"std\", {base})\npool(\"web\", count = {count}, base = \"std\", cpu = 1, memory = \"256MiB\")\n"
     )
@@ -127,7 +127,7 @@ fn evaluations(common: &Common, project: &Path) -> Result<[usize; 2], Failure> {
         fs::write(&log, "")?;
         let mut command = Command::new(binary(common)?);
         command
-            .args(["image", "build", "web", "--impure", "--nix"])
+            .args(["machine", "image", "build", "web", "--impure", "--nix"])
             .arg(&nix)
             .arg(project)
             .env("ICEFIELD_HOME", home.path());
@@ -145,7 +145,7 @@ fn evaluations(common: &Common, project: &Path) -> Result<[usize; 2], Failure> {
 
 fn boot(common: &Common, root: &Path) -> Result<[f64; 2], Failure> {
     let home = tempfile::tempdir()?;
-    fs::write(home.path().join("icefield.star"), declaration(1, &format!("root = {:?}", std::path::absolute(root)?)))?;
+    fs::write(home.path().join("icefield.star"), starlark(1, &format!("root = {:?}", std::path::absolute(root)?)))?;
     let binary = std::path::absolute(binary(common)?)?;
     let seconds = |arguments: &[&str]| {
         let began = Instant::now();
@@ -157,7 +157,7 @@ fn boot(common: &Common, root: &Path) -> Result<[f64; 2], Failure> {
             .env_remove("ICEFIELD_SERVER");
         succeed(&mut command).map(|()| began.elapsed().as_secs_f64())
     };
-    let image = seconds(&["image", "build", "web"])?;
+    let image = seconds(&["machine", "image", "build", "web"])?;
     let boot = seconds(&["machine", "create", "web"]);
     seconds(&["machine", "destroy", "--all", "--yes"])?;
     Ok([image, boot?])

@@ -1,6 +1,6 @@
 use std::time::{Duration, Instant};
 
-use icefield_placement::{Acceptance, Demand};
+use icefield_placement::{Schedulability, Demand};
 use icefield_spec::{Name, ReplicaIndex, ServiceName};
 use serde::Serialize;
 
@@ -8,7 +8,7 @@ use super::checker::Violations;
 use super::mix;
 use super::sizes::Sizes;
 use super::timed_engine::{TimedEngine, Timings};
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
 use crate::random::Random;
 
@@ -21,10 +21,10 @@ const STEP: u32 = 100;
 /// One in this many lost nodes is followed by a check, because a check takes longer than the change itself.
 const CHECKED: u32 = 20;
 
-/// The figures of a large fleet that is placed from nothing and then changed a little.
+/// The results for a large fleet: initial placement, and then small changes.
 #[derive(Debug, Serialize)]
 pub(crate) struct Large {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
     /// The kind of fleet.
     shape: &'static str,
@@ -34,11 +34,11 @@ pub(crate) struct Large {
     replicas: u64,
     services: usize,
     seed: u64,
-    /// The number of times that everything was placed from nothing.
+    /// The number of times that everything was placed from scratch.
     runs: usize,
     /// `placed` divided by `seconds`.
     replicas_per_second: f64,
-    /// The number of replicas that were placed from nothing.
+    /// The number of replicas that were placed from scratch.
     placed: u64,
     /// The number of replicas that were not placed.
     unplaced: usize,
@@ -52,7 +52,7 @@ pub(crate) struct Large {
     seconds_of_runs: Vec<f64>,
     /// The time for giving the engine all its input.
     feed_seconds: f64,
-    /// The time for telling the engine that its decision was carried out.
+    /// The time for telling the engine that its decision was applied.
     accept_seconds: f64,
     /// The time for checking the placement.
     check_seconds: f64,
@@ -64,12 +64,12 @@ pub(crate) struct Large {
     node_lost: TimeStatistics,
     /// The number of replicas that had to be placed again for all lost nodes together.
     node_lost_replicas: u64,
-    /// The time for telling the engine that this was carried out.
+    /// The time for telling the engine that this was applied.
     node_lost_accept_p99_ms: f64,
     /// The time from telling the engine that a service has 100 replicas more or less until it has decided on the
     /// changes.
     service_scaled: TimeStatistics,
-    /// The time for telling the engine that this was carried out.
+    /// The time for telling the engine that this was applied.
     service_scaled_accept_p99_ms: f64,
     /// The violations of hard rules: after everything was placed, after every twentieth lost node, and after all
     /// changes.
@@ -78,7 +78,7 @@ pub(crate) struct Large {
     first_violations: Vec<String>,
     /// True if every goal is met, everything is placed, and there are no violations.
     met: bool,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 
@@ -177,7 +177,7 @@ fn lose_nodes(engine: &mut TimedEngine, random: &mut Random, count: u32) -> Chan
     for number in 0..count {
         let Some(host) = engine.fleet.hosts.get(random.one_of(&names)).cloned() else { continue };
         let mut lost = host.clone();
-        lost.acceptance = Acceptance::Lost;
+        lost.schedulability = Schedulability::Lost;
         engine.set_host(lost);
         engine.solve();
         changes.0.push(engine.take_timings());
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_one_says_all_that_it_must() {
+    fn a_small_run_reports_all_fields() {
         let sizes = Sizes { nodes: 60, replicas: 900, services: None, seed: 3 };
         let large = Large::measure(&sizes, 2, 4).unwrap();
         let value = serde_json::to_value(&large).unwrap();

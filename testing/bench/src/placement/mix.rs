@@ -11,12 +11,12 @@ use crate::random::Random;
 /// The share of the nodes' CPU that all replicas need together, in percent. `MEMORY_USED` is the same for memory.
 const CPU_USED: u64 = 75;
 const MEMORY_USED: u64 = 65;
-/// The sizes of the nodes as multiples of the smallest. Each size takes its turn.
+/// The node sizes as multiples of the smallest, assigned round-robin.
 const NODE_SIZES: [u64; 3] = [1, 2, 4];
 const RACKS: u32 = 40;
 const NAMESPACES: u32 = 10;
 
-/// Makes the fleet. The nodes are as large as the services need.
+/// Generates the fleet. The nodes are as large as the services need.
 pub(super) fn fleet(sizes: &Sizes) -> InitialFleet {
     let mut random = Random::new(sizes.seed);
     let mut fleet = InitialFleet::default();
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fleet_has_room_for_all() {
+    fn the_fleet_has_capacity_for_all_replicas() {
         let fleet = fleet(&Sizes { nodes: 90, replicas: 2_000, services: None, seed: 1 });
         assert_eq!((fleet.hosts.len(), fleet.wanted()), (90, 2_000));
         let demands = fleet.services.values().flatten();

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use icefield_placement::Acceptance;
+use icefield_placement::Schedulability;
 
 use super::checker::Violations;
 use super::timed_engine::{TimedEngine, Timings};
@@ -9,15 +9,15 @@ use super::timed_engine::{TimedEngine, Timings};
 /// The results of running a shape once.
 #[derive(Debug)]
 pub(crate) struct ShapeRun {
-    /// The number of nodes that are not lost at the end. `replicas` and `services` count what is wanted then.
+    /// The number of nodes that are not lost at the end. `replicas` and `services` count what is desired then.
     pub(crate) nodes: u64,
     pub(crate) replicas: u64,
     pub(crate) services: u64,
     /// The number of replicas that were placed while the time was measured.
     pub(crate) placed: u64,
-    /// The number of wanted replicas that are not placed at the end.
+    /// The number of desired replicas that are not placed at the end.
     pub(crate) unplaced: u64,
-    /// The number of replicas that cannot be placed at all, so that it is no error to leave them out.
+    /// The number of unschedulable replicas, which are expected to stay unplaced.
     pub(crate) impossible: u64,
     /// The measured time.
     pub(crate) took: Duration,
@@ -38,7 +38,7 @@ impl ShapeRun {
         engine.check(cold);
         let checking = began.elapsed();
         Self {
-            nodes: engine.fleet.hosts.values().filter(|host| host.acceptance != Acceptance::Lost).count() as u64,
+            nodes: engine.fleet.hosts.values().filter(|host| host.schedulability != Schedulability::Lost).count() as u64,
             replicas: engine.fleet.wanted(),
             services: engine.fleet.services.len() as u64,
             placed,

@@ -30,7 +30,7 @@ pub(crate) struct Timings {
     pub(crate) solve: Duration,
     /// The CPU time for deciding.
     pub(crate) solve_cpu: Duration,
-    /// The time for telling the engine that its decision was carried out.
+    /// The time for telling the engine that its decision was applied.
     pub(crate) accept: Duration,
     /// The number of replicas that had no node and were placed.
     pub(crate) placed: u64,
@@ -100,14 +100,14 @@ impl TimedEngine {
 
     /// Demands one replica on each node that the demand's rules admit.
     pub(crate) fn set_daemon(&mut self, name: &ServiceName, mut demand: Demand) {
-        demand.ties = time(&mut self.timings.feed, || {
-            self.engine.daemon_ties(name, &demand.rules, demand.driver.as_deref(), &demand.privileges)
+        demand.pins = time(&mut self.timings.feed, || {
+            self.engine.daemon_pins(name, &demand.rules, demand.driver.as_deref(), &demand.privileges)
         });
-        demand.indexes = demand.ties.keys().copied().collect();
+        demand.indexes = demand.pins.keys().copied().collect();
         self.set_service(name, vec![demand]);
     }
 
-    /// Lets the engine decide, and tells it that the decision was carried out.
+    /// Lets the engine decide, and tells it that the decision was applied.
     pub(crate) fn solve(&mut self) {
         let before = cpu();
         let solution = time(&mut self.timings.solve, || self.engine.solve());
@@ -156,12 +156,12 @@ impl TimedEngine {
         hasher.finish()
     }
 
-    /// Returns the wanted replicas that are not placed.
+    /// Returns the desired replicas that are not placed.
     pub(crate) fn unplaced(&self) -> &[Unplaced] {
         &self.unplaced
     }
 
-    /// Checks the present placement. `cold` is true if every replica was placed in one go.
+    /// Checks the current placement. `cold` is true if every replica was placed in one go.
     pub(crate) fn check(&mut self, cold: bool) {
         let InitialFleet { hosts, services, quotas } = &self.fleet;
         let placement = &self.placement;

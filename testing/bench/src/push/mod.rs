@@ -16,9 +16,9 @@ use serde::Serialize;
 
 use self::large::LargePush;
 use self::user::GitUser;
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
-use crate::secured::Secured;
+use crate::secured::SecureCluster;
 use crate::server_group::reserve_addresses;
 use crate::{Common, Failure};
 
@@ -45,21 +45,21 @@ pub(crate) struct Pushes {
     deploy_and_bare_ms: [f64; 2],
     /// The time of each such deploy beyond the bare push before it and the health wait.
     beyond: TimeStatistics,
-    crowd: Crowd,
+    concurrent: ConcurrentPushes,
     large: LargePush,
     /// The size in bytes of a pack with 10^10 files.
     bomb_bytes: usize,
-    /// The time from sending that pack to its refusal.
+    /// The time from sending that pack to its rejection.
     bomb: TimeStatistics,
     machine: Machine,
 }
 
 /// Users that push at once: three times to a repository of their own, and then a branch each to a shared one.
 #[derive(Debug, Serialize)]
-struct Crowd {
+struct ConcurrentPushes {
     pushes: usize,
     failures: Vec<String>,
-    /// The number of declarations whose releases are not the pushed commits in their order.
+    /// The number of stacks whose releases do not match the pushed commits in order.
     out_of_order: usize,
     seconds: f64,
     met: bool,
@@ -67,7 +67,7 @@ struct Crowd {
 
 pub(crate) async fn measure(common: &Common, arguments: &PushArguments) -> Result<Pushes, Failure> {
     let home = tempfile::tempdir()?;
-    let mut cluster = Secured::start(common, None).await?;
+    let mut cluster = SecureCluster::start(common, None).await?;
     cluster.open_to_services()?;
     cluster.run(&[
         "apply",
@@ -82,7 +82,7 @@ pub(crate) async fn measure(common: &Common, arguments: &PushArguments) -> Resul
         let user = GitUser::create(home.path(), &name)?;
         let rights =
             ["--role", "deployer", "--namespace", &name, "--namespace", "shared", "--ssh-key", &user.public_key()];
-        cluster.run(&[&["token", "create", &name], &rights[..]].concat())?;
+        cluster.run(&[&["auth", "token", "create", &name], &rights[..]].concat())?;
         Ok(user)
     };
     let users = (0..=arguments.users).map(create).collect::<Result<Vec<_>, _>>()?;
@@ -101,11 +101,11 @@ pub(crate) async fn measure(common: &Common, arguments: &PushArguments) -> Resul
     let (deploy_and_bare_ms, beyond) = changes(&users[0], &format!("{endpoint}/user0"), &bare, arguments.runs)?;
     let (bomb_bytes, bomb) = bombs(&users[0], &addresses[0], arguments.runs)?;
     let large = large::measure(&users[0], &format!("{endpoint}/user0"), processes, arguments.megabytes)?;
-    let crowd = crowd(&cluster, &users[1..], &endpoint).await?;
-    Ok(Pushes { name: "push", deploy_and_bare_ms, beyond, crowd, large, bomb_bytes, bomb, machine: Machine::this() })
+    let concurrent = concurrent(&cluster, &users[1..], &endpoint).await?;
+    Ok(Pushes { name: "push", deploy_and_bare_ms, beyond, concurrent, large, bomb_bytes, bomb, machine: Machine::this() })
 }
 
-/// Pushes one changed line to both in turns.
+/// Pushes a one-line change to both remotes alternately.
 fn changes(user: &GitUser, icefield: &str, bare: &str, runs: usize) -> Result<([f64; 2], TimeStatistics), Failure> {
     user.git(&["init", "-q", "--bare", "../bare.git"], &[])?;
     let mut times = Vec::new();
@@ -125,7 +125,7 @@ fn changes(user: &GitUser, icefield: &str, bare: &str, runs: usize) -> Result<([
     Ok(([median(0), median(1)], TimeStatistics::new(Duration::from_millis(500), beyond)))
 }
 
-/// Sends ten directories that each have the next one ten times. The time of logging in is left out.
+/// Pushes a git bomb: ten trees that each contain the next one ten times. Login time is excluded.
 fn bombs(user: &GitUser, address: &str, runs: usize) -> Result<(usize, TimeStatistics), Failure> {
     let mut id = user.git(&["hash-object", "-w", "--stdin"], b"x")?;
     let mut kind = "100644 blob";
@@ -148,7 +148,7 @@ fn bombs(user: &GitUser, address: &str, runs: usize) -> Result<(usize, TimeStati
             let mut piece = [0; 4_096];
             while !text.ends_with("\n0000") {
                 match output.read(&mut piece)? {
-                    0 => return Err(format!("the endpoint has ended with {text:?}").into()),
+                    0 => return Err(format!("the endpoint closed the connection after {text:?}").into()),
                     read => text += &String::from_utf8_lossy(&piece[..read]),
                 }
             }
@@ -160,14 +160,14 @@ fn bombs(user: &GitUser, address: &str, runs: usize) -> Result<(usize, TimeStati
         let verdict = read_list()?;
         times.push(start.elapsed());
         ssh.wait()?;
-        if !verdict.contains("explodes") {
+        if !verdict.contains("the tree is too large") {
             return Err(format!("the verdict is {verdict:?}").into());
         }
     }
     Ok((pack.len(), TimeStatistics::new(Duration::from_millis(100), times)))
 }
 
-async fn crowd(cluster: &Secured, users: &[GitUser], endpoint: &str) -> Result<Crowd, Failure> {
+async fn concurrent(cluster: &SecureCluster, users: &[GitUser], endpoint: &str) -> Result<ConcurrentPushes, Failure> {
     let work = |number: usize, user: &GitUser| -> Result<Vec<(String, Vec<String>)>, Failure> {
         let own = format!("user{number}");
         let mut commits = Vec::new();
@@ -186,7 +186,7 @@ async fn crowd(cluster: &Secured, users: &[GitUser], endpoint: &str) -> Result<C
         threads
             .collect::<Vec<_>>()
             .into_iter()
-            .map(|thread| thread.join().unwrap_or_else(|_| Err("it has panicked".into())))
+            .map(|thread| thread.join().unwrap_or_else(|_| Err("a push thread panicked".into())))
             .collect()
     });
     let seconds = start.elapsed().as_secs_f64();
@@ -198,7 +198,7 @@ async fn crowd(cluster: &Secured, users: &[GitUser], endpoint: &str) -> Result<C
         );
     }
     let failures: Vec<String> = results.into_iter().filter_map(Result::err).collect();
-    Ok(Crowd {
+    Ok(ConcurrentPushes {
         pushes: users.len() * 4,
         met: failures.is_empty() && out_of_order == 0,
         failures,
@@ -207,7 +207,7 @@ async fn crowd(cluster: &Secured, users: &[GitUser], endpoint: &str) -> Result<C
     })
 }
 
-/// The system's SSH server, for one user. It is ended when this value is dropped.
+/// The system's SSH server, for one user. It is killed on drop.
 struct Sshd(Child);
 
 impl Sshd {
@@ -226,7 +226,7 @@ impl Sshd {
 
 impl Drop for Sshd {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

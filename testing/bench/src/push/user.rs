@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::Failure;
 
-/// A person with a key and a repository.
+/// A user with a key and a repository.
 pub(super) struct GitUser {
     pub(super) directory: PathBuf,
     key: String,
@@ -27,7 +27,7 @@ impl GitUser {
         format!("{}.pub", self.key)
     }
 
-    /// Returns the words of an `ssh` that logs in with the key.
+    /// Returns an `ssh` command line that logs in with the key.
     pub(super) fn ssh(&self) -> String {
         let options = "-o IdentitiesOnly=yes -o BatchMode=yes -o LogLevel=ERROR -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
         format!("ssh -F /dev/null -i {} {options}", self.key)
@@ -42,7 +42,7 @@ impl GitUser {
             .current_dir(&self.directory);
         command.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_SSH_COMMAND", self.ssh());
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        child.stdin.take().ok_or("git has no input")?.write_all(input)?;
+        child.stdin.take().ok_or("git has no stdin")?.write_all(input)?;
         let output = child.wait_with_output()?;
         match output.status.success() {
             true => Ok(output.stdout),
@@ -57,13 +57,13 @@ impl GitUser {
 
     /// Commits a service whose script differs in one line for each `version`, and returns the commit.
     pub(super) fn commit(&self, version: usize, healthy_for: Duration) -> Result<String, Failure> {
-        let declaration = format!(
+        let starlark = format!(
             "service(\"web\", run = exec([\"sh\", \"web.sh\"], package = directory(\"app\")), cpu = \"10m\", memory = \"16MiB\",\n    \
              update = rolling(healthy_for = \"{}ms\"))\n",
             healthy_for.as_millis()
         );
         fs::create_dir_all(self.directory.join("app"))?;
-        fs::write(self.directory.join("icefield.star"), declaration)?;
+        fs::write(self.directory.join("icefield.star"), starlark)?;
         fs::write(self.directory.join("app/web.sh"), format!("echo version {version}\nexec sleep 100000\n"))?;
         self.git(&["add", "-A"], &[])?;
         self.git(&["commit", "-q", "-m", "a change"], &[])?;

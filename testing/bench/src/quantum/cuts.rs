@@ -12,8 +12,8 @@ use serde::Serialize;
 use crate::Failure;
 use crate::machine::Machine;
 
-/// The most vertices of a graph. The largest of the G-set has 20,000.
-const MOST_VERTICES: u32 = 1_000_000;
+/// The maximum number of vertices. The largest graph of the G-set has 20,000.
+const MAX_VERTICES: u32 = 1_000_000;
 
 /// A graph's best known cut, and the time to reach it in.
 #[derive(Debug, Clone, Copy)]
@@ -32,10 +32,10 @@ const GOALS: [CutGoal; 2] = [
 
 /// The cuts that each solver finds in each graph.
 #[derive(Debug, Serialize)]
-pub(crate) struct CutsFigure {
+pub(crate) struct CutsReport {
     name: &'static str,
     graphs: Vec<GraphCuts>,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 
@@ -75,7 +75,7 @@ struct CutRun {
     time: Option<Duration>,
 }
 
-/// A graph with whole weights.
+/// A graph with integer weights.
 #[derive(Debug)]
 struct CutGraph {
     /// The two vertices, counted from 0, and the weight of each edge.
@@ -84,8 +84,8 @@ struct CutGraph {
     model: Ising,
 }
 
-/// Runs each solver `runs` times on each file, in turns and on one thread. A file's name says which graph it is.
-pub(crate) fn measure_cuts(files: &[PathBuf], runs: u32) -> Result<CutsFigure, Failure> {
+/// Runs each solver `runs` times on each file, alternately and on one thread. A file's name says which graph it is.
+pub(crate) fn measure_cuts(files: &[PathBuf], runs: u32) -> Result<CutsReport, Failure> {
     if runs == 0 {
         return Err("the number of runs is 0; give at least 1".into());
     }
@@ -93,7 +93,7 @@ pub(crate) fn measure_cuts(files: &[PathBuf], runs: u32) -> Result<CutsFigure, F
     let graphs = files.iter().map(|file| read(file).map_err(|error| format!("{}: {error}", file.display()).into()));
     let graphs: Vec<(CutGoal, CutGraph)> = graphs.collect::<Result<_, Failure>>()?;
     let graphs = graphs.iter().map(|(goal, graph)| compare(graph, goal, runs)).collect();
-    Ok(CutsFigure { name: "cuts", graphs, machine: Machine::this() })
+    Ok(CutsReport { name: "cuts", graphs, machine: Machine::this() })
 }
 
 fn read(file: &Path) -> Result<(CutGoal, CutGraph), Failure> {
@@ -102,7 +102,7 @@ fn read(file: &Path) -> Result<(CutGoal, CutGraph), Failure> {
     Ok((goal, CutGraph::parse(&fs::read_to_string(file)?)?))
 }
 
-/// Returns the solvers, with settings that were tuned on these two graphs, with another seed than those of the figure.
+/// Returns the solvers, with settings that were tuned on these two graphs, with another seed than those of the benchmark.
 fn samplers(steps: u32) -> [(&'static str, Box<dyn Sampler>); 3] {
     let discrete =
         SimulatedBifurcation { dynamics: Dynamics::Discrete, steps, time_step: 0.8, strength: 0.7, heating: 0.0 };
@@ -178,8 +178,8 @@ impl CutGraph {
         let mut lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
         let header = lines.next().and_then(|(_, line)| numbers(line));
         let [vertices, count] = header.ok_or("the first line must have the numbers of vertices and of edges")?;
-        let vertices = u32::try_from(vertices).ok().filter(|vertices| *vertices <= MOST_VERTICES);
-        let vertices = vertices.ok_or(format!("the number of vertices must be from 0 to {MOST_VERTICES}"))?;
+        let vertices = u32::try_from(vertices).ok().filter(|vertices| *vertices <= MAX_VERTICES);
+        let vertices = vertices.ok_or(format!("the number of vertices must be from 0 to {MAX_VERTICES}"))?;
         let vertex = |number: i32| u32::try_from(number).ok()?.checked_sub(1).filter(|vertex| *vertex < vertices);
         let mut edges = Vec::new();
         for (number, line) in lines {
@@ -202,7 +202,7 @@ impl CutGraph {
     }
 }
 
-/// Reads a line of exactly `N` whole numbers.
+/// Reads a line of exactly `N` integers.
 fn numbers<const N: usize>(line: &str) -> Option<[i32; N]> {
     let numbers: Vec<i32> = line.split_whitespace().map(|word| word.parse().ok()).collect::<Option<_>>()?;
     numbers.try_into().ok()
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_wrong_with_a_file() {
+    fn reports_errors_in_a_graph_file() {
         let error = |text| CutGraph::parse(text).unwrap_err().to_string();
         assert_eq!(error("2 1\n1 3 1\n"), "line 2 must have two vertices from 1 to 2 and a whole weight");
         assert_eq!(error("2 2\n1 2 1\n"), "the first line announces 2 edges, but 1 follow");

@@ -1,4 +1,4 @@
-//! The figures of quantum circuits, and of the Ising solvers.
+//! Benchmarks of quantum circuits, and of the Ising solvers.
 
 mod circuits;
 mod cuts;
@@ -32,10 +32,10 @@ pub(crate) struct QuantumArguments {
     /// Number of runs of each circuit and placement problem
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
-    /// The directory of QASMBench; without it, that part is left out
+    /// The directory of QASMBench; without it, that part is skipped
     #[arg(long, value_name = "DIR")]
     qasmbench: Option<PathBuf>,
-    /// The files G43 and G22 of the G-set; without them, that part is left out
+    /// The files G43 and G22 of the G-set; without them, that part is skipped
     #[arg(long, value_name = "FILE", num_args = 1..)]
     graphs: Vec<PathBuf>,
     /// Number of runs on each graph
@@ -60,16 +60,16 @@ enum QuantumPart {
 
 /// The parts that were measured.
 #[derive(Debug, Serialize)]
-pub(crate) struct QuantumFigures {
+pub(crate) struct QuantumReport {
     speed: Option<Vec<speed::CircuitTimes>>,
     split: Option<Vec<split::SplitRun>>,
     qasmbench: Option<qasmbench::Agreement>,
-    cuts: Option<cuts::CutsFigure>,
-    layouts: Option<layouts::LayoutsFigure>,
+    cuts: Option<cuts::CutsReport>,
+    layouts: Option<layouts::LayoutsReport>,
     machine: Machine,
 }
 
-pub(crate) async fn measure(arguments: &QuantumArguments) -> Result<QuantumFigures, Failure> {
+pub(crate) async fn measure(arguments: &QuantumArguments) -> Result<QuantumReport, Failure> {
     let QuantumArguments { only, python, qubits, runs, qasmbench, graphs, cut_runs, seconds, replica } = arguments;
     if let Some(directory) = replica {
         split::take_part(directory).await?;
@@ -77,7 +77,7 @@ pub(crate) async fn measure(arguments: &QuantumArguments) -> Result<QuantumFigur
     }
     let is_wanted = |part| only.is_none_or(|only| only == part);
     let qasmbench = if is_wanted(QuantumPart::Qasmbench) { qasmbench.as_deref() } else { None };
-    Ok(QuantumFigures {
+    Ok(QuantumReport {
         speed: is_wanted(QuantumPart::Speed).then(|| speed::compare(python, qubits, *runs)).transpose()?,
         split: match qubits.last() {
             Some(qubits) if is_wanted(QuantumPart::Split) => Some(split::measure(*qubits, *runs)?),
@@ -92,12 +92,12 @@ pub(crate) async fn measure(arguments: &QuantumArguments) -> Result<QuantumFigur
     })
 }
 
-/// Puts a question to `peers.py`, and returns its answer.
-fn ask_peers<T: DeserializeOwned>(python: &Path, question: &serde_json::Value) -> Result<T, Failure> {
+/// Sends a request to `peers.py`, and returns its response.
+fn run_peers<T: DeserializeOwned>(python: &Path, question: &serde_json::Value) -> Result<T, Failure> {
     let mut command = Command::new(python);
     let mut peer =
         command.args(["-c", include_str!("peers.py")]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    peer.stdin.take().ok_or("Python has no input")?.write_all(&serde_json::to_vec(question)?)?;
+    peer.stdin.take().ok_or("Python has no stdin")?.write_all(&serde_json::to_vec(question)?)?;
     let answer = peer.wait_with_output()?;
     if !answer.status.success() {
         return Err("the peers have failed; --python must have qulacs and qiskit-aer".into());

@@ -35,7 +35,7 @@ pub(crate) struct RaftWrites {
 
 /// Measures Icefield and etcd in turn. Each measurement takes the time `each`.
 ///
-/// Each client has its own connection to the leader and one write under way: for Icefield a note of 256 bytes, for etcd
+/// Each client has its own connection to the leader and one write in flight: for Icefield a note of 256 bytes, for etcd
 /// a put of the same size. All members are on loopback and write to the same disk, and each waits for it (fsync).
 pub(crate) async fn measure(
     common: &Common,
@@ -66,7 +66,7 @@ pub(crate) async fn measure(
     let goal = if clients > 1 { 1.5 } else { 1.0 };
     Ok(RaftWrites {
         name: "raft-writes",
-        measures: "committed writes of 256 bytes on three members with fsync, one under way for each client",
+        measures: "committed writes of 256 bytes on three members with fsync, one in flight per client",
         clients,
         rounds,
         seconds_each: each.as_secs_f64(),

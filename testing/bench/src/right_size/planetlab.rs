@@ -1,4 +1,4 @@
-//! Sizes on the traces of PlanetLab: learned on one day, and judged on a later one.
+//! Vertical autoscaling on the PlanetLab traces: trained on one day, and evaluated on a later one.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,7 +6,7 @@ use std::io::read_to_string;
 use std::path::Path;
 
 use flate2::read::GzDecoder;
-use icefield_autoscale::overload::{Load, LoadedNode, most_moves, reliefs, room_to_grow};
+use icefield_autoscale::overload::{Load, LoadedNode, max_daily_moves, rebalance_moves, growth_capacity};
 use icefield_autoscale::size::{self, FleetDay};
 use icefield_autoscale::vertical_proposal;
 use icefield_spec::{Bytes, Cpu, Size};
@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use crate::Failure;
 
-/// The thousandths of a core of a node: room for three machines at full use.
+/// A node's CPU in millicores: enough for three machines at full load.
 const NODE: u64 = 3_000;
 /// The values of a day, and those between two decisions of the leader.
 const DAY: usize = 288;
@@ -47,7 +47,7 @@ pub(super) struct PairResults {
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 struct Totals {
     nodes: usize,
-    /// The share of the nodes' time in which their machines wanted more than they had.
+    /// The share of node time in which demand exceeded capacity.
     overloaded_percent: f64,
     /// The most moves of a day, as a share of the machines.
     moved_percent: f64,
@@ -186,7 +186,8 @@ impl Pair {
         }
     }
 
-    /// Runs the judged day as the leader would: it learns from the last 24 hours, sizes grow into free room, and machines leave nodes that
+    /// Runs the judged day as the leader would: it learns from the last 24 hours, sizes grow into free capacity, and machines leave nodes
+    /// that
     /// are likely to be overloaded.
     fn adapt(&self, margin: f32) -> Totals {
         let sizes = self.sizes(margin);
@@ -202,7 +203,7 @@ impl Pair {
             let seen: Vec<Vec<f32>> = self.learned.iter().zip(&self.judged).map(until_now).collect();
             fleet.resize(FleetDay(&seen), margin);
             let loads: Vec<Load> = seen.iter().map(|day| Load::after(day)).collect();
-            while moves < most_moves(loads.len()) && fleet.relieve(&loads) {
+            while moves < max_daily_moves(loads.len()) && fleet.relieve(&loads) {
                 moves += 1;
             }
         }
@@ -237,7 +238,7 @@ impl SizedFleet {
     fn grow(&mut self) {
         for (node, machines) in self.nodes.iter().enumerate() {
             for machine in machines {
-                let room = room_to_grow(Cpu::from_millis(NODE), Cpu::from_millis(self.room(node)));
+                let room = growth_capacity(Cpu::from_millis(NODE), Cpu::from_millis(self.room(node)));
                 if self.wanted[*machine] - self.granted[*machine] <= room.millis() {
                     self.granted[*machine] = self.wanted[*machine];
                 }
@@ -245,7 +246,7 @@ impl SizedFleet {
         }
     }
 
-    /// Makes the best move to a node with room. Returns false if none is worth it.
+    /// Generates the best move to a node with capacity. Returns false if none is worth it.
     fn relieve(&mut self, loads: &[Load]) -> bool {
         let loaded = |machines: &Vec<usize>| LoadedNode::new(Cpu::from_millis(NODE), machines.clone());
         let nodes: Vec<LoadedNode> = self.nodes.iter().map(loaded).collect();
@@ -253,7 +254,7 @@ impl SizedFleet {
         let with_room = |from: usize, at: usize| {
             (0..nodes.len()).filter(|to| *to != from && rooms[*to] >= self.granted[self.nodes[from][at]]).collect()
         };
-        let Some(best) = reliefs(loads, &nodes, |_, _| Some(0), with_room).first().copied() else { return false };
+        let Some(best) = rebalance_moves(loads, &nodes, |_, _| Some(0), with_room).first().copied() else { return false };
         let machine = self.nodes[best.from].remove(best.replica);
         self.nodes[best.to].push(machine);
         self.grow();
@@ -261,7 +262,8 @@ impl SizedFleet {
     }
 }
 
-/// Puts each machine, the largest first, on the node that `choose` picks of the free room of all, or on a new one if it does not fit there.
+/// Puts each machine, the largest first, on the node that `choose` picks of the free capacity of all, or on a new one if it does not fit
+/// there.
 fn pack(sizes: &[u64], nodes: usize, choose: impl Fn(&[u64], u64) -> Option<usize>) -> Vec<Vec<usize>> {
     let mut room = vec![NODE; nodes];
     let mut machines = vec![Vec::new(); nodes];
@@ -291,7 +293,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_goal_needs_both_figures_and_overload_is_weighted_by_nodes() {
+    fn the_goal_needs_both_metrics_and_overload_is_weighted_by_nodes() {
         let totals = |nodes, overloaded_percent| Totals { nodes, overloaded_percent, moved_percent: 0.0 };
         let run = |(nodes, overloaded)| RuleTotals::from([(OURS, totals(nodes, overloaded)), (PEER, totals(100, 1.0))]);
         let results = PairResults::new("all", [(90, 1.0), (91, 0.0), (19, 2.0), (0, f64::NAN)].map(run).into());

@@ -5,7 +5,7 @@ use std::time::Duration;
 use icefield_api::{Alive, Capacity, Heartbeat, ReplicaReport, ReplicaState};
 use icefield_client::Client;
 use icefield_placement::ReplicaId;
-use icefield_plan::{GenerationNumber, NodePlan};
+use icefield_plan::{GenerationNumber, NodeConfig};
 use icefield_spec::{Bytes, Cpu, Millis, Name, Revision, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -32,7 +32,7 @@ struct RolloutAgent {
 #[derive(Default)]
 struct SimulatedNode {
     generation: GenerationNumber,
-    plan: Option<NodePlan>,
+    plan: Option<NodeConfig>,
     processes: BTreeMap<ReplicaId, SimulatedProcess>,
 }
 
@@ -40,7 +40,7 @@ struct SimulatedProcess {
     revision: Revision,
     state: ReplicaState,
     since: Instant,
-    /// The time at which it ends, if the plan no longer has it.
+    /// The time at which it exits, if it was removed from the node config.
     leaves: Option<Instant>,
 }
 
@@ -59,21 +59,21 @@ impl Agents {
 }
 
 impl RolloutAgent {
-    /// The pause after a request that failed or brought no plan.
+    /// The backoff after a request that failed or returned no node config.
     const PAUSE: Duration = Duration::from_millis(50);
 
-    /// Takes up each new plan of its node.
+    /// Applies each new node config.
     async fn follow(self: Arc<Self>) {
         loop {
             let own = self.machine().generation;
-            let generation = self.client.node_plan(&self.node, Some(own), Duration::from_secs(30)).await;
+            let generation = self.client.node_config(&self.node, Some(own), Duration::from_secs(30)).await;
             let Ok(Some(generation)) = generation else {
                 sleep(Self::PAUSE).await;
                 continue;
             };
             let mut machine = self.machine();
             machine.generation = generation.number;
-            machine.plan = Some(generation.plan);
+            machine.plan = Some(generation.config);
             drop(machine);
             self.news.notify_one();
         }
@@ -96,12 +96,12 @@ impl RolloutAgent {
             match reply {
                 Ok(reply) => {
                     reported = (!reply.unknown).then_some(content);
-                    every = reply.every.duration();
+                    every = reply.interval.duration();
                 }
                 Err(_) => reported = None,
             }
             let until = next.map_or(sent + every, |next| next.min(sent + every));
-            // A replica's state changes by a new plan or by the passing of time.
+            // A replica's state changes with a new node config, or as time passes.
             let _ = timeout_at(until, self.news.notified()).await;
         }
     }
@@ -181,7 +181,7 @@ impl SimulatedProcess {
             since: Millis::new(since),
             restarts: 0,
             message: None,
-            memory_kills: 0,
+            oom_kills: 0,
             crash_loop: false,
             oversized_volume: None,
             exit: None,

@@ -4,13 +4,13 @@ use icefield_api::{EventKind, RolloutState, Status};
 use icefield_spec::{Millis, Timestamp};
 
 use crate::dev_cluster::{DevCluster, all_healthy};
-use crate::figure::Times;
+use crate::statistics::Times;
 use crate::{Common, Failure};
 
 /// The longest time that a step of the rollout may take, in milliseconds.
 const DEADLINE: Millis = Millis::new(4_000);
 
-/// Returns the declaration of a version that is healthy or of one that never is. Only the fixed result of its health
+/// Returns the config of a version that is healthy or of one that never is. Only the fixed result of its health
 /// check decides that.
 fn file(version: &str, good: bool) -> String {
     let check = if good { "true" } else { "false" };
@@ -24,7 +24,7 @@ service("web",
     replicas = 6,
     cpu = "50m", memory = "32MiB",
     ports = {{"http": dynamic()}},
-    health = command(["{check}"], every = "100ms", grace = "1m"),
+    health = command(["{check}"], interval = "100ms", grace = "1m"),
     spread = [spread("zone")],
     update = rolling(max_unavailable = 2, healthy_for = "500ms", deadline = "{DEADLINE}"))
 "#

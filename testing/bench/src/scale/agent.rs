@@ -20,22 +20,22 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::fleet::SimulatedFleet;
-use super::line::{Line, address_of};
+use super::connection::{AgentConnection, address_of};
 use crate::random::Random;
 
-/// A simulated agent. On one connection it sends heartbeats at the real agent's pace, reports its certificate, waits for plans and
-/// for endpoints, and sends samples. One in ten follows the endpoints of one of twenty services. It reports each replica as healthy as soon as it knows of it,
-/// starts no process, and watches no other node.
+/// A simulated agent. On one connection it sends heartbeats at the real agent's interval, reports its certificate, long-polls for node
+/// configs and endpoints, and sends samples. One in ten watches the endpoints of one of twenty services. It reports each replica as healthy
+/// as soon as it learns of it, starts no process, and monitors no other node.
 pub(super) struct Agent {
     number: u32,
     credential: Option<Credential>,
     fleet: Arc<SimulatedFleet>,
     memory: Mutex<AgentMemory>,
-    /// The number of the present report. It rises with each change.
+    /// The number of the current report. It rises with each change.
     changed: watch::Sender<u64>,
 }
 
-/// The knowledge that outlasts a connection.
+/// The state that persists across reconnects.
 #[derive(Debug, Default)]
 struct AgentMemory {
     generation: GenerationNumber,
@@ -46,8 +46,8 @@ struct AgentMemory {
     reported: Option<u64>,
     is_served: bool,
     /// True if the last heartbeat that was sent got its response. A connection that breaks between two heartbeats leaves it true.
-    was_answered: bool,
-    has_shown_certificate: bool,
+    got_response: bool,
+    has_presented_certificate: bool,
     endpoints: EndpointWatch,
     sample_due: Option<Instant>,
     certificate_due: Option<Instant>,
@@ -58,14 +58,14 @@ struct AgentMemory {
 
 /// The parts of a response about endpoints that the next request needs. Thousands of agents share a CPU here, so they skip the rest.
 #[derive(serde::Deserialize)]
-struct NewsOutline {
+struct UpdateOutline {
     on_demand: bool,
     directory: Revision,
-    services: BTreeMap<icefield_spec::ServiceName, DifferenceOutline>,
+    services: BTreeMap<icefield_spec::ServiceName, DeltaOutline>,
 }
 
 #[derive(serde::Deserialize)]
-struct DifferenceOutline {
+struct DeltaOutline {
     to: Revision,
 }
 
@@ -73,11 +73,11 @@ struct DifferenceOutline {
 #[derive(serde::Deserialize)]
 struct GenerationOutline {
     number: GenerationNumber,
-    plan: PlanOutline,
+    config: NodeConfigOutline,
 }
 
 #[derive(serde::Deserialize)]
-struct PlanOutline {
+struct NodeConfigOutline {
     #[serde(default)]
     replicas: BTreeMap<ReplicaId, ReplicaOutline>,
 }
@@ -88,11 +88,11 @@ struct ReplicaOutline {
 }
 
 impl Agent {
-    /// The least time between two heartbeats, the timeout for connecting, and the pause after another request has failed.
+    /// The minimum heartbeat interval, the connect timeout, and the backoff after any other failed request.
     const APART: Duration = Duration::from_millis(20);
     const CONNECT: Duration = Duration::from_secs(2);
     const RETRY: Duration = Duration::from_secs(2);
-    /// The shortest wait for a plan.
+    /// The minimum duration of a long poll for the node config.
     const WAIT: Duration = Duration::from_secs(60);
     /// The value that the agent reports as the start of its process. Any constant works.
     const STARTED: Timestamp = Timestamp::from_millis(1);
@@ -105,7 +105,7 @@ impl Agent {
     pub(super) async fn run(self) {
         let mut cut = self.fleet.cut.subscribe();
         let mut server = self.number as usize;
-        let mut lines: Vec<Option<Line>> = self.fleet.addresses.iter().map(|_| None).collect();
+        let mut lines: Vec<Option<AgentConnection>> = self.fleet.addresses.iter().map(|_| None).collect();
         loop {
             server %= lines.len();
             let error = tokio::select! {
@@ -122,7 +122,7 @@ impl Agent {
             lines[server].take_if(|_| error.kind() != io::ErrorKind::TimedOut);
             server += 1;
             let pause = self.memory.lock().pace.failed(error.kind() != io::ErrorKind::ConnectionRefused);
-            // After a timeout, a part of the pause is over.
+            // After a timeout, part of the backoff has already elapsed.
             sleep(if error.kind() == io::ErrorKind::TimedOut { pause.saturating_sub(Self::CONNECT) } else { pause })
                 .await;
         }
@@ -138,10 +138,10 @@ impl Agent {
         counts.served = counts.served + usize::from(is_served) - usize::from(was_served);
     }
 
-    async fn connection(&self, server: usize, lines: &mut [Option<Line>]) -> io::Result<Infallible> {
+    async fn connection(&self, server: usize, lines: &mut [Option<AgentConnection>]) -> io::Result<Infallible> {
         let (before, rest) = lines.split_at_mut(server);
         let (own, after) = rest.split_first_mut().ok_or(io::ErrorKind::NotFound)?;
-        let line: &Line = match own {
+        let line: &AgentConnection = match own {
             Some(line) => line,
             none => {
                 let tls = self
@@ -151,18 +151,18 @@ impl Agent {
                     .map(|bundle| client_config(bundle, self.credential.as_ref(), ExpectedPeer::Server));
                 // Real agents have a CPU each. Here thousands of handshakes would wait for one, and time out together.
                 let _turn = self.fleet.dialling.acquire().await;
-                let open = Line::open(&self.fleet.addresses[server], self.number, tls.map(Arc::new));
+                let open = AgentConnection::open(&self.fleet.addresses[server], self.number, tls.map(Arc::new));
                 none.insert(timeout(Self::CONNECT, Box::pin(open)).await??)
             }
         };
-        let is_answered = watch::Sender::new(false);
+        let has_response = watch::Sender::new(false);
         let others = async {
-            let _ = is_answered.subscribe().wait_for(|is_answered| *is_answered).await;
+            let _ = has_response.subscribe().wait_for(|has_response| *has_response).await;
             before.iter_mut().chain(after).for_each(|idle| *idle = None);
-            tokio::try_join!(self.show_certificate(line), self.plans(line), self.endpoints(line), self.samples(line))
+            tokio::try_join!(self.present_certificate(line), self.plans(line), self.endpoints(line), self.samples(line))
         };
         tokio::select! {
-            Err(error) = self.heartbeats(line, &is_answered) => Err(error),
+            Err(error) = self.heartbeats(line, &has_response) => Err(error),
             Err(error) = others => Err(error),
         }
     }
@@ -170,7 +170,7 @@ impl Agent {
     /// Sends a request of this node. Returns `None` if the server refuses it.
     async fn post<T: DeserializeOwned>(
         &self,
-        line: &Line,
+        line: &AgentConnection,
         path: &str,
         body: &impl Serialize,
     ) -> io::Result<Option<(T, usize)>> {
@@ -184,14 +184,14 @@ impl Agent {
         }
     }
 
-    async fn heartbeats(&self, line: &Line, is_answered: &watch::Sender<bool>) -> io::Result<Infallible> {
+    async fn heartbeats(&self, line: &AgentConnection, has_response: &watch::Sender<bool>) -> io::Result<Infallible> {
         let mut changed = self.changed.subscribe();
         loop {
             let number = *changed.borrow_and_update();
             let sent = Instant::now();
             let (is_known, quiet, patience) = {
                 let mut memory = self.memory.lock();
-                (memory.reported == Some(number), std::mem::take(&mut memory.was_answered), memory.pace.patience())
+                (memory.reported == Some(number), std::mem::take(&mut memory.got_response), memory.pace.timeout())
             };
             let send = async {
                 match is_known {
@@ -200,7 +200,7 @@ impl Agent {
                 }
             };
             let answer = match timeout(patience, Box::pin(send)).await {
-                Err(_) if !self.memory.lock().pace.leaves_silent_server() => {
+                Err(_) if !self.memory.lock().pace.should_fail_over() => {
                     self.fleet.failed(&format_args!("n-{}: its server is slow", self.number));
                     None
                 }
@@ -215,48 +215,48 @@ impl Agent {
             {
                 let mut memory = self.memory.lock();
                 memory.pace.answered(&reply);
-                memory.was_answered = true;
-                memory.every = reply.every.duration();
+                memory.got_response = true;
+                memory.every = reply.interval.duration();
                 memory.reported = (!reply.unknown).then_some(number);
             }
             self.fleet.counts().reports += usize::from(!is_known);
             self.set_served(!reply.unknown);
-            is_answered.send_replace(true);
+            has_response.send_replace(true);
             tokio::select! {
                 _ = changed.changed() => sleep_until(sent + Self::APART).await,
-                () = sleep_until(sent + if reply.unknown { Self::APART } else { reply.every.duration() }) => {}
+                () = sleep_until(sent + if reply.unknown { Self::APART } else { reply.interval.duration() }) => {}
             }
         }
     }
 
-    async fn show_certificate(&self, line: &Line) -> io::Result<()> {
+    async fn present_certificate(&self, line: &AgentConnection) -> io::Result<()> {
         let Some(bundle) = &self.fleet.bundle else { return Ok(()) };
         let request = RenewRequest { bundle: bundle.revision(), request: None };
         let delay = HeartbeatBackoff::certificate_delay(self.every());
         let due = *self.memory.lock().certificate_due.get_or_insert(Instant::now() + delay);
         sleep_until(due).await;
-        while !self.memory.lock().has_shown_certificate {
+        while !self.memory.lock().has_presented_certificate {
             match self
                 .post::<IgnoredAny>(line, icefield_api::operations::RenewCertificate::OPERATION.path, &request)
                 .await?
             {
-                Some(_) => self.memory.lock().has_shown_certificate = true,
+                Some(_) => self.memory.lock().has_presented_certificate = true,
                 None => sleep(jitter(Self::RETRY * 4)).await,
             }
         }
         Ok(())
     }
 
-    async fn endpoints(&self, line: &Line) -> io::Result<()> {
+    async fn endpoints(&self, line: &AgentConnection) -> io::Result<()> {
         let own = self.number.is_multiple_of(10).then(|| format!("s-{}", self.number / 10 % 20));
         if let Some(own) = &own {
             self.memory.lock().endpoints.services.entry(own.parse().map_err(io::Error::other)?).or_default();
         }
-        // Without TLS, one more request that waits would be one more connection.
+        // Without TLS, each extra long poll would need its own connection.
         while self.credential.is_some() {
             let wait = jitter(Self::WAIT).max(HeartbeatBackoff::long_poll(self.every())).into();
             let watch = EndpointWatch { wait, ..self.memory.lock().endpoints.clone() };
-            let Some((news, bytes)) = self.post::<NewsOutline>(line, "/v1/endpoints/watch", &watch).await? else {
+            let Some((news, bytes)) = self.post::<UpdateOutline>(line, "/v1/endpoints/watch", &watch).await? else {
                 sleep(jitter(Self::RETRY)).await;
                 continue;
             };
@@ -274,7 +274,7 @@ impl Agent {
     }
 
     /// Sends random measurements.
-    async fn samples(&self, line: &Line) -> io::Result<()> {
+    async fn samples(&self, line: &AgentConnection) -> io::Result<()> {
         let _ = self.fleet.is_sampling.subscribe().wait_for(|is_sampling| *is_sampling).await;
         let mut random = Random::new(self.number.into());
         loop {
@@ -305,7 +305,7 @@ impl Agent {
             since: since.elapsed().into(),
             restarts: 0,
             message: None,
-            memory_kills: 0,
+            oom_kills: 0,
             crash_loop: false,
             oversized_volume: None,
             exit: None,
@@ -322,15 +322,15 @@ impl Agent {
         }
     }
 
-    /// Takes up one generation after the other.
-    async fn plans(&self, line: &Line) -> io::Result<()> {
+    /// Applies each new generation.
+    async fn plans(&self, line: &AgentConnection) -> io::Result<()> {
         loop {
             let (own, known) = {
                 let memory = self.memory.lock();
                 (memory.generation, memory.known_units.clone())
             };
             let wait = Self::WAIT.max(HeartbeatBackoff::long_poll(self.every())).as_millis();
-            let path = format!("/v1/nodes/n-{}/plan?after={own}&wait={wait}", self.number);
+            let path = format!("/v1/nodes/n-{}/config?after={own}&wait={wait}", self.number);
             match Box::pin(line.ask(&path, Some((Generation::KNOWN_UNITS, &known)), None)).await? {
                 (200, body) => {
                     self.fleet.counts().bytes += body.len();
@@ -353,7 +353,7 @@ impl Agent {
             return;
         }
         let mut old = std::mem::take(&mut memory.replicas);
-        let replicas = &generation.plan.replicas;
+        let replicas = &generation.config.replicas;
         counts.replicas = counts.replicas + replicas.len() - old.len();
         let since = replicas.iter().map(|(replica, planned)| {
             let same = old.remove(replica).filter(|(_, revision)| *revision == planned.revision);

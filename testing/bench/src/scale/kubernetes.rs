@@ -1,15 +1,15 @@
-//! The time to give pending replicas their nodes, beside the scheduler of Kubernetes on a real API server.
+//! The time to schedule pending replicas, compared with kube-scheduler on a real API server.
 
 use icefield_spec::Spec;
 use serde::Serialize;
 use serde_json::json;
 
-use super::crowd::CrowdOrder;
-use super::{CALM, ScaleRun, allow_connections, apply, spec};
+use super::agent_processes::AgentCommand;
+use super::{SETTLE_TIME, ScaleRun, allow_connections, apply, spec};
 use crate::machine::Machine;
-use crate::{Common, Failure, bridge};
+use crate::{Common, Failure, kubernetes_scheduler};
 
-/// The size of the fleet, and the number of turns.
+/// The size of the fleet, and the number of rounds.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct KubernetesArguments {
     /// Number of nodes
@@ -18,18 +18,18 @@ pub(crate) struct KubernetesArguments {
     /// Number of replicas, in services of 500 that have at most one on a node
     #[arg(long, default_value_t = 5_000)]
     replicas: u32,
-    /// Number of turns
+    /// Number of rounds
     #[arg(long, default_value_t = 3)]
     runs: usize,
-    /// The scheduler's limit of requests a second; its own default is 50
+    /// API rate limit of kube-scheduler, in requests per second; its default is 50
     #[arg(long, default_value_t = 5_000)]
     qps: u32,
 }
 
-/// The seconds of each turn.
+/// The duration of each round, in seconds.
 #[derive(Debug, Serialize)]
 pub(crate) struct SchedulingTimes {
-    /// From the apply until three servers have stored the placement and all agents have their plans.
+    /// From the apply until three servers have stored the placement and all agents have their node configs.
     icefield: Vec<f64>,
     /// From the start of the scheduler until one API server has stored the last binding. The pods exist before.
     kubernetes: Vec<f64>,
@@ -40,21 +40,21 @@ pub(crate) async fn measure(common: &Common, arguments: KubernetesArguments) -> 
     let KubernetesArguments { nodes, replicas, runs, qps } = arguments;
     allow_connections()?;
     let declared = spec(nodes, replicas)?;
-    let mut figures = SchedulingTimes { icefield: Vec::new(), kubernetes: Vec::new(), machine: Machine::this() };
+    let mut reports = SchedulingTimes { icefield: Vec::new(), kubernetes: Vec::new(), machine: Machine::this() };
     for _ in 0..runs {
         let mut run = ScaleRun::start(common, nodes).await?;
-        tokio::time::sleep(CALM).await;
+        tokio::time::sleep(SETTLE_TIME).await;
         let client = run.servers.client.clone();
         let place = apply(&client, declared.clone());
-        run.phase("place", CrowdOrder::Count, place, |counts| counts.replicas == replicas as usize).await?;
-        figures.icefield.extend(run.phases.last().map(|phase| phase.seconds));
+        run.phase("place", AgentCommand::Count, place, |counts| counts.replicas == replicas as usize).await?;
+        reports.icefield.extend(run.phases.last().map(|phase| phase.seconds));
         drop(run);
         let pods = as_containers(declared.clone())?.resolve();
-        // Its client blocks, which a thread of the runtime may not.
-        let schedule = move || bridge::schedule(&pods, None, qps).map_err(|failure| failure.to_string());
-        figures.kubernetes.push(std::thread::spawn(schedule).join().map_err(|_| "it has panicked")??.seconds);
+        // Its client blocks, so it must not run on a runtime thread.
+        let schedule = move || kubernetes_scheduler::schedule(&pods, None, qps).map_err(|failure| failure.to_string());
+        reports.kubernetes.push(std::thread::spawn(schedule).join().map_err(|_| "the benchmark thread panicked")??.seconds);
     }
-    Ok(figures)
+    Ok(reports)
 }
 
 fn as_containers(mut spec: Spec) -> Result<Spec, Failure> {

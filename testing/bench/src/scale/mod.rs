@@ -1,10 +1,10 @@
 //! Three servers with a large fleet of simulated agents.
 
 mod agent;
-mod crowd;
+mod agent_processes;
 mod fleet;
 pub(crate) mod kubernetes;
-mod line;
+mod connection;
 pub(crate) mod observe;
 mod servers;
 
@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use self::crowd::{AgentProcesses, CrowdOrder};
+use self::agent_processes::{AgentProcesses, AgentCommand};
 use self::fleet::FleetCounts;
 use self::servers::SecureGroup;
 use crate::machine::Machine;
@@ -44,7 +44,7 @@ pub(crate) struct ScaleArguments {
     as_agents: bool,
 }
 
-/// The figures of three servers with a large fleet.
+/// The results for three servers with a large fleet.
 #[derive(Debug, Serialize)]
 pub(crate) struct Scale {
     name: &'static str,
@@ -67,9 +67,9 @@ struct Phase {
     seconds: f64,
     elections: u64,
     nodes_lost: usize,
-    /// The attempts of agents that were refused or not answered, and repeated later.
+    /// The number of agent requests that were rejected or got no response, and were retried.
     repeated: u64,
-    /// The plans and endpoints that agents have received, in MiB.
+    /// The node configs and endpoints that agents received, in MiB.
     received_mib: usize,
     /// The CPU time of each server, and then of each process of agents.
     cpu_seconds: Vec<u64>,
@@ -86,10 +86,10 @@ struct SteadyLoad {
 
 /// The goal for each phase, in seconds.
 const GOAL: f64 = 60.0;
-/// The longest time that any step may take.
+/// The timeout for each phase.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1_200);
 /// The pause between the last change and the measurement of the idle servers.
-const CALM: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// The length of a clock tick in milliseconds, the unit of CPU times in `/proc`. It is 10 on all usual
 /// architectures of Linux.
 const TICK_MS: u64 = 10;
@@ -97,7 +97,7 @@ const TICK_MS: u64 = 10;
 /// A run in progress.
 struct ScaleRun {
     servers: SecureGroup,
-    crowd: AgentProcesses,
+    agent_processes: AgentProcesses,
     phases: Vec<Phase>,
     /// The number of the last event that was read.
     last_event: Option<u64>,
@@ -108,7 +108,7 @@ pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Resul
     let ScaleArguments { nodes, replicas, seconds, as_agents } = arguments;
     allow_connections()?;
     if as_agents {
-        return crowd::serve().await.map(|()| None);
+        return agent_processes::serve().await.map(|()| None);
     }
     let mut run = ScaleRun::start(common, nodes).await?;
     let client = run.servers.client.clone().retry_for(WAIT_TIMEOUT);
@@ -117,22 +117,22 @@ pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Resul
     let placed = replicas as usize;
     let nothing = async || Ok(());
     let declared = spec(nodes, replicas)?;
-    run.phase("place", CrowdOrder::Count, apply(declared.clone()), |counts| counts.replicas == placed).await?;
-    run.phase("roll out", CrowdOrder::Count, until_healthy(&client, &declared), |_| true).await?;
-    tokio::time::sleep(CALM).await;
+    run.phase("place", AgentCommand::Count, apply(declared.clone()), |counts| counts.replicas == placed).await?;
+    run.phase("roll out", AgentCommand::Count, until_healthy(&client, &declared), |_| true).await?;
+    tokio::time::sleep(SETTLE_TIME).await;
     let mut pids = run.servers.pids();
     let (leader, _) = run.servers.leader().await?;
     pids.swap(0, leader);
     let rest = steady(&pids, Duration::from_secs(seconds)).await?;
     progress(&rest);
-    run.phase("reconnect", CrowdOrder::Cut, nothing(), |counts| counts.served == all).await?;
+    run.phase("reconnect", AgentCommand::Cut, nothing(), |counts| counts.served == all).await?;
     let everywhere = apply(with_daemon(declared)?);
-    run.phase("touch every node", CrowdOrder::Count, everywhere, |counts| counts.replicas == placed + all).await?;
-    tokio::time::sleep(CALM).await;
+    run.phase("touch every node", AgentCommand::Count, everywhere, |counts| counts.replicas == placed + all).await?;
+    tokio::time::sleep(SETTLE_TIME).await;
     let leader = run.servers.pids()[run.servers.leader().await?.0];
-    let heard = run.crowd.order(CrowdOrder::Count).await?.reports + all;
+    let heard = run.agent_processes.order(AgentCommand::Count).await?.reports + all;
     let is_heard = |counts: &FleetCounts| counts.reports >= heard && counts.served == all;
-    run.phase("new leader", CrowdOrder::Count, stall(leader), is_heard).await?;
+    run.phase("new leader", AgentCommand::Count, stall(leader), is_heard).await?;
     let missed = missed(&run.phases, &rest);
     Ok(Some(Scale {
         name: "scale",
@@ -148,7 +148,7 @@ pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Resul
 }
 
 async fn apply(client: &Client, spec: Spec) -> Result<(), Failure> {
-    Ok(client.apply(&ApplyRequest::whatever_is_there(spec)).await.map(drop)?)
+    Ok(client.apply(&ApplyRequest::unconditional(spec)).await.map(drop)?)
 }
 
 impl ScaleRun {
@@ -156,9 +156,9 @@ impl ScaleRun {
     async fn start(common: &Common, nodes: u32) -> Result<Self, Failure> {
         let servers = SecureGroup::start(common).await?;
         apply(&servers.client.clone().retry_for(WAIT_TIMEOUT), spec(nodes, 0)?).await?;
-        let crowd = AgentProcesses::join(&servers, nodes).await?;
-        let mut run = Self { servers, crowd, phases: Vec::new(), last_event: None };
-        run.phase("register", CrowdOrder::Start, async { Ok(()) }, |counts| counts.served == nodes as usize).await?;
+        let agent_processes = AgentProcesses::join(&servers, nodes).await?;
+        let mut run = Self { servers, agent_processes, phases: Vec::new(), last_event: None };
+        run.phase("register", AgentCommand::Start, async { Ok(()) }, |counts| counts.served == nodes as usize).await?;
         Ok(run)
     }
 
@@ -166,27 +166,27 @@ impl ScaleRun {
     async fn phase(
         &mut self,
         name: &'static str,
-        order: CrowdOrder,
+        order: AgentCommand,
         work: impl Future<Output = Result<(), Failure>>,
         is_done: impl Fn(&FleetCounts) -> bool,
     ) -> Result<(), Failure> {
-        let pids = [self.servers.pids(), self.crowd.pids()].concat();
+        let pids = [self.servers.pids(), self.agent_processes.pids()].concat();
         let cpu = || pids.iter().map(|pid| cpu_time(*pid)).collect::<Result<Vec<_>, _>>();
         let term = self.servers.leader().await?.1;
         let cpu_before = cpu()?;
         let began = Instant::now();
-        let before = self.crowd.order(order).await?;
+        let before = self.agent_processes.order(order).await?;
         work.await?;
         let mut nodes_lost = 0;
         let mut shown = Instant::now();
         let after = loop {
             tokio::time::sleep(Duration::from_millis(250)).await;
-            let counts = self.crowd.order(CrowdOrder::Count).await?;
+            let counts = self.agent_processes.order(AgentCommand::Count).await?;
             if is_done(&counts) {
                 break counts;
             } else if began.elapsed() > WAIT_TIMEOUT {
-                return Err(format!("{name} takes too long: {counts:?}").into());
-            } else if shown.elapsed() > CALM * 2 {
+                return Err(format!("{name} timed out: {counts:?}").into());
+            } else if shown.elapsed() > SETTLE_TIME * 2 {
                 shown = Instant::now();
                 progress(&(name, counts));
             }
@@ -236,7 +236,7 @@ fn missed(phases: &[Phase], rest: &SteadyLoad) -> Vec<String> {
     goals.into_iter().filter(|(_, is_met)| !is_met).map(|(goal, _)| goal).collect()
 }
 
-/// Stops the leader until another one leads. It is not killed, because two servers may not open enough files for all agents.
+/// Pauses the leader until another is elected. It is not killed, because two servers cannot open enough files for all agents.
 async fn stall(leader: u32) -> Result<(), Failure> {
     let leader = Pid::from_raw(i32::try_from(leader)?).ok_or("the leader has no process")?;
     kill_process(leader, Signal::STOP)?;
@@ -298,13 +298,13 @@ fn with_daemon(mut spec: Spec) -> Result<Spec, Failure> {
 
 /// Waits until the rollouts of all services are over.
 async fn until_healthy(client: &Client, spec: &Spec) -> Result<(), Failure> {
-    /// The services that are asked for at once.
-    const AT_ONCE: usize = 16;
+    /// The number of services that are polled concurrently.
+    const CONCURRENCY: usize = 16;
     let began = Instant::now();
     let mut services = spec.services.keys().cloned();
     let mut waits = JoinSet::new();
     loop {
-        for service in services.by_ref().take(AT_ONCE - waits.len()) {
+        for service in services.by_ref().take(CONCURRENCY - waits.len()) {
             let client = client.clone();
             waits.spawn(async move {
                 while began.elapsed() < WAIT_TIMEOUT {

@@ -24,7 +24,7 @@ pub(super) struct SecureGroup {
 }
 
 impl SecureGroup {
-    /// Starts the servers, and waits until all vote.
+    /// Starts the servers, and waits until all are voters.
     pub(super) async fn start(common: &Common) -> Result<Self, Failure> {
         let binary = binary(common)?;
         let home = tempfile::tempdir()?;
@@ -53,7 +53,7 @@ impl SecureGroup {
             let join = JoinToken::generate(token.authority())?;
             let id = join.id();
             let hash = join.hash();
-            let valid = Millis::new(60_000);
+            let ttl = Millis::new(60_000);
             client
                 .create_join_token(&JoinTokenRequest {
                     id,
@@ -61,7 +61,7 @@ impl SecureGroup {
                     role: JoinRole::Server,
                     name: None,
                     pool: None,
-                    valid,
+                    ttl,
                 })
                 .await?;
             servers.push(server(at).args(["--join", &urls[0]]).env("ICEFIELD_JOIN_TOKEN", &*join.reveal()).spawn()?);
@@ -86,14 +86,14 @@ impl SecureGroup {
     pub(super) async fn leader(&self) -> Result<(usize, u64), Failure> {
         let client = self.client.clone().retry_for(super::WAIT_TIMEOUT);
         let leader =
-            client.members().await?.servers.into_iter().find(|server| server.leader).ok_or("no server leads")?;
+            client.members().await?.servers.into_iter().find(|server| server.leader).ok_or("no leader was elected")?;
         let at =
-            self.addresses.iter().position(|address| leader.api.ends_with(address)).ok_or("an unknown server leads")?;
+            self.addresses.iter().position(|address| leader.api.ends_with(address)).ok_or("the leader is an unknown server")?;
         // The metrics of a follower are short.
-        let text = client.beginning_with(at + 1).metrics(MetricsOf::Server).await?;
+        let text = client.starting_with(at + 1).metrics(MetricsOf::Server).await?;
         let text = String::from_utf8_lossy(&text);
         let term =
             text.lines().find(|line| line.starts_with("icefield_raft_term")).and_then(|line| line.rsplit(' ').next());
-        Ok((at, term.ok_or("the server does not say its term")?.parse::<f64>()? as u64))
+        Ok((at, term.ok_or("the server reports no Raft term")?.parse::<f64>()? as u64))
     }
 }

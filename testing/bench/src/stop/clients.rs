@@ -15,8 +15,8 @@ use crate::Failure;
 
 /// The number of clients, and the pause of each between two requests.
 const CLIENTS: usize = 8;
-const PAUSE: Duration = Duration::from_millis(10);
-/// The time for which a client keeps a response of DNS: its time to live.
+const INTERVAL: Duration = Duration::from_millis(10);
+/// The TTL for which a client caches a DNS answer.
 const TTL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -45,7 +45,7 @@ pub(super) fn start(dns: SocketAddr) -> Clients {
 }
 
 impl Clients {
-    /// Ends all clients, and returns their requests together.
+    /// Stops all clients, and returns their combined request counts.
     pub(super) fn stop(self) -> Result<Requests, Failure> {
         self.is_over.store(true, Ordering::Relaxed);
         let mut all = Requests::default();
@@ -74,7 +74,7 @@ fn run(dns: SocketAddr, number: usize, is_over: &AtomicBool) -> Result<Requests,
             requests.dropped += 1;
             requests.first.get_or_insert_with(|| format!("{replica}: {error}"));
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(INTERVAL);
     }
     Ok(requests)
 }
@@ -85,7 +85,7 @@ fn request(replica: SocketAddr) -> Result<(), Failure> {
     stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
-    if answer.ends_with("ok\n") { Ok(()) } else { Err("the answer is incomplete".into()) }
+    if answer.ends_with("ok\n") { Ok(()) } else { Err("incomplete response".into()) }
 }
 
 /// Asks for the addresses and ports of all healthy replicas. The response is too long for UDP.

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::Failure;
 
 /// The pause between two samples.
-const PAUSE: Duration = Duration::from_millis(15);
+const INTERVAL: Duration = Duration::from_millis(15);
 
 /// The samples of one scenario.
 #[derive(Debug, Default, Serialize)]
@@ -24,14 +24,14 @@ pub(crate) struct Containment {
     widest_bound_ms: f64,
 }
 
-/// A true time, and the servers that tell it more or less well.
+/// A true time, and time servers that report it with some error.
 struct ClockScenario {
     name: &'static str,
     /// The seconds by which the true time is ahead of this machine's clock at first.
     ahead: f64,
     /// The servers, with their errors against the true time.
     servers: Vec<ServerFaults>,
-    /// The parts per million by which the true time gains in the second half, when the servers are silent; 0 if they never are.
+    /// The parts per million by which the true time gains in the second half, when the servers are unreachable; 0 if they never are.
     holdover_ppm: f64,
 }
 
@@ -43,7 +43,7 @@ fn scenarios() -> [ClockScenario; 5] {
         scenario("the clock is 250 ms behind", 0.25, vec![good]),
         // The estimate is then 0, so only the delay and the dispersion cover the error.
         scenario("a delay of 20 ms in one direction hides an offset", 0.01, vec![server(0.0, 0.0, [0.0, 0.02])]),
-        scenario("the server is wrong by the 5 ms that it admits to", -0.005, vec![server(0.005, 0.005, [0.0; 2])]),
+        scenario("the server is off by its advertised error of 5 ms", -0.005, vec![server(0.005, 0.005, [0.0; 2])]),
         scenario(
             "one of three servers lies by 1 s",
             -0.002,
@@ -51,7 +51,7 @@ fn scenarios() -> [ClockScenario; 5] {
         ),
         ClockScenario {
             holdover_ppm: 4.5,
-            ..scenario("the server falls silent, and the clock drifts", 0.0005, vec![good])
+            ..scenario("the server becomes unreachable, and the clock drifts", 0.0005, vec![good])
         },
     ]
 }
@@ -74,13 +74,13 @@ async fn play(scenario: &ClockScenario, samples: usize) -> Result<Containment, F
     let mut result = Containment { scenario: scenario.name, ..Containment::default() };
     let mut silent_since = None;
     while result.samples < samples {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(INTERVAL).await;
         if scenario.holdover_ppm > 0.0 && result.samples >= samples / 2 && silent_since.is_none() {
             servers.iter().for_each(|server| server.set(ServerFaults { silent: true, ..ServerFaults::default() }));
             silent_since = Some(Instant::now());
         }
         let Some(bound) = meter.measure().await.bound else {
-            if began.elapsed() > Duration::from_secs(30) + PAUSE * 2 * samples as u32 {
+            if began.elapsed() > Duration::from_secs(30) + INTERVAL * 2 * samples as u32 {
                 return Err(format!("{}: chrony does not synchronise: {}", scenario.name, chrony.log()).into());
             }
             continue;

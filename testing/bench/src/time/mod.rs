@@ -1,4 +1,4 @@
-//! The figures of clocks and of time-sensitive networks.
+//! Benchmarks of clocks and of time-sensitive networks.
 
 mod bounds;
 mod schedules;
@@ -48,20 +48,20 @@ enum TimePart {
 
 /// The parts that were measured.
 #[derive(Debug, Serialize)]
-pub(crate) struct TimeFigures {
+pub(crate) struct TimeReport {
     bounds: Option<Vec<bounds::Containment>>,
     /// The frames in a guest whose clock counts instructions, and in one with this machine's clock.
     gates: Option<Value>,
     gates_by_host_clock: Option<Value>,
-    synthesis: Option<crate::figure::TimeStatistics>,
+    synthesis: Option<crate::statistics::TimeStatistics>,
     tsnkit: Option<schedules::PeerResults>,
     machine: Machine,
 }
 
-pub(crate) async fn measure(common: &Common, arguments: &TimeArguments) -> Result<TimeFigures, Failure> {
+pub(crate) async fn measure(common: &Common, arguments: &TimeArguments) -> Result<TimeReport, Failure> {
     let is_wanted = |part| arguments.only.is_none_or(|only| only == part);
     let gates = |clock| is_wanted(TimePart::Gates).then(|| press(common, arguments, clock)).transpose();
-    Ok(TimeFigures {
+    Ok(TimeReport {
         bounds: if is_wanted(TimePart::Bounds) { Some(bounds::measure(arguments.samples).await?) } else { None },
         gates: gates(GuestClock::Instructions)?,
         gates_by_host_clock: gates(GuestClock::Host)?,

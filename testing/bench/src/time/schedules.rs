@@ -1,4 +1,4 @@
-//! The search for gate schedules: alone, and in turns with the methods of tsnkit.
+//! The search for gate schedules: alone, and alternating with the methods of tsnkit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader};
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::TimeArguments;
 use crate::Failure;
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 
 /// A network with links of 1 Gbit/s, as tsnkit describes it.
 #[derive(Debug, Default, Deserialize)]
@@ -133,7 +133,7 @@ pub(super) fn compare(arguments: &TimeArguments) -> Result<PeerResults, Failure>
     command.args(["-c", include_str!("peer.py"), &arguments.methods.join(","), &arguments.seconds.to_string()]);
     let mut peer = command.current_dir(directory.path()).stdout(Stdio::piped()).spawn()?;
     let mut comparison = PeerResults::default();
-    for line in BufReader::new(peer.stdout.take().ok_or("Python has no output")?).lines() {
+    for line in BufReader::new(peer.stdout.take().ok_or("Python has no stdout")?).lines() {
         let scenario: TsnScenario = serde_json::from_str(&line?)?;
         let (is_solved, took) = scenario.solve()?;
         let own = (is_solved, took.as_secs_f64());

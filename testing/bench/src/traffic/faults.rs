@@ -13,15 +13,15 @@ use icefield_api::{ReplicaStatus, Status};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 
-use super::client::Visitor;
-use super::stand::kilobyte;
+use super::client::LoadClient;
+use super::testbed::kilobyte;
 use crate::dev_cluster::{DevCluster, all_healthy, kill};
 use crate::{Common, Failure};
 
 /// The number of clients, and the time between the requests of each: 2,000 a second.
 const CLIENTS: (usize, Duration) = (20, Duration::from_millis(10));
 
-const DECLARATION: &str = r#"cluster("traffic")
+const STARLARK: &str = r#"cluster("traffic")
 node("edge", cpu = 4, memory = "4GiB", labels = {"role": "edge"})
 pool("inner", count = 3, cpu = 4, memory = "4GiB", labels = {"role": "inner"})
 service("api", replicas = 3, require = {"role": "inner"}, spread = [spread("node")], ports = {"http": dynamic()}, health = tcp("http"),
@@ -50,7 +50,7 @@ pub(super) async fn measure(common: &Common) -> Result<Vec<Disturbance>, Failure
     std::fs::write(directory.path().join("nginx.conf"), kilobyte("LISTEN"))?;
     std::fs::write(
         directory.path().join("icefield.star"),
-        DECLARATION.replace("DIRECTORY", &directory.path().to_string_lossy()),
+        STARLARK.replace("DIRECTORY", &directory.path().to_string_lossy()),
     )?;
     let cluster = DevCluster::of(common, directory.path())?;
     let status = cluster.until(all_healthy).await?;
@@ -66,9 +66,9 @@ pub(super) async fn measure(common: &Common) -> Result<Vec<Disturbance>, Failure
         let start = Instant::now();
         let visit = |_| {
             let stop = Arc::clone(&stop);
-            std::thread::spawn(move || Visitor::new(address).repeat(CLIENTS.1, || !stop.load(Relaxed)))
+            std::thread::spawn(move || LoadClient::new(address).repeat(CLIENTS.1, || !stop.load(Relaxed)))
         };
-        let visitors: Vec<_> = (0..CLIENTS.0).map(visit).collect();
+        let load_clients: Vec<_> = (0..CLIENTS.0).map(visit).collect();
         tokio::time::sleep(Duration::from_secs(1)).await;
         let made = make(&cluster, change, directory.path(), &cluster.until(all_healthy).await?);
         tokio::time::sleep(Duration::from_secs(6)).await;
@@ -77,7 +77,7 @@ pub(super) async fn measure(common: &Common) -> Result<Vec<Disturbance>, Failure
         let mut failed = BTreeMap::new();
         let mut slowest_ms = 0.0;
         let mut requests = 0;
-        for result in visitors.into_iter().flat_map(|visitor| visitor.join().unwrap_or_default()) {
+        for result in load_clients.into_iter().flat_map(|visitor| visitor.join().unwrap_or_default()) {
             requests += 1;
             match result {
                 Ok(time) => slowest_ms = f64::max(slowest_ms, time.round()),

@@ -1,4 +1,4 @@
-//! An acknowledged write stays, in an order that agrees with real time. A refused write never takes effect.
+//! Acknowledged writes are durable and linearizable. A rejected write never takes effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +8,16 @@ use icefield_spec::{Revision, SecretVersion, Spec, Timestamp};
 
 use crate::declare::{skeleton, with_versions};
 
-pub(crate) const NAME: &str = "acknowledged writes stay";
+pub(crate) const NAME: &str = "acknowledged writes are durable";
 
 /// The results of all writes, as clients were told.
 #[derive(Debug, Default)]
 pub(crate) struct Acknowledged {
-    /// The specs that were put in force, by the version that did so.
+    /// The specs that were applied, by the version that did so.
     specs: BTreeMap<StateVersion, AppliedSpec>,
-    /// The skeletons of refused specs.
+    /// The skeletons of rejected specs.
     refused: BTreeSet<Revision>,
-    /// The skeletons of the specs that were in force, by their revision, because they take long to compute.
+    /// The skeletons of the specs that were applied, by their revision, because they take long to compute.
     skeletons: BTreeMap<Revision, Revision>,
     /// The acknowledged changes of nodes and secrets: the time by the proposer's clock, and the subject.
     changes: Vec<(Timestamp, String)>,
@@ -44,13 +44,13 @@ impl AppliedSpec {
 }
 
 impl Acknowledged {
-    /// Records that a spec has been in force since `version`. `floor` is the newest version that any client knew when
+    /// Records that a spec has been current since `version`. `floor` is the newest version that any client knew when
     /// the spec was proposed.
     pub(crate) fn spec(&mut self, floor: StateVersion, version: StateVersion, spec: Spec) -> Result<(), String> {
         let revision = spec.revision();
         let before = self.specs.insert(version, AppliedSpec { spec, revision });
         if before.is_some_and(|before| before.revision != revision) {
-            return Err(format!("two specs were put in force by version {version}"));
+            return Err(format!("two specs were applied at version {version}"));
         }
         in_order(floor, version)
     }
@@ -67,7 +67,7 @@ impl Acknowledged {
         in_order(floor, version)
     }
 
-    /// Records that the spec with this skeleton was refused, so that it must never be in force.
+    /// Records that the spec with this skeleton was rejected, so that it must never be applied.
     pub(crate) fn refused(&mut self, skeleton: Revision) {
         self.refused.insert(skeleton);
     }
@@ -86,7 +86,7 @@ impl Acknowledged {
             if !history.get(version).is_some_and(|revision| applied.has_revision(*revision, state.secrets.last.get())) {
                 let found = history.get(version).map_or("nothing".to_owned(), Revision::short);
                 return Err(format!(
-                    "spec {} of version {version} is gone: there is {found}",
+                    "spec {} of version {version} was lost: found {found}",
                     applied.revision.short()
                 ));
             }
@@ -94,7 +94,7 @@ impl Acknowledged {
         let (Some(spec), Some((_, revision))) = (&state.spec, history.last_key_value()) else { return Ok(()) };
         let skeleton = self.skeletons.entry(*revision).or_insert_with(|| skeleton(spec));
         match self.refused.contains(skeleton) {
-            true => Err(format!("spec {} was refused, and is in force all the same", revision.short())),
+            true => Err(format!("spec {} was rejected but applied anyway", revision.short())),
             false => Ok(()),
         }
     }
@@ -118,7 +118,7 @@ fn in_order(floor: StateVersion, version: StateVersion) -> Result<(), String> {
     if version > floor {
         return Ok(());
     }
-    Err(format!("a write became version {version}, and version {floor} was known before it was proposed"))
+    Err(format!("a write got version {version}, but version {floor} was visible before it was proposed"))
 }
 
 #[cfg(test)]
@@ -145,7 +145,7 @@ mod tests {
         let entry = |(version, spec): &(u64, Spec)| {
             let revision = spec.revision();
             HistoryEntry {
-                declaration: None,
+                stack: None,
                 version: StateVersion::new(*version),
                 revision,
                 at: Timestamp::EPOCH,
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn sees_a_write_that_is_gone_or_came_too_early() {
+    fn detects_a_write_that_is_gone_or_came_too_early() {
         let mut acknowledged = Acknowledged::default();
         acknowledged.spec(version(1), version(2), spec(1)).unwrap();
         acknowledged.spec(version(2), version(5), spec(2)).unwrap();

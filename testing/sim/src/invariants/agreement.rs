@@ -15,7 +15,7 @@ pub(crate) struct Agreement {
 }
 
 impl Agreement {
-    /// The number of states that are kept. A server that is further behind is not compared.
+    /// The number of states to retain. A server that is further behind is not compared.
     const KEPT: usize = 64;
 
     /// Compares the state of `server` with that of other servers at the same version.
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sees_a_difference_at_the_same_version_alone() {
+    fn detects_a_difference_at_the_same_version_alone() {
         let state = |version, last_event| {
             Arc::new(State { version: StateVersion::new(version), last_event, ..State::default() })
         };

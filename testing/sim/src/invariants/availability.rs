@@ -15,22 +15,22 @@ use icefield_spec::{Name, Revision, Service, ServiceName, Strategy, Timestamp};
 
 use crate::invariants::convergence::Running;
 
-pub(crate) const NAME: &str = "never below the least number by a rollout's doing";
+pub(crate) const NAME: &str = "rollouts respect max_unavailable";
 
-/// The largest age of the leader's information, in milliseconds. A node that is silent for longer is suspect.
+/// The largest age of the leader's information, in milliseconds. A node that is unreachable for longer is suspect.
 const LATELY: u64 = 8_000;
 
 /// The time after which the leader must know that a replica is healthy, in milliseconds. Otherwise the replica's node
 /// would be suspect.
 const KNOWN: u64 = 4_000;
 
-/// The largest gap between two looks, in milliseconds, for which a process counts as healthy without interruption.
+/// The largest gap between two checks, in milliseconds, for which a process counts as healthy without interruption.
 const APART: u64 = 100;
 
 /// The times for which processes were healthy, and the last state that was checked.
 #[derive(Debug, Default)]
 pub(crate) struct Availability {
-    /// The time of the last look, in milliseconds since the start.
+    /// The time of the last check, in milliseconds since the start.
     now: u64,
     well: BTreeMap<(Name, ReplicaId, Revision), HealthySpan>,
     before: Option<Arc<State>>,
@@ -64,11 +64,11 @@ impl Availability {
         self.well.retain(|_, well| now.saturating_sub(well.until) <= LATELY);
     }
 
-    /// Records the term of the present leader.
+    /// Records the term of the current leader.
     pub(crate) fn led(&mut self, term: u64) {
         if term > self.term {
             self.term = term;
-            self.earlier = Some(self.before.as_deref().map_or(0, last_to_lead));
+            self.earlier = Some(self.before.as_deref().map_or(0, last_leader));
         }
     }
 
@@ -77,7 +77,7 @@ impl Availability {
         let Some(before) = self.before.replace(Arc::clone(state)) else { return Ok(()) };
         let Some(spec) = &state.spec else { return Ok(()) };
         // A new leader first adds an event that names it. Steps before that event are decisions of the last leader.
-        if state.version <= before.version || self.earlier.is_some_and(|earlier| last_to_lead(&before) <= earlier) {
+        if state.version <= before.version || self.earlier.is_some_and(|earlier| last_leader(&before) <= earlier) {
             return Ok(());
         }
         for (name, service) in &spec.services {
@@ -85,13 +85,13 @@ impl Availability {
             let moved = self.serving(&before, name).filter(|(replica, from, _)| moved(state, replica, from));
             let serving = self.serving(state, name).chain(moved).map(|(replica, ..)| replica);
             let serving = serving.collect::<BTreeSet<_>>().len();
-            // The declaration may have changed before or after the rollout's step, so the smaller number counts.
+            // The spec may have changed before or after the rollout's step, so the smaller number counts.
             let declared = before.spec.as_ref().and_then(|spec| spec.services.get(name));
-            let least = declared.map_or(least(service), |declared| least(declared).min(least(service)));
+            let min_available = declared.map_or(min_available(service), |declared| min_available(declared).min(min_available(service)));
             if let Some(replica) = taken
-                && serving < least
+                && serving < min_available
             {
-                return Err(format!("{replica} was taken down, and {serving} of {least} are left"));
+                return Err(format!("{replica} was taken down, leaving {serving} of {min_available} required replicas"));
             }
         }
         Ok(())
@@ -153,7 +153,7 @@ impl Availability {
 }
 
 /// Returns the number of the last event that names a leader.
-fn last_to_lead(state: &State) -> u64 {
+fn last_leader(state: &State) -> u64 {
     let leader = state.events.iter().rev().find(|event| event.kind() == EventKind::Leader);
     leader.map_or(0, |event| event.number)
 }
@@ -173,7 +173,7 @@ fn is_known(state: &State, replica: &ReplicaId) -> bool {
 }
 
 /// Returns the number of replicas that must keep serving during a rollout.
-fn least(service: &Service) -> usize {
+fn min_available(service: &Service) -> usize {
     let unavailable = match service.update.kind {
         Strategy::BlueGreen { .. } => 0,
         Strategy::Rolling | Strategy::Canary { .. } => service.update.max_unavailable,
@@ -192,7 +192,7 @@ mod tests {
     use crate::declare::{SpecVariant, node_name};
 
     #[test]
-    fn sees_a_replica_that_was_taken_down_though_it_was_needed() {
+    fn detects_a_replica_that_was_taken_down_though_it_was_needed() {
         let spec = SpecVariant::first().spec(3);
         let mut state = State::default();
         let apply = |state: &mut State, command| {
@@ -236,7 +236,7 @@ mod tests {
         let mut after = state.clone();
         let seen = after.version;
         apply(&mut after, Command::Place { at: Timestamp::EPOCH, seen, changes: vec![remove] });
-        for (well, verdict) in [(true, Err("web/1 was taken down, and 1 of 2 are left".to_owned())), (false, Ok(()))] {
+        for (well, verdict) in [(true, Err("web/1 was taken down, leaving 1 of 2 required replicas".to_owned())), (false, Ok(()))] {
             let mut availability = Availability::default();
             for now in 0..100 {
                 availability.note(&running(well), now * 50);

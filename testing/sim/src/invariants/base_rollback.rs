@@ -1,5 +1,4 @@
-//! A rollback of a base goes to the last system that all nodes had proved themselves with, and ends with all nodes
-//! there.
+//! A base rolls back to the last system on which all nodes became ready, and all nodes end up on it.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +8,7 @@ use icefield_spec::{Name, Revision, Timestamp};
 
 use crate::system::SystemView;
 
-pub(crate) const NAME: &str = "a base goes back to its last good system";
+pub(crate) const NAME: &str = "a base rolls back to its last good system";
 
 /// For each base, the end of its last finished rollout that was checked.
 #[derive(Debug, Default)]
@@ -26,7 +25,7 @@ impl BaseRollbacks {
             let goes_back = matches!(rollout.state, RolloutState::RollingBack | RolloutState::RolledBack);
             if goes_back && done.is_some_and(|done| done.to != Revision::of(&record.target)) {
                 let target = record.target.short();
-                return Err(format!("base {name} goes back to {target}, and the last that was done is {done:?}"));
+                return Err(format!("base {name} rolls back to {target}, but its last completed rollout was {done:?}"));
             }
             let Some(ended) = rollout.ended else { continue };
             if !rollout.is_over() {
@@ -44,12 +43,12 @@ impl BaseRollbacks {
                 if state.nodes.get(node).is_none_or(|node| node.lost) {
                     continue;
                 }
-                let is_there = asked.progress.is_proven() && asked.system == record.target;
+                let is_there = asked.progress.is_ready_long_enough() && asked.system == record.target;
                 let runs_it = view.running == record.target || view.asked != asked.asked;
                 if !is_there || !runs_it {
                     let target = record.target.short();
                     let running = view.running.short();
-                    return Err(format!("base {name} has come to {target}, and {node} runs {running}"));
+                    return Err(format!("base {name} reached {target}, but {node} runs {running}"));
                 }
             }
         }
@@ -66,7 +65,7 @@ mod tests {
     use crate::invariants::sample::Fleet;
 
     #[test]
-    fn sees_a_way_to_somewhere_else_and_a_node_that_was_left_behind() {
+    fn detects_a_wrong_rollback_target_and_a_skipped_node() {
         let mut fleet = Fleet::of(1);
         fleet.ask(&[0]);
         fleet.prove(0);
@@ -89,6 +88,6 @@ mod tests {
         assert_eq!(check(&fleet, "v0"), Ok(()));
         assert!(check(&fleet, "v1").unwrap_err().contains("n1 runs"));
         fleet.state.bases.get_mut(&Name::new("std").unwrap()).unwrap().past[0].to = Revision::of("another");
-        assert!(check(&fleet, "v0").unwrap_err().contains("the last that was done"));
+        assert!(check(&fleet, "v0").unwrap_err().contains("its last completed rollout"));
     }
 }

@@ -1,5 +1,4 @@
-//! Canaries come first: no other node gets a new system before the declared number of canaries have proved themselves
-//! with it.
+//! Canaries come first: no other node gets a new system before the declared number of canaries are ready on it.
 
 use std::collections::BTreeMap;
 
@@ -32,10 +31,10 @@ impl Canaries {
             if matches!(rollout.phase, RolloutPhase::Trial | RolloutPhase::Held) {
                 self.trials.insert(name.clone(), rollout.started);
                 if asked > share {
-                    return Err(format!("of base {name}, {share} were to try it first, and {asked} were asked"));
+                    return Err(format!("base {name} allows {share} canaries, but {asked} nodes were told to switch"));
                 }
             } else if self.trials.remove(name) == Some(rollout.started) && proven < share {
-                return Err(format!("base {name} went on when {proven} of {share} had proved themselves"));
+                return Err(format!("base {name} continued with only {proven} of {share} canaries ready"));
             }
         }
         Ok(())
@@ -51,16 +50,15 @@ fn share(base: &Base) -> Option<usize> {
     }
 }
 
-/// Returns the number of nodes that were asked to run the system in this rollout.
+/// Returns the number of nodes that were told to run the system in this rollout.
 fn asked(record: &BaseRecord) -> usize {
     let of_it = record.nodes.values().filter(|asked| asked.system == record.target);
     of_it.filter(|asked| asked.asked >= record.rollout.started).count()
 }
 
-/// Returns the number of nodes that have proved themselves with the system. It includes nodes that were asked for it in
-/// an earlier rollout.
+/// Returns the number of nodes that are ready on the system, including those switched by an earlier rollout.
 fn proven(record: &BaseRecord) -> usize {
-    record.nodes.values().filter(|asked| asked.system == record.target && asked.progress.is_proven()).count()
+    record.nodes.values().filter(|asked| asked.system == record.target && asked.progress.is_ready_long_enough()).count()
 }
 
 #[cfg(test)]
@@ -69,7 +67,7 @@ mod tests {
     use crate::invariants::sample::Fleet;
 
     #[test]
-    fn sees_a_second_one_and_one_that_has_not_proved_itself() {
+    fn detects_an_extra_canary_and_an_unready_one() {
         let mut fleet = Fleet::of(5);
         let mut canaries = Canaries::default();
         assert_eq!(canaries.check(&fleet.state), Ok(()));
@@ -77,10 +75,10 @@ mod tests {
         assert_eq!(canaries.check(&fleet.state), Ok(()));
         let mut two = Fleet { state: fleet.state.clone() };
         two.ask(&[4]);
-        assert!(canaries.check(&two.state).unwrap_err().contains("2 were asked"));
+        assert!(canaries.check(&two.state).unwrap_err().contains("2 nodes were told to switch"));
         let std = Name::new("std").unwrap();
         fleet.state.bases.get_mut(&std).unwrap().rollout.phase = RolloutPhase::Rolling;
-        assert!(canaries.check(&fleet.state).unwrap_err().contains("0 of 1 had proved themselves"));
+        assert!(canaries.check(&fleet.state).unwrap_err().contains("0 of 1 canaries ready"));
         assert_eq!(canaries.check(&fleet.state), Ok(()), "it is told once");
     }
 }

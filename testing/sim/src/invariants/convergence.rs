@@ -10,12 +10,12 @@ use icefield_spec::{Name, ReplicaIndex, Revision};
 
 use crate::system::SystemView;
 
-pub(crate) const NAME: &str = "it converges";
+pub(crate) const NAME: &str = "the cluster converges";
 
 /// The processes on one node: the replica, its revision, and whether it is healthy.
 pub(crate) type Running = (Name, Vec<(ReplicaId, Revision, bool)>);
 
-/// Returns an error that describes the first difference from the declaration. `versions` has the version of each
+/// Returns an error that describes the first difference from the spec. `versions` has the version of each
 /// server's state; `systems` has for each node the state of its system, and the time since its last contact in
 /// milliseconds.
 pub(crate) fn check(
@@ -71,7 +71,7 @@ pub(crate) fn check(
         for (replica, revision, well) in replicas {
             let placed = state.placed.get(replica).is_some_and(|assignment| assignment.node == *node);
             if !placed || !well || wanted.remove(replica) != Some(*revision) {
-                return Err(format!("{replica} on {node} is not as it should be"));
+                return Err(format!("{replica} on {node} is not in its desired state"));
             }
         }
     }

@@ -1,5 +1,5 @@
-//! A drain, by a person or for a system's restart, moves no replica away if fewer replicas than required keep serving.
-//! As many may be missing as the service's rollouts allow, but at least one.
+//! A drain, whether manual or for a reboot, never evicts a replica if too few would keep serving. As many may be unavailable as the
+//! service's rollouts allow, but at least one.
 
 use icefield_cluster::State;
 use icefield_placement::ReplicaId;
@@ -7,9 +7,9 @@ use icefield_spec::{Name, Service, ServiceName};
 
 use super::availability::Availability;
 
-pub(crate) const NAME: &str = "never below the least number by a drain's doing";
+pub(crate) const NAME: &str = "drains respect max_unavailable";
 
-/// Compares a newer state with the last one that `availability` has checked. The declaration may have changed before or
+/// Compares a newer state with the last one that `availability` has checked. The spec may have changed before or
 /// after the drain's step.
 pub(crate) fn check(availability: &Availability, state: &State) -> Result<(), String> {
     let (Some(before), Some(spec)) = (availability.before(), &state.spec) else { return Ok(()) };
@@ -19,11 +19,11 @@ pub(crate) fn check(availability: &Availability, state: &State) -> Result<(), St
     for (name, service) in &spec.services {
         let Some(replica) = left(availability, before, state, name) else { continue };
         let declared = before.spec.as_ref().and_then(|spec| spec.services.get(name));
-        let least = declared.map_or(least(service), |declared| least(declared).min(least(service)));
+        let min_available = declared.map_or(min_available(service), |declared| min_available(declared).min(min_available(service)));
         let serving = availability.serving(state, name).count();
-        if serving < least {
+        if serving < min_available {
             let reason = state.placed.decision(&replica).map_or("", |decision| &decision.reason);
-            return Err(format!("{replica} had to leave its node ({reason}), and {serving} of {least} are left"));
+            return Err(format!("{replica} was evicted ({reason}), leaving {serving} of {min_available} required replicas"));
         }
     }
     Ok(())
@@ -33,7 +33,7 @@ pub(crate) fn check(availability: &Availability, state: &State) -> Result<(), St
 fn left(availability: &Availability, before: &State, after: &State, service: &ServiceName) -> Option<ReplicaId> {
     let mut serving = availability.serving(before, service);
     serving.find_map(|(replica, assignment, well)| {
-        // One that is taken back by a node where it still serves does not go down.
+        // A replica that returns to a node where it still serves does not go down.
         let goes_down = || !availability.serving(after, service).any(|(serving, ..)| serving == replica);
         let has_left = has_left(after, &replica, &assignment.node) && goes_down();
         (has_left && availability.surely_served(well, after, &replica)).then_some(replica)
@@ -49,7 +49,7 @@ fn has_left(after: &State, replica: &ReplicaId, from: &Name) -> bool {
 }
 
 /// Returns the number of replicas that must keep serving while a node is drained.
-fn least(service: &Service) -> usize {
+fn min_available(service: &Service) -> usize {
     service.replicas.saturating_sub(service.update.max_unavailable.max(1)) as usize
 }
 
@@ -69,7 +69,7 @@ mod tests {
     use crate::invariants::sample::Fleet;
 
     #[test]
-    fn sees_two_that_leave_at_once() {
+    fn detects_two_that_leave_at_once() {
         let verdict = |moved: usize| {
             let mut fleet = Fleet::of(5);
             let web: ServiceName = "web".parse().unwrap();
@@ -111,6 +111,6 @@ mod tests {
             check(&availability, &fleet.state)
         };
         assert_eq!(verdict(1), Ok(()));
-        assert_eq!(verdict(2).unwrap_err(), "web/0 had to leave its node (drained), and 0 of 1 are left");
+        assert_eq!(verdict(2).unwrap_err(), "web/0 was evicted (drained), leaving 0 of 1 required replicas");
     }
 }

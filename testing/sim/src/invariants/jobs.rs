@@ -26,7 +26,7 @@ pub(crate) fn check_running(running: &[(Name, ReplicaId)], state: &State) -> Res
     Ok(())
 }
 
-/// Checks the recorded runs. Nobody starts a run by hand here, so each run must have a revision that was declared after
+/// Checks the recorded runs. Nobody starts a run manually here, so each run must have a revision that was declared after
 /// the run before.
 pub(crate) fn check_past(state: &State) -> Result<(), String> {
     for (name, record) in &state.jobs {
@@ -36,13 +36,13 @@ pub(crate) fn check_past(state: &State) -> Result<(), String> {
             if again && pair[0].outcome == Some(RunOutcome::Succeeded) {
                 let first = pair[0].number;
                 let second = pair[1].number;
-                return Err(format!("run {second} of {name} is of the revision that run {first} succeeded with"));
+                return Err(format!("run {second} of {name} repeats the revision that succeeded in run {first}"));
             }
         }
         for run in runs {
             let mut before = run.attempts.iter().rev().skip(1);
             if before.any(|attempt| matches!(attempt.outcome, None | Some(AttemptOutcome::Succeeded))) {
-                return Err(format!("run {} of {name} made an attempt too many", run.number));
+                return Err(format!("run {} of {name} exceeded its attempt limit", run.number));
             }
         }
     }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sees_a_job_that_runs_twice_at_once() {
+    fn detects_a_job_that_runs_twice_at_once() {
         let name = |text: &str| Name::new(text).unwrap();
         let on = |node: &str, replica: &str| (name(node), replica.parse::<ReplicaId>().unwrap());
         let check = |running: &[(Name, ReplicaId)]| check_running(running, &State::default());

@@ -4,9 +4,9 @@ use icefield_api::RolloutState;
 use icefield_cluster::State;
 use icefield_spec::ReplicaIndex;
 
-pub(crate) const NAME: &str = "no mixed_revisions without a rollout";
+pub(crate) const NAME: &str = "no mixed revisions without a rollout";
 
-/// Checks that all of a service's own replicas have the same revision, unless a rollout is under way or has stopped.
+/// Checks that all of a service's regular replicas have the same revision, unless a rollout is in progress or has stopped.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     let Some(spec) = &state.spec else { return Ok(()) };
     for (name, record) in &state.services {
@@ -23,7 +23,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         if let Some((index, other)) = placed.find(|(_, assignment)| assignment.revision != record.target) {
             let other = other.revision.short();
             let target = record.target.short();
-            return Err(format!("{name}/{index} is of revision {other}, and all of {name} are to be of {target}"));
+            return Err(format!("{name}/{index} is at revision {other}, but the target of {name} is {target}"));
         }
     }
     Ok(())
@@ -42,7 +42,7 @@ mod tests {
     use crate::invariants::sample::Fleet;
 
     #[test]
-    fn sees_a_replica_of_another_revision() {
+    fn detects_a_replica_of_another_revision() {
         let mut fleet = Fleet::of(3);
         let web: ServiceName = "web".parse().unwrap();
         let revision = fleet.state.spec.as_ref().unwrap().services["web"].revision();
@@ -56,6 +56,6 @@ mod tests {
         record.rollout.state = RolloutState::Done;
         assert_eq!(check(&fleet.state), Ok(()));
         fleet.state.services.get_mut(&web).unwrap().target = icefield_spec::Revision::of("another");
-        assert!(check(&fleet.state).unwrap_err().starts_with("web/0 is of revision"));
+        assert!(check(&fleet.state).unwrap_err().starts_with("web/0 is at revision"));
     }
 }

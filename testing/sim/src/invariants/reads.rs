@@ -49,11 +49,11 @@ impl Reads {
         self.count += 1;
         self.record(state.version);
         if state.version < floor {
-            return Err(format!("version {} was read, and version {floor} was known before", state.version));
+            return Err(format!("stale read: got version {} after version {floor} was visible", state.version));
         }
         match &state.spec {
             Some(spec) if !self.proposed.contains(&skeleton(spec)) => {
-                Err(format!("spec {} was read, and nobody has proposed it", spec.revision().short()))
+                Err(format!("spec {} was read but never proposed", spec.revision().short()))
             }
             _ => Ok(()),
         }
@@ -68,7 +68,7 @@ mod tests {
     use crate::declare::SpecVariant;
 
     #[test]
-    fn sees_a_read_of_the_past_and_one_of_the_future() {
+    fn detects_a_read_of_the_past_and_one_of_the_future() {
         let spec = |number| {
             let mut variant = SpecVariant::first();
             variant.settle(number, 3);
@@ -86,6 +86,6 @@ mod tests {
         reads.check(early, &state(3)).unwrap();
         let late = reads.floor();
         assert!(reads.check(late, &state(3)).is_err());
-        assert!(reads.check(late, &state(5)).is_err(), "nobody has proposed it");
+        assert!(reads.check(late, &state(5)).is_err(), "never proposed");
     }
 }

@@ -1,10 +1,10 @@
-//! No machine restarts for its system while replicas run on it that could leave, unless a person has uncordoned the node meanwhile.
+//! No machine reboots into a new system while it runs replicas that could be evicted, unless a user has uncordoned it meanwhile.
 
 use icefield_cluster::State;
 use icefield_placement::ReplicaId;
 use icefield_spec::Name;
 
-pub(crate) const NAME: &str = "no restart under replicas";
+pub(crate) const NAME: &str = "nodes are drained before a reboot";
 
 /// Checks that a machine which has just restarted for its system had no replicas. `running` has those that ran on it.
 pub(crate) fn check(state: &State, node: &Name, running: &[ReplicaId]) -> Result<(), String> {
@@ -12,7 +12,7 @@ pub(crate) fn check(state: &State, node: &Name, running: &[ReplicaId]) -> Result
         |replica: &ReplicaId| state.spec.as_ref().is_some_and(|spec| spec.is_interrupted_by_reboots(&replica.service));
     match running.iter().find(|replica| !must_stay(replica)) {
         Some(replica) if state.nodes.get(node).is_some_and(|node| node.draining) => {
-            Err(format!("{node} was restarted for its system while {replica} ran on it"))
+            Err(format!("{node} rebooted into a new system while {replica} ran on it"))
         }
         _ => Ok(()),
     }
@@ -24,7 +24,7 @@ mod tests {
     use crate::invariants::sample::Fleet;
 
     #[test]
-    fn sees_a_replica_that_was_there() {
+    fn detects_a_replica_that_was_there() {
         let mut fleet = Fleet::of(2);
         let running = ["web/0".parse::<ReplicaId>().unwrap()];
         let node = fleet.node(0);

@@ -1,4 +1,4 @@
-//! A rollback goes to the last revision that all replicas had proved themselves with, and ends with all replicas there.
+//! A service rolls back to the last revision on which all replicas became ready, and all replicas end up on it.
 
 use icefield_api::RolloutState;
 use icefield_cluster::State;
@@ -16,7 +16,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         }
         let done = record.past.iter().rev().find(|entry| entry.state == RolloutState::Done);
         if done.is_some_and(|done| done.to != record.target) {
-            return Err(format!("{name} goes back to {:?}, and the last that was done is {done:?}", record.target));
+            return Err(format!("{name} rolls back to {:?}, but its last completed rollout was {done:?}", record.target));
         }
         let Some(service) = spec.services.get(name) else { continue };
         let own = |index: ReplicaIndex| {
@@ -42,7 +42,7 @@ mod tests {
     use crate::declare::SpecVariant;
 
     #[test]
-    fn sees_a_way_to_somewhere_else() {
+    fn detects_a_wrong_rollback_target() {
         let mut state = State::default();
         let spec = Box::new(SpecVariant::first().spec(3));
         assert!(matches!(
@@ -63,6 +63,6 @@ mod tests {
         assert_eq!(check(&state), Ok(()));
         let record = state.services.get_mut("web").unwrap();
         record.past.push_back(done(Revision::of("another")));
-        assert!(check(&state).unwrap_err().starts_with("web goes back to"));
+        assert!(check(&state).unwrap_err().starts_with("web rolls back to"));
     }
 }

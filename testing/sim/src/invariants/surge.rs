@@ -5,7 +5,7 @@ use icefield_cluster::State;
 use icefield_cluster::state::Rollout;
 use icefield_spec::{Service, Strategy};
 
-pub(crate) const NAME: &str = "no more than surge above";
+pub(crate) const NAME: &str = "rollouts respect the surge limit";
 
 /// Checks the number of replicas of each service in `state`.
 pub(crate) fn check(state: &State) -> Result<(), String> {
@@ -14,15 +14,15 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         let Some(record) = state.services.get(name) else { continue };
         let Rollout { surge, green, retired, .. } = &record.rollout;
         let beside = surge.len() + green.len() + retired.len();
-        if beside > most(service) {
-            return Err(format!("{name} has {beside} replicas beside its own: {surge:?} {green:?} {retired:?}"));
+        if beside > max_allowed(service) {
+            return Err(format!("{name} has {beside} extra replicas: {surge:?} {green:?} {retired:?}"));
         }
         if let Some(own) = &record.own {
             if own.len() != service.replicas as usize {
                 return Err(format!("{name} has {} replicas of its own, and declares {}", own.len(), service.replicas));
             }
             if let Some(both) = own.iter().find(|index| [surge, green, retired].iter().any(|set| set.contains(index))) {
-                return Err(format!("{name}/{both} is one of the service's own, and beside them"));
+                return Err(format!("{name}/{both} is both a regular and an extra replica"));
             }
         }
     }
@@ -31,7 +31,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
 
 /// Returns the largest number of additional replicas. For blue/green it is at least two, which is the most that a
 /// service here ever declares, since that number may have been lowered after the additional replicas were started.
-fn most(service: &Service) -> usize {
+fn max_allowed(service: &Service) -> usize {
     match service.update.kind {
         Strategy::BlueGreen { .. } => service.replicas.max(2) as usize,
         Strategy::Rolling | Strategy::Canary { .. } => service.update.max_surge as usize,
@@ -48,7 +48,7 @@ mod tests {
     use crate::declare::SpecVariant;
 
     #[test]
-    fn sees_one_too_many_and_one_that_is_both() {
+    fn detects_one_too_many_and_one_that_is_both() {
         let mut state = State::default();
         let spec = Box::new(SpecVariant::first().spec(3));
         assert!(matches!(
@@ -62,9 +62,9 @@ mod tests {
         record.own = Some([0, 1].map(ReplicaIndex::new).into());
         assert_eq!(check(&state), Ok(()));
         state.services.get_mut(&web).unwrap().rollout.green = [6].map(ReplicaIndex::new).into();
-        assert!(check(&state).unwrap_err().starts_with("web has 2 replicas beside its own"));
+        assert!(check(&state).unwrap_err().starts_with("web has 2 extra replicas"));
         state.services.get_mut(&web).unwrap().rollout.green.clear();
         state.services.get_mut(&web).unwrap().own = Some([0, 5].map(ReplicaIndex::new).into());
-        assert_eq!(check(&state).unwrap_err(), "web/5 is one of the service's own, and beside them");
+        assert_eq!(check(&state).unwrap_err(), "web/5 is both a regular and an extra replica");
     }
 }

@@ -11,7 +11,7 @@ use icefield_spec::{Name, SecretVersion, ServiceName, Unit};
 
 use crate::declare::skeleton;
 
-pub(crate) const NAME: &str = "the newest version of a secret is taken up";
+pub(crate) const NAME: &str = "the newest version of a secret is used";
 
 /// The last state that was checked.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ impl Versions {
                 let newest = newest(state, secret).map(|(newest, _)| newest.get());
                 if newest != Some(number.get()) {
                     return Err(format!(
-                        "{service} is to run with version {number} of {secret}, and {newest:?} is there"
+                        "{service} targets version {number} of {secret}, but the newest is {newest:?}"
                     ));
                 }
             }
@@ -40,7 +40,7 @@ impl Versions {
         }
         let is_kept = |(name, job): &(&ServiceName, &icefield_spec::Job)| old.jobs.get(*name) == Some(job);
         match spec.jobs.iter().find(|one| !is_kept(one)) {
-            Some((job, _)) => Err(format!("the job {job} is to run again, and only a secret has another value")),
+            Some((job, _)) => Err(format!("job {job} would rerun although only a secret changed")),
             None => Ok(()),
         }
     }
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn sees_a_version_that_is_not_taken_up_and_a_job_that_is_done_again() {
+    fn detects_an_unapplied_secret_version_and_a_rerun_job() {
         let mut fleet = fleet();
         let mut versions = Versions::default();
         assert_eq!(versions.check(&Arc::new(fleet.state.clone())), Ok(()));
@@ -120,7 +120,7 @@ mod tests {
         let mut stale = fleet.state.clone();
         stale.spec = old;
         let message = versions.check(&Arc::new(stale)).unwrap_err();
-        assert_eq!(message, "api is to run with version 1 of api-key, and Some(3) is there");
+        assert_eq!(message, "api targets version 1 of api-key, but the newest is Some(3)");
 
         let mut versions = Versions::default();
         versions.check(&Arc::new(fleet.state.clone())).unwrap();
@@ -129,12 +129,12 @@ mod tests {
             .values_mut()
             .for_each(|job| job.unit.secrets.values_mut().for_each(|number| *number = SecretVersion::new(3)));
         assert!(
-            versions.check(&Arc::new(fleet.state.clone())).unwrap_err().starts_with("the job move is to run again")
+            versions.check(&Arc::new(fleet.state.clone())).unwrap_err().starts_with("job move would rerun")
         );
     }
 
     #[test]
-    fn sees_a_replica_with_an_older_value() {
+    fn detects_a_replica_with_an_older_value() {
         let mut fleet = fleet();
         set(&mut fleet, "api-key", "new");
         let check = |values: &[(u64, &str)]| {

@@ -1,25 +1,25 @@
-//! At the end, every server that has joined is a voter and is known by its present URL, and there are no other servers.
+//! At the end, every server that has joined is a voter and is known by its current URL, and there are no other servers.
 
 use std::collections::BTreeMap;
 
 use icefield_raft::MemberInfo;
 
-pub(crate) const NAME: &str = "every joined server votes in the end";
+pub(crate) const NAME: &str = "every joined server eventually becomes a voter";
 
-/// Compares the seats that `server` knows with the expected servers, whose URLs `members` has by name.
-pub(crate) fn check(server: &str, seats: &[MemberInfo], members: &BTreeMap<String, String>) -> Result<(), String> {
+/// Compares the membership that `server` knows with the expected `members`, which maps names to URLs.
+pub(crate) fn check(server: &str, member_infos: &[MemberInfo], members: &BTreeMap<String, String>) -> Result<(), String> {
     for (name, url) in members {
-        let seat = seats.iter().find(|seat| seat.member.name == *name);
+        let seat = member_infos.iter().find(|seat| seat.member.name == *name);
         match seat {
             None => return Err(format!("{server} does not know {name}, which has joined")),
             Some(seat) if seat.member.api != *url => {
                 return Err(format!("{server} knows {name} at {}, and it is at {url}", seat.member.api));
             }
-            Some(seat) if !seat.votes => return Err(format!("{name} has joined, and has no vote as {server} knows")),
+            Some(seat) if !seat.votes => return Err(format!("{name} has joined, but {server} does not list it as a voter")),
             Some(_) => {}
         }
     }
-    match seats.iter().find(|seat| !members.contains_key(&seat.member.name)) {
+    match member_infos.iter().find(|seat| !members.contains_key(&seat.member.name)) {
         Some(seat) => Err(format!("{server} still counts {}, which was removed", seat.member.name)),
         None => Ok(()),
     }
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sees_who_has_no_vote_has_moved_or_is_gone() {
+    fn detects_non_voters_stale_urls_and_removed_servers() {
         let seat =
             |name: &str, votes| MemberInfo { number: 1, member: Member::new(name, format!("http://{name}")), votes };
         let members = |names: &[&str]| names.iter().map(|name| ((*name).into(), format!("http://{name}"))).collect();

@@ -1,7 +1,6 @@
 //! No more nodes of a base are changed at a time than its settings allow, and all of them are in one zone.
 //!
-//! The leader does not wait for a lost node. So a node that was lost counts again only once it has taken up its latest
-//! request and finished it.
+//! The leader does not wait for a lost node. So such a node counts again only once it has completed its latest switch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +9,7 @@ use icefield_spec::Name;
 
 use crate::system::SystemView;
 
-pub(crate) const NAME: &str = "no more nodes of a base are changed at once than may be";
+pub(crate) const NAME: &str = "base rollouts respect max_unavailable";
 
 /// The time without contact after which a node may be declared lost, in milliseconds.
 const SILENCE: u64 = 1_500;
@@ -42,11 +41,11 @@ impl Waves {
             }
         }
         for (base, nodes) in changing {
-            let Some(most) = spec.bases.get(base).map(|base| base.update().max_unavailable) else { continue };
+            let Some(max_allowed) = spec.bases.get(base).map(|base| base.update().max_unavailable) else { continue };
             let zones: BTreeSet<&str> = nodes.iter().map(|(_, zone)| *zone).collect();
-            if nodes.len() > most as usize || zones.len() > 1 {
+            if nodes.len() > max_allowed as usize || zones.len() > 1 {
                 return Err(format!(
-                    "of base {base}, {most} of one zone may be changed at once, and these are: {nodes:?}"
+                    "base {base} allows {max_allowed} nodes of one zone to switch at once, but these are switching: {nodes:?}"
                 ));
             }
         }
@@ -60,7 +59,7 @@ mod tests {
     use crate::invariants::sample::Fleet;
 
     #[test]
-    fn sees_one_too_many_and_one_of_another_zone() {
+    fn detects_one_too_many_and_one_of_another_zone() {
         let fleet = Fleet::of(5);
         let check = |waves: &mut Waves, nodes: &[usize], silence| {
             let systems: Vec<_> = nodes.iter().map(|at| (fleet.node(*at), fleet.changing(*at), silence)).collect();

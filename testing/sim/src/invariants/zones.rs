@@ -10,7 +10,7 @@ use icefield_spec::Name;
 
 pub(crate) const NAME: &str = "zone by zone";
 
-/// The time for which a node must have had contact with one server, so that the leader surely knows of it, in
+/// The time for which a node must have had contact with one server, so that the leader certainly knows of it, in
 /// milliseconds.
 const KNOWN: u64 = 6_000;
 
@@ -33,7 +33,7 @@ impl Zones {
             let Some(old) = before.bases.get(name) else { continue };
             let is_same = old.target == record.target && old.rollout.started == record.rollout.started;
             // Nodes that are already changing decide which zone comes next.
-            if !is_same || old.nodes.values().any(|node| !node.progress.is_proven()) {
+            if !is_same || old.nodes.values().any(|node| !node.progress.is_ready_long_enough()) {
                 continue;
             }
             let zone = |node: &Name| spec.nodes.get(node).and_then(|node| node.machine.labels.get("zone"));
@@ -47,14 +47,14 @@ impl Zones {
                 is_of && is_there && zone(node) < zone(last) && !has_gone(record, node)
             };
             if let Some(first) = state.nodes.keys().find(waits) {
-                return Err(format!("of base {name}, {last} was begun with before {first}, whose zone comes first"));
+                return Err(format!("base {name} started {last} before {first}, whose zone comes first"));
             }
         }
         Ok(())
     }
 }
 
-/// True if a node was asked to run the base's new system, or is held at its present one.
+/// True if a node was told to run the base's new system, or is held at its current one.
 fn has_gone(record: &BaseRecord, node: &Name) -> bool {
     record.nodes.get(node).is_some_and(|asked| asked.held || asked.system == record.target)
 }
@@ -65,7 +65,7 @@ mod tests {
     use crate::invariants::sample::Fleet;
 
     #[test]
-    fn sees_a_zone_that_is_passed_over() {
+    fn detects_a_zone_that_is_skipped() {
         let verdict = |at: usize, known: u64| {
             let mut fleet = Fleet::of(5);
             let contact: BTreeMap<Name, u64> = (0..5).map(|at| (fleet.node(at), known)).collect();
@@ -76,7 +76,7 @@ mod tests {
         };
         assert_eq!(verdict(0, 9_000), Ok(()));
         assert_eq!(verdict(4, 9_000), Ok(()), "the order within a zone is nobody's promise");
-        assert!(verdict(1, 9_000).unwrap_err().contains("n2 was begun with before n1"));
+        assert!(verdict(1, 9_000).unwrap_err().contains("started n2 before n1"));
         assert_eq!(verdict(1, 1_000), Ok(()), "the leader may not have heard of the first");
     }
 }

@@ -6,16 +6,16 @@ use super::{Phase, Record};
 use crate::manifests::{Object, keys};
 
 impl Record {
-    /// Returns the workloads that this record may still put in force.
+    /// Returns the workloads that this record may still apply.
     pub fn workloads(&self) -> impl Iterator<Item = &Object> {
         [&self.target].into_iter().chain(&self.good).chain(self.earlier.iter().map(|earlier| &earlier.target))
     }
 
     /// Returns the one whose template the workload must have now.
-    fn in_force(&self) -> &Object {
+    fn applied(&self) -> &Object {
         match &self.earlier {
             _ if self.runs_target() => &self.target,
-            Some(earlier) => earlier.in_force(),
+            Some(earlier) => earlier.applied(),
             None => self.good.as_ref().unwrap_or(&self.target),
         }
     }
@@ -24,7 +24,7 @@ impl Record {
     ///
     /// Its kind and name are those of `live`: whoever can write a record must not make the controller write anything else.
     pub fn main(&self, live: Option<&Object>) -> Object {
-        let mut object = self.in_force().clone();
+        let mut object = self.applied().clone();
         if let Some(live) = live {
             object.set(&["apiVersion"], live.text("/apiVersion"));
             object.set(&["kind"], live.text("/kind"));
@@ -35,10 +35,10 @@ impl Record {
         let is_held = self.phase == Phase::Waiting && self.is_first;
         match (self.policy.replicas, object.text("/kind")) {
             (Some(_), _) if is_held => object.set(&["spec", "replicas"], 0),
-            // An autoscaler's number is written back as it is. Leaving it out would reset it to 1.
-            (Some([least, most]), _) => {
-                let present = live.map_or(least, |live| live.count("/spec/replicas"));
-                object.set(&["spec", "replicas"], present.max(least).max(1).min(most));
+            // Preserve the HPA's replica count. Omitting the field would reset it to 1.
+            (Some([min, max]), _) => {
+                let present = live.map_or(min, |live| live.count("/spec/replicas"));
+                object.set(&["spec", "replicas"], present.max(min).max(1).min(max));
             }
             (None, "Job") => object.set(&["spec", "suspend"], is_held),
             (None, _) if is_held => object.set(&["spec", "template", "spec", "nodeSelector", keys::ROLLOUT], "waiting"),
@@ -51,7 +51,7 @@ impl Record {
         object
     }
 
-    /// Returns the Deployment with the pods on trial, if there must be one beside `live`.
+    /// Returns the Deployment with the candidate pods, if there must be one beside `live`.
     pub fn next(&self, live: &Object) -> Option<Object> {
         if let Some(earlier) = &self.earlier {
             return earlier.next(live);
@@ -64,7 +64,7 @@ impl Record {
         let mut spec = self.target.0["spec"].clone();
         retrack(&mut spec);
         let mut labels = json!({ keys::TRACK: keys::NEXT, keys::ROLLOUT: "active" });
-        for key in [keys::DECLARATION, keys::SERVICE] {
+        for key in [keys::STACK, keys::SERVICE] {
             labels[key] = live.label(key).into();
         }
         let owner =
@@ -77,7 +77,7 @@ impl Record {
     }
 }
 
-/// Moves labels and selectors to the track of pods on trial.
+/// Moves labels and selectors to the track of candidate pods.
 fn retrack(value: &mut Value) {
     match value {
         Value::Object(fields) => {

@@ -1,4 +1,4 @@
-//! Rollouts against a model of Kubernetes' controllers, with changes by people at any time.
+//! Rollouts against a model of Kubernetes' controllers, with changes by users at any time.
 
 use icefield_spec::{Share, Strategy};
 use proptest::prelude::*;
@@ -48,7 +48,7 @@ struct ModelCluster {
     record: Record,
     main: ModelDeployment,
     next: Option<ModelDeployment>,
-    /// True if the pods on trial never end, as on a dead node.
+    /// True if the candidate pods never terminate, as on a dead node.
     is_stuck: bool,
     now: i64,
 }
@@ -129,7 +129,7 @@ fn requests_never_return_to_old_pods_when_an_apply_follows_a_switch() {
         cluster.kind = BLUE_GREEN;
         cluster.apply("bad");
         cluster.apply("third");
-        assert!(!is_undone || cluster.record.go_back("undone", cluster.now));
+        assert!(!is_undone || cluster.record.roll_back("undone", cluster.now));
         cluster.settle(|cluster| {
             let serving = cluster.serving();
             assert!(serving.len() >= 3 && !serving.contains(&"first"), "{serving:?}");
@@ -162,7 +162,7 @@ fn pods_on_trial_that_never_end_hold_up_nothing_for_ever() {
     cluster.apply("second");
     cluster.settle(|cluster| assert_eq!(cluster.main.pods, ["first"; 3]));
     assert_eq!(cluster.record.phase, Phase::RolledBack);
-    assert!(cluster.record.reason.contains("the last trial"), "{}", cluster.record.reason);
+    assert!(cluster.record.reason.contains("the previous candidate pods"), "{}", cluster.record.reason);
     cluster.kind = Strategy::Rolling;
     cluster.apply("third");
     cluster.settle(|_| {});
@@ -170,19 +170,19 @@ fn pods_on_trial_that_never_end_hold_up_nothing_for_ever() {
 }
 
 #[test]
-fn a_confirmation_is_waited_for() {
-    let mut cluster = ModelCluster::running(Strategy::Canary { share: Share::Count(1), wait: Wait::Confirm });
+fn a_rollout_waits_for_manual_promotion() {
+    let mut cluster = ModelCluster::running(Strategy::Canary { share: Share::Count(1), wait: Wait::Promotion });
     cluster.apply("second");
     cluster.settle(|_| {});
-    assert!(cluster.record.needs_confirmation());
-    cluster.record.is_confirmed = true;
+    assert!(cluster.record.needs_promotion());
+    cluster.record.is_promoted = true;
     cluster.settle(|_| {});
     assert_eq!(cluster.serving(), ["second"; 3]);
 }
 
 #[test]
 fn switching_off_ends_a_trial_and_proves_no_revision() {
-    let kind = Strategy::Canary { share: Share::Count(1), wait: Wait::Confirm };
+    let kind = Strategy::Canary { share: Share::Count(1), wait: Wait::Promotion };
     let mut cluster = ModelCluster::running(kind);
     cluster.apply("second");
     cluster.settle(|_| {});
@@ -218,7 +218,7 @@ proptest! {
         let mut cluster = ModelCluster::running(kind);
         for (action, ticks) in actions {
             match action {
-                0 => drop(cluster.record.go_back("undone", cluster.now)),
+                0 => drop(cluster.record.roll_back("undone", cluster.now)),
                 1 => drop(cluster.record.retry(cluster.now)),
                 _ => cluster.apply(["first", "second", "third", "bad"][action as usize - 2]),
             }

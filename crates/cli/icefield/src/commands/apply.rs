@@ -1,57 +1,68 @@
-use std::io::{IsTerminal, Write};
-use std::time::{Duration, Instant};
+use std::io::IsTerminal;
+use std::io::Write;
+use std::time::Duration;
+use std::time::Instant;
+use icefield_build::packages;
+use icefield_command::rollout::StatusFollower;
+use icefield_command::rollout::Progress;
+use icefield_command::rollout::progress;
+use icefield_command::rollout::RolloutScope;
+use icefield_command::paint::style;
+use icefield_command::CommandError;
+use icefield_command::format::shortened;
+use icefield_command::exit_code::FAILED;
+use icefield_command::exit_code::INTERRUPTED;
+use icefield_command::exit_code::UNFINISHED;
+use clap::Args;
+use console::Term;
+use icefield_api::PlannedScale;
+use icefield_client::Client;
+use icefield_nix::Nix;
+use icefield_spec::Millis;
+use icefield_spec::Revision;
+use icefield_spec::Spec;
+use crate::args::ClusterArgs;
+use crate::builders::BuildersArgs;
+use crate::building::BuildArgs;
+use crate::platform::Delegation;
+use crate::platform::Intent;
+use crate::platform::Platform;
+use crate::render::LiveText;
+use crate::saved_plan::SavedPlan;
+use crate::system_changes::system_changes;
+use crate::wanted::DesiredSpecArgs;
+use crate::connect;
+use crate::output;
+use crate::render;
 
-use icefield_build::{packages};
-use icefield_command::rollout::{StatusFollower, Progress, progress, Followed};
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
-use icefield_command::format::{shortened};
-use icefield_command::exit_code::{FAILED, INTERRUPTED, UNFINISHED};
-use clap::{Args};
-use console::{Term};
-use icefield_api::{PlannedScale};
-use icefield_client::{Client};
-use icefield_nix::{Nix};
-use icefield_spec::{Millis, Revision, Spec};
 
-use crate::args::{ClusterArgs};
-use crate::builders::{BuildersArgs};
-use crate::building::{BuildArguments};
-use crate::platform::{Delegation, Intent, Platform};
-use crate::render::{LiveText};
-use crate::saved_plan::{SavedPlan};
-use crate::system_changes::{system_changes};
-use crate::wanted::{DesiredSpecArgs};
-use crate::{connect, output, render};
 
-/// Changes the cluster to what a file declares
+/// Applies a file to the cluster, and waits for the rollout
 ///
-/// Shows what would change, asks, applies, and follows: a line for each service says what it waits for and since when. The exit
-/// code is 0 when every replica is as declared and healthy; 3 when a rollout has failed or was rolled back; 4 when --timeout is
-/// over or a rollout waits for a person (`icefield rollout confirm`, `resume`). Ctrl-C while following leaves the cluster at
-/// work and exits with 130; `icefield rollout status` shows the progress.
+/// Shows the plan, asks for confirmation, applies it, and reports each service's progress. Exit codes: 0 when every replica is up to date
+/// and healthy; 3 when a rollout failed or was rolled back; 4 when --timeout expires or a rollout needs manual approval (`icefield rollout
+/// promote`, `resume`). Ctrl-C stops waiting and exits with 130; the rollout continues, and `icefield rollout status` shows its progress.
 ///
-/// FILE may be a plan that `icefield plan --out` wrote. If it would do anything else by now than what it showed, nothing is
-/// changed, and the error says what has happened since.
+/// FILE may be a plan saved by `icefield plan --out`. If the plan is stale, nothing is changed, and the error says what happened since.
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArgs {
     #[command(flatten)]
     wanted: DesiredSpecArgs,
-    /// Do not ask. The apply is then refused only if another spec was applied since the plan was made, and not if nodes
-    /// were lost or replicas were moved meanwhile
+    /// Skip the confirmation prompt. The apply is then rejected only if another spec was applied since planning, not if nodes were lost or
+    /// replicas moved
     #[arg(short, long)]
     yes: bool,
-    /// Go on even if some replicas fit nowhere
+    /// Continue even if some replicas are unschedulable
     #[arg(long)]
     allow_unplaced: bool,
-    /// Return at once, without following
+    /// Return immediately, without waiting for completion
     #[arg(long)]
     no_wait: bool,
-    /// The longest time to follow
+    /// The maximum time to wait
     #[arg(long, value_name = "TIME", default_value = "10m")]
     timeout: Millis,
     #[command(flatten)]
-    build: BuildArguments,
+    build: BuildArgs,
     #[command(flatten)]
     builders: BuildersArgs,
 }
@@ -70,9 +81,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         None => SavedPlan::read(&wanted.source.file)?,
     };
     let is_saved = saved.is_some();
-    if is_saved && !(wanted.source.define.is_empty() && wanted.only.is_empty() && wanted.part.declaration.is_none()) {
-        return Err(CommandError::new("a plan is applied as it is; -D, --only and --declaration change nothing in it")
-            .hint("`icefield plan FILE … --out PLAN` makes another one"));
+    if is_saved && !(wanted.source.define.is_empty() && wanted.only.is_empty() && wanted.part.stack.is_none()) {
+        return Err(CommandError::new("-D, --only and --stack cannot be used with a saved plan")
+            .hint("create a new plan with `icefield plan FILE … --out PLAN`"));
     }
     let ((mut request, selection), report) = match saved.map(SavedPlan::into_request) {
         Some((request, report)) => ((request, None), Some(report)),
@@ -84,7 +95,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
         let part = request.part().cloned();
-        let scope = Followed { part: part.as_ref(), only: &wanted.only, allow_unplaced: arguments.allow_unplaced };
+        let scope = RolloutScope { part: part.as_ref(), only: &wanted.only, allow_unplaced: arguments.allow_unplaced };
         let report = match report {
             Some(report) => report,
             None => client.plan(&request).await?,
@@ -95,17 +106,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
             selection.check_basis(&report)?;
             selection.explain();
         }
-        // A file that now declares the number that a service was scaled to ends the scaling. That must be applied, though no
-        // replica changes.
-        let ends_scale = report.scaled.iter().any(PlannedScale::ends);
-        if report.changes.is_empty() && report.unplaced.is_empty() && !ends_scale {
-            // After a restore from a backup, the servers lack the files of programs.
+        // A file that now declares the manually scaled count clears the override. That must be applied, even though no replica changes.
+        let resets_scale = report.scaled.iter().any(PlannedScale::ends);
+        if report.changes.is_empty() && report.unplaced.is_empty() && !resets_scale {
+            // Backups do not include packages, so a restored cluster needs them uploaded again.
             send_packages(&client, &request.spec, &arguments.build).await?;
             return unchanged(&client, scope, arguments).await;
         }
         if !report.unplaced.is_empty() && !arguments.allow_unplaced {
-            return Err(CommandError::new("some replicas fit nowhere; nothing was changed")
-                .hint("--allow-unplaced goes on without them"));
+            return Err(CommandError::new("some replicas are unschedulable; nothing was changed")
+                .hint("use --allow-unplaced to continue without them"));
         }
         let servers = client.servers();
         let question =
@@ -115,7 +125,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         }
         request.allow_unplaced = arguments.allow_unplaced;
         request.expect = report.basis;
-        // With --yes nobody has seen this plan, so only another spec refuses the apply, and not a change of the plan.
+        // With --yes nobody has reviewed this plan, so only a concurrent apply invalidates it, not a change of placements.
         if let Some(expect) = request.expect.as_mut()
             && arguments.yes
             && !is_saved
@@ -130,16 +140,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
             output::line(&format!("applied as revision {}", applied.revision.short()))?;
             return Ok(0);
         }
-        follow_or_leave(&client, &applied.revision, scope, arguments).await
+        wait_unless_detached(&client, &applied.revision, scope, arguments).await
     })
 }
 
-/// Sends the files of programs and the Nix closures to the cluster, which a spec must find there.
-pub(crate) async fn send_packages(client: &Client, spec: &Spec, build: &BuildArguments) -> Result<(), CommandError> {
+/// Uploads the packages and Nix closures that a spec refers to.
+pub(crate) async fn send_packages(client: &Client, spec: &Spec, build: &BuildArgs) -> Result<(), CommandError> {
     let report = |line: &str| output::print_to_stderr(&format!("{line}\n"));
     packages::send(client, spec, report).await?;
     // A development cluster shares this machine's store.
-    if build.cache.is_some() || connect::is_development(client) || packages::closures_of(spec).is_empty() {
+    if build.cache.is_some() || connect::is_dev_cluster(client) || packages::closures_of(spec).is_empty() {
         return Ok(());
     }
     // Without Nix, the spec was built elsewhere.
@@ -147,11 +157,11 @@ pub(crate) async fn send_packages(client: &Client, spec: &Spec, build: &BuildArg
     packages::publish(client, (&nix, &packages::open()?), spec, &report).await
 }
 
-/// Follows until the cluster is as declared or the user presses Ctrl-C.
-async fn follow_or_leave(
+/// Waits until the rollout completes or the user presses Ctrl-C.
+async fn wait_unless_detached(
     client: &Client,
     revision: &Revision,
-    scope: Followed<'_>,
+    scope: RolloutScope<'_>,
     arguments: &ApplyArgs,
 ) -> Result<u8, CommandError> {
     let limit = arguments.timeout.duration();
@@ -159,70 +169,70 @@ async fn follow_or_leave(
     tokio::select! {
         followed = follow(client, revision, scope, limit, &mut live) => followed,
         _ = tokio::signal::ctrl_c() => {
-            output::line("the cluster goes on; `icefield rollout status` shows how far it is, `icefield rollout undo SERVICE` goes back")?;
+            output::line("the rollout continues; check it with `icefield rollout status`, or roll back with `icefield rollout undo SERVICE`")?;
             Ok(INTERRUPTED)
         }
     }
 }
 
-/// Handles a file that is in force already: ends with the same exit code as the apply that put it in force, because a rollout
-/// that has failed, was rolled back or was undone is still not as declared.
-async fn unchanged(client: &Client, scope: Followed<'_>, arguments: &ApplyArgs) -> Result<u8, CommandError> {
+/// Handles a file that is already applied. Returns the same exit code as the original apply, because after a failure or rollback the
+/// cluster still does not match the file.
+async fn unchanged(client: &Client, scope: RolloutScope<'_>, arguments: &ApplyArgs) -> Result<u8, CommandError> {
     let mut status = client.status(None, connect::NO_WAIT).await?;
     let Some(revision) = status.revision else { return Ok(0) };
     scope.restrict(&mut status);
     match progress(&status, &revision, arguments.allow_unplaced) {
         Progress::Done { .. } => {
-            output::line("The cluster is as it declares.")?;
+            output::line("The cluster matches the file.")?;
             Ok(0)
         }
-        Progress::Failed(reasons) => Err(failed("not all is as it declares", reasons, None)),
+        Progress::Failed(reasons) => Err(failed("the cluster does not match the file", reasons, None)),
         _ if arguments.no_wait => Ok(0),
-        _ => follow_or_leave(client, &revision, scope, arguments).await,
+        _ => wait_unless_detached(client, &revision, scope, arguments).await,
     }
 }
 
 /// Returns an error with everything in the applied spec that has failed, was rolled back or was undone; `None` if there is
 /// nothing.
-pub(crate) async fn standing_failure(
+pub(crate) async fn existing_failure(
     client: &Client,
-    scope: Followed<'_>,
+    scope: RolloutScope<'_>,
 ) -> Result<Option<CommandError>, CommandError> {
     let mut status = client.status(None, connect::NO_WAIT).await?;
     scope.restrict(&mut status);
     let progress = status.revision.map(|revision| progress(&status, &revision, scope.allow_unplaced));
     Ok(match progress {
-        Some(Progress::Failed(reasons)) => Some(failed("not all is as it declares", reasons, None)),
+        Some(Progress::Failed(reasons)) => Some(failed("the cluster does not match the file", reasons, None)),
         _ => None,
     })
 }
 
-/// Returns an error that says what has failed, and how to try it again.
+/// Returns an error that lists the failures and how to retry.
 fn failed(message: &str, reasons: Vec<String>, on: Option<Platform>) -> CommandError {
     let first = reasons.first().and_then(|reason| reason.split_once(':')).map_or("", |(first, _)| first);
     let hint = match first.split_once(' ') {
-        _ if on == Some(Platform::Nomad) => "`nomad job status` shows more; applying the file tries it again".into(),
+        _ if on == Some(Platform::Nomad) => "see `nomad job status` for details; apply the file again to retry".into(),
         _ if on.is_some() => {
-            format!("`icefield rollout retry {} --on kubernetes` tries it again", first.trim_start_matches("job "))
+            format!("retry with `icefield rollout retry {} --on kubernetes`", first.trim_start_matches("job "))
         }
         Some(("base", base)) => format!(
-            "`icefield node history NODE` shows what became of a system on a node; `icefield rollout retry base/{base}` tries it again"
+            "see `icefield node history NODE` for each node's result; retry with `icefield rollout retry base/{base}`"
         ),
         Some(("job", job)) => {
-            format!("`icefield logs {job}/N` shows what an attempt wrote; `icefield job run {job}` runs it again")
+            format!("see `icefield logs {job}/N` for an attempt's output; rerun with `icefield job run {job}`")
         }
         _ => format!(
-            "`icefield logs {first}/N` shows what a replica wrote; `icefield rollout retry {first}` tries it again"
+            "see `icefield logs {first}/N` for a replica's output; retry with `icefield rollout retry {first}`"
         ),
     };
     shortened(reasons).into_iter().fold(CommandError::new(message).code(FAILED), CommandError::cause).hint(hint)
 }
 
 
-/// Asks a person whether to go on; an error if standard input is not a terminal.
+/// Prompts for confirmation; fails if stdin is not a terminal.
 pub(crate) fn confirmed(question: &str) -> Result<bool, CommandError> {
     if !std::io::stdin().is_terminal() {
-        return Err(CommandError::new("cannot ask without a terminal").hint("--yes goes on without asking"));
+        return Err(CommandError::new("cannot prompt for confirmation without a terminal").hint("use --yes to skip the prompt"));
     }
     output::print(&format!("{question} [y/N] "))?;
     std::io::stdout().flush()?;
@@ -231,11 +241,11 @@ pub(crate) fn confirmed(question: &str) -> Result<bool, CommandError> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-/// Follows the cluster until it is as `revision` declares, or cannot get there, or `limit` is over. Returns the exit code.
+/// Waits until the cluster converges on `revision`, the rollout fails, or `limit` expires. Returns the exit code.
 pub(crate) async fn follow(
     client: &Client,
     revision: &Revision,
-    scope: Followed<'_>,
+    scope: RolloutScope<'_>,
     limit: Duration,
     live: &mut LiveText,
 ) -> Result<u8, CommandError> {
@@ -248,13 +258,13 @@ pub(crate) async fn follow(
             if matches!(progress, Progress::Waiting(_)) { String::new() } else { render::services(&status.services) };
         Ok(Some(ProgressView { progress, table }))
     };
-    follow_progress(None, AS_DECLARED, limit, live, next).await
+    follow_progress(None, ROLLOUT_COMPLETE, limit, live, next).await
 }
 
-/// The goal of an apply, in words.
-pub(crate) const AS_DECLARED: &str = "all is as declared";
+/// The success message of an apply.
+pub(crate) const ROLLOUT_COMPLETE: &str = "rollout complete";
 
-/// The progress of a cluster, with the table that is shown if that is its end.
+/// A rollout's progress, with the table to show if it is final.
 pub struct ProgressView {
     /// The progress.
     pub progress: Progress,
@@ -262,8 +272,8 @@ pub struct ProgressView {
     pub table: String,
 }
 
-/// Shows what `next` returns until that is an end, or `limit` is over. `next` may wait for the time that it is given.
-/// `goal` is the sentence for a good end.
+/// Displays the results of `next` until one is final or `limit` expires. `next` may block for the duration that it is given. `goal` is the
+/// success message.
 pub(crate) async fn follow_progress(
     on: Option<Platform>,
     goal: &str,
@@ -279,11 +289,11 @@ pub(crate) async fn follow_progress(
         if left.is_zero() {
             return Err(shortened(lines).into_iter().fold(
                 CommandError::new(format!(
-                    "not all is healthy after {:.1} s; the cluster goes on trying",
+                    "timed out after {:.1} s waiting for healthy replicas; the rollout continues",
                     limit.as_secs_f64()
                 ))
                 .code(UNFINISHED)
-                .hint(format!("`icefield rollout status{option}` shows how far it is")),
+                .hint(format!("check progress with `icefield rollout status{option}`")),
                 CommandError::cause,
             ));
         }
@@ -293,7 +303,7 @@ pub(crate) async fn follow_progress(
                 live.show(&table)?;
                 let took = start.elapsed().as_secs_f64();
                 let but =
-                    if unplaceable > 0 { format!(", but {unplaceable} replicas fit nowhere") } else { String::new() };
+                    if unplaceable > 0 { format!(", but {unplaceable} replicas are unschedulable") } else { String::new() };
                 live.note(&format!("{} {goal}{but}, after {took:.1} s", style("✓").green()))?;
                 return Ok(0);
             }
@@ -303,13 +313,13 @@ pub(crate) async fn follow_progress(
             }
             Progress::NeedsApproval(asking) => {
                 live.show(&table)?;
-                let error = CommandError::new("it waits for a person's decision").code(UNFINISHED);
+                let error = CommandError::new("the rollout is waiting for manual approval").code(UNFINISHED);
                 return Err(shortened(asking).into_iter().fold(error, CommandError::cause));
             }
             Progress::Superseded => {
-                let command = if on.is_some() { "status" } else { "history" };
-                let error = CommandError::new("another spec was put in force meanwhile");
-                return Err(error.hint(format!("`icefield {command}{option}` shows which")));
+                let command = if on.is_some() { "status" } else { "cluster history" };
+                let error = CommandError::new("superseded: another spec was applied in the meantime");
+                return Err(error.hint(format!("see `icefield {command}{option}`")));
             }
             Progress::Waiting(waiting) => {
                 let marked = |line: String| format!("{} {line}\n", style("…").yellow());

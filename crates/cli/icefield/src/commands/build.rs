@@ -1,33 +1,36 @@
 use std::path::PathBuf;
+use icefield_command::paint::style;
+use icefield_command::CommandError;
+use icefield_build::Builds;
+use icefield_build::Scope;
+use clap::Args;
+use icefield_nix::Built;
+use icefield_spec::Spec;
+use serde::Serialize;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::args::SourceArgs;
+use crate::build_view::BuildView;
+use crate::builders::BuildersArgs;
+use crate::building::BuildArgs;
+use crate::output;
+use crate::render::count;
+use crate::render::size;
+use crate::source::Source;
 
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
-use icefield_build::{Builds, Scope};
-use clap::{Args};
-use icefield_nix::{Built};
-use icefield_spec::{Spec};
-use serde::{Serialize};
 
-use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
-use crate::build_view::{BuildView};
-use crate::builders::{BuildersArgs};
-use crate::building::{BuildArguments};
-use crate::{output};
-use crate::render::{count, size};
-use crate::source::{Source};
 
-/// Builds with Nix what a file needs, once for all nodes
+/// Builds a file's Nix outputs, once for all nodes
 ///
-/// It builds every base, service and job. Nothing is evaluated again if it was built from the same input before. `apply` and `plan`
-/// build by themselves. This command needs no cluster, and makes the results available to others: in a
-/// cache, or as a spec with all store paths (--out), which needs no further builds.
+/// Builds every base, service and job. Results with unchanged inputs are not evaluated again. `apply` and `plan` build automatically; this
+/// command needs no cluster, and publishes the results to a binary cache, or as a spec with all store paths (--out).
 #[derive(Debug, Args)]
 pub(crate) struct BuildArgs {
     #[command(flatten)]
     source: SourceArgs,
     #[command(flatten)]
     json: JsonArgs,
-    /// Leave out bases
+    /// Skip bases
     #[arg(long)]
     no_bases: bool,
     /// Only evaluate, and print the derivations
@@ -37,7 +40,7 @@ pub(crate) struct BuildArgs {
     #[arg(long, value_name = "SPEC")]
     out: Option<PathBuf>,
     #[command(flatten)]
-    build: BuildArguments,
+    build: BuildArgs,
     #[command(flatten)]
     builders: BuildersArgs,
 }
@@ -48,7 +51,7 @@ struct BuildJson<'a> {
     schema: u32,
     /// The number of results that were evaluated and built now.
     evaluated: usize,
-    /// The number of results that had been built before from the same input.
+    /// The number of cached results.
     known: usize,
     built: &'a [Built],
     spec: &'a Spec,
@@ -83,9 +86,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BuildArgs) -> Result<u8, Co
     }
     let done = style("✓").green();
     output::line(&match built.len() {
-        0 => "nothing is to be built".to_owned(),
+        0 => "nothing to build".to_owned(),
         _ if arguments.dry_run => format!("{done} {evaluated} evaluated"),
-        _ => format!("{done} {evaluated} built, {known} as before"),
+        _ => format!("{done} {evaluated} built, {known} cached"),
     })?;
     Ok(0)
 }

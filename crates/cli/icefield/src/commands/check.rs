@@ -1,13 +1,15 @@
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
-use clap::{Args};
+use icefield_command::paint::style;
+use icefield_command::CommandError;
+use clap::Args;
+use crate::args::JsonArgs;
+use crate::args::SourceArgs;
+use crate::output;
+use crate::render::count;
+use crate::source::Evaluated;
+use crate::source::Source;
 
-use crate::args::{JsonArgs, SourceArgs};
-use crate::{output};
-use crate::render::{count};
-use crate::source::{Evaluated, Source};
 
-/// Checks a file for errors, and says what it declares
+/// Validates a file, and summarizes what it declares
 ///
 /// Needs no cluster, and changes nothing.
 #[derive(Debug, Args)]
@@ -21,7 +23,7 @@ pub(crate) struct CheckArgs {
 pub(crate) fn run(arguments: &CheckArgs) -> Result<u8, CommandError> {
     let source = Source::find(&arguments.source)?;
     let Evaluated { spec, infrastructure, .. } = source.load()?;
-    // Only a warning: priorities that are in force already are allowed, and only a cluster knows those.
+    // Only a warning: priorities that are already applied are allowed, and only a cluster knows those.
     for problem in spec.excessive_priorities(None).iter() {
         let head = style("warning:").for_stderr().yellow().bold();
         output::print_to_stderr(&format!("{head} {}: {problem}\n", source.path().display()));

@@ -1,35 +1,65 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
 use std::time::Instant;
+use icefield_command::paint::style;
+use icefield_command::CommandError;
+use clap::Args;
+use clap::builder::PossibleValue;
+use clap::builder::PossibleValuesParser;
+use clap::builder::TypedValueParser;
+use icefield_cluster::reconcile::place_offline;
+use icefield_emit::Emitter;
+use icefield_emit::EnvoyGateway;
+use icefield_emit::File;
+use icefield_emit::Target;
+use icefield_emit::nix_string;
+use icefield_infra::Infrastructure;
+use icefield_infra::Layout;
+use icefield_metrics::files::NamedText;
+use icefield_metrics::files::grafana_dashboards;
+use icefield_metrics::files::openslo;
+use icefield_metrics::files::prometheus_rules;
+use icefield_nix::LockFile;
+use icefield_nix::neighbours;
+use icefield_placement::Placement;
+use icefield_placement::Solution;
+use icefield_placement::Unplaced;
+use icefield_provision::install::AGENT_PORT;
+use icefield_plan::Fleet;
+use icefield_plan::NodeConfig;
+use icefield_plan::compile;
+use icefield_plan::endpoints_in;
+use icefield_plan::units_of;
+use icefield_spec::Mesh;
+use icefield_spec::Name;
+use icefield_spec::NixModule;
+use icefield_spec::ResolvedSpec;
+use icefield_spec::Run;
+use icefield_spec::ServiceName;
+use icefield_spec::Spec;
+use crate::args::SourceArgs;
+use crate::building::BuildArgs;
+use crate::output;
+use crate::output_directory::OutputDirectory;
+use crate::platform::CompileTask;
+use crate::platform::Delegation;
+use crate::platform::KubernetesArgs;
+use crate::platform::Platform;
+use crate::platform::SpecSource;
+use crate::platform::Task;
+use crate::render::count;
+use crate::source::Evaluated;
+use crate::source::Source;
 
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
-use clap::{Args};
-use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use icefield_cluster::reconcile::{place_offline};
-use icefield_emit::{Emitter, EnvoyGateway, File, Target, nix_string};
-use icefield_infra::{Infrastructure, Layout};
-use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
-use icefield_nix::{LockFile, neighbours};
-use icefield_placement::{Placement, Solution, Unplaced};
-use icefield_plan::{Fleet, NodePlan, compile, endpoints_in, units_of};
-use icefield_provision::install::{AGENT_PORT};
-use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, Run, ServiceName, Spec};
 
-use crate::args::{SourceArgs};
-use crate::building::{BuildArguments};
-use crate::{output};
-use crate::output_directory::{OutputDirectory};
-use crate::platform::{CompileTask, Delegation, KubernetesArgs, Platform, SpecSource, Task};
-use crate::render::{count};
-use crate::source::{Evaluated, Source};
 
 /// Writes files for nodes, clouds, Kubernetes, Nomad or monitoring
 ///
-/// Nodes get files for NixOS or for any Linux with systemd. Evaluates FILE and places its replicas on the machines that it
-/// declares; no cluster is needed. Equal input gives equal files, byte for byte. Files of an earlier run that are no longer
-/// needed are removed; nothing else in the directory is touched.
+/// Node configs are written for NixOS or for any Linux with systemd. Evaluates FILE and schedules its replicas on the machines that it
+/// declares; no cluster is needed. The output is reproducible. Obsolete files from an earlier run are removed; nothing else in the
+/// directory is touched.
 #[derive(Debug, Args)]
 pub(crate) struct CompileArgs {
     #[command(flatten)]
@@ -40,45 +70,45 @@ pub(crate) struct CompileArgs {
     /// The directory to write to
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// Write the other replicas even if some fit nowhere
+    /// Write the other replicas even if some are unschedulable
     #[arg(long)]
     allow_unplaced: bool,
-    /// The release of Kubernetes to write for
+    /// The target Kubernetes version
     #[arg(long, value_name = "VERSION", default_value = "1.34", help_heading = "Other platforms")]
     kubernetes_version: String,
-    /// The namespace of Kubernetes for services without one [default: the cluster's name]
+    /// The Kubernetes namespace for services without one [default: the cluster's name]
     #[arg(long, value_name = "NAME", help_heading = "Other platforms")]
     namespace: Option<Name>,
     #[command(flatten)]
     kubernetes: KubernetesArgs,
     #[command(flatten)]
-    build: BuildArguments,
+    build: BuildArgs,
 }
 
-/// Returns the files that a spec gives for another program.
+/// Generates a monitoring tool's config files from a spec.
 type Monitoring = fn(&Spec) -> Vec<NamedText>;
 
 /// The formats for monitoring, each with its name and its summary.
 const MONITORING: [(&str, &str, Monitoring); 3] = [
-    ("prometheus", "Recording and alerting rules for each objective", prometheus_rules),
-    ("openslo", "Each objective in OpenSLO v1", openslo),
-    ("grafana", "Dashboards for the cluster, its services and its objectives", grafana_dashboards),
+    ("prometheus", "Prometheus recording and alerting rules for each SLO", prometheus_rules),
+    ("openslo", "Each SLO in OpenSLO v1", openslo),
+    ("grafana", "Grafana dashboards for the cluster, its services and its SLOs", grafana_dashboards),
 ];
 
-/// Returns the files that the declarations beside a spec give.
+/// Generates files from the infrastructure definitions.
 type MachineFiles = fn(&Spec, &Infrastructure) -> Vec<NamedText>;
 
 /// The formats for machines, each with its name, its summary, and the functions that it is for.
 const MACHINES: [(&str, &str, MachineFiles, &str); 2] = [
     (
         "terraform",
-        "The machines and other resources of clouds, for OpenTofu or Terraform",
+        "Cloud machines and resources, for OpenTofu or Terraform",
         |spec, all| if all.uses_terraform() { Layout::new(spec, all).files() } else { Vec::new() },
         "terraform() and no pool in a cloud",
     ),
     (
         "wsl",
-        "A script and the settings of WSL 2 for each Windows machine",
+        "A setup script and WSL 2 settings for each Windows machine",
         |spec, all| all.wsl_files(spec, &[AGENT_PORT, AGENT_PORT + 1]),
         "machine = wsl()",
     ),
@@ -86,8 +116,8 @@ const MACHINES: [(&str, &str, MachineFiles, &str); 2] = [
 
 /// The other orchestrators, each with its summary.
 const PLATFORMS: [(Platform, &str); 2] = [
-    (Platform::Kubernetes, "Objects of Kubernetes, with --istio also of Istio, and a kustomization.yaml"),
-    (Platform::Nomad, "A job of Nomad for each service and job"),
+    (Platform::Kubernetes, "Kubernetes manifests and a kustomization.yaml; with --istio, also Istio resources"),
+    (Platform::Nomad, "A Nomad job for each service and job"),
 ];
 
 const ENVOY: &str = "envoy";
@@ -104,7 +134,7 @@ enum CompileFormat {
 fn formats() -> impl TypedValueParser<Value = CompileFormat> {
     let nodes = Target::ALL.map(|target| PossibleValue::new(target.name()).help(target.summary()));
     let monitoring = MONITORING.map(|(name, summary, _)| PossibleValue::new(name).help(summary));
-    let envoy = PossibleValue::new(ENVOY).help("A configuration of Envoy for each gateway");
+    let envoy = PossibleValue::new(ENVOY).help("An Envoy configuration for each gateway");
     let machines = MACHINES.map(|(name, summary, ..)| PossibleValue::new(name).help(summary));
     let platforms = PLATFORMS.map(|(platform, summary)| PossibleValue::new(platform.name()).help(summary));
     let all = nodes.into_iter().chain(platforms).chain(machines).chain([envoy]).chain(monitoring);
@@ -170,8 +200,8 @@ fn write_nodes(
 ) -> Result<(), CommandError> {
     let (spec, left_out) = without_proxies(&spec);
     for name in left_out {
-        let effect = if name.as_str() == Mesh::NAME { "; calls are neither encrypted nor checked" } else { "" };
-        warn(&format!("{name} is left out, because only agents run Icefield's proxy{effect}"));
+        let effect = if name.as_str() == Mesh::NAME { "; calls are neither encrypted nor authorized" } else { "" };
+        warn(&format!("{name} is skipped, because only agents run Icefield's proxy{effect}"));
     }
     let (placement, plans) = plans(&spec, arguments.allow_unplaced)?;
     let inexpressible = |error: icefield_emit::EmitError| CommandError::new(error.to_string());
@@ -182,7 +212,7 @@ fn write_nodes(
     let mut shared = emitter.shared().map_err(inexpressible)?;
     if target == Target::Nix {
         complete_flake(&spec, Source::find(&arguments.source)?.directory(), &mut shared, &mut artefacts)?;
-        warn_of_gaps(&spec);
+        warn_about_gaps(&spec);
     }
     artefacts.write(shared)?;
     if target == Target::Nix {
@@ -213,7 +243,7 @@ fn write_nodes(
             })
             .collect();
         let joined = workers.into_iter().map(|worker| {
-            worker.join().unwrap_or_else(|_| Err(CommandError::new("a part of the compilation broke off")))
+            worker.join().unwrap_or_else(|_| Err(CommandError::new("a compile thread panicked")))
         });
         joined.collect::<Result<Vec<_>, _>>()
     })?;
@@ -228,7 +258,7 @@ fn write_nodes(
     ))
 }
 
-/// Pins the inputs of the flake among `files`, and copies what its modules refer to from the declaration's `directory`.
+/// Pins the inputs of the flake among `files`, and copies what its modules refer to from the config file's `directory`.
 fn complete_flake(
     spec: &Spec,
     directory: &Path,
@@ -251,8 +281,8 @@ fn complete_flake(
     Ok(())
 }
 
-/// Says what the NixOS systems still need from the user.
-fn warn_of_gaps(spec: &Spec) {
+/// Warns about what the user must still add to the NixOS systems.
+fn warn_about_gaps(spec: &Spec) {
     let may_have_hardware = |name: &Name| {
         spec.bases.get(name).is_some_and(|base| {
             base.flake.is_some()
@@ -268,7 +298,7 @@ fn warn_of_gaps(spec: &Spec) {
     }
     if let Some((name, _)) = spec.units().find(|(_, unit)| matches!(unit.run, Run::Exec { .. })) {
         warn(&format!(
-            "exec() services such as {name} need their programs and files from the base; nix() brings its own"
+            "exec() services such as {name} need the base to provide their executables and files; nix() services include them"
         ));
     }
 }
@@ -279,7 +309,7 @@ fn without_proxies(spec: &Spec) -> (ResolvedSpec, Vec<ServiceName>) {
     (rest.resolve(), left_out)
 }
 
-fn plans(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<(Placement, Vec<NodePlan>), CommandError> {
+fn plans(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<(Placement, Vec<NodeConfig>), CommandError> {
     let placement = place(spec, allow_unplaced)?;
     let plans = compile(&Fleet { spec, units: &units_of(spec), addresses: &BTreeMap::new() }, &placement);
     Ok((placement, plans))
@@ -317,17 +347,17 @@ pub(crate) fn write_texts(files: Vec<NamedText>, directory: &Path, function: &st
 fn place(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<Placement, CommandError> {
     let (Solution { unplaced, .. }, placement) = place_offline(spec);
     if !unplaced.is_empty() && !allow_unplaced {
-        return Err(refusal(&unplaced));
+        return Err(unschedulable_error(&unplaced));
     }
     Ok(placement)
 }
 
-fn refusal(unplaced: &[Unplaced]) -> CommandError {
-    let error = CommandError::new(format!("{} replicas fit nowhere; nothing was written", unplaced.len()));
+fn unschedulable_error(unplaced: &[Unplaced]) -> CommandError {
+    let error = CommandError::new(format!("{} replicas are unschedulable; nothing was written", unplaced.len()));
     let error = unplaced.iter().take(3).fold(error, |error, unplaced| {
         let reasons: Vec<String> =
             unplaced.reasons.iter().map(|reason| format!("{}: {}", reason.rule, reason.fix)).collect();
         error.cause(format!("{}: {}", unplaced.replica, reasons.join("; ")))
     });
-    error.hint("`icefield plan` shows all of it; --allow-unplaced writes the rest")
+    error.hint("see `icefield plan` for details, or use --allow-unplaced to write the rest")
 }

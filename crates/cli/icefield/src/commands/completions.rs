@@ -1,10 +1,11 @@
-use icefield_command::{CommandError};
-use clap::{Args, Command};
-use clap_complete::{Shell};
+use icefield_command::CommandError;
+use clap::Args;
+use clap::Command;
+use clap_complete::Shell;
+use crate::output;
 
-use crate::{output};
 
-/// Prints a script that completes commands in your shell
+/// Prints a shell completion script
 ///
 /// For example: icefield completions bash > /etc/bash_completion.d/icefield
 #[derive(Debug, Args)]

@@ -1,26 +1,27 @@
 use std::net::Ipv4Addr;
+use icefield_command::CommandError;
+use clap::Args;
+use icefield_api::operations::GetCaller;
+use icefield_pki::LocalToken;
+use tokio::net::TcpListener;
+use crate::args::ClusterArgs;
+use crate::connect;
+use crate::output;
 
-use icefield_command::{CommandError};
-use clap::{Args};
-use icefield_api::operations::{GetCaller};
-use icefield_pki::{LocalToken};
-use tokio::net::{TcpListener};
 
-use crate::args::{ClusterArgs};
-use crate::{connect, output};
 
-/// Prints the address of the dashboard, with your login
+/// Prints a login URL for the web dashboard
 ///
-/// Every server has the dashboard, but no browser knows the cluster's own certificates. So for a cluster elsewhere, this serves it
-/// on a port of this machine, with your login, until Ctrl-C.
+/// Every server hosts the dashboard, but browsers do not trust the cluster's CA. For a remote cluster, this command therefore proxies it on
+/// a local port with your credentials, until Ctrl-C.
 #[derive(Debug, Args)]
 pub(crate) struct DashboardArgs {
-    /// The port on this machine; a free one by default
+    /// The local port [default: a free one]
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     port: u16,
 }
 
-/// Returns the address with which a browser is logged in at `url`. Browsers send nothing after the `#` anywhere.
+/// Returns a login URL. The token is in the fragment, which browsers never send.
 pub(crate) fn address(url: &str, token: &LocalToken) -> String {
     format!("{url}/#token={}", token.reveal())
 }
@@ -38,7 +39,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &DashboardArgs) -> Result<u8
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, arguments.port)).await;
         let listener = listener
             .map_err(|error| CommandError::caused_by(format!("cannot listen on port {}", arguments.port), &error))?;
-        let token = LocalToken::generate().map_err(|error| CommandError::caused_by("no token can be made", &error))?;
+        let token = LocalToken::generate().map_err(|error| CommandError::caused_by("cannot generate a token", &error))?;
         output::line(&address(&format!("http://{}", listener.local_addr()?), &token))?;
         output::print_to_stderr("Open this in a browser on this machine. It works until Ctrl-C.\n");
         icefield_dashboard::serve_relay(listener, client, token).await;

@@ -1,12 +1,14 @@
-use icefield_command::{CommandError};
-use clap::{Args, Command};
-use icefield_api::{SCHEMA};
-use serde_json::{json};
+use icefield_command::CommandError;
+use clap::Args;
+use clap::Command;
+use icefield_api::SCHEMA;
+use serde_json::json;
+use crate::args::JsonArgs;
+use crate::output;
+use crate::render;
 
-use crate::args::{JsonArgs};
-use crate::{output, render};
 
-/// Explains the functions that a .star file can use
+/// Shows the reference for the functions of a .star file
 ///
 /// Lists all functions, or explains one in full.
 #[derive(Debug, Args)]
@@ -17,7 +19,7 @@ pub(crate) struct DocsArgs {
     /// Print the descriptions of all functions as Markdown
     #[arg(long, conflicts_with_all = ["function", "json"])]
     markdown: bool,
-    /// Print a stub file for Python editors, which then complete and explain the functions
+    /// Print a Python stub file, for completion and hover in editors
     #[arg(long, conflicts_with_all = ["function", "json", "markdown"])]
     stubs: bool,
     /// Print the reference of all commands as Markdown
@@ -45,7 +47,7 @@ pub(crate) fn run(arguments: &DocsArgs, program: &Command) -> Result<u8, Command
         Some(name) => {
             let found = docs.iter().find(|function| function.name == name.as_str());
             let function = found.ok_or_else(|| {
-                let error = CommandError::new(format!("there is no function {name:?}"));
+                let error = CommandError::new(format!("unknown function {name:?}"));
                 match icefield_spec::nearest(name, docs.iter().map(|function| function.name)) {
                     Some(near) => error.hint(format!("did you mean {near}?")),
                     None => error.hint("`icefield docs` lists them"),

@@ -1,18 +1,23 @@
 use std::time::Duration;
+use icefield_command::CommandError;
+use clap::Args;
+use clap::Subcommand;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::args::StaleArgs;
+use crate::event_filter::EventFilter;
+use crate::outage::Outage;
+use crate::connect;
+use crate::output;
+use crate::render;
 
-use icefield_command::{CommandError};
-use clap::{Args, Subcommand};
 
-use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::event_filter::{EventFilter};
-use crate::outage::{Outage};
-use crate::{connect, output, render};
 
-/// Lists what happened: changes, failures, moved replicas
+/// Lists cluster events: changes, failures, moved replicas
 ///
-/// Oldest first: applies, placements with their reasons, failures, nodes lost and returned, and notes. The cluster keeps the
-/// last thousand events; successful runs of scheduled jobs are kept apart, so that they push out no others. `icefield events
-/// web --since 2h` shows what happened to web in the last two hours.
+/// Oldest first: applies, placements with their reasons, failures, lost and recovered nodes, and notes. The cluster retains the last
+/// thousand events; successful runs of scheduled jobs are retained separately, so that they do not displace others. Example: `icefield
+/// events web --since 2h`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct EventsArgs {
@@ -34,44 +39,44 @@ pub(crate) struct EventsArgs {
 
 #[derive(Debug, Subcommand)]
 enum EventsCommand {
-    /// Adds a note of your own to the events, as a mark to find again
+    /// Adds an annotation to the event log
     Add {
         /// One line of at most 1 KiB
         text: String,
     },
 }
 
-/// The longest time that a request waits for an event.
+/// The long-poll timeout.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &EventsArgs) -> Result<u8, CommandError> {
-    let client = connect::require_to_read(cluster, arguments.stale)?;
+    let client = connect::require_for_read(cluster, arguments.stale)?;
     connect::runtime()?.block_on(async {
         if let Some(EventsCommand::Add { text }) = &arguments.command {
             client.note(text).await?;
             return Ok(0);
         }
         let start = connect::now();
-        let mut answer = client.events(None, connect::NO_WAIT).await?;
-        let mut seen = answer.events.last().map_or(0, |event| event.number);
-        answer.events.retain(|event| arguments.filter.admits(event));
+        let mut response = client.events(None, connect::NO_WAIT).await?;
+        let mut seen = response.events.last().map_or(0, |event| event.number);
+        response.events.retain(|event| arguments.filter.matches(event));
         if let Some(last) = arguments.last {
-            answer.events.drain(..answer.events.len().saturating_sub(last));
+            response.events.drain(..response.events.len().saturating_sub(last));
         }
         if arguments.json.json && !arguments.follow {
-            output::json(&answer)?;
+            output::json(&response)?;
             return Ok(0);
         }
         if !arguments.json.json {
-            connect::warn_if_stale(answer.stale.as_ref());
+            connect::warn_if_stale(response.stale.as_ref());
         }
         // Earlier lines stay on the screen, so the columns can only become wider.
         let mut width = 16;
         let mut dated = false;
         loop {
-            dated |= answer.events.iter().any(|event| !render::is_of_day(event.at, start));
-            width = answer.events.iter().map(|event| event.subject.chars().count()).fold(width, usize::max);
-            for event in &answer.events {
+            dated |= response.events.iter().any(|event| !render::is_of_day(event.at, start));
+            width = response.events.iter().map(|event| event.subject.chars().count()).fold(width, usize::max);
+            for event in &response.events {
                 if arguments.json.json {
                     output::json_line(event)?;
                 } else {
@@ -82,14 +87,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &EventsArgs) -> Result<u8, C
                 return Ok(0);
             }
             let mut outage = Outage::default();
-            answer = loop {
+            response = loop {
                 match client.events(Some(seen), MAX_WAIT).await {
-                    Err(error) if error.is_passing() => outage.pause_aloud().await,
-                    answer => break answer?,
+                    Err(error) if error.is_transient() => outage.pause_and_warn().await,
+                    response => break response?,
                 }
             };
-            seen = answer.events.last().map_or(seen, |event| event.number);
-            answer.events.retain(|event| arguments.filter.admits(event));
+            seen = response.events.last().map_or(seen, |event| event.number);
+            response.events.retain(|event| arguments.filter.matches(event));
         }
     })
 }

@@ -1,19 +1,27 @@
-use icefield_command::{CommandError};
-use clap::{Args};
-use icefield_api::{ErrorCode, ServiceExplanation};
-use icefield_client::{Client, ClientError};
-use icefield_spec::{ServiceName};
+use icefield_command::CommandError;
+use clap::Args;
+use icefield_api::ErrorCode;
+use icefield_api::ServiceExplanation;
+use icefield_client::Client;
+use icefield_client::ClientError;
+use icefield_spec::ServiceName;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::args::StaleArgs;
+use crate::commands::naming::service_or_replica;
+use crate::commands::status::unknown_service;
+use crate::platform::Delegation;
+use crate::platform::OnArgs;
+use crate::platform::Task;
+use crate::connect;
+use crate::output;
+use crate::render;
 
-use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::commands::naming::{service_or_replica};
-use crate::commands::status::{unknown_service};
-use crate::platform::{Delegation, OnArgs, Task};
-use crate::{connect, output, render};
 
-/// Explains why replicas run where they do, or fit nowhere
+/// Explains scheduling decisions and unschedulable replicas
 ///
-/// For each replica of SERVICE: why it was put there, how its node's score adds up, and the next best nodes. For a replica that
-/// fits nowhere: the rules that exclude the nodes, and what would help.
+/// For each replica of SERVICE, shows why it was placed on its node, the score breakdown, and the next best nodes. For an unschedulable
+/// replica, shows the constraints that exclude the nodes, and possible fixes.
 #[derive(Debug, Args)]
 pub(crate) struct ExplainArgs {
     /// A service, or one replica of it: web or web/3, or shop/web in the namespace shop
@@ -37,30 +45,30 @@ impl ExplainArgs {
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ExplainArgs) -> Result<u8, CommandError> {
     let (service, index) = service_or_replica(&arguments.what)?;
-    let client = connect::require_to_read(cluster, arguments.stale)?;
-    let mut answer = connect::runtime()?.block_on(ask(&client, &service))?;
-    let service = answer.service.clone();
+    let client = connect::require_for_read(cluster, arguments.stale)?;
+    let mut response = connect::runtime()?.block_on(fetch_explanation(&client, &service))?;
+    let service = response.service.clone();
     if let Some(index) = index {
-        answer.replicas.retain(|replica| replica.explanation.replica.index == index);
-        if answer.replicas.is_empty() {
+        response.replicas.retain(|replica| replica.explanation.replica.index == index);
+        if response.replicas.is_empty() {
             return Err(CommandError::new(format!("{service} has no replica {index}")));
         }
     }
     if arguments.json.json {
-        output::json(&answer)?;
+        output::json(&response)?;
     } else {
-        output::print(&render::explanation(&answer, ""))?;
-        connect::warn_if_stale(answer.stale.as_ref());
+        output::print(&render::explanation(&response, ""))?;
+        connect::warn_if_stale(response.stale.as_ref());
     }
     Ok(0)
 }
 
-async fn ask(client: &Client, service: &ServiceName) -> Result<ServiceExplanation, CommandError> {
+async fn fetch_explanation(client: &Client, service: &ServiceName) -> Result<ServiceExplanation, CommandError> {
     match client.explain(service).await {
-        Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => {
+        Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => {
             let status = client.status(None, connect::NO_WAIT).await?;
             Err(unknown_service(service.as_str(), status.services.iter().map(|known| known.name.as_str())))
         }
-        answer => Ok(answer?),
+        response => Ok(response?),
     }
 }

@@ -1,23 +1,31 @@
-use icefield_build::pool_image::{ImageOptions, ImageOrigin, PoolImage, find_pool};
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
-use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use clap::{Args, Subcommand};
-use icefield_provision::image::{Format};
-use icefield_spec::{Name};
-use serde::{Serialize};
+use icefield_build::pool_image::ImageOptions;
+use icefield_build::pool_image::ImageOrigin;
+use icefield_build::pool_image::PoolImage;
+use icefield_build::pool_image::find_pool;
+use icefield_command::paint::style;
+use icefield_command::CommandError;
+use clap::builder::PossibleValuesParser;
+use clap::builder::TypedValueParser as _;
+use clap::Args;
+use clap::Subcommand;
+use icefield_provision::image::Format;
+use icefield_spec::Name;
+use serde::Serialize;
+use crate::build_view::BuildView;
+use crate::building::ImageBuildArgs;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::args::SourceArgs;
+use crate::builders::BuildersArgs;
+use crate::output;
+use crate::source::Evaluated;
+use crate::source::Source;
 
-use crate::build_view::{BuildView};
-use crate::building::{ImageBuildArgs};
-use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
-use crate::builders::{BuildersArgs};
-use crate::{output};
-use crate::source::{Evaluated, Source};
 
-/// Builds the image that all machines of a pool boot
+/// Builds the boot image for a pool's machines
 ///
-/// An image has the pool's base and this program, and neither a name nor a secret: each machine gets those at boot, from
-/// `icefield machine seed`.
+/// An image contains the pool's base and the icefield binary, but no identity or secret: each machine gets those at boot, from `icefield
+/// machine seed`.
 #[derive(Debug, Args)]
 pub(crate) struct ImageArgs {
     #[command(subcommand)]
@@ -32,8 +40,8 @@ enum ImageCommand {
         pool: Name,
         #[command(flatten)]
         source: SourceArgs,
-        /// The format: a disk for QEMU, for metal or for a cloud, or a kernel and an initrd for machines that boot by network
-        /// [default: the `image` of the pool's base, or else qcow2]
+        /// The format: a disk for QEMU, bare metal or a cloud, or a kernel and initrd for netboot [default: the `image` of the pool's base,
+        /// or else qcow2]
         #[arg(long, value_parser = PossibleValuesParser::new(Format::ALL.map(|format| format.name)).map(format))]
         format: Option<Format>,
         /// Only evaluate a NixOS image, and print its derivation
@@ -87,7 +95,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ImageArgs) -> Result<u8, Co
 pub(super) fn summary(pool: &Name, image: &PoolImage) -> String {
     let origin = match image.origin {
         ImageOrigin::Built => "is built",
-        ImageOrigin::Unchanged => "is as before",
+        ImageOrigin::Unchanged => "is unchanged",
         ImageOrigin::Fetched => "came from the cache",
     };
     format!("{} the image of {pool} {origin}", style("✓").green())

@@ -1,33 +1,42 @@
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
+use icefield_command::CommandError;
+use icefield_build::hint_for;
+use clap::Args;
+use icefield_nix::Configuration;
+use icefield_nix::Nix;
+use icefield_nix::NixError;
+use icefield_spec::Bytes;
+use icefield_spec::Cpu;
+use icefield_spec::Name;
+use parking_lot::Mutex;
+use super::import_compose;
+use crate::building::NixArgs;
+use crate::imported::Imported;
+use crate::imported::name_of;
+use crate::output;
+use crate::platform::Delegation;
+use crate::platform::ManifestImport;
+use crate::platform::OnArgs;
+use crate::platform::Task;
 
-use icefield_command::{CommandError};
-use icefield_build::{hint_for};
-use clap::{Args};
-use icefield_nix::{Configuration, Nix, NixError};
-use icefield_spec::{Bytes, Cpu, Name};
-use parking_lot::{Mutex};
 
-use super::{import_compose};
-use crate::building::{NixArguments};
-use crate::imported::{Imported, name_of};
-use crate::{output};
-use crate::platform::{Delegation, ManifestImport, OnArgs, Task};
 
-/// Writes a file for Compose, Kubernetes or a flake's machines
+/// Converts Compose files, Kubernetes manifests or NixOS flakes
 ///
-/// The services of a Compose file and the workloads of Kubernetes become services and jobs, with a note on everything that is left out. Each of a flake's
-/// `nixosConfigurations`, and each node of a Colmena hive, becomes a node with a base of its own: `icefield apply` then deploys
-/// that configuration, with the agent added.
+/// Compose services and Kubernetes workloads become services and jobs, with a note on everything that is not converted. Each of a flake's
+/// `nixosConfigurations`, and each node of a Colmena hive, becomes a node with its own base: `icefield apply` then deploys that
+/// configuration, with the agent added.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// A Compose file, manifests of Kubernetes (- for standard input), a directory with those or with a flake, a hive.nix, or a flake
-    /// reference like github:me/infra
+    /// A Compose file, Kubernetes manifests (- for stdin), a directory with those or with a flake, a hive.nix, or a flake reference like
+    /// github:me/infra
     #[arg(value_name = "SOURCE", default_value = ".")]
     flake: String,
-    /// The file to write, which must not exist yet; without it, the declaration is printed
+    /// The file to write, which must not exist yet [default: stdout]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     /// The cluster's name; without it, that of the project or the flake
@@ -43,13 +52,13 @@ pub(crate) struct ImportArgs {
     #[arg(long)]
     impure: bool,
     #[command(flatten)]
-    nix: NixArguments,
+    nix: NixArgs,
     #[command(flatten)]
     on: OnArgs,
 }
 
 /// The number of configurations that are evaluated at a time. Each has a process that holds a whole NixOS in memory.
-const AT_A_TIME: usize = 4;
+const MAX_PARALLEL: usize = 4;
 
 impl ImportArgs {
     pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
@@ -67,7 +76,7 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     let out = arguments.out.as_deref();
     if let Some(file) = import_compose::find_compose_file(Path::new(&arguments.flake)) {
         let cluster = arguments.cluster.as_ref().map(Name::as_str);
-        write(out, &import_compose::declaration(&file, out, cluster)?)?;
+        write(out, &import_compose::starlark(&file, out, cluster)?)?;
         return Ok(0);
     }
     let failed = |error: NixError| with_cause(CommandError::new("cannot import"), &error);
@@ -81,8 +90,8 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     output::print_to_stderr(&format!("evaluating {} …\n", names.join(", ")));
     let mut configurations = BTreeMap::new();
     let mut failures = BTreeMap::new();
-    for (name, answer) in evaluate(&nix, &flake, &names, arguments.impure) {
-        match answer {
+    for (name, response) in evaluate(&nix, &flake, &names, arguments.impure) {
+        match response {
             Ok(configuration) => {
                 configurations.insert(name, configuration);
             }
@@ -99,7 +108,7 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
         cpu: arguments.cpu,
         memory: arguments.memory,
         configurations,
-        left_out: failures.keys().cloned().collect(),
+        skipped: failures.keys().cloned().collect(),
     };
     if found > 0 {
         let text = imported.text().map_err(|reason| CommandError::new("cannot import").cause(reason))?;
@@ -110,7 +119,7 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     }
     let count = format!("{} of {} configurations could not be evaluated", failures.len(), names.len());
     let error =
-        if found > 0 { CommandError::new(format!("{count}; they are left out")) } else { CommandError::new(count) };
+        if found > 0 { CommandError::new(format!("{count}; they are skipped")) } else { CommandError::new(count) };
     Err(failures.values().fold(error, with_cause))
 }
 
@@ -127,13 +136,13 @@ fn evaluate(nix: &Nix, flake: &str, names: &[String], impure: bool) -> Vec<(Stri
     let left = Mutex::new(names.iter());
     let done = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
-        for _ in 0..names.len().min(AT_A_TIME) {
+        for _ in 0..names.len().min(MAX_PARALLEL) {
             scope.spawn(|| {
                 loop {
                     let next = left.lock().next();
                     let Some(name) = next else { return };
-                    let answer = nix.configuration(flake, name, impure);
-                    done.lock().push((name.clone(), answer));
+                    let response = nix.configuration(flake, name, impure);
+                    done.lock().push((name.clone(), response));
                 }
             });
         }
@@ -159,7 +168,7 @@ fn directory(flake: &str) -> Result<Option<PathBuf>, CommandError> {
     Ok(Some(found.map_err(|error| CommandError::caused_by(format!("cannot read {path}"), &error))?))
 }
 
-/// Returns the flake's reference for the declaration: a relative path if the flake is in the declaration's directory or below it.
+/// Returns the flake's reference for the config file: a relative path if the flake is in the config file's directory or below it.
 fn named(given: &str, directory: Option<&Path>, out: Option<&Path>) -> Result<String, CommandError> {
     let Some(directory) = directory else { return Ok(given.to_owned()) };
     let beside = match out.and_then(Path::parent) {
@@ -181,14 +190,14 @@ fn last_part(flake: &str) -> &str {
     path.trim_end_matches('/').rsplit(['/', ':']).next().unwrap_or_default()
 }
 
-/// Writes to a new file, or without one to standard output.
+/// Writes to a new file, or without one to stdout.
 pub(crate) fn write(path: Option<&Path>, text: &str) -> Result<(), CommandError> {
     let Some(path) = path else { return output::content(text) };
     let written =
         OpenOptions::new().write(true).create_new(true).open(path).and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| {
         let failure = CommandError::caused_by(format!("cannot write {}", path.display()), &error);
-        if path.exists() { failure.hint("import overwrites nothing; move that file away first") } else { failure }
+        if path.exists() { failure.hint("import never overwrites files; move the existing file first") } else { failure }
     })
 }
 

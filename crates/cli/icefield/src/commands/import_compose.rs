@@ -1,14 +1,18 @@
 //! `icefield import` for a Compose file.
 
 use std::fs;
-use std::io::{self, Read as _};
+use std::io;
+use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
+use icefield_command::CommandError;
+use icefield_compose::compose::MAX_FILE_SIZE;
+use icefield_compose::compose::ProjectEntry;
+use icefield_compose::compose::ProjectFiles;
+use crate::output;
 
-use icefield_command::{CommandError};
-use icefield_compose::compose::{LARGEST_FILE, ProjectEntry, ProjectFiles};
 
-use crate::{output};
 
 /// The names of a Compose file in a directory, the preferred one first.
 const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
@@ -24,16 +28,16 @@ pub(crate) fn find_compose_file(given: &Path) -> Option<PathBuf> {
     FILE_NAMES.iter().map(|name| given.join(name)).find(|file| file.is_file())
 }
 
-/// Returns the declaration for a Compose file, and prints the notes. Fails if `out` is in another directory.
-pub(super) fn declaration(file: &Path, out: Option<&Path>, cluster: Option<&str>) -> Result<String, CommandError> {
+/// Returns the config file for a Compose file, and prints the notes. Fails if `out` is in another directory.
+pub(super) fn starlark(file: &Path, out: Option<&Path>, cluster: Option<&str>) -> Result<String, CommandError> {
     let text =
         read_small(file).map_err(|error| CommandError::caused_by(format!("cannot read {}", file.display()), &error))?;
     let directory = directory_of(file)?;
     if let Some(out) = out
         && directory_of(out)? != directory
     {
-        return Err(CommandError::new(format!("{} is not beside {}", out.display(), file.display()))
-            .cause("paths in the declaration are relative to the directory of the Compose file")
+        return Err(CommandError::new(format!("{} is not in the same directory as {}", out.display(), file.display()))
+            .cause("paths in the generated file are relative to the directory of the Compose file")
             .hint(format!("--out {}", file.with_file_name("icefield.star").display())));
     }
     let project = directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -42,7 +46,7 @@ pub(super) fn declaration(file: &Path, out: Option<&Path>, cluster: Option<&str>
     for note in &conversion.notes {
         output::print_to_stderr(&format!("note: {note}\n"));
     }
-    Ok(conversion.declaration)
+    Ok(conversion.starlark)
 }
 
 fn directory_of(file: &Path) -> Result<PathBuf, CommandError> {
@@ -51,13 +55,13 @@ fn directory_of(file: &Path) -> Result<PathBuf, CommandError> {
         .map_err(|error| CommandError::caused_by(format!("cannot read {}", directory.display()), &error))
 }
 
-/// Reads a text of at most [`LARGEST_FILE`] bytes. Refuses pipes and devices, which could block forever.
+/// Reads a text of at most [`MAX_FILE_SIZE`] bytes. Rejects pipes and devices, which could block forever.
 fn read_small(path: &Path) -> io::Result<String> {
     let found = fs::metadata(path)?;
-    if !found.is_file() || found.len() > LARGEST_FILE as u64 {
-        return Err(io::Error::other(format!("it is not a plain file of at most {LARGEST_FILE} bytes")));
+    if !found.is_file() || found.len() > MAX_FILE_SIZE as u64 {
+        return Err(io::Error::other(format!("not a regular file of at most {MAX_FILE_SIZE} bytes")));
     }
-    io::read_to_string(fs::File::open(path)?.take(LARGEST_FILE as u64))
+    io::read_to_string(fs::File::open(path)?.take(MAX_FILE_SIZE as u64))
 }
 
 /// The canonical path of the directory of a Compose file.
@@ -75,7 +79,7 @@ impl ProjectFiles for ComposeDirectory {
     }
 
     fn read(&self, path: &str) -> Option<String> {
-        // A link must not bring a file from elsewhere on this machine into the declaration.
+        // A link must not bring a file from elsewhere on this machine into the config file.
         let path = fs::canonicalize(self.0.join(path)).ok().filter(|path| path.starts_with(&self.0))?;
         read_small(&path).ok()
     }

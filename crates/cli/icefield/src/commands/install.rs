@@ -1,61 +1,76 @@
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::path::PathBuf;
+use icefield_command::token_argument::token_or_file;
+use icefield_command::paint::style;
+use icefield_command::CommandError;
+use icefield_fleet::join::server_urls;
+use icefield_fleet::join::create_token;
+use icefield_fleet::join::TokenHolder;
+use clap::Args;
+use icefield_agent::is_public;
+use icefield_pki::Bundle;
+use icefield_pki::JoinToken;
+use icefield_provision::install::FirstStart;
+use icefield_provision::install::Installation;
+use icefield_provision::install::Program;
+use icefield_provision::install::SERVER_DATA;
+use icefield_provision::install::SERVER_PORT;
+use icefield_provision::install::Shell;
+use icefield_provision::install::SshTarget;
+use icefield_provision::install::Step;
+use icefield_provision::install::HostFacts;
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use super::apply::confirmed;
+use super::login::log_in;
+use crate::args::ClusterArgs;
+use crate::login_file::LoginFile;
+use super::auth::join_token;
+use crate::connect;
+use crate::output;
 
-use icefield_command::token_argument::{token_or_file};
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
-use icefield_fleet::join::{server_urls, create_token, TokenHolder};
-use clap::{Args};
-use icefield_agent::{is_public};
-use icefield_pki::{Bundle, JoinToken};
-use icefield_provision::install::{FirstStart, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step, Survey};
-use icefield_spec::{Millis, Name};
 
-use super::apply::{confirmed};
-use super::login::{log_in};
-use crate::args::{ClusterArgs};
-use crate::login_file::{LoginFile};
-use crate::{connect, output};
 
-/// The time for which the token of a machine is valid. It is used at once.
-const TOKEN_VALIDITY: Millis = Millis::new(600_000);
+/// The lifetime of a join token, which is used immediately.
+const TOKEN_TTL: Millis = Millis::new(600_000);
 
 /// Sets up a Linux or NixOS machine as a node, or also as a server
 ///
-/// It shows what it will do, asks, copies this program to /usr/local/bin, writes units for systemd, and starts them. The machine
-/// joins the cluster that you are logged in to, or forms a new one. The command can be repeated. It needs root, or sudo without
-/// a password. On NixOS, the units of the node's base take over at the first `icefield apply`.
+/// Shows a plan, asks for confirmation, copies this binary to /usr/local/bin, and writes and starts systemd units. The machine joins the
+/// cluster that you are logged in to, or bootstraps a new one. The command is idempotent. It requires root or passwordless sudo. On NixOS,
+/// the units of the node's base take over at the first `icefield apply`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InstallArgs {
-    /// The machine, if it is not this one
+    /// Install on this remote machine instead of locally
     #[arg(long, value_name = "ssh://USER@HOST")]
     on: Option<SshTarget>,
-    /// Form a new cluster with this machine as its first server, and log in to it
+    /// Bootstrap a new cluster with this machine as its first server, and log in to it
     #[arg(long, conflicts_with_all = ["as_server", "token"])]
     new_cluster: bool,
     /// Run a server, too; a cluster should have three or five
     #[arg(long)]
     as_server: bool,
-    /// Give the server a git endpoint, for `git push` and `icefield follow`. The machine needs git and bubblewrap
+    /// Give the server a git endpoint, for `git push` and `icefield gitops`. The machine needs git and bubblewrap
     #[arg(long)]
     git: bool,
     /// Run only the server, and no replicas
     #[arg(long)]
     no_agent: bool,
-    /// The name of its node and its server; by default its host name
+    /// The node and server name [default: the hostname]
     #[arg(long)]
     name: Option<Name>,
-    /// Its address for the other machines; by default its only private one, or else that of --on
+    /// The address to advertise [default: the only private address, else that of --on]
     #[arg(long)]
     address: Option<IpAddr>,
-    /// Join the cluster of --server with this token, or with the one in @FILE, instead of making one with your login
+    /// Join the cluster of --server with this token (or @FILE), instead of creating one with your login
     #[arg(long, env = "ICEFIELD_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     token: Option<String>,
-    /// Let a machine join again after its removal or a restore. Its node keeps its volumes. Its server, if that is no member, is
-    /// stopped and its data directory renamed; --as-server starts a new one
+    /// Rejoin a machine after its removal or a restore. The node keeps its volumes. A server that is no longer a member is stopped and its
+    /// data directory renamed; --as-server starts a new one
     #[arg(long, conflicts_with = "new_cluster")]
     rejoin: bool,
-    /// Install this program instead of the running one
+    /// Install this binary instead of the running one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     #[command(flatten)]
@@ -63,7 +78,7 @@ pub(crate) struct InstallArgs {
     /// Show the plan with the whole text of the units, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
 }
@@ -71,7 +86,7 @@ pub(crate) struct InstallArgs {
 /// The option for the SSH program.
 #[derive(Debug, Clone, Args)]
 pub(super) struct SshArgs {
-    /// The SSH program with its options, separated by spaces
+    /// The SSH command and its options, separated by spaces
     #[arg(long, env = "ICEFIELD_SSH", value_name = "COMMAND", default_value = "ssh")]
     ssh: String,
 }
@@ -87,9 +102,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     let arguments = &InstallArgs { token, ..arguments.clone() };
     let shell = arguments.on.clone().map_or(Shell::Local, |target| Shell::Ssh { command: arguments.ssh.command(), target });
     let place = arguments.on.as_ref().map_or("this machine", |target| &target.host);
-    let survey = Survey::of(&shell).map_err(|error| {
+    let survey = HostFacts::of(&shell).map_err(|error| {
         CommandError::caused_by(format!("cannot run commands as root on {place}"), &error)
-            .hint("it needs root or sudo without a password, and on another machine a login by SSH; --ssh gives options for that")
+            .hint("this requires root or passwordless sudo, and SSH access for a remote machine; pass SSH options with --ssh")
     })?;
     let installation = arguments.installation(cluster, &survey, place)?;
     let steps = installation.steps(&survey);
@@ -102,25 +117,25 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
         format!("the cluster at {}", installation.servers[0])
     };
     if steps.is_empty() {
-        output::line(&format!("{} {name} is {roles} already", style("✓").green()))?;
+        output::line(&format!("{} {name} is already {roles}", style("✓").green()))?;
         return if arguments.new_cluster && !arguments.dry_run {
             take_admin_token(&shell, &installation).map(|()| 0)
         } else {
             Ok(0)
         };
     }
-    output::line(&format!("{place} becomes {roles} of {of}, as {name} at {address}:"))?;
+    output::line(&format!("{place} will become {roles} of {of}, as {name} at {address}:"))?;
     if installation.rejoins {
         let reason = if arguments.rejoin {
             ", and stop the replicas that this cluster does not know"
         } else {
             ", because the node's certificate has expired"
         };
-        output::line(&format!("{} join again{reason}", style("+").green()))?;
+        output::line(&format!("{} rejoin{reason}", style("+").green()))?;
     }
     if installation.agent && is_public(*address) {
         output::line(&format!(
-            "{} close the ports of replicas to the outside, because the address is public",
+            "{} firewall the replicas' ports, because the address is public",
             style("+").green()
         ))?;
     }
@@ -140,7 +155,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
         let first = arguments.first_start(step, cluster, &shell, &survey, &installation)?;
         installation.take(step, &shell, first).map_err(|error| {
             CommandError::caused_by(format!("cannot {step}"), &error)
-                .hint("the same command goes on when the cause is gone")
+                .hint("fix the cause, then run the same command to resume")
         })?;
     }
     output::line(&format!("{} {name} is {roles}", style("✓").green()))?;
@@ -151,13 +166,13 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
 }
 
 impl InstallArgs {
-    /// Returns the order for a step that starts something for the first time.
+    /// Returns the bootstrap or join parameters for a unit's first start.
     fn first_start(
         &self,
         step: &Step,
         cluster: &ClusterArgs,
         shell: &Shell,
-        survey: &Survey,
+        survey: &HostFacts,
         installation: &Installation,
     ) -> Result<Option<FirstStart>, CommandError> {
         let token = match step {
@@ -178,27 +193,27 @@ impl InstallArgs {
         Ok(Some(FirstStart::Join(token)))
     }
 
-    /// Decides what the machine is to run, and refuses what would harm it.
-    fn installation(&self, cluster: &ClusterArgs, survey: &Survey, place: &str) -> Result<Installation, CommandError> {
+    /// Decides what to install, and rejects unsafe changes.
+    fn installation(&self, cluster: &ClusterArgs, survey: &HostFacts, place: &str) -> Result<Installation, CommandError> {
         if !survey.has_systemd {
             return Err(CommandError::new(format!("{place} does not run systemd")));
         }
         let known = [&survey.server, &survey.node].into_iter().flatten().collect::<Vec<_>>();
         if known.iter().any(|name| name.is_empty()) {
             return Err(CommandError::new(format!(
-                "{place} has joined a cluster in another way, from an image, by its NixOS configuration or by hand"
+                "{place} already joined a cluster in another way: from an image, through its NixOS configuration, or manually"
             ))
-            .hint("`icefield upgrade` replaces its program; docs/install.md shows how to remove it"));
+            .hint("`icefield cluster upgrade` replaces its binary; docs/install.md shows how to uninstall"));
         }
         let name = match (&self.name, known.first()) {
             (Some(name), _) => name.clone(),
             (None, known) => Name::new(known.map_or(&survey.host_name, |name| name)).map_err(|error| {
-                CommandError::caused_by("the host name cannot name a node", &error).hint("--name gives another one")
+                CommandError::caused_by("the hostname is not a valid node name", &error).hint("choose a name with --name")
             })?,
         };
         if let Some(other) = known.iter().find(|known| **known != name.as_str()) {
-            return Err(CommandError::new(format!("{place} is {other} already, and cannot be renamed"))
-                .hint("leave --name out"));
+            return Err(CommandError::new(format!("{place} is already named {other} and cannot be renamed"))
+                .hint("omit --name"));
         }
         let is_foreign_node = survey.node.is_some() && !self.is_of_cluster(cluster, survey, &name)?;
         let retires_server = self.has_foreign_server(cluster, survey, &name)?;
@@ -217,8 +232,8 @@ impl InstallArgs {
         // A token does not tell whether the node was removed.
         let rejoin_token = if self.rejoin && !self.no_agent { self.token()? } else { None };
         if rejoin_token.as_ref().is_some_and(|token| Some(token.id()) == survey.node_token) {
-            return Err(CommandError::new(format!("{name} has joined with this token before"))
-                .hint(format!("`icefield join-token create --node {name}` makes a new one")));
+            return Err(CommandError::new(format!("{name} has already used this join token"))
+                .hint(format!("create a new one with `icefield auth join-token create --node {name}`")));
         }
         let program = Program::read(&self.program.clone().unwrap_or_else(|| icefield_command::environment::own_binary().into()))?;
         Ok(Installation {
@@ -237,9 +252,9 @@ impl InstallArgs {
         })
     }
 
-    /// Returns true if the machine is to run a server, and refuses options that do not fit that.
+    /// Returns true if the machine is to run a server, and rejects options that do not fit that.
     fn runs_server(&self, has_server: bool) -> Result<bool, CommandError> {
-        // The program of a server that is there already would change, so its unit is kept up to date, too.
+        // An existing server shares the binary, so its unit is updated too.
         let server = self.new_cluster || self.as_server || has_server;
         if self.no_agent && !server {
             return Err(
@@ -248,18 +263,18 @@ impl InstallArgs {
         }
         if self.git && !server {
             return Err(
-                CommandError::new("a git endpoint runs beside a server").hint("add --as-server or --new-cluster")
+                CommandError::new("a git endpoint requires a server on the same machine").hint("add --as-server or --new-cluster")
             );
         }
         if self.token.is_some() && server && !has_server && !self.no_agent {
-            return Err(CommandError::new("a token is for a server or for a node, and this machine is to be both")
+            return Err(CommandError::new("one join token cannot join a machine as both a server and a node")
                 .hint("install the server with --no-agent first, then the node with another token"));
         }
         Ok(server)
     }
 
     /// Returns true if the machine has a server that was removed, or that belongs to the cluster from before a restore.
-    fn has_foreign_server(&self, cluster: &ClusterArgs, survey: &Survey, name: &Name) -> Result<bool, CommandError> {
+    fn has_foreign_server(&self, cluster: &ClusterArgs, survey: &HostFacts, name: &Name) -> Result<bool, CommandError> {
         if self.new_cluster || survey.server.is_none() || !survey.server_has_state {
             return Ok(false);
         }
@@ -272,12 +287,12 @@ impl InstallArgs {
     }
 
     /// Chooses the address of the machine's server and node.
-    fn address(&self, survey: &Survey, place: &str) -> Result<IpAddr, CommandError> {
+    fn address(&self, survey: &HostFacts, place: &str) -> Result<IpAddr, CommandError> {
         let dialled = place.parse().ok().filter(|address| survey.addresses.contains(address));
         let address = self.address.or_else(|| survey.address()).or(dialled).ok_or_else(|| {
             let all = survey.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-            CommandError::new(format!("it is not clear at which address the others reach {place}; it has: {all}"))
-                .hint("--address names one")
+            CommandError::new(format!("cannot determine which address to advertise for {place}; candidates: {all}"))
+                .hint("choose one with --address")
         })?;
         if !self.no_agent && is_public(address) && !survey.has_nft && !survey.is_nixos {
             return Err(CommandError::new(format!(
@@ -288,8 +303,8 @@ impl InstallArgs {
         Ok(address)
     }
 
-    /// Returns false if the node that a machine is already does not belong to the cluster that it is to be installed for.
-    fn is_of_cluster(&self, cluster: &ClusterArgs, survey: &Survey, name: &Name) -> Result<bool, CommandError> {
+    /// Returns false if the machine is already a node of a different cluster.
+    fn is_of_cluster(&self, cluster: &ClusterArgs, survey: &HostFacts, name: &Name) -> Result<bool, CommandError> {
         if self.new_cluster {
             return Ok(survey.server.is_some());
         }
@@ -309,28 +324,28 @@ impl InstallArgs {
                     "you are logged in to the cluster at {}",
                     login.servers.join(", ")
                 ))
-                .hint("another ICEFIELD_HOME keeps the login to the new cluster apart"));
+                .hint("set another ICEFIELD_HOME to keep a separate login for the new cluster"));
             }
             own
         } else if self.token.is_some() {
             connect::server_urls(&cluster.server)?
         } else {
             let client = connect::find(cluster)?.ok_or_else(|| {
-                CommandError::new("you are logged in to no cluster").hint(
-                    "`icefield login URL`, or use --on from a machine that is logged in; --new-cluster forms a new one",
+                CommandError::new("not logged in to a cluster").hint(
+                    "run `icefield login URL`, use --on from a machine that is logged in, or create a cluster with --new-cluster",
                 )
             })?;
             connect::runtime()?.block_on(server_urls(&client))?
         };
-        // They become words of a unit.
+        // The URLs become arguments in a systemd unit.
         let is_word = |url: &String| {
             url.starts_with("https://") && url.bytes().all(|b| b.is_ascii_alphanumeric() || b":/.-_[]".contains(&b))
         };
         match !urls.is_empty() && urls.iter().all(is_word) {
             true => Ok(urls),
             false => {
-                Err(CommandError::new("the cluster's servers are not named")
-                    .hint("write --server https://10.0.0.1:7700"))
+                Err(CommandError::new("no server specified")
+                    .hint("pass one, such as --server https://10.0.0.1:7700"))
             }
         }
     }
@@ -344,7 +359,7 @@ impl InstallArgs {
         match self.token()? {
             Some(token) => Ok(token),
             None => {
-                connect::runtime()?.block_on(create_token(&connect::require(cluster)?, holder, TOKEN_VALIDITY))
+                connect::runtime()?.block_on(create_token(&connect::require(cluster)?, holder, TOKEN_TTL))
             }
         }
     }
@@ -355,15 +370,15 @@ fn trusts(bundle: Option<&Bundle>, token: &JoinToken) -> bool {
     bundle.is_some_and(|bundle| bundle.contains(token.authority()))
 }
 
-/// Makes the token for the node of a new cluster's first machine. That happens there, because its address may be private.
+/// Creates the token for the node of a new cluster's first machine. That happens there, because its address may be private.
 fn first_node_token(shell: &Shell, installation: &Installation) -> Result<JoinToken, CommandError> {
     let url = &installation.servers[0];
     // A new server writes the admin's token a moment before it accepts it.
     let script = format!(
-        "create() {{ ICEFIELD_TOKEN=$(cat {SERVER_DATA}/admin-token) icefield --server {url} join-token create --valid {TOKEN_VALIDITY}; }}
+        "create() {{ ICEFIELD_TOKEN=$(cat {SERVER_DATA}/admin-token) icefield --server {url} auth join-token create --ttl {TOKEN_TTL}; }}
         for _ in 1 2 3 4 5; do create 2>/dev/null && exit; sleep 1; done; create"
     );
-    parse(&shell.run(&script).map_err(|error| CommandError::caused_by("no join token can be made", &error))?)
+    parse(&shell.run(&script).map_err(|error| CommandError::caused_by("cannot create a join token", &error))?)
 }
 
 /// Logs in with the first admin's token, and deletes it from the machine.
@@ -387,5 +402,5 @@ fn take_admin_token(shell: &Shell, installation: &Installation) -> Result<(), Co
 }
 
 fn parse(token: &str) -> Result<JoinToken, CommandError> {
-    token.parse().map_err(|error| CommandError::caused_by("the join token cannot be used", &error))
+    token.parse().map_err(|error| CommandError::caused_by("invalid join token", &error))
 }

@@ -1,18 +1,26 @@
 use std::time::Duration;
+use icefield_command::rollout::StatusFollower;
+use icefield_command::CommandError;
+use clap::Args;
+use clap::Subcommand;
+use icefield_api::operations::CancelJob;
+use icefield_api::ErrorCode;
+use icefield_api::RunOutcome;
+use icefield_client::Client;
+use icefield_client::ClientError;
+use icefield_spec::Millis;
+use icefield_spec::ServiceName;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::args::StaleArgs;
+use crate::commands::naming::full_name;
+use crate::connect;
+use crate::output;
+use crate::render;
 
-use icefield_command::rollout::{StatusFollower};
-use icefield_command::{CommandError};
-use clap::{Args, Subcommand};
-use icefield_api::operations::{CancelJob};
-use icefield_api::{ErrorCode, RunOutcome};
-use icefield_client::{Client, ClientError};
-use icefield_spec::{Millis, ServiceName};
 
-use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::commands::naming::{full_name};
-use crate::{connect, output, render};
 
-/// Lists jobs, runs them, and shows their earlier runs
+/// Lists, runs and cancels jobs, and shows their history
 #[derive(Debug, Args)]
 pub(crate) struct JobArgs {
     #[command(subcommand)]
@@ -28,20 +36,20 @@ enum JobCommand {
         #[command(flatten)]
         stale: StaleArgs,
     },
-    /// Runs a job now, and follows it to its end
+    /// Runs a job now, and waits for it to finish
     ///
     /// Its schedule, if it has one, does not change. Exit code 1 if the run fails.
     Run {
         /// The job
         job: ServiceName,
-        /// Return at once, without following
+        /// Return immediately, without waiting for completion
         #[arg(long)]
         no_wait: bool,
-        /// The longest time to follow
+        /// The maximum time to wait
         #[arg(long, value_name = "TIME", default_value = "1h")]
         timeout: Millis,
     },
-    /// Stops the run of a job that is under way or pending
+    /// Cancels a job's active or pending run
     ///
     /// Its schedule, if it has one, does not change.
     Cancel {
@@ -50,7 +58,7 @@ enum JobCommand {
     },
     /// Shows the last runs of a job with their attempts, newest first
     ///
-    /// `icefield logs NAME/ATTEMPT` shows what an attempt wrote. Each node keeps the last ten attempts of a job.
+    /// `icefield logs NAME/ATTEMPT` shows an attempt's output. Each node retains the last ten attempts of a job.
     History {
         /// The job
         job: ServiceName,
@@ -65,7 +73,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
     let runtime = connect::runtime()?;
     match &arguments.command {
         JobCommand::List { json, stale } => {
-            let jobs = runtime.block_on(connect::require_to_read(cluster, *stale)?.jobs())?;
+            let jobs = runtime.block_on(connect::require_for_read(cluster, *stale)?.jobs())?;
             if json.json {
                 output::json(&jobs)?;
             } else {
@@ -75,7 +83,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
             Ok(0)
         }
         JobCommand::History { job, json, stale } => {
-            let client = connect::require_to_read(cluster, *stale)?;
+            let client = connect::require_for_read(cluster, *stale)?;
             let history = runtime.block_on(async { known(&client, client.job(job).await, job).await })?;
             if json.json {
                 output::json(&history)?;
@@ -100,7 +108,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
                 let job = &full_name(&client, job).await?;
                 let run = known(&client, client.run_job(job).await, job).await?.run;
                 if *no_wait {
-                    output::line(&format!("run {run} of {job} begins; `icefield job history {job}` shows it"))?;
+                    output::line(&format!("started run {run} of {job}; check it with `icefield job history {job}`"))?;
                     return Ok(0);
                 }
                 follow(&client, job, run, timeout.duration()).await
@@ -109,7 +117,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
     }
 }
 
-/// Follows a run to its end.
+/// Waits for a run to finish.
 async fn follow(client: &Client, job: &ServiceName, run: u64, limit: Duration) -> Result<u8, CommandError> {
     const MAX_WAIT: Duration = Duration::from_secs(5);
     let start = std::time::Instant::now();
@@ -118,12 +126,12 @@ async fn follow(client: &Client, job: &ServiceName, run: u64, limit: Duration) -
     loop {
         let left = limit.saturating_sub(start.elapsed());
         if left.is_zero() {
-            let message = format!("run {run} of {job} is still under way after {:.0} s", limit.as_secs_f64());
-            return Err(CommandError::new(message).hint("it goes on; `icefield job list` shows it"));
+            let message = format!("run {run} of {job} is still in progress after {:.0} s", limit.as_secs_f64());
+            return Err(CommandError::new(message).hint("the job continues; check it with `icefield job list`"));
         }
         let Some(status) = statuses.next(left.min(MAX_WAIT)).await? else { continue };
         let Some(known) = status.jobs.iter().find(|known| known.name == *job) else {
-            return Err(CommandError::new(format!("the job {job} is declared no more")));
+            return Err(CommandError::new(format!("job {job} was removed from the spec")));
         };
         let Some(current) = known.run.as_ref().filter(|current| current.number == run) else {
             return ended(client, job, run).await;
@@ -132,7 +140,7 @@ async fn follow(client: &Client, job: &ServiceName, run: u64, limit: Duration) -
         let line = match (&known.message, attempt) {
             (Some(message), _) => format!("run {run} {message}"),
             (None, Some((index, node))) => format!("{job}/{index} runs on {node}"),
-            (None, None) => format!("run {run} is being placed"),
+            (None, None) => format!("run {run} is being scheduled"),
         };
         if printed.as_ref() != Some(&line) {
             output::line(&line)?;
@@ -144,7 +152,7 @@ async fn follow(client: &Client, job: &ServiceName, run: u64, limit: Duration) -
 async fn ended(client: &Client, job: &ServiceName, run: u64) -> Result<u8, CommandError> {
     let runs = client.job(job).await?.runs;
     let Some(ended) = runs.iter().find(|ended| ended.number == run) else {
-        return Err(CommandError::new(format!("nothing is known of run {run} of {job} any more")));
+        return Err(CommandError::new(format!("run {run} of {job} is no longer in the job history")));
     };
     let because = if ended.message.is_empty() { String::new() } else { format!(": {}", ended.message) };
     let outcome = ended.outcome.map(|outcome| outcome.to_string()).unwrap_or_default();
@@ -152,10 +160,10 @@ async fn ended(client: &Client, job: &ServiceName, run: u64) -> Result<u8, Comma
     Ok(u8::from(ended.outcome != Some(RunOutcome::Succeeded)))
 }
 
-/// Returns the response. The error for an unknown job suggests one that exists.
-async fn known<T>(client: &Client, answer: Result<T, ClientError>, job: &ServiceName) -> Result<T, CommandError> {
-    match answer {
-        Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => {
+/// Adds a spelling suggestion to a job-not-found error.
+async fn known<T>(client: &Client, response: Result<T, ClientError>, job: &ServiceName) -> Result<T, CommandError> {
+    match response {
+        Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => {
             let jobs = client.jobs().await?.jobs;
             let error = CommandError::new(body.message);
             Err(match icefield_spec::nearest(job.as_str(), jobs.iter().map(|known| known.name.as_str())) {
@@ -163,6 +171,6 @@ async fn known<T>(client: &Client, answer: Result<T, ClientError>, job: &Service
                 None => error.hint("`icefield job list` shows the jobs"),
             })
         }
-        answer => Ok(answer?),
+        response => Ok(response?),
     }
 }

@@ -1,12 +1,14 @@
-use icefield_command::{CommandError};
-use icefield_build::{Scope};
-use clap::{Args};
-use icefield_nix::{LockFile, Nix, targets};
+use icefield_command::CommandError;
+use icefield_build::Scope;
+use clap::Args;
+use icefield_nix::LockFile;
+use icefield_nix::Nix;
+use icefield_nix::targets;
+use crate::args::SourceArgs;
+use crate::building::BuildArgs;
+use crate::output;
+use crate::source::Source;
 
-use crate::args::{SourceArgs};
-use crate::building::{BuildArguments};
-use crate::{output};
-use crate::source::{Source};
 
 /// Pins nixpkgs and other remote flakes in icefield.lock
 ///
@@ -19,7 +21,7 @@ pub(crate) struct LockArgs {
     #[arg(long)]
     update: bool,
     #[command(flatten)]
-    build: BuildArguments,
+    build: BuildArgs,
 }
 
 pub(crate) fn run(arguments: &LockArgs) -> Result<u8, CommandError> {
@@ -40,7 +42,7 @@ pub(crate) fn run(arguments: &LockArgs) -> Result<u8, CommandError> {
         .flakes;
     changed.retain(|flake, locked| lock.flakes.get(flake) != Some(locked));
     if changed.is_empty() {
-        return output::line(&format!("{} needs no change", LockFile::NAME)).map(|()| 0);
+        return output::line(&format!("{} is up to date", LockFile::NAME)).map(|()| 0);
     }
     // The other entries may be for other values of -D.
     lock.flakes.extend(changed.clone());

@@ -1,19 +1,23 @@
 //! The services, jobs and replicas that arguments name: `web`, `shop/web`, `web/3`, `shop/web/3`.
 
-use icefield_command::{CommandError};
-use icefield_api::{ErrorCode};
-use icefield_client::{Client, ClientError};
-use icefield_placement::{InvalidReplica, ReplicaId};
-use icefield_spec::{InvalidName, ReplicaIndex, ServiceName};
+use icefield_command::CommandError;
+use icefield_api::ErrorCode;
+use icefield_client::Client;
+use icefield_client::ClientError;
+use icefield_placement::InvalidReplica;
+use icefield_placement::ReplicaId;
+use icefield_spec::InvalidName;
+use icefield_spec::ReplicaIndex;
+use icefield_spec::ServiceName;
 
 
-/// Splits an argument into the name of a service or job and the index of a replica. A last part that is a number is an
-/// index: no service of a namespace is called like that.
+/// Splits an argument into a service or job name and a replica index. A numeric last component is always an index, since namespaced
+/// services cannot have such names.
 pub(crate) fn service_or_replica(text: &str) -> Result<(ServiceName, Option<ReplicaIndex>), CommandError> {
-    split(text).map_err(|reason| CommandError::new("which service or replica?").cause(reason))
+    split(text).map_err(|reason| CommandError::new("invalid service or replica name").cause(reason))
 }
 
-/// Does the same as [`service_or_replica`], with the error as a text.
+/// Like [`service_or_replica`], with a string error.
 pub(crate) fn split(text: &str) -> Result<(ServiceName, Option<ReplicaIndex>), String> {
     let last = text.rsplit_once('/').map_or("", |(_, last)| last);
     if !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -34,7 +38,7 @@ pub(crate) async fn full_name(client: &Client, written: &ServiceName) -> Result<
         return Ok(written.clone());
     }
     let is_unknown =
-        |error: &ClientError| matches!(error, ClientError::Refused(body) if body.code == ErrorCode::NotFound);
+        |error: &ClientError| matches!(error, ClientError::Rejected(body) if body.code == ErrorCode::NotFound);
     match client.rollouts(written).await {
         Ok(history) => return Ok(history.service),
         Err(error) if is_unknown(&error) => {}

@@ -1,47 +1,55 @@
 use std::path::PathBuf;
+use icefield_command::rollout::RolloutScope;
+use icefield_command::CommandError;
+use clap::Args;
+use icefield_api::PlanReport;
+use icefield_infra::Infrastructure;
+use icefield_spec::Spec;
+use icefield_tsn::Schedule;
+use serde::Serialize;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::builders::BuildersArgs;
+use crate::building::BuildArgs;
+use crate::commands::apply::send_packages;
+use crate::commands::apply::existing_failure;
+use crate::platform::Delegation;
+use crate::platform::Intent;
+use crate::saved_plan::SavedPlan;
+use crate::source::Evaluated;
+use crate::source::Source;
+use crate::system_changes::SystemChange;
+use crate::system_changes::system_changes;
+use crate::wanted::DesiredSpec;
+use crate::wanted::DesiredSpecArgs;
+use crate::connect;
+use crate::output;
+use crate::render;
 
-use icefield_command::rollout::{Followed};
-use icefield_command::{CommandError};
-use clap::{Args};
-use icefield_api::{PlanReport};
-use icefield_infra::{Infrastructure};
-use icefield_spec::{Spec};
-use icefield_tsn::{Schedule};
-use serde::{Serialize};
 
-use crate::args::{ClusterArgs, JsonArgs};
-use crate::builders::{BuildersArgs};
-use crate::building::{BuildArguments};
-use crate::commands::apply::{send_packages, standing_failure};
-use crate::platform::{Delegation, Intent};
-use crate::saved_plan::{SavedPlan};
-use crate::source::{Evaluated, Source};
-use crate::system_changes::{SystemChange, system_changes};
-use crate::wanted::{DesiredSpec, DesiredSpecArgs};
-use crate::{connect, output, render};
 
 /// Shows what `apply` would change, without changing anything
 ///
 /// Also shows where replicas would go, and the schedule of time-sensitive flows. Without a cluster it plans for the machines that FILE declares, all of them empty.
 ///
-/// Exit code 0: no changes; 2: changes; 1: an error, also when replicas fit nowhere (unless --allow-unplaced).
+/// Exit code 0: no changes; 2: changes; 1: an error, also when replicas are unschedulable (unless --allow-unplaced).
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
     #[command(flatten)]
     wanted: DesiredSpecArgs,
     #[command(flatten)]
     json: JsonArgs,
-    /// Do not count replicas that fit nowhere as an error
+    /// Do not count unschedulable replicas as an error
     #[arg(long)]
     allow_unplaced: bool,
     /// Plan for the machines that FILE declares, even if a cluster is running
-    #[arg(long, conflicts_with_all = ["version", "only", "declaration", "on"])]
+    #[arg(long, conflicts_with_all = ["version", "only", "stack", "on"])]
     offline: bool,
-    /// Write the plan to a file; `icefield apply PLAN` applies it, as long as it would still do the same
+    /// Save the plan to a file; `icefield apply PLAN` applies it unless it has become stale
     #[arg(long, value_name = "PLAN", conflicts_with_all = ["offline", "on"])]
     out: Option<PathBuf>,
     #[command(flatten)]
-    build: BuildArguments,
+    build: BuildArgs,
     #[command(flatten)]
     builders: BuildersArgs,
 }
@@ -65,7 +73,7 @@ impl PlanArgs {
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, CommandError> {
     let wanted = &arguments.wanted;
-    let needs_cluster = wanted.version.is_some() || !wanted.only.is_empty() || wanted.part.declaration.is_some();
+    let needs_cluster = wanted.version.is_some() || !wanted.only.is_empty() || wanted.part.stack.is_some();
     let client = match arguments.offline {
         true => None,
         false if needs_cluster => Some(connect::require(cluster)?),
@@ -88,8 +96,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
             }
             systems = runtime.block_on(system_changes(&client, &request.spec, &arguments.build))?;
             if report.changes.is_empty() && !arguments.json.json {
-                let scope = Followed { part: request.part(), only: &[], allow_unplaced: arguments.allow_unplaced };
-                failure = runtime.block_on(standing_failure(&client, scope))?;
+                let scope = RolloutScope { part: request.part(), only: &[], allow_unplaced: arguments.allow_unplaced };
+                failure = runtime.block_on(existing_failure(&client, scope))?;
             }
             if let Some(path) = &arguments.out {
                 // The plan may be applied on another machine.
@@ -100,9 +108,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
         }
         None if arguments.out.is_some() => {
             return Err(CommandError::new(
-                "no cluster is running here, so there is nothing to plan against that could be applied",
+                "no cluster is running, and these options require one to plan against",
             )
-            .hint("`icefield dev FILE` starts one; --server URL names another"));
+            .hint("start one with `icefield dev FILE`, or select one with --server URL"));
         }
         // Without a cluster there is nothing to compare store paths with, so nothing needs to be built.
         None => {

@@ -1,11 +1,13 @@
 use std::path::PathBuf;
+use icefield_command::CommandError;
+use clap::Args;
+use icefield_proxy::ListeningPort;
+use icefield_proxy::ProxyFiles;
+use icefield_spec::Bytes;
+use crate::daemon;
+use crate::open_files;
 
-use icefield_command::{CommandError};
-use clap::{Args};
-use icefield_proxy::{ListeningPort, ProxyFiles};
-use icefield_spec::{Bytes};
 
-use crate::{daemon, open_files};
 
 /// Runs the proxy of a gateway or of the mesh for an agent
 #[derive(Debug, Args)]
@@ -25,7 +27,7 @@ pub(crate) struct ProxyArgs {
 
 pub(crate) fn run(arguments: ProxyArgs) -> Result<u8, CommandError> {
     daemon::log_to_stderr();
-    open_files::allow_many_files();
+    open_files::raise_file_limit();
     let files = ProxyFiles { config: arguments.config, endpoints: arguments.endpoints };
     match arguments.address {
         Some(address) => {

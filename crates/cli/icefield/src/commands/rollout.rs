@@ -1,21 +1,41 @@
-use icefield_command::{CommandError};
-use clap::{Args, Subcommand};
-use icefield_api::{ErrorCode, RolloutAction, RolloutState, RolloutStatus, ServiceStatus};
-use icefield_client::{Client, ClientError};
-use icefield_spec::{Name, Revision, ServiceName};
-use serde_json::{json};
+use icefield_command::CommandError;
+use clap::Args;
+use clap::Subcommand;
+use icefield_api::ErrorCode;
+use icefield_api::RolloutAction;
+use icefield_api::RolloutState;
+use icefield_api::RolloutStatus;
+use icefield_api::ServiceStatus;
+use icefield_client::Client;
+use icefield_client::ClientError;
+use icefield_spec::Name;
+use icefield_spec::Revision;
+use icefield_spec::ServiceName;
+use serde_json::json;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::args::StaleArgs;
+use super::wait::WaitArgs;
+use super::wait::WaitState;
+use super::wait::follow;
+use crate::commands::naming::full_name;
+use crate::commands::naming::service_or_replica;
+use crate::commands::rollout_target::RolloutTarget;
+use crate::commands::status::on_platform;
+use crate::commands::status::unknown_service;
+use crate::platform::Delegation;
+use crate::platform::OnArgs;
+use crate::platform::RolloutRequest;
+use crate::platform::Task;
+use crate::platform::unsupported;
+use crate::connect;
+use crate::output;
+use crate::render;
 
-use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::commands::following::{FollowArgs, FollowState, follow};
-use crate::commands::naming::{full_name, service_or_replica};
-use crate::commands::rollout_target::{RolloutTarget};
-use crate::commands::status::{on_platform, unknown_service};
-use crate::platform::{Delegation, OnArgs, RolloutRequest, Task, unsupported};
-use crate::{connect, output, render};
 
-/// Shows, pauses, confirms, undoes or retries updates
+/// Shows, pauses, promotes, rolls back or retries rollouts
 ///
-/// An update, or rollout, gives the replicas of a service their new revision, or the nodes of a base their new system.
+/// A rollout updates the replicas of a service to a new revision, or the nodes of a base to a new NixOS system.
 #[derive(Debug, Args)]
 pub(crate) struct RolloutArgs {
     #[command(subcommand)]
@@ -46,36 +66,35 @@ enum RolloutCommand {
         #[command(flatten)]
         stale: StaleArgs,
     },
-    /// Goes back to the last good revision
+    /// Rolls back to the last good revision
     ///
-    /// This is the one before the newest rollout, whether it is under way, has failed or is done. --to goes further back: the
-    /// last five good revisions are kept. Then the service no longer runs what the file in force declares; `icefield rollout
-    /// retry` rolls that out again. Follows a service until it is back, with the exit codes of `icefield apply`; with --json it
-    /// returns at once.
+    /// This is the revision before the latest rollout, whether that is in progress, failed or complete. --to selects one of the last five
+    /// good revisions. The service then differs from the applied file; `icefield rollout retry` rolls that out again. Waits for a service's
+    /// rollback, with the exit codes of `icefield apply`; with --json, it returns immediately.
     Undo {
         #[command(flatten)]
         of: RolloutTargetArgs,
         #[command(flatten)]
-        follow: FollowArgs,
-        /// The revision to go back to, or its first characters, as `icefield rollout history` shows it
+        follow: WaitArgs,
+        /// The revision to roll back to, or a prefix of it; see `icefield rollout history`
         #[arg(long, value_name = "REVISION")]
         to: Option<String>,
     },
-    /// Tries again a rollout that has failed, was rolled back or undone
+    /// Retries a rollout that failed or was rolled back
     ///
-    /// Follows a service until it is as declared, with the exit codes of `icefield apply`; with --json it returns at once.
+    /// Waits until the service is up to date, with the exit codes of `icefield apply`; with --json, it returns immediately.
     Retry {
         #[command(flatten)]
         of: RolloutTargetArgs,
         #[command(flatten)]
-        follow: FollowArgs,
+        follow: WaitArgs,
     },
-    /// Pauses a rollout, whether it goes forward or back
+    /// Pauses a rollout or rollback
     Pause(RolloutTargetArgs),
-    /// Lets a paused rollout go on
+    /// Resumes a paused rollout
     Resume(RolloutTargetArgs),
-    /// Confirms that the new replicas are good: the others follow, or discovery switches to the new ones
-    Confirm(RolloutTargetArgs),
+    /// Promotes a canary to all replicas, or switches blue/green traffic to the new ones
+    Promote(RolloutTargetArgs),
 }
 
 #[derive(Debug, Args)]
@@ -91,14 +110,14 @@ struct RolloutTargetArgs {
 
 impl RolloutArgs {
     pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
-        // Nothing else may take the next steps of a rollout on another platform, so a confirmation is followed too.
-        const CONFIRM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
+        // On other platforms, this command may be all that drives the rollout, so it also waits after a promotion.
+        const PROMOTE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
         let (of, steering, timeout) = match &self.command {
             RolloutCommand::Status { of, json, on, .. } => return on_platform(on, of.as_deref(), *json),
             RolloutCommand::History { .. } => return Ok(None),
             RolloutCommand::Undo { of, to: None, follow } => (of, Some(RolloutRequest::Undo), follow.limit()),
             RolloutCommand::Retry { of, follow } => (of, Some(RolloutRequest::Retry), follow.limit()),
-            RolloutCommand::Confirm(of) => (of, Some(RolloutRequest::Confirm), Some(CONFIRM_TIMEOUT)),
+            RolloutCommand::Promote(of) => (of, Some(RolloutRequest::Promote), Some(PROMOTE_TIMEOUT)),
             RolloutCommand::Undo { of, .. } | RolloutCommand::Pause(of) | RolloutCommand::Resume(of) => {
                 (of, None, None)
             }
@@ -127,7 +146,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RolloutArgs) -> Result<u8, 
         RolloutCommand::Retry { of, follow } => (of, RolloutAction::Retry, None, Some(*follow)),
         RolloutCommand::Pause(of) => (of, RolloutAction::Pause, None, None),
         RolloutCommand::Resume(of) => (of, RolloutAction::Resume, None, None),
-        RolloutCommand::Confirm(of) => (of, RolloutAction::Confirm, None, None),
+        RolloutCommand::Promote(of) => (of, RolloutAction::Promote, None, None),
     };
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
@@ -139,69 +158,69 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RolloutArgs) -> Result<u8, 
                     None => action,
                 };
                 match client.rollout(service, action).await {
-                    Err(error) => return Err(explained(&client, service, error).await),
-                    Ok(answer) if of.json.json => return output::json(&answer).map(|()| 0),
-                    Ok(answer) => match followed {
+                    Err(error) => return Err(with_hint(&client, service, error).await),
+                    Ok(response) if of.json.json => return output::json(&response).map(|()| 0),
+                    Ok(response) => match followed {
                         Some(arguments) => {
                             let state_of = if action == RolloutAction::Retry { retry_state } else { undo_state };
                             return follow(&client, service, arguments, state_of).await;
                         }
-                        None => answer.rollout,
+                        None => response.rollout,
                     },
                 }
             }
             (RolloutTarget::Base(_), Some(_)) => {
-                let hint = "leave out --to, or apply a file in which the base has that system";
-                return Err(CommandError::new("a base goes back to its last good system only").hint(hint));
+                let hint = "omit --to, or apply a file in which the base has that system";
+                return Err(CommandError::new("a base can only roll back to its last good system").hint(hint));
             }
             (RolloutTarget::Base(base), None) => match client.base_rollout(base, action).await? {
-                answer if of.json.json => return output::json(&answer).map(|()| 0),
-                answer => answer.rollout,
+                response if of.json.json => return output::json(&response).map(|()| 0),
+                response => response.rollout,
             },
         };
-        output::line(&sentence(action, &of.of, &rollout))?;
+        output::line(&outcome_message(action, &of.of, &rollout))?;
         Ok(0)
     })
 }
 
 /// Returns the progress of a service after `undo`.
-fn undo_state(service: &ServiceStatus) -> FollowState {
+fn undo_state(service: &ServiceStatus) -> WaitState {
     let name = &service.name;
-    let Some(rollout) = &service.rollout else { return FollowState::Failed(format!("{name} is gone")) };
+    let Some(rollout) = &service.rollout else { return WaitState::Failed(format!("{name} was removed")) };
     match rollout.state {
         RolloutState::RollingBack if rollout.paused => {
-            FollowState::NeedsApproval(format!("{name}: {}", rollout.message))
+            WaitState::NeedsApproval(format!("{name}: {}", rollout.message))
         }
-        RolloutState::RollingBack => FollowState::on_its_way(service),
-        RolloutState::Failed => FollowState::Failed(format!("{name}: {}", rollout.message)),
-        RolloutState::RolledBack => FollowState::Done(format!("{name} is back")),
+        RolloutState::RollingBack => WaitState::in_progress(service),
+        RolloutState::Failed => WaitState::Failed(format!("{name}: {}", rollout.message)),
+        RolloutState::RolledBack => WaitState::Done(format!("{name} is rolled back")),
         RolloutState::Progressing | RolloutState::Done | RolloutState::Superseded => {
-            FollowState::Done(format!("{name} goes to another revision, which someone has asked for since"))
+            WaitState::Done(format!("{name} is rolling out another revision, which was requested in the meantime"))
         }
     }
 }
 
 /// Returns the progress of a service after `retry`.
-fn retry_state(service: &ServiceStatus) -> FollowState {
+fn retry_state(service: &ServiceStatus) -> WaitState {
     let name = &service.name;
-    let Some(rollout) = &service.rollout else { return FollowState::Failed(format!("{name} is gone")) };
+    let Some(rollout) = &service.rollout else { return WaitState::Failed(format!("{name} was removed")) };
     match rollout.state {
         RolloutState::Progressing if rollout.paused => {
-            FollowState::NeedsApproval(format!("{name}: {}", rollout.message))
+            WaitState::NeedsApproval(format!("{name}: {}", rollout.message))
         }
         RolloutState::Progressing | RolloutState::RollingBack | RolloutState::Superseded => {
-            FollowState::on_its_way(service)
+            WaitState::in_progress(service)
         }
-        RolloutState::Failed => FollowState::Failed(format!("{name}: {}", rollout.message)),
-        RolloutState::RolledBack => FollowState::Failed(format!("{name}: rolled back, because {}", rollout.message)),
-        RolloutState::Done => FollowState::Done(format!("{name} is as the file declares it")),
+        RolloutState::Failed => WaitState::Failed(format!("{name}: {}", rollout.message)),
+        RolloutState::RolledBack => WaitState::Failed(format!("{name}: rolled back, because {}", rollout.message)),
+        RolloutState::Done => WaitState::Done(format!("{name} is up to date")),
     }
 }
 
-/// Returns the one revision that begins with `text` among those that are kept to go back to.
+/// Returns the unique retained revision with the prefix `text`.
 async fn find_kept_revision(client: &Client, service: &ServiceName, text: &str) -> Result<Revision, CommandError> {
     let history = match client.rollouts(service).await {
-        Err(error) => return Err(explained(client, service, error).await),
+        Err(error) => return Err(with_hint(client, service, error).await),
         history => history?,
     };
     let mut found = history.kept.iter().filter(|revision| revision.to_string().starts_with(text));
@@ -210,20 +229,20 @@ async fn find_kept_revision(client: &Client, service: &ServiceName, text: &str) 
     }
     let kept: Vec<String> = history.kept.iter().map(Revision::short).collect();
     let hint = match kept.as_slice() {
-        [] => format!("no revision of {service} is kept to go back to"),
-        kept => format!("kept are, newest first: {}", kept.join(", ")),
+        [] => format!("{service} has no earlier revision to roll back to"),
+        kept => format!("available revisions, newest first: {}", kept.join(", ")),
     };
-    Err(CommandError::new(format!("no single kept revision of {service} begins with {text:?}")).hint(hint))
+    Err(CommandError::new(format!("{text:?} does not match exactly one retained revision of {service}")).hint(hint))
 }
 
 fn status(cluster: &ClusterArgs, of: Option<&str>, json: JsonArgs, stale: StaleArgs) -> Result<u8, CommandError> {
-    let client = connect::require_to_read(cluster, stale)?;
+    let client = connect::require_for_read(cluster, stale)?;
     let mut status = connect::runtime()?.block_on(client.status(None, connect::NO_WAIT))?;
     if let Some(base) = of.and_then(|of| of.strip_prefix("base/")) {
         status.bases.retain(|known| known.name.as_str() == base);
         status.services.clear();
         if status.bases.is_empty() {
-            return Err(CommandError::new(format!("there is no base {base} whose nodes are to run a system")));
+            return Err(CommandError::new(format!("base {base} not found, or it has no managed NixOS system")));
         }
     } else if let Some(written) = of {
         status.bases.clear();
@@ -234,11 +253,11 @@ fn status(cluster: &ClusterArgs, of: Option<&str>, json: JsonArgs, stale: StaleA
         status.services.retain(|known| known.name == service);
     }
     if json.json {
-        let mut answer = json!({ "schema": status.schema, "services": status.services, "bases": status.bases });
+        let mut response = json!({ "schema": status.schema, "services": status.services, "bases": status.bases });
         if let Some(stale) = &status.stale {
-            answer["stale"] = json!(stale);
+            response["stale"] = json!(stale);
         }
-        output::json(&answer)?;
+        output::json(&response)?;
         return Ok(0);
     }
     let mut parts = Vec::new();
@@ -257,10 +276,10 @@ fn status(cluster: &ClusterArgs, of: Option<&str>, json: JsonArgs, stale: StaleA
 }
 
 fn history(cluster: &ClusterArgs, service: &ServiceName, json: JsonArgs, stale: StaleArgs) -> Result<u8, CommandError> {
-    let client = connect::require_to_read(cluster, stale)?;
+    let client = connect::require_for_read(cluster, stale)?;
     let history = connect::runtime()?.block_on(async {
         match client.rollouts(service).await {
-            Err(error) => Err(explained(&client, service, error).await),
+            Err(error) => Err(with_hint(&client, service, error).await),
             history => Ok(history?),
         }
     })?;
@@ -274,7 +293,7 @@ fn history(cluster: &ClusterArgs, service: &ServiceName, json: JsonArgs, stale: 
 }
 
 fn base_history(cluster: &ClusterArgs, base: &Name, json: JsonArgs, stale: StaleArgs) -> Result<u8, CommandError> {
-    let client = connect::require_to_read(cluster, stale)?;
+    let client = connect::require_for_read(cluster, stale)?;
     let history = connect::runtime()?.block_on(client.base_rollouts(base))?;
     if json.json {
         output::json(&history)?;
@@ -285,9 +304,9 @@ fn base_history(cluster: &ClusterArgs, base: &Name, json: JsonArgs, stale: Stale
     Ok(0)
 }
 
-/// Converts an error. The one for an unknown service suggests one that exists.
-pub(crate) async fn explained(client: &Client, service: &ServiceName, error: ClientError) -> CommandError {
-    if let ClientError::Refused(body) = &error
+/// Converts an error, adding a spelling suggestion if the service was not found.
+pub(crate) async fn with_hint(client: &Client, service: &ServiceName, error: ClientError) -> CommandError {
+    if let ClientError::Rejected(body) = &error
         && body.code == ErrorCode::NotFound
         && let Ok(status) = client.status(None, connect::NO_WAIT).await
     {
@@ -296,22 +315,22 @@ pub(crate) async fn explained(client: &Client, service: &ServiceName, error: Cli
     error.into()
 }
 
-fn sentence(action: RolloutAction, service: &RolloutTarget, rollout: &RolloutStatus) -> String {
+fn outcome_message(action: RolloutAction, service: &RolloutTarget, rollout: &RolloutStatus) -> String {
     match action {
         RolloutAction::Pause => {
-            format!("the rollout of {service} is paused; `icefield rollout resume {service}` has it go on")
+            format!("the rollout of {service} is paused; continue it with `icefield rollout resume {service}`")
         }
-        RolloutAction::Resume => format!("the rollout of {service} goes on"),
-        RolloutAction::Confirm => format!("the rollout of {service} is confirmed and goes on"),
+        RolloutAction::Resume => format!("resumed the rollout of {service}"),
+        RolloutAction::Promote => format!("promoted the rollout of {service}"),
         RolloutAction::Retry => {
-            format!("{service} is tried again; `icefield rollout status {service}` shows how far it is")
+            format!("retrying {service}; check progress with `icefield rollout status {service}`")
         }
         RolloutAction::Restart | RolloutAction::RestartReplica(_) => format!("{service} is restarted"),
         RolloutAction::Undo | RolloutAction::UndoTo(_) if rollout.state == RolloutState::RolledBack => {
-            format!("{service} is back")
+            format!("{service} is rolled back")
         }
         RolloutAction::Undo | RolloutAction::UndoTo(_) => {
-            format!("{service} goes back; `icefield rollout status {service}` shows how far it is")
+            format!("rolling back {service}; check progress with `icefield rollout status {service}`")
         }
     }
 }

@@ -1,20 +1,27 @@
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
+use std::io::Read;
 use std::path::PathBuf;
+use icefield_command::CommandError;
+use clap::Args;
+use clap::Subcommand;
+use icefield_api::operations::GetCaller;
+use icefield_api::SecretRequest;
+use icefield_api::SecretValue;
+use icefield_client::Client;
+use icefield_spec::Name;
+use icefield_spec::ServiceName;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::connect;
+use crate::output;
+use crate::render;
 
-use icefield_command::{CommandError};
-use clap::{Args, Subcommand};
-use icefield_api::operations::{GetCaller};
-use icefield_api::{SecretRequest, SecretValue};
-use icefield_client::{Client};
-use icefield_spec::{Name, ServiceName};
 
-use crate::args::{ClusterArgs, JsonArgs};
-use crate::{connect, output, render};
 
 /// Sets, lists or removes passwords and other secrets
 ///
-/// A file refers to a secret by `secret("NAME")` and does not contain its value. Nobody can read it back: it goes only to the
-/// nodes that run a service which uses it.
+/// A file refers to a secret with `secret("NAME")` and never contains its value. Secrets are write-only: they are sent only to the nodes
+/// that run a service which uses them.
 #[derive(Debug, Args)]
 pub(crate) struct SecretArgs {
     #[command(subcommand)]
@@ -23,16 +30,16 @@ pub(crate) struct SecretArgs {
 
 #[derive(Debug, Subcommand)]
 enum SecretCommand {
-    /// Sets a secret to the content of a file, or to standard input without its last line end
+    /// Sets a secret from a file, or from stdin without the trailing newline
     ///
-    /// Services that use it get the new value in a rollout as their update policy says, and are rolled back if that fails.
+    /// The new value is rolled out to the services that use it, following their update policy, and is rolled back on failure.
     Set {
         /// The secret's name
         name: Name,
         /// The namespace whose services may use it; by default your token's only one, or else the services without a namespace
         #[arg(long, value_name = "NAME")]
         namespace: Option<Name>,
-        /// The file with the value; every byte counts
+        /// Read the value verbatim from this file
         #[arg(long)]
         file: Option<PathBuf>,
     },
@@ -48,7 +55,7 @@ enum SecretCommand {
         /// The secret's namespace
         #[arg(long, value_name = "NAME")]
         namespace: Option<Name>,
-        /// Remove it even if services use it: their running replicas go on, but cannot be started again
+        /// Remove it even if services use it: their replicas keep running, but cannot restart
         #[arg(long)]
         force: bool,
     },
@@ -60,22 +67,22 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, C
         match &arguments.command {
             SecretCommand::Set { name, namespace, file } => {
                 let value = value(file.as_ref())?;
-                let namespace = or_own(&client, namespace.clone()).await?;
+                let namespace = resolve_namespace(&client, namespace.clone()).await?;
                 let request = SecretRequest { name: name.clone(), namespace, value };
-                let answer = client.set_secret(&request).await?;
-                let version = answer.version;
+                let response = client.set_secret(&request).await?;
+                let version = response.version;
                 let of = |what: &str, names: &[ServiceName]| match names {
                     [] => String::new(),
                     names => {
                         format!("; {what} {}", names.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", "))
                     }
                 };
-                output::line(&match answer.changed {
-                    false => format!("{name} has this value already (version {version})"),
+                output::line(&match response.changed {
+                    false => format!("{name} is unchanged (version {version})"),
                     true => format!(
                         "{name} is set (version {version}){}{}",
-                        of("taken up by", &answer.services),
-                        of("not before the next apply by", &answer.kept)
+                        of("rolling out to", &response.services),
+                        of("pending until the next apply for", &response.kept)
                     ),
                 })?;
             }
@@ -88,9 +95,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, C
                 }
             }
             SecretCommand::Rm { name, namespace, force } => {
-                let namespace = or_own(&client, namespace.clone()).await?;
+                let namespace = resolve_namespace(&client, namespace.clone()).await?;
                 client.remove_secret(name, namespace.as_ref(), *force).await?;
-                output::line(&format!("{name} is gone"))?;
+                output::line(&format!("removed {name}"))?;
             }
         }
         Ok(0)
@@ -98,7 +105,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, C
 }
 
 /// Returns `namespace`, or else the team of a caller who has only one.
-async fn or_own(client: &Client, namespace: Option<Name>) -> Result<Option<Name>, CommandError> {
+async fn resolve_namespace(client: &Client, namespace: Option<Name>) -> Result<Option<Name>, CommandError> {
     if namespace.is_some() {
         return Ok(namespace);
     }
@@ -114,13 +121,13 @@ fn value(file: Option<&PathBuf>) -> Result<SecretValue, CommandError> {
         Some(path) => std::fs::read(path)
             .map_err(|error| CommandError::caused_by(format!("cannot read {}", path.display()), &error))?,
         None if std::io::stdin().is_terminal() => {
-            return Err(CommandError::new("the value cannot be typed, because others might see it").hint(
-                "write it into the command, like `pass show db | icefield secret set NAME`, or give --file FILE",
+            return Err(CommandError::new("refusing to read a secret from the terminal, where it would be visible").hint(
+                "pipe it in, as in `pass show db | icefield secret set NAME`, or use --file FILE",
             ));
         }
         None => {
             let mut bytes = Vec::new();
-            std::io::stdin().lock().take(SecretValue::LARGEST as u64 + 2).read_to_end(&mut bytes)?;
+            std::io::stdin().lock().take(SecretValue::MAX_BYTES as u64 + 2).read_to_end(&mut bytes)?;
             bytes
         }
     };
@@ -130,8 +137,8 @@ fn value(file: Option<&PathBuf>) -> Result<SecretValue, CommandError> {
     let value = SecretValue::from(bytes);
     match value.reveal().len() {
         0 => Err(CommandError::new("the value is empty")),
-        length if length > SecretValue::LARGEST => {
-            Err(CommandError::new(format!("the value is larger than {} KiB", SecretValue::LARGEST >> 10)))
+        length if length > SecretValue::MAX_BYTES => {
+            Err(CommandError::new(format!("the value is larger than {} KiB", SecretValue::MAX_BYTES >> 10)))
         }
         _ => Ok(value),
     }

@@ -1,27 +1,43 @@
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
+use icefield_command::token_argument::join_token;
+use icefield_command::token_argument::token_or_file;
+use icefield_command::CommandError;
+use clap::Args;
+use icefield_api::is_local_url;
+use icefield_client::Http;
+use icefield_client::HttpOptions;
+use icefield_client::IdentityDirectory;
+use icefield_cluster::reconcile::Config;
+use icefield_raft::DirectoryDisk;
+use icefield_raft::Timings;
+use icefield_spec::Millis;
+use icefield_server::AuditSink;
+use icefield_server::StartMode;
+use icefield_server::Clock;
+use icefield_server::Security;
+use icefield_server::Server;
+use icefield_server::ServerConfig;
+use icefield_server::ServerError;
+use icefield_server::StartError;
+use crate::clock_arguments::ChronyArgs;
+use crate::daemon::die_with_parent;
+use crate::daemon::log_to_stderr;
+use crate::daemon::shutdown_signal;
+use crate::connect;
+use crate::output;
+use crate::open_files::raise_file_limit;
+use crate::open_files::keep_open_files;
 
-use icefield_command::token_argument::{join_token, token_or_file};
-use icefield_command::{CommandError};
-use clap::{Args};
-use icefield_api::{is_local_url};
-use icefield_client::{Http, HttpOptions, IdentityDirectory};
-use icefield_cluster::reconcile::{Config};
-use icefield_raft::{DirectoryDisk, Timings};
-use icefield_server::{AuditSink, Begin, Clock, Security, Server, ServerConfig, ServerError, StartError};
-use icefield_spec::{Millis};
 
-use crate::clock_arguments::{ChronyArgument};
-use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::open_files::{allow_many_files, keep_open_files};
-use crate::{connect, output};
 
-/// Runs a server, which decides what runs where
+/// Runs a control plane server
 ///
-/// Servers keep the cluster's state. A cluster has one to seven of them. It survives the loss of any one of three, or of any
-/// two of five. Start the first server with --new-cluster, and the others with --join. Later starts need neither: each server
-/// continues from its data directory.
+/// Servers replicate the cluster state with Raft, and schedule replicas. A cluster has one to seven: three tolerate one failure, five
+/// tolerate two. Start the first server with --new-cluster, and the others with --join. Restarts need neither: each server resumes from its
+/// data directory.
 #[derive(Debug, Args)]
 pub(crate) struct ServerArgs {
     /// The server's name; no two servers of a cluster may share one
@@ -33,10 +49,10 @@ pub(crate) struct ServerArgs {
     /// The URL that others reach this server by, if it is not https://ADDRESS:PORT
     #[arg(long, value_name = "URL")]
     advertise: Option<String>,
-    /// Form a new cluster, if the directory is empty
+    /// Bootstrap a new cluster, if the data directory is empty
     #[arg(long, conflicts_with_all = ["join", "peer"], help_heading = "Joining a cluster")]
     new_cluster: bool,
-    /// Join the cluster of this server, if the directory is empty; may be given several times
+    /// Join the cluster of this server, if the directory is empty; may be repeated
     #[arg(
         long,
         value_name = "URL",
@@ -45,7 +61,7 @@ pub(crate) struct ServerArgs {
         help_heading = "Joining a cluster"
     )]
     join: Vec<String>,
-    /// The join token (`icefield join-token create --as-server`), or @FILE with it, which may be deleted once the server has
+    /// The join token (`icefield auth join-token create --as-server`), or @FILE with it, which may be deleted once the server has
     /// joined
     #[arg(
         long,
@@ -58,39 +74,39 @@ pub(crate) struct ServerArgs {
     /// The name of the server that this one replaces: a dead one, or one to be retired
     #[arg(long, value_name = "NAME", requires = "join", help_heading = "Joining a cluster")]
     replace: Option<String>,
-    /// A server that forms the new cluster, if all are started at once; given for each of them, this one included
+    /// An initial member, to bootstrap several servers at once; repeat for each, including this one
     #[arg(long, hide = true, value_name = "NAME=URL", value_parser = peer)]
     peer: Vec<(String, String)>,
-    /// Speak plain HTTP on this machine, and accept the token in this file
+    /// Serve plain HTTP on loopback, and accept the token in this file
     #[arg(long, hide = true, value_name = "FILE", conflicts_with = "advertise")]
     plain: Option<PathBuf>,
-    /// Also send the audit log to this destination: `syslog` (or syslog:SOCKET), an https:// URL that accepts JSON lines, or
-    /// @FILE with one of these; may be given several times
+    /// Also send the audit log to this destination: `syslog` (or syslog:SOCKET), an https:// URL that accepts JSON lines, or @FILE with one
+    /// of these; may be repeated
     #[arg(long, env = "ICEFIELD_AUDIT_TO", hide_env_values = true, value_name = "SINK")]
     audit_to: Vec<String>,
-    /// The directory with the programs that telemetry() may name for alerts
+    /// The directory of executables that telemetry() may run for alerts
     #[arg(long, value_name = "DIR", default_value = "/etc/icefield/alerts")]
     alert_programs: PathBuf,
-    /// The directory with the programs that acme() may name for DNS records
+    /// The directory of executables that acme() may run to set DNS records
     #[arg(long, value_name = "DIR", default_value = "/etc/icefield/dns")]
     dns_programs: PathBuf,
-    /// The time between a leader's heartbeats, from 75ms to 1s. A round trip between servers must take well under four times that, so
-    /// raise it on all of them if they are far apart. A dead leader is replaced after six to ten times as long
+    /// The Raft heartbeat interval, from 75ms to 1s. The round-trip time between servers must be well under four intervals, so raise it on
+    /// all servers if they are far apart. Leader failover takes six to ten intervals
     #[arg(long, env = "ICEFIELD_HEARTBEAT", value_name = "TIME", default_value = "75ms", value_parser = heartbeat)]
     heartbeat: Millis,
     /// The directory for the server's state; no two servers may share one
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     #[command(flatten)]
-    chrony: ChronyArgument,
-    /// End when the process that started this one ends
+    chrony: ChronyArgs,
+    /// Exit when the parent process exits
     #[arg(long, hide = true, value_name = "PID")]
     die_with_parent: Option<i32>,
 }
 
 fn heartbeat(text: &str) -> Result<Millis, &'static str> {
     let time = text.parse::<Millis>().ok().filter(|time| (75..=1_000).contains(&time.get()));
-    time.ok_or("write a time from 75ms to 1s")
+    time.ok_or("must be between 75ms and 1s")
 }
 
 pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
@@ -99,17 +115,17 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
     }
     keep_open_files();
     log_to_stderr();
-    allow_many_files();
+    raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers()).enable_all().build()?;
-    let begin = match (arguments.new_cluster, arguments.join, arguments.peer) {
-        (true, _, _) => Begin::Form(Vec::new()),
+    let start_mode = match (arguments.new_cluster, arguments.join, arguments.peer) {
+        (true, _, _) => StartMode::Form(Vec::new()),
         (false, servers, _) if !servers.is_empty() => {
-            Begin::Join { servers: connect::server_urls(&servers)?, replaces: arguments.replace }
+            StartMode::Join { servers: connect::server_urls(&servers)?, replaces: arguments.replace }
         }
-        (false, _, peers) if !peers.is_empty() => Begin::Form(peers),
-        (false, _, _) => Begin::Resume,
+        (false, _, peers) if !peers.is_empty() => StartMode::Form(peers),
+        (false, _, _) => StartMode::Resume,
     };
-    let joins = matches!(begin, Begin::Join { .. });
+    let joins = matches!(start_mode, StartMode::Join { .. });
     let security = match &arguments.plain {
         Some(file) => Security::Plain(connect::read_local_token(file)?),
         None => Security::Tls {
@@ -122,7 +138,7 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
         name: arguments.name,
         listen: arguments.listen,
         security,
-        begin,
+        start_mode,
         data: arguments.data,
         audit_to: arguments.audit_to.iter().map(|sink| audit_sink(sink)).collect::<Result<_, _>>()?,
         timings: Timings::with_heartbeat(arguments.heartbeat.duration()),
@@ -131,14 +147,14 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
     };
     if runtime.block_on(serve(config))? == Shutdown::ClockStepped {
         drop(runtime);
-        tracing::warn!("the machine's clock was set, so the server restarts with the new time");
+        tracing::warn!("the system clock was stepped; restarting the server");
         let error = std::process::Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec();
-        return Err(CommandError::caused_by("the server cannot restart", &error));
+        return Err(CommandError::caused_by("cannot restart the server", &error));
     }
     Ok(0)
 }
 
-/// The reason why a server has shut down in good order.
+/// The reason for a graceful shutdown.
 #[derive(PartialEq, Eq)]
 enum Shutdown {
     Signal,
@@ -146,11 +162,11 @@ enum Shutdown {
 }
 
 async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
-    let joins = matches!(config.begin, Begin::Join { .. });
+    let joins = matches!(config.start_mode, StartMode::Join { .. });
     // `icefield dev` has no certificates, and its clock steps whenever a laptop wakes up.
     let follows_clock = matches!(config.security, Security::Tls { .. });
     let clock = Clock::start();
-    let failed = |error: &dyn std::error::Error| CommandError::caused_by("the server cannot start", error);
+    let failed = |error: &dyn std::error::Error| CommandError::caused_by("cannot start the server", error);
     let refused = |error: StartError| {
         let code = if matches!(error, StartError::Removed(_)) { REMOVED } else { 1 };
         failed(&error).code(code)
@@ -165,8 +181,7 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
     let server = started.map_err(refused)?;
     if let Some(path) = server.admin_token() {
         output::line(&format!(
-            "the cluster has a certificate authority now; the token of its first admin is in {}\n\
-                 log in with it: icefield login https://{} < {}",
+            "created the cluster CA; the initial admin token is in {}\nlog in with it: icefield login https://{} < {}",
             path.display(),
             server.address(),
             path.display()
@@ -174,7 +189,7 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
     }
     if joins {
         output::line(&format!(
-            "this server is at {}; `icefield member list` shows when it has caught up and votes",
+            "this server is at {}; `icefield cluster member list` shows when it has caught up and become a voter",
             server.address()
         ))?;
     }
@@ -187,12 +202,12 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
     };
     server.run_until(until).await.map_err(|error| {
         let code = if matches!(error, ServerError::Removed(_)) { REMOVED } else { 1 };
-        CommandError::caused_by("the server has ended", &error).code(code)
+        CommandError::caused_by("the server stopped", &error).code(code)
     })?;
     Ok(shutdown)
 }
 
-/// Returns what a server gets from the rest of the program.
+/// Returns the hooks and settings that the CLI injects into a server.
 fn extras(
     security: &Security,
     alert_programs: PathBuf,
@@ -207,8 +222,8 @@ fn extras(
     };
     icefield_server::Extras {
         pages: icefield_dashboard::pages(),
-        evaluator: Some(crate::dropped_files::evaluate),
-        authorities: connect::authorities_file(),
+        evaluator: Some(crate::uploaded_files::evaluate),
+        authorities: connect::ca_bundle_path(),
         alert_programs: programs(alert_programs),
         dns_programs: programs(dns_programs),
         chrony: Some(chrony),
@@ -216,7 +231,7 @@ fn extras(
     }
 }
 
-/// The exit code of a server that was removed from its cluster: starting it again is of no use.
+/// The exit code of a server that was removed from its cluster and should not be restarted.
 const REMOVED: u8 = 5;
 
 /// Returns true if the server with the directory `data` has joined its cluster, or was restored from a backup.
@@ -228,7 +243,7 @@ fn is_member(data: &Path) -> bool {
 /// Parses a destination of the audit log.
 fn audit_sink(text: &str) -> Result<AuditSink, CommandError> {
     let text = token_or_file(text)?;
-    let hint = "write `syslog`, syslog:SOCKET, or the URL of a collector that takes JSON lines";
+    let hint = "expected `syslog`, syslog:SOCKET, or the URL of a collector that accepts JSON lines";
     match text.split_once(':') {
         None if text == "syslog" => Ok(AuditSink::Syslog(None)),
         Some(("syslog", socket)) if socket.starts_with('/') => Ok(AuditSink::Syslog(Some(socket.into()))),
@@ -240,21 +255,21 @@ fn audit_sink(text: &str) -> Result<AuditSink, CommandError> {
             Ok(AuditSink::Http { http: Http::new(HttpOptions::default(), None), url: text })
         }
         Some(("http", _)) => {
-            Err(CommandError::new("the audit log goes to other machines over https:// alone").hint(hint))
+            Err(CommandError::new("a remote audit sink must use https://").hint(hint))
         }
         // The text is not shown, because it may be a URL with a password.
-        _ => Err(CommandError::new("--audit-to names nothing that the audit log can be sent to").hint(hint)),
+        _ => Err(CommandError::new("invalid --audit-to sink").hint(hint)),
     }
 }
 
 fn peer(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, url)) if !name.is_empty() && url.starts_with("http://") => Ok((name.into(), url.into())),
-        _ => Err("write it like s1=http://127.0.0.1:7700".into()),
+        _ => Err("expected NAME=URL, such as s1=http://127.0.0.1:7700".into()),
     }
 }
 
-/// Returns the number of threads that answer requests and talk to the other servers. Long tasks have threads of their own.
+/// Returns the number of worker threads for requests and Raft traffic. Long tasks have dedicated threads.
 ///
 /// With fewer than four cores there is one: a second one would cost more in wake-ups than it gains.
 fn workers() -> usize {

@@ -1,20 +1,30 @@
 use std::collections::BTreeSet;
+use icefield_command::CommandError;
+use clap::Args;
+use icefield_spec::Name;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::args::StaleArgs;
+use crate::commands::naming::full_name;
+use crate::commands::naming::service_or_replica;
+use crate::platform::Delegation;
+use crate::platform::OnArgs;
+use crate::platform::Task;
+use crate::connect;
+use crate::output;
+use crate::render;
 
-use icefield_command::{CommandError};
-use clap::{Args};
-use icefield_spec::{Name};
 
-use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::commands::naming::{full_name, service_or_replica};
-use crate::platform::{Delegation, OnArgs, Task};
-use crate::{connect, output, render};
 
-/// Shows services, replicas and nodes as they are now
+/// Shows the status of services, replicas and nodes
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     /// Show only this service, with the nodes that it runs on
     #[arg(value_name = "SERVICE")]
     service: Option<String>,
+    /// Redraw after every change, until Ctrl-C. With --json, print one line per change
+    #[arg(short, long, conflicts_with_all = ["service", "on"])]
+    watch: bool,
     #[command(flatten)]
     json: JsonArgs,
     #[command(flatten)]
@@ -41,7 +51,10 @@ impl StatusArgs {
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, CommandError> {
-    let client = connect::require_to_read(cluster, arguments.stale)?;
+    if arguments.watch {
+        return super::watch::run(cluster, arguments.json, arguments.stale);
+    }
+    let client = connect::require_for_read(cluster, arguments.stale)?;
     let mut status = connect::runtime()?.block_on(client.status(None, connect::NO_WAIT))?;
     if let Some(written) = &arguments.service {
         let service = connect::runtime()?.block_on(full_name(&client, &service_or_replica(written)?.0))?;
@@ -71,12 +84,12 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, C
 
 /// Returns the error for a service that the cluster does not have. It suggests one that exists.
 pub fn unknown_service<'a>(name: &str, known: impl Iterator<Item = &'a str> + Clone) -> CommandError {
-    let error = CommandError::new(format!("there is no service {name:?}"));
+    let error = CommandError::new(format!("service {name:?} not found"));
     if known.clone().next().is_none() {
-        return error.hint("the cluster has none; `icefield apply FILE` declares services");
+        return error.hint("the cluster has no services; deploy some with `icefield apply FILE`");
     }
     match icefield_spec::nearest(name, known.clone()) {
         Some(near) => error.hint(format!("did you mean {near}?")),
-        None => error.hint(format!("the cluster has: {}", known.collect::<Vec<_>>().join(", "))),
+        None => error.hint(format!("available services: {}", known.collect::<Vec<_>>().join(", "))),
     }
 }

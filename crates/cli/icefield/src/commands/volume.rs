@@ -1,22 +1,35 @@
-use icefield_command::{CommandError};
-use clap::{Args, Subcommand};
-use icefield_api::operations::{DetachVolume, ResumeVolumes};
-use icefield_api::{ConditionKind, VolumeChoice, VolumeDetach, VolumeOwner, VolumeRemoval};
-use icefield_client::{Client};
-use icefield_plan::{VolumeId};
-use icefield_spec::{Name, ServiceName};
+use icefield_command::CommandError;
+use clap::Args;
+use clap::Subcommand;
+use icefield_api::operations::DetachVolume;
+use icefield_api::operations::ResumeVolumes;
+use icefield_api::ConditionKind;
+use icefield_api::VolumeChoice;
+use icefield_api::VolumeDetach;
+use icefield_api::VolumeOwner;
+use icefield_api::VolumeRemoval;
+use icefield_client::Client;
+use icefield_plan::VolumeId;
+use icefield_spec::Name;
+use icefield_spec::ServiceName;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::args::StaleArgs;
+use crate::commands::apply;
+use crate::commands::naming::full_name;
+use super::replica::volumes;
+use super::replica::volumes::ExportArgs;
+use super::replica::volumes::VolumeImportArgs;
+use crate::commands::volume_move;
+use crate::commands::volume_move::MoveArgs;
+use crate::connect;
+use crate::output;
+use crate::render;
 
-use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::commands::{apply};
-use crate::commands::naming::{full_name};
-use crate::commands::reach::volumes::{self, ExportArgs, VolumeImportArgs};
-use crate::commands::volume_move::{self, MoveArgs};
-use crate::{connect, output, render};
 
-/// Lists, moves, saves, restores or removes volumes
+/// Lists, moves, exports, imports or removes volumes
 ///
-/// Volumes outlive their replicas: if a service is declared again, or gets its old number of replicas back, they find their
-/// data.
+/// Volumes outlive their replicas: if a service is declared again or scaled back up, its replicas get their data back.
 #[derive(Debug, Args)]
 pub(crate) struct VolumeArgs {
     #[command(subcommand)]
@@ -34,36 +47,36 @@ enum VolumeCommand {
     },
     /// Moves the volumes of a replica to another node, and the replica with them
     ///
-    /// The replica stops, its volumes are copied and compared, and it starts on the other node. If that fails, it goes on where it was.
-    /// The original stays until `icefield volume remove` deletes it.
+    /// The replica stops, its volumes are copied and verified, and it starts on the target node. On failure, it resumes on the source node.
+    /// The original is kept until `icefield volume remove` deletes it.
     Move(MoveArgs),
-    /// Cancels a move; the replica goes on where it was
+    /// Cancels a move; the replica resumes on the source node
     Cancel {
         /// The replica, like db/0
         owner: VolumeOwner,
     },
     /// Saves the volumes of a replica to a tar archive
     ///
-    /// The replica is stopped meanwhile, so that the files fit together. Network volumes are left out.
+    /// The replica is stopped during the export, so that the archive is consistent. Network volumes are skipped.
     Export(ExportArgs),
     /// Replaces the volumes of a replica by those of a tar archive
     ///
-    /// The replica is stopped for a moment when everything has arrived. If anything fails, it keeps its data.
+    /// The replica is stopped briefly once the upload is complete. On failure, it keeps its data.
     Import(VolumeImportArgs),
-    /// Gives up the data of a replica or job, which then starts with empty volumes
+    /// Abandons the data of a replica or job, which then starts with empty volumes
     ///
     /// For data that is lost, or on a node that will not return. The old volumes stay on their node until they are removed.
     Release {
         /// The replica, like db/0, or the job
         owner: VolumeOwner,
-        /// Do not ask
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },
-    /// Lets a replica or job continue with its volumes on one node, and orphans the others
+    /// Selects one node's copy of the volumes of a replica or job, and orphans the others
     ///
     /// It resolves a conflict after a restore, and brings back released volumes. A replica that runs on other data must be stopped
-    /// first: `icefield scale db 0`.
+    /// first: `icefield service scale db 0`.
     Use {
         /// The replica, like db/0, or the job
         owner: VolumeOwner,
@@ -72,24 +85,24 @@ enum VolumeCommand {
         /// The volume to use if the node has several with one key
         #[arg(long)]
         id: Option<VolumeId>,
-        /// Use this copy although another node has a newer one, and give up what was written there
+        /// Use this copy even if another node has a newer one, discarding the newer writes
         #[arg(long)]
         allow_outdated: bool,
     },
     /// Allows the next release of a service or job to drop one of its volumes
     ///
-    /// Without this, a file that removes or renames the volume's key is refused. The data stays on its node, orphaned.
+    /// Without this, a file that removes or renames the volume's key is rejected. The data stays on its node, orphaned.
     Detach {
         /// The service or the job
         service: ServiceName,
         /// The volume's key in its `volumes`
         key: Name,
     },
-    /// Ends the recovery after a restore, although nodes differ from the backup
+    /// Leaves recovery mode after a restore, even if nodes differ from the backup
     ///
     /// Replicas with volumes are then stopped and started as the restored spec says. Conflicts between copies must be resolved first.
     Resume {
-        /// Do not ask
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },
@@ -102,7 +115,7 @@ enum VolumeCommand {
         /// Delete only this volume
         #[arg(long)]
         id: Option<VolumeId>,
-        /// Do not ask
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },
@@ -125,14 +138,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeArgs) -> Result<u8, C
             VolumeCommand::Cancel { owner } => {
                 let owner = &full_owner(&client, owner).await?;
                 client.cancel_volume_move(owner).await?;
-                output::line(&format!("the volumes of {owner} stay where they are"))?;
+                output::line(&format!("cancelled the volume move of {owner}"))?;
             }
             VolumeCommand::Export(arguments) => return volumes::export(&client, arguments).await,
             VolumeCommand::Import(arguments) => return volumes::import(&client, arguments).await,
             VolumeCommand::Release { owner, yes } => {
                 let owner = &full_owner(&client, owner).await?;
                 if !yes {
-                    agreed(&format!("{owner} will start with no data. Go on?"))?;
+                    agreed(&format!("{owner} will start with no data. Continue?"))?;
                 }
                 client.release_volumes(owner).await?;
                 output::line(&format!("{owner} may start anywhere, with empty volumes"))?;
@@ -156,7 +169,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeArgs) -> Result<u8, C
                     None => format!("the orphaned volumes of {} on {node}", removal.owner),
                 };
                 if !yes {
-                    agreed(&format!("All data in {what} will be lost. Go on?"))?;
+                    agreed(&format!("All data in {what} will be lost. Continue?"))?;
                 }
                 client.remove_volumes(&removal).await?;
                 output::line(&format!("removed {what}"))?;
@@ -176,14 +189,14 @@ async fn resume(client: &Client, yes: bool) -> Result<(), CommandError> {
     if let Some(recovery) = status.conditions.iter().find(|condition| condition.kind == ConditionKind::Recovering) {
         output::line(&recovery.message)?;
         if !yes {
-            agreed("Resume all the same?")?;
+            agreed("Resume anyway?")?;
         }
     }
     client.call(ResumeVolumes, [], &()).await?;
-    output::line("the recovery is over: replicas with volumes follow the spec again")
+    output::line("recovery finished: replicas with volumes are reconciled again")
 }
 
-/// Asks a person for confirmation; an error if the response is no.
+/// Prompts for confirmation; fails if the user declines.
 pub(super) fn agreed(question: &str) -> Result<(), CommandError> {
     if apply::confirmed(question)? { Ok(()) } else { Err(CommandError::new("nothing was changed")) }
 }

@@ -1,24 +1,33 @@
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use std::time::Instant;
+use icefield_command::CommandError;
+use clap::Args;
+use console::Term;
+use icefield_api::CopyProgress;
+use icefield_api::ReplicaState;
+use icefield_api::VolumeMovePreview;
+use icefield_api::VolumeOwner;
+use icefield_client::Client;
+use icefield_client::ClientError;
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use super::volume::agreed;
+use super::volume::full_owner;
+use crate::render::LiveText;
+use crate::render::amount;
+use crate::connect;
+use crate::output;
 
-use icefield_command::{CommandError};
-use clap::{Args};
-use console::{Term};
-use icefield_api::{CopyProgress, ReplicaState, VolumeMovePreview, VolumeOwner};
-use icefield_client::{Client, ClientError};
-use icefield_spec::{Millis, Name};
 
-use super::volume::{agreed, full_owner};
-use crate::render::{LiveText, amount};
-use crate::{connect, output};
 
-/// The pause between two looks at the progress.
-const LOOK: Duration = Duration::from_millis(500);
+/// The poll interval for progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time that the replica may take to become healthy on the other node before this command stops watching.
-const START: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The bytes that a network of one gigabit passes on in a second, with its overhead.
-const USUAL_RATE: u64 = 110 << 20;
+/// The effective throughput of a gigabit link, in bytes per second.
+const ASSUMED_RATE: u64 = 110 << 20;
 
 /// The arguments of `icefield volume move`.
 #[derive(Debug, Args)]
@@ -27,10 +36,10 @@ pub(super) struct MoveArgs {
     owner: VolumeOwner,
     /// The node that gets its volumes
     node: Name,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
-    /// Return at once, without watching the move
+    /// Return immediately, without waiting for completion
     #[arg(long)]
     no_wait: bool,
 }
@@ -42,13 +51,13 @@ pub(super) async fn run(client: &Client, arguments: &MoveArgs) -> Result<u8, Com
         let preview = client.preview_volume_move(owner, node).await?;
         output::line(&describe(owner, node, &preview))?;
         if preview.runs && !arguments.yes {
-            agreed("Go on?")?;
+            agreed("Continue?")?;
         }
     }
     let begin = Instant::now();
     client.move_volumes(owner, node).await?;
     if arguments.no_wait {
-        output::line("the move is under way; `icefield volume list` shows its progress")?;
+        output::line("the move has started; check progress with `icefield volume list`")?;
         return Ok(0);
     }
     output::print_to_stderr(&format!("Ctrl-C does not stop the move; `icefield volume cancel {owner}` does\n"));
@@ -56,18 +65,18 @@ pub(super) async fn run(client: &Client, arguments: &MoveArgs) -> Result<u8, Com
     let volumes = client.volumes().await?.volumes;
     let Some(now) = volumes.iter().find(|volume| volume.owner == *owner && volume.state.is_attached()) else {
         return Err(
-            CommandError::new(format!("{owner} no longer has these volumes")).hint("`icefield events` says why")
+            CommandError::new(format!("{owner} no longer has these volumes")).hint("see `icefield events` for the reason")
         );
     };
     if now.node != *node {
         return Err(CommandError::new(format!("the volumes of {owner} stay on {}", now.node))
-            .hint("`icefield events` says why; the replica goes on there"));
+            .hint("see `icefield events` for the reason; the replica keeps running there"));
     }
     output::line(&format!("the volumes of {owner} are on {node}"))?;
     let healthy = wait_until_healthy(client, owner).await?;
     output::line(&match healthy {
         true => format!("{owner} runs there; it was down for {}", seconds(begin.elapsed())),
-        false => format!("{owner} has not become healthy yet; `icefield status {}` shows it", owner.service),
+        false => format!("{owner} is not healthy yet; check `icefield status {}`", owner.service),
     })?;
     Ok(u8::from(!healthy))
 }
@@ -84,8 +93,8 @@ fn describe(owner: &VolumeOwner, node: &Name, preview: &VolumeMovePreview) -> St
     if !runs {
         return sizes;
     }
-    let time = Duration::from_secs(size.get() / USUAL_RATE + 1);
-    format!("{sizes}\n{owner} is down until they are copied: about {} over a network of 1 Gbit/s", seconds(time))
+    let time = Duration::from_secs(size.get() / ASSUMED_RATE + 1);
+    format!("{sizes}\n{owner} will be down during the copy: about {} at 1 Gbit/s", seconds(time))
 }
 
 /// Shows the progress of a move until it is over.
@@ -94,8 +103,8 @@ async fn watch(client: &Client, owner: &VolumeOwner) -> Result<(), CommandError>
     let mut first = None;
     loop {
         let volumes = match client.volumes().await {
-            Err(error) if error.is_passing() => {
-                tokio::time::sleep(LOOK).await;
+            Err(error) if error.is_transient() => {
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             volumes => volumes?.volumes,
@@ -106,7 +115,7 @@ async fn watch(client: &Client, owner: &VolumeOwner) -> Result<(), CommandError>
         };
         if live.is_live() {
             let text = match moving.progress {
-                None => format!("{owner} stops"),
+                None => format!("stopping {owner}"),
                 Some(now) => {
                     let (start, before) = *first.get_or_insert((Instant::now(), now));
                     progress(now, start.elapsed(), before)
@@ -114,11 +123,11 @@ async fn watch(client: &Client, owner: &VolumeOwner) -> Result<(), CommandError>
             };
             live.show(&text)?;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Describes the progress `now`, which was `before` the time `passed`.
+/// Formats the progress, with the rate between the samples `before` and `now`, which are `passed` apart.
 fn progress(now: CopyProgress, passed: Duration, before: CopyProgress) -> String {
     let text = format!("{} of {} copied", amount(now.copied), amount(now.total));
     let rate = now.copied.get().saturating_sub(before.copied.get()) * 1_000 / passed.as_millis().max(1) as u64;
@@ -133,9 +142,9 @@ fn progress(now: CopyProgress, passed: Duration, before: CopyProgress) -> String
 /// Returns true if the replica becomes healthy in time.
 async fn wait_until_healthy(client: &Client, owner: &VolumeOwner) -> Result<bool, CommandError> {
     let begin = Instant::now();
-    while begin.elapsed() < START {
+    while begin.elapsed() < START_TIMEOUT {
         match client.status(None, connect::NO_WAIT).await {
-            Err(error) if !error.is_passing() => return Err(error.into()),
+            Err(error) if !error.is_transient() => return Err(error.into()),
             Ok(status) => {
                 let service = status.services.iter().find(|service| service.name == owner.service);
                 let replicas = service.into_iter().flat_map(|service| &service.replicas);
@@ -146,7 +155,7 @@ async fn wait_until_healthy(client: &Client, owner: &VolumeOwner) -> Result<bool
             }
             Err(_) => {}
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(false)
 }
@@ -162,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_progress_has_its_rate_and_the_rest() {
+    fn progress_shows_rate_and_remaining_time() {
         let at = |copied| CopyProgress { copied: Bytes::new(copied), total: Bytes::new(10 << 30) };
         assert_eq!(progress(at(1 << 30), Duration::ZERO, at(1 << 30)), "1GiB of 10GiB copied");
         let later = progress(at(3 << 30), Duration::from_secs(20), at(1 << 30));

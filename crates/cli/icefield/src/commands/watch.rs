@@ -1,31 +1,27 @@
+//! `icefield status --watch`.
+
 use std::time::Duration;
+use icefield_command::paint::style;
+use icefield_command::CommandError;
+use clap::Args;
+use console::Term;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::args::StaleArgs;
+use crate::outage::Outage;
+use crate::render::LiveText;
+use crate::connect;
+use crate::output;
+use crate::render;
 
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
-use clap::{Args};
-use console::{Term};
 
-use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::outage::{Outage};
-use crate::render::{LiveText};
-use crate::{connect, output, render};
 
-/// Shows the status, and redraws it after every change
-///
-/// Ctrl-C ends it. With --json, it prints a line for each change.
-#[derive(Debug, Args)]
-pub(crate) struct WatchArgs {
-    #[command(flatten)]
-    json: JsonArgs,
-    #[command(flatten)]
-    stale: StaleArgs,
-}
 
-/// The longest time that a request waits for a change.
+/// The long-poll timeout.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 
-pub(crate) fn run(cluster: &ClusterArgs, arguments: &WatchArgs) -> Result<u8, CommandError> {
-    let client = connect::require_to_read(cluster, arguments.stale)?;
+pub(super) fn run(cluster: &ClusterArgs, json: JsonArgs, stale: StaleArgs) -> Result<u8, CommandError> {
+    let client = connect::require_for_read(cluster, stale)?;
     connect::runtime()?.block_on(async {
         let mut live = LiveText::new(Term::stdout());
         let mut seen = None;
@@ -33,11 +29,11 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &WatchArgs) -> Result<u8, Co
         let mut outage = Outage::default();
         loop {
             let status = match client.status(seen, MAX_WAIT).await {
-                Err(error) if seen.is_some() && error.is_passing() => {
-                    if arguments.json.json {
-                        outage.pause_aloud().await;
+                Err(error) if seen.is_some() && error.is_transient() => {
+                    if json.json {
+                        outage.pause_and_warn().await;
                     } else if outage.pause().await {
-                        let notice = style("no server answers; this is what was known last").red();
+                        let notice = style("no server is reachable; showing the last known status").red();
                         live.show(&format!("{notice}\n{shown}"))?;
                     }
                     continue;
@@ -48,7 +44,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &WatchArgs) -> Result<u8, Co
                 continue;
             }
             seen = Some(status.index);
-            if arguments.json.json {
+            if json.json {
                 output::json_line(&status)?;
             } else {
                 shown = render::status(&status, live.rows().saturating_sub(1));

@@ -1,39 +1,53 @@
 use std::ffi::OsString;
-use std::fs::{self, File};
-use std::io::{Read, Seek, SeekFrom};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::fs;
+use std::fs::File;
+use std::io::Read;
+use std::io::Seek;
+use std::io::SeekFrom;
+use std::process::Child;
+use std::process::Command;
+use std::process::Stdio;
+use std::time::Duration;
+use std::time::Instant;
+use icefield_command::rollout::RolloutScope;
+use icefield_command::rollout::websites;
+use icefield_command::CommandError;
+use icefield_dev_cluster::UNSET;
+use icefield_dev_cluster::nodes_to_start;
+use icefield_dev_cluster::skip_unrunnable;
+use icefield_dev_cluster::Layout;
+use console::Term;
+use icefield_client::Client;
+use icefield_spec::Revision;
+use icefield_spec::Spec;
+use super::local_drivers;
+use crate::building::build_services;
+use crate::commands::apply::follow;
+use crate::commands::dashboard;
+use crate::open_files::keep_open_files;
+use crate::render::LiveText;
+use super::session::Options;
+use super::session::already_running;
+use super::session::reject_second_cluster;
+use crate::connect;
+use crate::output;
 
-use icefield_command::rollout::{Followed, websites};
-use icefield_command::{CommandError};
-use icefield_dev_cluster::{UNSET, nodes_to_start, leave_out_unrunnable, Layout};
-use console::{Term};
-use icefield_client::{Client};
-use icefield_spec::{Revision, Spec};
 
-use super::{local_drivers};
-use super::session::{Options, already_running, refuse_second};
-use crate::building::{build_services};
-use crate::commands::apply::{follow};
-use crate::commands::{dashboard};
-use crate::open_files::{keep_open_files};
-use crate::render::{LiveText};
-use crate::{connect, output};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Starts the cluster in the background and waits until all of it is healthy, for `limit` at most.
 pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration) -> Result<u8, CommandError> {
-    // Mistakes in the file are shown here, and not in the log of the background process.
+    // Errors in the file are shown here, and not in the log of the background process.
     let mut spec = options.source.load()?.spec;
-    for line in leave_out_unrunnable(&mut spec, &local_drivers(&options.build.nix))? {
+    for line in skip_unrunnable(&mut spec, &local_drivers(&options.build.nix))? {
         output::line(&line)?;
     }
     build_services(&mut spec, options.source.directory(), &options.build)?;
     spec.make_gateways_local();
     let spec = spec.resolve();
     nodes_to_start(&spec, options.sample)?;
-    refuse_second(options)?;
+    reject_second_cluster(options)?;
     let layout = Layout::prepare(&options.data)?;
     if layout.is_locked() {
         return Err(already_running(&layout));
@@ -41,7 +55,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
     let log = layout.root().join("dev.log");
     let file = File::create(&log)
         .map_err(|error| CommandError::caused_by(format!("cannot write {}", log.display()), &error))?;
-    // A cluster that fails removes its directory, and with it the name of the log.
+    // Keep the log open: a failing cluster removes its directory.
     let mut written = File::open(&log)?;
     keep_open_files();
     let mut child = Command::new(icefield_command::environment::own_binary())
@@ -60,31 +74,31 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
         }
         ensure_running(&mut child, &mut written)?;
         if start.elapsed() > limit {
-            return Err(CommandError::new("the dev cluster does not start").hint(format!("see {}", log.display())));
+            return Err(CommandError::new("the dev cluster failed to start").hint(format!("see {}", log.display())));
         }
         std::thread::sleep(POLL_INTERVAL);
     };
     connect::runtime()?.block_on(async {
         let client = running.client();
         let mut live = LiveText::new(Term::stderr());
-        // There is nothing to follow before the servers are up and the spec is in force.
+        // There is no rollout to wait for until the servers are up and the spec is applied.
         let revision = loop {
-            if let Some(revision) = in_force(&client, &spec).await {
+            if let Some(revision) = applied_revision(&client, &spec).await {
                 break revision;
             }
             ensure_running(&mut child, &mut written)?;
             if start.elapsed() > limit {
-                return Err(CommandError::new("the file is not in force yet").hint(format!("see {}", log.display())));
+                return Err(CommandError::new("the file has not been applied yet").hint(format!("see {}", log.display())));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
-        follow(&client, &revision, Followed::default(), limit.saturating_sub(start.elapsed()), &mut live)
+        follow(&client, &revision, RolloutScope::default(), limit.saturating_sub(start.elapsed()), &mut live)
             .await
-            .map_err(|error| error.hint("the cluster goes on; `icefield dev --stop` ends it"))?;
+            .map_err(|error| error.hint("the cluster keeps running; stop it with `icefield dev --stop`"))?;
         for line in fs::read_to_string(&log)?.lines().filter(|line| line.starts_with(UNSET)) {
             output::line(line)?;
         }
-        output::line("running in the background (`icefield dev --stop` ends it)")?;
+        output::line("running in the background (stop it with `icefield dev --stop`)")?;
         for website in websites(&spec, &client.status(None, connect::NO_WAIT).await?) {
             output::line(&format!("  {website}"))?;
         }
@@ -93,12 +107,12 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
             .token()
             .iter()
             .try_for_each(|token| output::line(&format!("  dashboard: {}", dashboard::address(api, token))))?;
-        // The API answers nobody without the token.
+        // The API requires the token.
         output::line(&format!("  API: curl -H \"Authorization: Bearer $(icefield dev token)\" {api}/v1/status"))?;
         if let Some(git) = running.git {
             while std::net::TcpStream::connect(("127.0.0.1", git.ssh)).is_err() {
                 if start.elapsed() > limit {
-                    return Err(CommandError::new("the git endpoint does not start")
+                    return Err(CommandError::new("the git endpoint failed to start")
                         .hint(format!("see {}", layout.log("git").display())));
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -111,7 +125,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
 
 /// Returns the applied revision if it is that of `spec`, apart from the versions of secrets and the numbers that services were
 /// scaled to.
-async fn in_force(client: &Client, spec: &Spec) -> Option<Revision> {
+async fn applied_revision(client: &Client, spec: &Spec) -> Option<Revision> {
     let status = client.status(None, connect::NO_WAIT).await.ok()?;
     let revision = status.revision?;
     if revision == spec.revision() {
@@ -141,13 +155,13 @@ async fn in_force(client: &Client, spec: &Spec) -> Option<Revision> {
     (found == *spec).then_some(revision)
 }
 
-/// Returns an error if the background process has ended, and shows the end of its log.
+/// Fails with the tail of the log if the background process has exited.
 fn ensure_running(child: &mut Child, log: &mut File) -> Result<(), CommandError> {
     match child.try_wait()? {
         None => Ok(()),
         Some(status) => {
             output::print_to_stderr(&tail(log));
-            Err(CommandError::new(format!("the dev cluster has ended ({status})")))
+            Err(CommandError::new(format!("the dev cluster exited ({status})")))
         }
     }
 }

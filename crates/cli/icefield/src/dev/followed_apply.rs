@@ -1,46 +1,49 @@
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use std::time::Instant;
+use icefield_command::rollout::Progress;
+use icefield_command::rollout::progress;
+use icefield_command::paint::one_line;
+use icefield_command::paint::style;
+use icefield_command::format::shortened;
+use icefield_api::Status;
+use icefield_spec::Revision;
 
-use icefield_command::rollout::{Progress, progress};
-use icefield_command::paint::{one_line, style};
-use icefield_command::format::{shortened};
-use icefield_api::{Status};
-use icefield_spec::{Revision};
 
 
-/// The time after which an apply that has not ended yet is said to go on.
+/// The delay before an unfinished apply is reported as in progress.
 const PROGRESS_NOTICE_DELAY: Duration = Duration::from_secs(30);
 
-/// The latest apply of a dev cluster, until its end.
+/// Tracks a dev cluster's latest apply until it finishes.
 #[derive(Debug)]
-pub(super) struct FollowedApply {
-    /// The revision that the apply has put in force.
+pub(super) struct TrackedApply {
+    /// The applied revision.
     revision: Revision,
     start: Instant,
     /// True if a status with this revision was seen. A status from before that is older than the apply.
-    is_in_force: bool,
-    /// The progress that was told last.
+    is_applied: bool,
+    /// The last progress printed.
     printed: Option<Progress>,
 }
 
-impl FollowedApply {
-    /// Follows the apply that has put `revision` in force and began at `start`.
+impl TrackedApply {
+    /// Tracks the apply of `revision`, which began at `start`.
     pub(super) fn new(revision: Revision, start: Instant) -> Self {
-        Self { revision, start, is_in_force: false, printed: None }
+        Self { revision, start, is_applied: false, printed: None }
     }
 
-    /// Returns true if it is time to say that the apply still goes on.
+    /// Returns true if a progress notice is due.
     pub(super) fn is_overdue(&self) -> bool {
         self.printed.is_none() && self.start.elapsed() >= PROGRESS_NOTICE_DELAY
     }
 
-    /// Returns what to tell about the apply: how it has ended, or that it still goes on. `None` if there is nothing new.
-    pub(super) fn news(&mut self, status: &Status) -> Option<String> {
+    /// Returns the apply's outcome or a progress notice; `None` if nothing changed.
+    pub(super) fn updates(&mut self, status: &Status) -> Option<String> {
         match status.revision {
-            Some(revision) if revision == self.revision => self.is_in_force = true,
-            // Someone has applied another file by hand, or has set a secret.
-            Some(revision) if self.is_in_force => {
+            Some(revision) if revision == self.revision => self.is_applied = true,
+            // Someone has applied another file manually, or has set a secret.
+            Some(revision) if self.is_applied => {
                 *self = Self::new(revision, Instant::now());
-                self.is_in_force = true;
+                self.is_applied = true;
             }
             _ => return None,
         }
@@ -60,20 +63,20 @@ impl FollowedApply {
     }
 }
 
-/// Returns the progress of an apply as text for people, with a line for each reason.
+/// Returns the progress of an apply as human-readable text, with a line for each reason.
 fn text(now: &Progress, took: Duration) -> Option<String> {
     let took = took.as_secs_f64();
     let (head, lines) = match now {
         Progress::Done { unplaceable: 0 } => {
-            return Some(format!("{} all is as declared, after {took:.1} s; Ctrl-C ends it", style("✓").green()));
+            return Some(format!("{} rollout complete, after {took:.1} s; Ctrl-C stops the cluster", style("✓").green()));
         }
         Progress::Done { unplaceable } => {
             let sign = style("!").yellow();
-            return Some(format!("{sign} {unplaceable} replicas fit nowhere; `icefield explain` says why"));
+            return Some(format!("{sign} {unplaceable} replicas are unschedulable; see `icefield explain`"));
         }
-        Progress::Failed(reasons) => (format!("{} not all is as declared:", style("✗").red()), reasons),
-        Progress::NeedsApproval(waiting) => (format!("{} a person has to decide:", style("!").yellow()), waiting),
-        Progress::Waiting(waiting) => (format!("{} still going on after {took:.0} s:", style("…").yellow()), waiting),
+        Progress::Failed(reasons) => (format!("{} the rollout failed:", style("✗").red()), reasons),
+        Progress::NeedsApproval(waiting) => (format!("{} waiting for manual approval:", style("!").yellow()), waiting),
+        Progress::Waiting(waiting) => (format!("{} still in progress after {took:.0} s:", style("…").yellow()), waiting),
         Progress::Superseded => return None,
     };
     let lines = shortened(lines.clone()).into_iter().map(|line| format!("\n  {}", one_line(line)));
@@ -87,33 +90,33 @@ mod tests {
     use super::*;
     use icefield_command::rollout::progress::tests::{HEALTHY, status};
 
-    fn followed(since: Duration) -> FollowedApply {
-        FollowedApply::new(Revision::of("spec"), Instant::now().checked_sub(since).unwrap())
+    fn followed(since: Duration) -> TrackedApply {
+        TrackedApply::new(Revision::of("spec"), Instant::now().checked_sub(since).unwrap())
     }
 
     #[test]
-    fn a_rollback_is_told_once_with_its_reason() {
+    fn rollback_is_reported_once_with_its_reason() {
         let mut apply = followed(Duration::ZERO);
-        assert_eq!(apply.news(&status([HEALTHY, HEALTHY], RolloutState::RollingBack)), None);
+        assert_eq!(apply.updates(&status([HEALTHY, HEALTHY], RolloutState::RollingBack)), None);
         let rolled_back = status([HEALTHY, HEALTHY], RolloutState::RolledBack);
-        let news = apply.news(&rolled_back).unwrap();
-        assert!(news.ends_with("not all is as declared:\n  web: rolled back, because it broke"), "{news}");
-        assert_eq!(apply.news(&rolled_back), None);
+        let updates = apply.updates(&rolled_back).unwrap();
+        assert!(updates.ends_with("the rollout failed:\n  web: rolled back, because it broke"), "{updates}");
+        assert_eq!(apply.updates(&rolled_back), None);
         // Someone has tried it again, and now it works.
-        let news = apply.news(&status([HEALTHY, HEALTHY], RolloutState::Done)).unwrap();
-        assert!(news.contains("all is as declared, after"), "{news}");
-        assert_eq!(apply.news(&rolled_back), None);
+        let updates = apply.updates(&status([HEALTHY, HEALTHY], RolloutState::Done)).unwrap();
+        assert!(updates.contains("rollout complete, after"), "{updates}");
+        assert_eq!(apply.updates(&rolled_back), None);
     }
 
     #[test]
-    fn one_that_takes_long_is_said_to_go_on() {
+    fn slow_apply_is_reported_as_in_progress() {
         let under_way = status([HEALTHY, (None, None)], RolloutState::Progressing);
-        assert_eq!(followed(Duration::ZERO).news(&under_way), None);
+        assert_eq!(followed(Duration::ZERO).updates(&under_way), None);
         let mut apply = followed(PROGRESS_NOTICE_DELAY);
         assert!(apply.is_overdue());
-        let news = apply.news(&under_way).unwrap();
-        assert!(news.contains("still going on after") && news.contains("web: 1/2"), "{news}");
-        assert!(!apply.is_overdue() && apply.news(&under_way).is_none());
+        let updates = apply.updates(&under_way).unwrap();
+        assert!(updates.contains("still in progress after") && updates.contains("web: 1/2"), "{updates}");
+        assert!(!apply.is_overdue() && apply.updates(&under_way).is_none());
     }
 
     #[test]
@@ -121,8 +124,8 @@ mod tests {
         let mut apply = followed(Duration::ZERO);
         let mut other = status([HEALTHY, HEALTHY], RolloutState::Done);
         other.revision = Some(Revision::of("other"));
-        assert_eq!(apply.news(&other), None);
-        assert!(apply.news(&status([HEALTHY, HEALTHY], RolloutState::Done)).is_some());
-        assert!(apply.news(&other).is_some());
+        assert_eq!(apply.updates(&other), None);
+        assert!(apply.updates(&status([HEALTHY, HEALTHY], RolloutState::Done)).is_some());
+        assert!(apply.updates(&other).is_some());
     }
 }

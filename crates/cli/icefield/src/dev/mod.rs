@@ -8,14 +8,15 @@ mod token;
 use icefield_agent::Agent;
 use icefield_command::environment::variable;
 use icefield_nix::NixConfig;
-
 pub(crate) use self::detach::detach;
-pub(crate) use self::session::{Options, run};
+pub(crate) use self::session::Options;
+pub(crate) use self::session::run;
 pub(crate) use self::token::print_token;
-use crate::guest_arguments::GuestArguments;
+use crate::guest_arguments::GuestArgs;
+
 
 /// Returns the drivers that work on this machine.
 fn local_drivers(nix: &NixConfig) -> Vec<String> {
 let path = variable("PATH").unwrap_or_default();
-Agent::drivers_here(&path.to_string_lossy(), nix.clone(), &GuestArguments::from_environment().config())
+Agent::drivers_here(&path.to_string_lossy(), nix.clone(), &GuestArgs::from_environment().config())
 }

@@ -1,28 +1,58 @@
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use std::time::Instant;
+use icefield_command::paint::style;
+use icefield_command::CommandError;
+use icefield_build::BuildOptions;
+use icefield_build::BuildFailure;
+use icefield_build::BuildListener;
+use icefield_build::Builds;
+use icefield_build::Scope;
+use icefield_dev_cluster::WatchedFiles;
+use icefield_dev_cluster::remove_leftovers;
+use icefield_dev_cluster::sweep;
+use icefield_dev_cluster::DevSecrets;
+use icefield_dev_cluster::UNSET;
+use icefield_dev_cluster::MAX_AGENTS;
+use icefield_dev_cluster::nodes_to_start;
+use icefield_dev_cluster::skip_unrunnable;
+use icefield_dev_cluster::Registry;
+use icefield_dev_cluster::Layout;
+use icefield_dev_cluster::Running;
+use icefield_dev_cluster::DevGit;
+use icefield_dev_cluster::DevCluster;
+use icefield_dev_cluster::apply;
+use icefield_dev_cluster::set_given;
+use icefield_dev_cluster::wait_for_agents;
+use console::Term;
+use icefield_api::NodeState;
+use icefield_api::Status;
+use icefield_client::Client;
+use icefield_nix::Event;
+use icefield_nix::Target;
+use icefield_spec::Name;
+use tokio::signal::unix::Signal;
+use tokio::signal::unix::SignalKind;
+use tokio::signal::unix::signal;
+use tokio::sync::mpsc;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use crate::commands::dashboard;
+use crate::output::Terminal;
+use super::local_drivers;
+use super::followed_apply::TrackedApply;
+use crate::build_view::BuildView;
+use crate::build_view::end_line;
+use crate::render;
+use crate::render::LiveText;
+use crate::source::Evaluated;
+use crate::source::Source;
+use crate::source::SourceErrors;
 
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
-use icefield_build::{BuildOptions, BuildFailure, BuildListener, Builds, Scope};
-use icefield_dev_cluster::{WatchedFiles, remove_traces, sweep, DevSecrets, UNSET, MAX_AGENTS, nodes_to_start, leave_out_unrunnable, Registry, Layout, Running, DevGit, DevCluster, apply, set_given, wait_for_agents};
-use console::{Term};
-use icefield_api::{NodeState, Status};
-use icefield_client::{Client};
-use icefield_nix::{Event, Target};
-use icefield_spec::{Name};
-use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::{mpsc, watch};
-use tokio::task::{JoinHandle};
 
-use crate::commands::{dashboard};
-use crate::output::{Terminal};
-use super::{local_drivers};
-use super::followed_apply::{FollowedApply};
-use crate::build_view::{BuildView, end_line};
-use crate::render::{self, LiveText};
-use crate::source::{Evaluated, Source, SourceErrors};
 
 /// The options of a dev cluster.
 #[derive(Debug, Clone)]
@@ -31,7 +61,7 @@ pub(crate) struct Options {
     pub(crate) source: Source,
     /// The data directory.
     pub(crate) data: PathBuf,
-    /// True if the data directory is removed when the cluster ends.
+    /// True if the data directory is removed on shutdown.
     pub(crate) temporary: bool,
     /// The number of nodes that get an agent; all if `None`.
     pub(crate) sample: Option<u32>,
@@ -47,13 +77,13 @@ pub(crate) struct Options {
 
 /// The interval for checks of files and processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The longest time that a request waits for a new status.
+/// The long-poll timeout.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 
-/// Runs the cluster until Ctrl-C or SIGTERM, then ends all of it.
+/// Runs the cluster until Ctrl-C or SIGTERM, then shuts it down.
 pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
     let mut evaluated = options.source.load()?;
-    for line in leave_out_unrunnable(&mut evaluated.spec, &local_drivers(&options.build.nix))? {
+    for line in skip_unrunnable(&mut evaluated.spec, &local_drivers(&options.build.nix))? {
         crate::output::line(&line)?;
     }
     let view = BuildView::new(options.build.logs);
@@ -61,7 +91,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
     let Builds { watched, .. } = options.build.build(&mut evaluated.spec, &scope, &view)?;
     evaluated.files.extend(watched);
     let nodes = nodes_to_start(&evaluated.spec, options.sample)?;
-    refuse_second(options)?;
+    reject_second_cluster(options)?;
     let layout = Layout::prepare(&options.data)?;
     let Some(_lock) = layout.lock()? else {
         return Err(already_running(&layout));
@@ -70,7 +100,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
     let registry = Registry::open()?;
     sweep(&registry, &Terminal);
     registry.add(layout.root())?;
-    // One thread only: the processes started here end when the thread that started them ends.
+    // Single-threaded, because the parent-death signal fires when the spawning thread exits.
     let result = crate::connect::runtime()?.block_on(async {
         let (notes, noted) = mpsc::unbounded_channel();
         let nix = options.build.nix.clone();
@@ -83,35 +113,35 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
             () = end.received() => Ok(0),
         };
         let Session { cluster, mut live, .. } = session;
-        // Everything must end even if nobody reads the output any more.
-        let _ = live.note("ending the cluster …");
+        // Shutdown must proceed even if stdout is closed.
+        let _ = live.note("stopping the cluster …");
         cluster.stop(&Terminal).await;
         result
     });
-    remove_traces(&registry, &layout, options.temporary, &Terminal);
+    remove_leftovers(&registry, &layout, options.temporary, &Terminal);
     result
 }
 
 /// Returns the error for a data directory that another cluster is using.
 pub(super) fn already_running(layout: &Layout) -> CommandError {
-    let pid = layout.read_running().map_or(String::new(), |running: Running| format!(" (process {})", running.pid));
-    CommandError::new(format!("a dev cluster already runs with the data in {}{pid}", layout.root().display()))
-        .hint(format!("`icefield dev --stop --data {}` ends it", layout.root().display()))
+    let pid = layout.read_running().map_or(String::new(), |running: Running| format!(" (PID {})", running.pid));
+    CommandError::new(format!("a dev cluster is already running in {}{pid}", layout.root().display()))
+        .hint(format!("stop it with `icefield dev --stop --data {}`", layout.root().display()))
 }
 
 /// Refuses to start a cluster for a file that has one already, unless a data directory was named. Commands could not tell them apart.
-pub(super) fn refuse_second(options: &Options) -> Result<(), CommandError> {
+pub(super) fn reject_second_cluster(options: &Options) -> Result<(), CommandError> {
     let running = if options.temporary { Registry::open()?.running() } else { Vec::new() };
     match running.into_iter().find(|running| running.file == options.source.path()) {
         Some(running) => {
             let error = already_running(&Layout::new(running.data));
-            Err(error.hint("`icefield apply` changes it; with --data DIRECTORY, another one starts beside it"))
+            Err(error.hint("update it with `icefield apply`, or start a second one with --data DIRECTORY"))
         }
         None => Ok(()),
     }
 }
 
-/// The signals that end a dev cluster: Ctrl-C, SIGTERM, and SIGHUP when the terminal is closed.
+/// The signals that stop a dev cluster: Ctrl-C, SIGTERM, and SIGHUP when the terminal is closed.
 struct ShutdownSignals {
     signals: [Signal; 3],
 }
@@ -152,7 +182,7 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    /// Runs until something fails. To end it sooner, drop the future.
+    /// Runs until something fails. Drop the future to cancel it.
     async fn run(&mut self, evaluated: Evaluated, nodes: Vec<Name>) -> Result<u8, CommandError> {
         let start = Instant::now();
         self.live.note(&format!("starting servers and {} agents …", nodes.len()))?;
@@ -176,7 +206,7 @@ impl Session<'_> {
         let without_power = nodes.iter().filter(|name| self.layout.power_off_marker(name.as_str()).exists());
         for name in without_power {
             self.live
-                .note(&format!("! node {name} is without power; `icefield dev start-node {name}` gives it back"))?;
+                .note(&format!("! node {name} is powered off; start it with `icefield dev start-node {name}`"))?;
         }
         let client = self.cluster.client();
         let files = WatchedFiles::new(evaluated.files.iter().cloned());
@@ -185,7 +215,7 @@ impl Session<'_> {
         let secrets = &self.options.secrets;
         set_given(&client, secrets).await?;
         let applied = apply(&client, evaluated.spec, secrets, |made| note_random_secrets(live, made)).await?.revision;
-        self.follow(&client, files, FollowedApply::new(applied, start)).await
+        self.follow(&client, files, TrackedApply::new(applied, start)).await
     }
 
     /// Shows the status, and applies the file whenever it changes. Returns only if something fails.
@@ -193,7 +223,7 @@ impl Session<'_> {
         &mut self,
         client: &Client,
         mut files: WatchedFiles,
-        mut latest: FollowedApply,
+        mut latest: TrackedApply,
     ) -> Result<u8, CommandError> {
         let (sender, mut statuses) = watch::channel(None);
         let _watching = AbortOnDrop(tokio::spawn(watch_status(client.clone(), sender)));
@@ -212,7 +242,7 @@ impl Session<'_> {
                 }
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
-            // An apply that is stuck changes the status no more.
+            // A stuck apply produces no status updates.
             if latest.is_overdue()
                 && let Some(status) = statuses.borrow().as_ref()
             {
@@ -220,14 +250,14 @@ impl Session<'_> {
             }
             self.write_running()?;
             if files.have_changed()
-                && let Some(applied) = self.apply_anew(client, &mut files).await?
+                && let Some(applied) = self.reapply(client, &mut files).await?
             {
                 latest = applied;
             }
         }
     }
 
-    /// Starts agents for the nodes of a spec that someone has applied by hand.
+    /// Starts agents for the nodes of a spec that someone has applied manually.
     fn start_joining(&mut self, status: &Status) -> Result<(), CommandError> {
         let joining = status.nodes.iter().filter(|node| node.state == NodeState::Joining);
         let joining: Vec<Name> = joining.map(|node| node.name.clone()).collect();
@@ -241,16 +271,16 @@ impl Session<'_> {
         let build = self.options.build.clone();
         let (lines, mut build_lines) = mpsc::unbounded_channel();
         let stop = Arc::new(AtomicBool::new(false));
-        // If this future is dropped, the builds end.
+        // Dropping this future cancels the builds.
         let _stops = StopOnDrop(Arc::clone(&stop));
         let mut work = tokio::task::spawn_blocking(move || {
             let mut evaluated = match source.evaluate()? {
                 Ok(evaluated) => evaluated,
-                Err(mistakes) => return Ok(Err(mistakes)),
+                Err(errors) => return Ok(Err(errors)),
             };
             let scope = Scope { directory: source.directory(), bases: false };
             let listener = BuildLines { lines, stop };
-            let built = leave_out_unrunnable(&mut evaluated.spec, &local_drivers(&build.nix)).map_err(BuildFailure::from).and_then(
+            let built = skip_unrunnable(&mut evaluated.spec, &local_drivers(&build.nix)).map_err(BuildFailure::from).and_then(
                 |left_out| {
                     left_out.iter().for_each(|line| listener.note(line));
                     build.build(&mut evaluated.spec, &scope, &listener)
@@ -269,24 +299,24 @@ impl Session<'_> {
             tokio::select! {
                 Some(line) = build_lines.recv() => self.live.note(&line)?,
                 done = &mut work => {
-                    return done.map_err(|error| CommandError::caused_by("the evaluation broke off", &error))?;
+                    return done.map_err(|error| CommandError::caused_by("the evaluation was aborted", &error))?;
                 }
             }
         }
     }
 
     /// Applies the file again after a change. A file with errors leaves the cluster as it is.
-    async fn apply_anew(
+    async fn reapply(
         &mut self,
         client: &Client,
         files: &mut WatchedFiles,
-    ) -> Result<Option<FollowedApply>, CommandError> {
+    ) -> Result<Option<TrackedApply>, CommandError> {
         let evaluated = match self.evaluate().await {
             Ok(Ok(evaluated)) => evaluated,
-            Ok(Err(mistakes)) => {
-                files.follow(mistakes.files);
-                self.live.note(mistakes.text.trim_end())?;
-                self.live.note(&format!("{} the cluster stays as it was", style("!").yellow()))?;
+            Ok(Err(errors)) => {
+                files.follow(errors.files);
+                self.live.note(errors.text.trim_end())?;
+                self.live.note(&format!("{} the cluster is unchanged", style("!").yellow()))?;
                 return Ok(None);
             }
             Err(error) => return self.reject(&error),
@@ -309,24 +339,23 @@ impl Session<'_> {
         let revision = applied.revision;
         self.cluster.stop_other_nodes(&nodes, &Terminal).await;
         self.live.note(&format!("{} revision {} is being rolled out", style("…").yellow(), revision.short()))?;
-        Ok(Some(FollowedApply::new(revision, start)))
+        Ok(Some(TrackedApply::new(revision, start)))
     }
 
     /// Shows why a change is not applied.
-    fn reject(&mut self, error: &CommandError) -> Result<Option<FollowedApply>, CommandError> {
+    fn reject(&mut self, error: &CommandError) -> Result<Option<TrackedApply>, CommandError> {
         self.live.note(error.text().trim_end())?;
-        self.live.note(&format!("{} the cluster stays as it was", style("!").yellow()))?;
+        self.live.note(&format!("{} the cluster is unchanged", style("!").yellow()))?;
         Ok(None)
     }
 
-    /// Says how the latest apply has ended, or that it still goes on, if that was not said yet. Unless the status is shown all
-    /// the time, it is shown with that.
-    fn print_changes(&mut self, status: &Status, latest: &mut FollowedApply) -> Result<(), CommandError> {
-        let Some(news) = latest.news(status) else { return Ok(()) };
+    /// Reports the latest apply's outcome or progress once. Includes the status, unless that is displayed live.
+    fn print_changes(&mut self, status: &Status, latest: &mut TrackedApply) -> Result<(), CommandError> {
+        let Some(updates) = latest.updates(status) else { return Ok(()) };
         if !self.live.is_live() {
             self.live.show(&render::status(status, usize::MAX))?;
         }
-        self.live.note(&news)
+        self.live.note(&updates)
     }
 
     /// Writes the list of running processes for other commands, if it has changed.
@@ -345,7 +374,7 @@ struct BuildLines {
 impl BuildListener for BuildLines {
     fn on_event(&self, target: &Target, event: Event<'_>) {
         if let Some(line) = end_line(target, &event) {
-            // If the receiver is gone, the builds are being ended.
+            // If the receiver is gone, the builds are being cancelled.
             let _ = self.lines.send(line);
         }
     }
@@ -359,7 +388,7 @@ impl BuildListener for BuildLines {
     }
 }
 
-/// Ends the running builds when it is dropped.
+/// Cancels the running builds on drop.
 struct StopOnDrop(Arc<AtomicBool>);
 
 impl Drop for StopOnDrop {
@@ -372,7 +401,7 @@ impl Drop for StopOnDrop {
 fn note_random_secrets(live: &mut LiveText, made: &[String]) -> Result<(), CommandError> {
     let names = made.join(", ");
     let what = if made.len() == 1 { "a random value" } else { "random values" };
-    live.note(&format!("{UNSET}{names}: given {what}; `icefield secret set NAME` or --secret gives another"))
+    live.note(&format!("{UNSET}{names}: generated {what}; override with `icefield secret set NAME` or --secret"))
 }
 
 /// Sends each new status until the receiver is gone.

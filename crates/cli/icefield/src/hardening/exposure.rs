@@ -10,7 +10,7 @@ use procfs::net::TcpState;
 use serde_json::Value;
 
 use super::program::Role;
-use super::{Finding, Outcome, Program};
+use super::{Finding, Outcome, Daemon};
 
 /// The ports of SSH and of the cluster, whose clients must authenticate.
 const AUTHENTICATED: [u16; 6] = [22, SERVER_PORT, AGENT_PORT, AGENT_PORT + 1, GIT_PORT, GIT_PORT + 1];
@@ -26,7 +26,7 @@ pub(crate) struct Exposure {
 
 impl Exposure {
     /// Reads the facts from the kernel; `None` if no agent with a public address is installed or among `programs`.
-    pub(crate) fn read(programs: &[Program]) -> Option<Self> {
+    pub(crate) fn read(programs: &[Daemon]) -> Option<Self> {
         let agents = programs.iter().filter(|program| program.role == Role::Agent);
         let running = agents.flat_map(|agent| &agent.listens).map(SocketAddr::ip);
         // Replicas keep running while their agent is stopped.
@@ -52,17 +52,17 @@ impl Exposure {
         [
             Finding::new(
                 "2.7",
-                "A firewall closes the ports of replicas to the outside",
+                "A firewall blocks external access to replica ports",
                 Outcome::Fail,
                 self.managed_ports.clone().err().into_iter().collect(),
                 "install nftables, and start the agent with --manage-host, as `icefield install` does",
             ),
             Finding::new(
                 "2.8",
-                "No other TCP port is open to the outside but SSH, the cluster's and public ones",
+                "Only SSH, cluster and public TCP ports are exposed",
                 Outcome::Warn,
                 open.collect(),
-                "make those programs listen on loopback, or close their ports in the machine's own firewall",
+                "bind those processes to loopback, or block their ports in the host firewall",
             ),
         ]
     }

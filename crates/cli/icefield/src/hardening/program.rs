@@ -9,8 +9,8 @@ use procfs::{ProcError, ProcResult};
 
 /// A running server, agent or cache of Icefield on this machine, as the kernel describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Program {
-    /// Its process id.
+pub(crate) struct Daemon {
+    /// Its PID.
     pub(crate) pid: i32,
     /// Its subcommand.
     pub(crate) role: Role,
@@ -18,9 +18,9 @@ pub(crate) struct Program {
     pub(crate) arguments: Vec<String>,
     /// True if it has any of root's capabilities, apart from listening on ports below 1024.
     pub(crate) privileged: bool,
-    /// True if a crash may write its memory to a disk.
+    /// True if core dumps are enabled.
     pub(crate) dumps_core: bool,
-    /// True if no program that it starts can gain privileges by a set-user-id file.
+    /// True if `no_new_privs` is set, so that setuid executables cannot grant privileges.
     pub(crate) no_new_privileges: bool,
     /// True if `/etc` is mounted read-only for it, as with `ProtectSystem=full` or `strict`.
     pub(crate) system_is_read_only: bool,
@@ -29,9 +29,9 @@ pub(crate) struct Program {
 }
 
 /// The bit of `CAP_NET_BIND_SERVICE`.
-const LISTEN_BELOW_1024: u64 = 1 << 10;
+const CAP_NET_BIND_SERVICE: u64 = 1 << 10;
 
-/// The kind of an Icefield program.
+/// The kind of an Icefield daemon.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     Server,
@@ -59,7 +59,7 @@ impl Role {
     }
 }
 
-impl Program {
+impl Daemon {
     /// Returns all servers, agents and caches of this machine except those of `icefield dev`, and the number of processes that
     /// this user may not examine.
     ///
@@ -72,14 +72,14 @@ impl Program {
             match process.and_then(|process| Self::of(&process)) {
                 Ok(program) => found.extend(program),
                 Err(ProcError::PermissionDenied(_)) => hidden += 1,
-                // The process has ended meanwhile.
+                // The process has exited meanwhile.
                 Err(_) => {}
             }
         }
         Ok((found, hidden))
     }
 
-    /// Reads the facts about a process; `None` if it is not a program of Icefield.
+    /// Inspects a process; `None` if it is not an Icefield daemon.
     fn of(process: &Process) -> ProcResult<Option<Self>> {
         let mut words = process.cmdline()?.into_iter();
         let is_icefield = words.next().is_some_and(|name| name.rsplit('/').next() == Some("icefield"));
@@ -102,7 +102,7 @@ impl Program {
             pid: process.pid(),
             role,
             arguments,
-            privileged: status.capeff & !LISTEN_BELOW_1024 != 0,
+            privileged: status.capeff & !CAP_NET_BIND_SERVICE != 0,
             dumps_core: !matches!(core, LimitValue::Value(0)),
             no_new_privileges: status.nonewprivs == Some(1),
             system_is_read_only: is_read_only(Path::new("/etc"), &process.mountinfo()?.0),
@@ -125,7 +125,7 @@ impl Program {
 
     /// Returns its name for findings.
     pub(crate) fn name(&self) -> String {
-        format!("the {} with process id {}", self.role.name(), self.pid)
+        format!("the {} with PID {}", self.role.name(), self.pid)
     }
 }
 
@@ -152,8 +152,8 @@ fn listens(process: &Process) -> ProcResult<BTreeSet<SocketAddr>> {
 }
 
 #[cfg(test)]
-impl Program {
-    /// Returns a program without any problems.
+impl Daemon {
+    /// Returns a daemon that passes all checks.
     pub(crate) fn sample(role: Role, arguments: &[&str]) -> Self {
         Self {
             pid: 41,
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn options_are_read_in_both_forms() {
-        let program = Program::sample(Role::Server, &["server", "--data", "/a", "--join=x", "--join", "y"]);
+        let program = Daemon::sample(Role::Server, &["server", "--data", "/a", "--join=x", "--join", "y"]);
         assert_eq!(program.data(), Some("/a".into()));
         assert_eq!(program.option("--join").collect::<Vec<_>>(), ["y", "x"]);
     }
@@ -194,6 +194,6 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let own = listens(&Process::myself().unwrap()).unwrap();
         assert!(own.contains(&listener.local_addr().unwrap()), "{own:?}");
-        assert!(Program::running().is_ok());
+        assert!(Daemon::running().is_ok());
     }
 }

@@ -8,29 +8,44 @@ mod import;
 mod task;
 
 use std::time::Duration;
-
-use icefield_build::{packages};
-use icefield_command::exit_code::{INTERRUPTED};
-use icefield_command::{CommandError};
-use clap::{Args, ValueEnum};
-use console::{Term};
-use icefield_lang::{PLATFORM_VARIABLE};
-use icefield_spec::{Bytes, Cpu, Machine, Name, Node, Spec};
-
-pub use self::import::{LARGEST_INPUT, ManifestImport};
+use icefield_build::packages;
+use icefield_command::exit_code::INTERRUPTED;
+use icefield_command::CommandError;
+use clap::Args;
+use clap::ValueEnum;
+use console::Term;
+use icefield_lang::PLATFORM_VARIABLE;
+use icefield_spec::Bytes;
+use icefield_spec::Cpu;
+use icefield_spec::Machine;
+use icefield_spec::Name;
+use icefield_spec::Node;
+use icefield_spec::Spec;
+pub use self::import::MAX_INPUT_SIZE;
+pub use self::import::ManifestImport;
 pub(crate) use self::task::Delegation;
-pub use self::task::{CompileTask, DeployTask, Task, run_forwarded};
-use crate::args::{SourceArgs};
-use crate::building::{BuildArguments, build_closures};
-pub use crate::clock_arguments::ChronyArgument;
-use crate::commands::apply::{AS_DECLARED, confirmed, follow_progress};
-pub use crate::commands::apply::{ProgressView};
-pub use icefield_command::exit_code::{UNFINISHED};
+pub use self::task::CompileTask;
+pub use self::task::DeployTask;
+pub use self::task::Task;
+pub use self::task::run_forwarded;
+use crate::args::SourceArgs;
+use crate::commands::apply::ROLLOUT_COMPLETE;
+use crate::commands::apply::confirmed;
+use crate::commands::apply::follow_progress;
+pub use crate::commands::apply::ProgressView;
+pub use icefield_command::exit_code::UNFINISHED;
+use crate::building::BuildArgs;
+use crate::building::build_closures;
+pub use crate::clock_arguments::ChronyArgs;
 pub use crate::commands::status::unknown_service;
-pub use icefield_command::local_secret::{local_secret_bytes, secret_variable};
-pub use icefield_command::rollout::{Progress, Tally};
-use crate::render::{LiveText};
-use crate::source::{Source};
+pub use icefield_command::local_secret::local_secret_bytes;
+pub use icefield_command::local_secret::secret_variable;
+pub use icefield_command::rollout::Progress;
+pub use icefield_command::rollout::Tally;
+use crate::render::LiveText;
+use crate::source::Source;
+
+
 
 /// The heading of the options in the help.
 const HEADING: &str = "Other platforms";
@@ -60,10 +75,10 @@ impl Platform {
 /// The options that choose another platform's cluster.
 #[derive(Debug, Clone, Default, Args)]
 pub struct OnArgs {
-    /// Work on a cluster of Kubernetes (as kubectl finds it) or of Nomad ($NOMAD_ADDR)
+    /// Target a Kubernetes cluster (from your kubeconfig) or a Nomad cluster ($NOMAD_ADDR)
     #[arg(long, value_name = "PLATFORM", help_heading = HEADING)]
     pub on: Option<Platform>,
-    /// The context of the kubeconfig, if not its current one
+    /// The kubeconfig context [default: the current one]
     #[arg(long, value_name = "NAME", requires = "on", help_heading = HEADING)]
     pub context: Option<String>,
     /// The platform's namespace for services without one [default: the cluster's name on Kubernetes]
@@ -78,14 +93,14 @@ pub enum IstioChoice {
     Sidecar,
     /// A proxy on each node
     Ambient,
-    /// No objects for Istio
+    /// No Istio resources
     Off,
 }
 
 /// The facts about a Kubernetes cluster that a file does not have.
 #[derive(Debug, Args)]
 pub struct KubernetesArgs {
-    /// The mode of Istio that carries out mesh() and allow()
+    /// The Istio data plane mode that implements mesh() and allow()
     #[arg(long, value_name = "MODE", env = "ICEFIELD_ISTIO", help_heading = HEADING)]
     pub istio: Option<IstioChoice>,
     /// The GatewayClass of gateways [default: istio with --istio, else the cluster's only one]
@@ -101,7 +116,7 @@ pub struct KubernetesArgs {
 pub struct SpecSource<'a> {
     pub(crate) platform: Platform,
     pub(crate) source: &'a SourceArgs,
-    pub(crate) build: &'a BuildArguments,
+    pub(crate) build: &'a BuildArgs,
 }
 
 impl SpecSource<'_> {
@@ -125,15 +140,15 @@ impl SpecSource<'_> {
     }
 }
 
-/// The way in which a command goes on once it knows its changes.
+/// The action to take once the changes are computed.
 #[derive(Debug, Clone, Copy)]
 pub enum Intent {
-    /// It only shows them.
+    /// Only show the changes.
     Plan {
         /// True for `--json`.
         json: bool,
     },
-    /// It makes them, and follows them for at most this time.
+    /// Apply the changes, and optionally wait for the rollout.
     Apply {
         /// True to skip the confirmation.
         yes: bool,
@@ -145,28 +160,28 @@ pub enum Intent {
 /// The exit code of a plan with changes.
 pub const CHANGES: u8 = 2;
 
-/// Asks for confirmation unless `yes`. Fails if the user declines, or standard input is not a terminal.
+/// Asks for confirmation unless `yes`. Fails if the user declines, or stdin is not a terminal.
 pub fn ask(yes: bool, question: &str) -> Result<(), CommandError> {
     if yes || confirmed(question)? { Ok(()) } else { Err(CommandError::new("not applied")) }
 }
 
-/// Follows a platform like Icefield's own cluster, until it is done or the user presses Ctrl-C.
+/// Waits for a rollout on another platform, until it is done or the user presses Ctrl-C.
 pub async fn follow(
     platform: Platform,
     is_undo: bool,
     limit: Duration,
     mut look: impl AsyncFnMut() -> Result<ProgressView, CommandError>,
 ) -> Result<u8, CommandError> {
-    const PAUSE: Duration = Duration::from_millis(250);
+    const POLL_INTERVAL: Duration = Duration::from_millis(250);
     let mut live = LiveText::new(Term::stdout());
     let mut pause = Duration::ZERO;
-    let goal = if is_undo { "it is back" } else { AS_DECLARED };
+    let goal = if is_undo { "rollback complete" } else { ROLLOUT_COMPLETE };
     let next = async |_| {
         tokio::time::sleep(pause).await;
         let start = std::time::Instant::now();
         let view = look().await;
-        // A large or busy cluster is asked less often.
-        pause = start.elapsed().clamp(PAUSE, 8 * PAUSE);
+        // Poll a large or busy cluster less often.
+        pause = start.elapsed().clamp(POLL_INTERVAL, 8 * POLL_INTERVAL);
         view.map(Some)
     };
     tokio::select! {
@@ -175,18 +190,18 @@ pub async fn follow(
     }
 }
 
-/// A person's request about one rollout.
+/// A user's action on one rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RolloutRequest {
-    /// Go back to the previous revision.
+    /// Roll back to the previous revision.
     Undo,
     /// Try a failed rollout again.
     Retry,
-    /// Continue a rollout that waits for confirmation.
-    Confirm,
+    /// Promote a rollout that is waiting for approval.
+    Promote,
 }
 
 /// Returns the error for something that works only on Icefield's own cluster.
 pub fn unsupported(what: &str, platform: Platform) -> CommandError {
-    CommandError::new(format!("{what} does not work --on {}", platform.name()))
+    CommandError::new(format!("{what} is not supported with --on {}", platform.name()))
 }

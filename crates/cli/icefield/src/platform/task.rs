@@ -1,14 +1,22 @@
 use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
+use icefield_command::CommandError;
+use icefield_spec::Name;
+use icefield_spec::ReplicaIndex;
+use icefield_spec::ServiceName;
+use super::Intent;
+use super::KubernetesArgs;
+use super::ManifestImport;
+use super::OnArgs;
+use super::Platform;
+use super::RolloutRequest;
+use super::SpecSource;
+use crate::cli::Cli;
 
-use icefield_command::{CommandError};
-use icefield_spec::{Name, ReplicaIndex, ServiceName};
 
-use super::{Intent, KubernetesArgs, ManifestImport, OnArgs, Platform, RolloutRequest, SpecSource};
-use crate::cli::{Cli};
 
-/// A built-in command that the add-on of a platform carries out.
+/// A built-in command that the add-on of a platform runs.
 #[derive(Debug)]
 pub enum Task<'a> {
     /// `plan` or `apply`.
@@ -22,7 +30,7 @@ pub enum Task<'a> {
         /// True for `--json`.
         json: bool,
     },
-    /// `rollout undo`, `retry` or `confirm`.
+    /// `rollout undo`, `retry` or `promote`.
     Steer {
         /// The cluster.
         on: &'a OnArgs,
@@ -44,11 +52,11 @@ pub enum Task<'a> {
         /// True for `--json`.
         json: bool,
     },
-    /// `rebalance`.
+    /// `cluster rebalance`.
     Rebalance {
         /// The cluster.
         on: &'a OnArgs,
-        /// The time to search for a better layout.
+        /// The time to search for a better placement.
         search_time: Duration,
         /// The limit on the number of moved replicas.
         max_moves: Option<u32>,
@@ -73,9 +81,9 @@ pub struct DeployTask<'a> {
     pub source: SpecSource<'a>,
     /// The options that only Kubernetes uses.
     pub kubernetes: &'a KubernetesArgs,
-    /// True to adopt existing objects that are not part of the declaration.
+    /// True to adopt existing objects that are not part of the stack.
     pub take_over: bool,
-    /// True to continue if some replicas fit nowhere.
+    /// True to continue if some replicas are unschedulable.
     pub allow_unplaced: bool,
     /// The choice between showing and making the changes.
     pub intent: Intent,
@@ -121,7 +129,7 @@ pub fn run_forwarded(
         _ => {
             let name = platform.name();
             Err(CommandError::new(format!("this is not a command of icefield-{name}"))
-                .hint(format!("write it like `icefield apply --on {name}`; `icefield help {name}` lists the commands")))
+                .hint(format!("use the form `icefield apply --on {name}`; `icefield help {name}` lists the commands")))
         }
     }
 }

@@ -1,13 +1,17 @@
-use icefield_command::paint::{style};
-use icefield_api::{Forecast, ForecastUse, Replay, ScalingRule};
-use icefield_spec::{Autoscale};
+use icefield_command::paint::style;
+use icefield_api::Forecast;
+use icefield_api::ForecastUse;
+use icefield_api::Replay;
+use icefield_api::ScalingRule;
+use icefield_spec::Autoscale;
+use super::kpi::seconds;
+use super::table::Table;
+use super::count;
+use super::time;
 
-use super::kpi::{seconds};
-use super::table::{Table};
-use super::{count, time};
 
 /// The lines of the chart.
-const HEIGHT: u32 = 10;
+const CHART_HEIGHT: u32 = 10;
 
 /// Returns the state of a service's autoscaler, its chart, and the changes to come.
 pub(crate) fn forecast(forecast: &Forecast) -> String {
@@ -24,15 +28,15 @@ pub(crate) fn forecast(forecast: &Forecast) -> String {
     let need = forecast.need.map(|need| format!("; its load needs {need:.1}")).unwrap_or_default();
     let proposed = forecast.proposed.map(|proposed| format!("; proposed: {proposed}")).unwrap_or_default();
     let mut text = format!("{service} has {} ({min} to {max}){need}{proposed}\n", count((*replicas).into(), "replica"));
-    text.extend(forecast.hindrance.map(|hindrance| format!("{} {hindrance}\n", style("!").yellow())));
+    text.extend(forecast.blocker.map(|blocker| format!("{} {blocker}\n", style("!").yellow())));
     let rule =
-        if forecast.follows_trend { "brisk: adds replicas while the load rises, and keeps" } else { "plain: keeps" };
+        if forecast.follows_trend { "trend-following: adds replicas while the load rises, and keeps" } else { "reactive: keeps" };
     let forecasts = match forecast.forecasts {
-        ForecastUse::Used => format!("add replicas in time for a start of {start}"),
-        ForecastUse::Off => "none, because of learn = False".into(),
-        ForecastUse::NoPattern => "none, until two days were alike".into(),
+        ForecastUse::Used => format!("scale up early, for a startup time of {start}"),
+        ForecastUse::Off => "disabled by learn = False".into(),
+        ForecastUse::NoPattern => "none, until two days show a similar pattern".into(),
         ForecastUse::QuickStart => "not needed: replicas start faster than the load is measured".into(),
-        ForecastUse::Distrusted => "not used, until they are right again".into(),
+        ForecastUse::Inaccurate => "suspended until they are accurate again".into(),
     };
     let errors = if *judged > 0 { format!("; {too_high} of {judged} were too high") } else { String::new() };
     text += &format!(
@@ -54,7 +58,7 @@ fn chart(Forecast { past, expected, autoscale, .. }: &Forecast) -> String {
         .flatten()
         .chain(expected.iter().map(|part| part.band[1]));
     let highest = values.fold(1.0, f32::max).min(2.0 * autoscale.max as f32).ceil() as u32;
-    let unit = highest.div_ceil(HEIGHT).max(1);
+    let unit = highest.div_ceil(CHART_HEIGHT).max(1);
     let mut text = String::new();
     for level in (1..=highest.div_ceil(unit)).rev().map(|line| line * unit) {
         let reaches = |value: f32| value >= level as f32 - unit as f32 / 2.0;
@@ -76,11 +80,11 @@ fn chart(Forecast { past, expected, autoscale, .. }: &Forecast) -> String {
     let width = past.len().saturating_sub(1);
     let last = expected.last().map(|part| time(part.at, "%a %H:%M:%S")).unwrap_or_default();
     let axis = format!("      {first:<width$}now{last:>width$}");
-    let key = "      █ needed  ▒ needed, but not there  · spare  ░ band of the forecast";
+    let key = "      █ needed  ▒ shortfall  · spare  ░ forecast range";
     format!("{text}{}\n{}\n", style(axis.trim_end()).dim(), style(key).dim())
 }
 
-/// Returns what each rule would have cost and lost, and the declaration for the best one.
+/// Returns what each rule would have cost and lost, and the config file for the best one.
 pub(crate) fn replay(replay: &Replay) -> String {
     let Replay { service, autoscale, fixed, measured, start, budget, outcomes, proposed, .. } = replay;
     if measured.get() == 0 {

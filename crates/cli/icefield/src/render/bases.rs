@@ -1,12 +1,19 @@
-use icefield_command::paint::{style};
-use icefield_api::{BaseHistory, BaseStatus, NodeHistory, SystemState};
-use icefield_spec::{Revision, StorePath, Timestamp};
-
+use icefield_command::paint::style;
+use icefield_api::BaseHistory;
+use icefield_api::BaseStatus;
+use icefield_api::NodeHistory;
+use icefield_api::SystemState;
+use icefield_spec::Revision;
+use icefield_spec::StorePath;
+use icefield_spec::Timestamp;
 use crate::render::time;
-use crate::render::rollout::{phase, took};
-use crate::render::rollout_state::{rollout_state};
-use crate::render::{Table, count};
-use crate::system_changes::{SystemChange};
+use crate::render::rollout::phase;
+use crate::render::rollout::took;
+use crate::render::rollout_state::rollout_state;
+use crate::render::Table;
+use crate::render::count;
+use crate::system_changes::SystemChange;
+
 
 /// Returns a line for each base whose nodes are to run a NixOS system.
 pub(crate) fn bases(bases: &[BaseStatus]) -> String {
@@ -46,7 +53,7 @@ pub(crate) fn system_changes(changes: &[SystemChange]) -> String {
 
 /// Returns a line for each of a base's last rollouts.
 pub(crate) fn base_history(history: &BaseHistory) -> String {
-    let mut table = Table::new(["STARTED", "TOOK", "FROM", "TO", "OUTCOME", "WHY"]);
+    let mut table = Table::new(["STARTED", "DURATION", "FROM", "TO", "OUTCOME", "REASON"]);
     let short = |revision: &Revision| history.systems.get(revision).map_or_else(|| revision.short(), StorePath::short);
     for entry in &history.rollouts {
         table.row([
@@ -61,12 +68,12 @@ pub(crate) fn base_history(history: &BaseHistory) -> String {
     table.render()
 }
 
-/// Returns a line for each NixOS system that a node was to run.
+/// Returns a line for each NixOS system deployed to a node.
 pub(crate) fn node_history(history: &NodeHistory) -> String {
     if history.entries.is_empty() {
-        return format!("node {} was not asked for a system yet\n", history.node);
+        return format!("node {} has no system history yet\n", history.node);
     }
-    let mut table = Table::new(["WHEN", "GENERATION", "SYSTEM", "OUTCOME", "WHY"]);
+    let mut table = Table::new(["WHEN", "GENERATION", "SYSTEM", "OUTCOME", "REASON"]);
     for entry in &history.entries {
         let outcome = match entry.outcome {
             SystemState::Active => style(entry.outcome).green(),

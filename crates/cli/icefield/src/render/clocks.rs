@@ -1,20 +1,29 @@
 use std::collections::BTreeSet;
+use icefield_command::paint::style;
+use icefield_api::ClockState;
+use icefield_api::Condition;
+use icefield_api::ConditionKind;
+use icefield_api::NodeState;
+use icefield_api::NodeStatus;
+use icefield_spec::Name;
+use icefield_spec::Nanos;
+use icefield_spec::Spec;
+use icefield_tsn::Schedule;
+use icefield_tsn::ScheduledFlow;
+use super::Table;
+use super::conditions;
+use super::count;
 
-use icefield_command::paint::{style};
-use icefield_api::{ClockState, Condition, ConditionKind, NodeState, NodeStatus};
-use icefield_spec::{Name, Nanos, Spec};
-use icefield_tsn::{Schedule, ScheduledFlow};
 
-use super::{Table, conditions, count};
 
 /// Returns a line for the clock of each node.
 pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Condition]) -> String {
     let mut table = Table::new(["NODE", "CLOCK", "SOURCE", "OFFSET", "ERROR", "GRADE", "NOTE"]);
     for node in nodes {
-        let is_heard = node.applied.is_some() && node.state != NodeState::Lost;
-        let clock = if is_heard { node.clock.as_ref() } else { None };
+        let is_reporting = node.applied.is_some() && node.state != NodeState::Lost;
+        let clock = if is_reporting { node.clock.as_ref() } else { None };
         let state = match clock.map_or(ClockState::NoDaemon, |clock| clock.state) {
-            _ if !is_heard => style("unknown".to_owned()).yellow(),
+            _ if !is_reporting => style("unknown".to_owned()).yellow(),
             state @ ClockState::Synchronised => style(state.to_string()).green(),
             state @ ClockState::Conflict => style(state.to_string()).red(),
             state => style(state.to_string()).yellow(),
@@ -22,7 +31,7 @@ pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Condition]) -> String {
         let skew = conditions::find(all, ConditionKind::ClockSkew, "node", node.name.as_str());
         let mut notes: Vec<String> = skew.map(|skew| skew.message.clone()).into_iter().collect();
         notes.extend(clock.and_then(|clock| clock.receiver.as_ref()).map(ToString::to_string));
-        notes.extend(clock.filter(|clock| clock.leap).map(|_| "a leap second comes at midnight (UTC)".to_owned()));
+        notes.extend(clock.filter(|clock| clock.leap).map(|_| "leap second pending at midnight (UTC)".to_owned()));
         let bound = clock.and_then(|clock| clock.bound);
         let offset =
             |nanos: i64| format!("{}{}", if nanos < 0 { '-' } else { '+' }, Nanos::new(nanos.unsigned_abs()).rounded());
@@ -41,11 +50,11 @@ pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Condition]) -> String {
 
 /// Returns a line for each of the first flows, and one about the busiest link.
 pub(crate) fn schedule(schedule: &Schedule) -> String {
-    const SHOWN: usize = 30;
+    const MAX_SHOWN: usize = 30;
     let mut table =
-        Table::new(["FLOW", "ROUTE", "EVERY", "OPENS AT", "ARRIVES WITHIN", "VLAN", "PRIORITY", "TO", "NOTE"]);
+        Table::new(["FLOW", "ROUTE", "PERIOD", "OPENS AT", "ARRIVES WITHIN", "VLAN", "PRIORITY", "TO", "NOTE"]);
     for ScheduledFlow { declared, vlan, priority, addresses, launch, latency, hops } in
-        schedule.flows.iter().take(SHOWN)
+        schedule.flows.iter().take(MAX_SHOWN)
     {
         let route: Vec<&str> = hops.iter().map(|hop| hop.from.owner.as_str()).chain([declared.to.as_str()]).collect();
         table.row([
@@ -61,8 +70,8 @@ pub(crate) fn schedule(schedule: &Schedule) -> String {
         ]);
     }
     let mut text = table.render();
-    if schedule.flows.len() > SHOWN {
-        text += &format!("… and {}; --json has all\n", count((schedule.flows.len() - SHOWN) as u64, "more flow"));
+    if schedule.flows.len() > MAX_SHOWN {
+        text += &format!("… and {}; --json lists all\n", count((schedule.flows.len() - MAX_SHOWN) as u64, "more flow"));
     }
     if let Some(port) = schedule.ports.iter().max_by(|one, other| one.load().total_cmp(&other.load())) {
         let percent = (port.load() * 100.0).ceil();
@@ -80,7 +89,7 @@ pub(crate) fn clock_warnings(spec: &Spec, schedule: &Schedule, is_measured: bool
     let mut warnings = Vec::new();
     if !is_measured && spec.required_clocks().next().is_some() {
         warnings.push(
-            "only a cluster measures clocks: here, every node with a source of time counts as good enough".to_owned(),
+            "clocks are not measured offline: every node with a time source is assumed to be accurate enough".to_owned(),
         );
     }
     let senders = schedule.flows.iter().filter_map(|flow| spec.fleet_node(flow.declared.source.as_str()));
@@ -92,7 +101,7 @@ pub(crate) fn clock_warnings(spec: &Spec, schedule: &Schedule, is_measured: bool
             String::new()
         };
         warnings.push(format!(
-            "no base declares the time of {first}{others}; without it, flows miss the windows of switches"
+            "no base configures time sync for {first}{others}; without it, flows miss the switches' gate windows"
         ));
     }
     warnings.iter().map(|warning| format!("{} {warning}\n", style("!").yellow())).collect()

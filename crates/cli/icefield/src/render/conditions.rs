@@ -1,9 +1,11 @@
-use icefield_command::paint::{style};
-use icefield_api::{Condition, ConditionKind, Severity};
-
+use icefield_command::paint::style;
+use icefield_api::Condition;
+use icefield_api::ConditionKind;
+use icefield_api::Severity;
 use crate::render::time;
 
-/// The most conditions that are listed. `--json` has all.
+
+/// The maximum number of conditions that are listed. `--json` has all.
 const MAX_LINES: usize = 20;
 
 /// Returns a line for each condition, with what to do about it.

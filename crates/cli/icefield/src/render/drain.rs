@@ -1,39 +1,40 @@
-use icefield_command::paint::{style};
-use icefield_fleet::drain::{fate};
-use icefield_api::{DrainOutcome, DrainReport};
-
+use icefield_command::paint::style;
+use icefield_fleet::drain::outcome;
+use icefield_api::DrainOutcome;
+use icefield_api::DrainReport;
 use crate::render::Table;
 
-/// The largest number of replicas that are listed one by one.
-const LISTED: usize = 40;
+
+/// The maximum number of replicas that are listed one by one.
+const MAX_LISTED: usize = 40;
 
 /// Returns a line for each replica with what a drain of its node would do to it.
 pub(crate) fn drain(report: &DrainReport) -> String {
     if report.replicas.is_empty() {
         return format!("Nothing runs on {}.\n", report.node);
     }
-    let mut table = Table::new(["", "REPLICA", "WHAT HAPPENS"]);
-    for row in report.replicas.iter().take(LISTED) {
-        let sign = match &row.fate {
+    let mut table = Table::new(["", "REPLICA", "OUTCOME"]);
+    for row in report.replicas.iter().take(MAX_LISTED) {
+        let sign = match &row.outcome {
             DrainOutcome::Moves { .. } => style("~").yellow(),
             DrainOutcome::Stops { .. } => style("-").red(),
             DrainOutcome::Stays { .. } => style("✗").red(),
-            DrainOutcome::Ends => style("…").yellow(),
+            DrainOutcome::Completes => style("…").yellow(),
         };
-        table.row([sign.to_string(), row.replica.to_string(), fate(&report.node, row)]);
+        table.row([sign.to_string(), row.replica.to_string(), outcome(&report.node, row)]);
     }
-    for moved in report.others.iter().take(LISTED) {
-        let text = format!("moves from {} to {}, to make room", moved.from, moved.to);
+    for moved in report.others.iter().take(MAX_LISTED) {
+        let text = format!("moves from {} to {}, to free capacity", moved.from, moved.to);
         table.row([style("~").yellow().to_string(), moved.replica.to_string(), text]);
     }
     let mut text = table.render();
-    let more = report.replicas.len().saturating_sub(LISTED) + report.others.len().saturating_sub(LISTED);
+    let more = report.replicas.len().saturating_sub(MAX_LISTED) + report.others.len().saturating_sub(MAX_LISTED);
     if more > 0 {
         text.push_str(&format!("  … and {more} more\n"));
     }
-    if report.replicas.iter().any(|row| matches!(row.fate, DrainOutcome::Stays { .. })) {
+    if report.replicas.iter().any(|row| matches!(row.outcome, DrainOutcome::Stays { .. })) {
         let node = &report.node;
-        text.push_str(&format!("{node} will not be empty until all can leave; those to be stopped run until then.\n"));
+        text.push_str(&format!("{node} will not be empty until all replicas can be evicted; those to be stopped keep running until then.\n"));
     }
     text
 }
@@ -44,7 +45,7 @@ pub(crate) fn drain(report: &DrainReport) -> String {
 #[cfg(test)]
 mod tests {
     use icefield_api::{DrainWait, DrainedReplica, PinReason};
-    use icefield_fleet::drain::{NAMED, drain_left};
+    use icefield_fleet::drain::{MAX_NAMED, drain_remaining};
     use icefield_placement::Exclusion;
     use icefield_api::{NodeState, ReplicaMove};
     use insta::assert_snapshot;
@@ -56,7 +57,7 @@ mod tests {
     }
 
     fn report(replicas: Vec<(&str, DrainOutcome)>) -> DrainReport {
-        let row = |(replica, fate): (&str, DrainOutcome)| DrainedReplica { replica: replica.parse().unwrap(), fate };
+        let row = |(replica, outcome): (&str, DrainOutcome)| DrainedReplica { replica: replica.parse().unwrap(), outcome };
         DrainReport {
             schema: 1,
             node: name("n1"),
@@ -77,9 +78,9 @@ mod tests {
         };
         let mut report = report(vec![
             ("biller/0", moves("n2", true, None)),
-            ("db/0", DrainOutcome::Stops { because: PinReason::Volumes }),
-            ("log/2", DrainOutcome::Stops { because: PinReason::Daemon }),
-            ("migrate/7", DrainOutcome::Ends),
+            ("db/0", DrainOutcome::Stops { reason: PinReason::Volumes }),
+            ("log/2", DrainOutcome::Stops { reason: PinReason::Daemon }),
+            ("migrate/7", DrainOutcome::Completes),
             ("one/0", DrainOutcome::Stays { obstacles: Vec::new() }),
             ("web/0", DrainOutcome::Stays { obstacles: vec![spread] }),
             ("web/1", moves("n3", false, Some(DrainWait::Health))),
@@ -96,12 +97,12 @@ mod tests {
 
     #[test]
     fn says_what_is_left_and_what_keeps_it() {
-        assert_snapshot!(drain_left(&all()).join("\n"));
-        assert_snapshot!(drain_left(&report(Vec::new())).join("\n"), @"nothing left, but the node is still stopping what it had");
+        assert_snapshot!(drain_remaining(&all()).join("\n"));
+        assert_snapshot!(drain_remaining(&report(Vec::new())).join("\n"), @"all replicas evicted; waiting for them to stop");
         let many = (0..50).map(|index| (format!("web/{index}"), DrainOutcome::Stays { obstacles: Vec::new() }));
         let many: Vec<_> = many.collect();
-        let lines = drain_left(&report(many.iter().map(|(name, fate)| (name.as_str(), fate.clone())).collect()));
-        assert_eq!(lines.len(), 1 + NAMED);
+        let lines = drain_remaining(&report(many.iter().map(|(name, outcome)| (name.as_str(), outcome.clone())).collect()));
+        assert_eq!(lines.len(), 1 + MAX_NAMED);
         assert!(lines[0].starts_with("50 replicas left: web/0, ") && lines[0].ends_with(", … 38 more"), "{}", lines[0]);
     }
 }

@@ -1,12 +1,16 @@
-use icefield_command::paint::{one_line, style};
-use icefield_api::{Event, EventKind, History, HistoryEntry, Release};
-use icefield_spec::{Timestamp};
+use icefield_command::paint::one_line;
+use icefield_command::paint::style;
+use icefield_api::Event;
+use icefield_api::EventKind;
+use icefield_api::History;
+use icefield_api::HistoryEntry;
+use icefield_api::Release;
+use icefield_spec::Timestamp;
+use super::time;
+use crate::render::Table;
 
-use super::{time};
-use crate::render::{Table};
 
-/// Returns an event as a line, with the person who asked for it. `width` is that of the subject's column; `dated` adds the date
-/// to the time.
+/// Returns an event as a line, with the user who asked for it. `width` is that of the subject's column; `dated` adds the date to the time.
 pub(crate) fn event(event: &Event, width: usize, dated: bool) -> String {
     let subject = match event.kind {
         EventKind::Apply | EventKind::Rollout | EventKind::Job => style(&event.subject).cyan(),
@@ -16,7 +20,7 @@ pub(crate) fn event(event: &Event, width: usize, dated: bool) -> String {
         EventKind::Objective | EventKind::Alert | EventKind::Mesh => style(&event.subject).red(),
         EventKind::Note => style(&event.subject).bold(),
     };
-    // In a cluster without certificates, everybody is `local`.
+    // In a cluster without TLS, everybody is `local`.
     let by = event.by.as_deref().filter(|by| *by != "local");
     let by = by.map_or_else(String::new, |by| format!("  {}", style(format!("({by})")).dim()));
     let error = event.error.map_or_else(String::new, |error| format!("  {}", style(format!("(±{error})")).dim()));
@@ -46,7 +50,7 @@ pub(crate) fn history(history: &History, releases: &[Release]) -> String {
     let kept: Vec<String> = history.kept.iter().map(ToString::to_string).collect();
     match kept.as_slice() {
         [] => table.render(),
-        kept => format!("{}\nkept for apply --version: {}\n", table.render(), kept.join(", ")),
+        kept => format!("{}\navailable for apply --version: {}\n", table.render(), kept.join(", ")),
     }
 }
 

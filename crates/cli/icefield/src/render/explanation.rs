@@ -1,39 +1,43 @@
 use std::fmt::Write as _;
+use icefield_command::paint::style;
+use icefield_api::ExplainedReplica;
+use icefield_api::ServiceExplanation;
+use icefield_placement::Exclusion;
+use icefield_placement::Explanation;
+use icefield_placement::ScorePart;
+use crate::render::Table;
+use crate::render::count;
 
-use icefield_command::paint::{style};
-use icefield_api::{ExplainedReplica, ServiceExplanation};
-use icefield_placement::{Exclusion, Explanation, ScorePart};
 
-use crate::render::{Table, count};
 
-/// The largest number of replicas that are explained in full. If there are more, they get an overview.
-const IN_FULL: usize = 3;
+/// The maximum number of replicas that are explained in full. If there are more, they get an overview.
+const MAX_DETAILED: usize = 3;
 
 /// Explains why each replica of a service is where it is. `option` is added to the command that it suggests.
-pub fn explanation(answer: &ServiceExplanation, option: &str) -> String {
-    let replicas = &answer.replicas;
+pub fn explanation(response: &ServiceExplanation, option: &str) -> String {
+    let replicas = &response.replicas;
     if replicas.is_empty() {
-        return format!("{} has no replica\n", answer.service);
+        return format!("{} has no replica\n", response.service);
     }
     let mut blocks = Vec::new();
     let placed: Vec<_> = replicas.iter().filter(|replica| replica.explanation.assignment.is_some()).collect();
-    if placed.len() > IN_FULL {
+    if placed.len() > MAX_DETAILED {
         blocks.push(overview(&placed));
     } else {
-        blocks.extend(placed.iter().map(|replica| somewhere(replica)));
+        blocks.extend(placed.iter().map(|replica| placed_block(replica)));
     }
     let nowhere: Vec<_> = replicas.iter().filter(|replica| replica.explanation.assignment.is_none()).collect();
-    blocks.extend(nowhere.chunk_by(|a, b| a.explanation.excluded == b.explanation.excluded).map(nowhere_block));
-    if placed.len() > IN_FULL {
+    blocks.extend(nowhere.chunk_by(|a, b| a.explanation.excluded == b.explanation.excluded).map(unschedulable_block));
+    if placed.len() > MAX_DETAILED {
         let first = &placed[0].explanation.replica;
-        blocks.push(format!("`icefield explain {first}{option}` shows how its points add up.\n"));
+        blocks.push(format!("`icefield explain {first}{option}` shows its score breakdown.\n"));
     }
     blocks.join("\n")
 }
 
 /// Returns a line for each of many replicas.
 fn overview(replicas: &[&ExplainedReplica]) -> String {
-    let mut table = Table::new(["REPLICA", "NODE", "POINTS", "NEXT BEST", "WITH", "REASON"]);
+    let mut table = Table::new(["REPLICA", "NODE", "SCORE", "NEXT BEST", "WITH", "REASON"]);
     for ExplainedReplica { decided, lost, explanation } in replicas {
         let next = explanation.alternatives.first();
         let node = explanation.assignment.as_ref().map(|assignment| assignment.node.as_str()).unwrap_or_default();
@@ -50,7 +54,7 @@ fn overview(replicas: &[&ExplainedReplica]) -> String {
 }
 
 /// Explains a replica that is on a node: the reason, a comparison with the next best nodes, and the nodes that cannot take it.
-fn somewhere(explained: &ExplainedReplica) -> String {
+fn placed_block(explained: &ExplainedReplica) -> String {
     let explanation = &explained.explanation;
     let node = explanation.assignment.as_ref().map(|assignment| assignment.node.as_str()).unwrap_or_default();
     let mut text = format!("{} is on {}", style(&explanation.replica).bold(), style(node).bold());
@@ -66,7 +70,7 @@ fn somewhere(explained: &ExplainedReplica) -> String {
     }
     if !explanation.excluded.is_empty() {
         let _ =
-            write!(text, "\n  Nodes that cannot take it:\n\n{}", indented(&exclusions(&explanation.excluded, false)));
+            write!(text, "\n  Ineligible nodes:\n\n{}", indented(&exclusions(&explanation.excluded, false)));
     }
     text
 }
@@ -80,7 +84,7 @@ fn comparison(node: &str, explanation: &Explanation) -> String {
         cells.into_iter().zip(&nodes).map(|(cell, (name, _))| format!("{cell:>0$}", name.len().max(8))).collect()
     };
     let mut table = Table::with_headings(
-        std::iter::once("POINTS".to_owned())
+        std::iter::once("SCORE".to_owned())
             .chain(aligned(nodes.iter().map(|(name, _)| (*name).to_owned()).collect()))
             .chain(["FACT".to_owned()]),
     );
@@ -103,32 +107,32 @@ fn verdict(node: &str, explanation: &Explanation) -> String {
     let here = total(&explanation.score);
     let better = explanation.alternatives.iter().map(|other| (total(&other.score) - here, &other.node));
     match better.max_by(|a, b| a.0.total_cmp(&b.0)) {
-        None => format!("  {node} is the only node that can take it.\n"),
+        None => format!("  {node} is the only eligible node.\n"),
         Some((more, other)) if more >= 0.005 => format!(
             "  {other} would be better by {} points now. A running replica is not moved just for a better score; \
-             `icefield rebalance` looks for moves that are worth it.\n",
+             `icefield cluster rebalance` looks for moves that are worth it.\n",
             points(more)
         ),
         Some((more, _)) if more > -0.005 => format!("  No node is better than {node} now.\n"),
         Some((more, other)) => {
             format!(
-                "  {node} is the best node for it now. The next best, {other}, has {} points less.\n",
+                "  {node} is the best node for it now. The next best, {other}, scores {} points lower.\n",
                 points(-more)
             )
         }
     }
 }
 
-/// Returns the explanation for replicas that fit nowhere, all for the same reasons.
-fn nowhere_block(replicas: &[&ExplainedReplica]) -> String {
+/// Returns the explanation for unschedulable replicas, all for the same reasons.
+fn unschedulable_block(replicas: &[&ExplainedReplica]) -> String {
     let [first, rest @ ..] = replicas else { return String::new() };
     let explanation = &first.explanation;
     let who = style(&explanation.replica).bold();
     let many = explanation.excluded.iter().map(|exclusion| exclusion.nodes).sum();
     let none = style(match many {
-        0 => "not placed: there is no node".to_owned(),
-        1 => "not placed: the only node cannot take it".to_owned(),
-        _ => format!("not placed: none of {} can take it", count(many, "node")),
+        0 => "unschedulable: there is no node".to_owned(),
+        1 => "unschedulable: the only node is not eligible".to_owned(),
+        _ => format!("unschedulable: none of {} is eligible", count(many, "node")),
     })
     .red();
     let mut text = match rest.last() {
@@ -145,9 +149,9 @@ fn nowhere_block(replicas: &[&ExplainedReplica]) -> String {
 fn exclusions(excluded: &[Exclusion], with_fix: bool) -> String {
     let mut table = Table::new(["RULE", "NODES", "WHICH", "POSSIBLE FIX"]);
     // A fix that gives up data comes last.
-    let (ties, others): (Vec<_>, Vec<_>) =
-        excluded.iter().partition(|exclusion| exclusion.rule.starts_with("tied to "));
-    for exclusion in others.into_iter().chain(ties) {
+    let (pins, others): (Vec<_>, Vec<_>) =
+        excluded.iter().partition(|exclusion| exclusion.rule.starts_with("pinned to "));
+    for exclusion in others.into_iter().chain(pins) {
         let mut names: Vec<String> = exclusion.examples.iter().map(ToString::to_string).collect();
         let more = exclusion.nodes.saturating_sub(names.len() as u64);
         if more > 0 && !names.is_empty() {
@@ -237,7 +241,7 @@ mod tests {
         assert!(shown(vec![explained]).contains("front-2-in-zone-b would be better by 6.40 points now."));
         let mut only = placed(0);
         only.explanation.alternatives.clear();
-        assert!(shown(vec![only]).contains("front-1 is the only node that can take it."));
+        assert!(shown(vec![only]).contains("front-1 is the only eligible node."));
     }
 
     #[test]

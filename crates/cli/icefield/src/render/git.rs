@@ -1,21 +1,27 @@
 use std::collections::BTreeMap;
+use icefield_command::paint::style;
+use icefield_api::SyncOutcome;
+use icefield_api::GitopsStatus;
+use icefield_api::Repository;
+use icefield_spec::StackName;
+use icefield_spec::RepositoryName;
+use icefield_spec::ServiceName;
+use crate::render::Table;
+use crate::render::size;
+use crate::render::time;
 
-use icefield_command::paint::{style};
-use icefield_api::{FollowOutcome, FollowStatus, Repository};
-use icefield_spec::{DeclarationName, RepositoryName, ServiceName};
 
-use crate::render::{Table, size, time};
 
-/// Returns a line for each declaration of a team.
-pub(crate) fn declarations(declared_by: &BTreeMap<ServiceName, DeclarationName>) -> String {
-    let mut parts: BTreeMap<&DeclarationName, Vec<&str>> = BTreeMap::new();
+/// Returns a line for each stack of a team.
+pub(crate) fn stacks(declared_by: &BTreeMap<ServiceName, StackName>) -> String {
+    let mut parts: BTreeMap<&StackName, Vec<&str>> = BTreeMap::new();
     for (service, owner) in declared_by {
         parts.entry(owner).or_default().push(service.as_str());
     }
     if parts.is_empty() {
-        return "There is only the fleet's declaration.\n".into();
+        return "There is only the fleet's stack.\n".into();
     }
-    let mut table = Table::new(["DECLARATION", "SERVICES"]);
+    let mut table = Table::new(["STACK", "SERVICES"]);
     parts.into_iter().for_each(|(name, services)| table.row([name.to_string(), services.join(", ")]));
     table.render()
 }
@@ -36,12 +42,12 @@ pub(crate) fn repositories(repositories: &BTreeMap<RepositoryName, Repository>) 
     table.render()
 }
 
-/// Returns a line for each followed branch, and below them what is wrong with each.
-pub(crate) fn follows(follows: &[FollowStatus]) -> String {
-    let mut table = Table::new(["DECLARATION", "FOLLOWS", "BRANCH", "IN FORCE", "STATE", "CHECKED"]);
+/// Returns a line for each GitOps source, followed by their errors.
+pub(crate) fn gitops_sources(sources: &[GitopsStatus]) -> String {
+    let mut table = Table::new(["STACK", "SOURCE", "BRANCH", "APPLIED", "STATE", "CHECKED"]);
     let mut details = String::new();
-    for FollowStatus { declaration, follow, report, .. } in follows {
-        let name = declaration.as_ref().map_or_else(|| "(fleet)".into(), ToString::to_string);
+    for GitopsStatus { stack, source, report, .. } in sources {
+        let name = stack.as_ref().map_or_else(|| "(fleet)".into(), ToString::to_string);
         let mut applied = String::new();
         let mut state = "waiting".to_owned();
         let mut checked = String::new();
@@ -49,9 +55,9 @@ pub(crate) fn follows(follows: &[FollowStatus]) -> String {
             applied.extend(report.applied.as_ref().map(|commit| commit.short()));
             let words = style(report.outcome.words());
             state = match report.outcome {
-                FollowOutcome::InSync | FollowOutcome::Healed => words.green(),
-                FollowOutcome::Drifted => words.yellow(),
-                FollowOutcome::Unreachable | FollowOutcome::Failed => words.red(),
+                SyncOutcome::InSync | SyncOutcome::Healed => words.green(),
+                SyncOutcome::Drifted => words.yellow(),
+                SyncOutcome::Unreachable | SyncOutcome::Failed => words.red(),
             }
             .to_string();
             checked = time(report.at, "%Y-%m-%d %H:%M:%S");
@@ -60,7 +66,7 @@ pub(crate) fn follows(follows: &[FollowStatus]) -> String {
                 details.extend(report.details.iter().map(|line| format!("  {}\n", line.as_str())));
             }
         }
-        table.row([name, follow.url.to_string(), follow.branch.to_string(), applied, state, checked]);
+        table.row([name, source.url.to_string(), source.branch.to_string(), applied, state, checked]);
     }
     table.render() + &details
 }

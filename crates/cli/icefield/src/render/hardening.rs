@@ -1,9 +1,11 @@
 use std::fmt::Write as _;
+use icefield_command::paint::one_line;
+use icefield_command::paint::style;
+use super::count;
+use crate::hardening::Finding;
+use crate::hardening::Outcome;
 
-use icefield_command::paint::{one_line, style};
 
-use super::{count};
-use crate::hardening::{Finding, Outcome};
 
 /// Returns the findings of the hardening list, with their counts at the end.
 pub(crate) fn hardening(findings: &[Finding]) -> String {
@@ -26,7 +28,7 @@ pub(crate) fn hardening(findings: &[Finding]) -> String {
     let number = |outcome| findings.iter().filter(|finding| finding.outcome == outcome).count() as u64;
     let _ = writeln!(
         text,
-        "\n{} in place, {}, {}, {} not checked",
+        "\n{} passed, {}, {}, {} skipped",
         number(Outcome::Pass),
         count(number(Outcome::Warn), "warning"),
         count(number(Outcome::Fail), "failure"),

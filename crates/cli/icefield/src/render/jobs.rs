@@ -1,17 +1,20 @@
-use icefield_command::paint::{style};
-use icefield_api::{JobAttempt, JobRun, JobStatus, RunOutcome};
-use icefield_spec::{Timestamp};
-
-use crate::render::{Table};
+use icefield_command::paint::style;
+use icefield_api::JobAttempt;
+use icefield_api::JobRun;
+use icefield_api::JobStatus;
+use icefield_api::RunOutcome;
+use icefield_spec::Timestamp;
+use crate::render::Table;
 use crate::render::time;
-use crate::render::namespace::{own_namespace};
+use crate::render::namespace::own_namespace;
+
 
 /// Returns a line for each job.
 pub(crate) fn jobs(jobs: &[JobStatus]) -> String {
     if jobs.is_empty() {
         return String::new();
     }
-    let mut table = Table::new(["JOB", "STATE", "RUN", "NAMESPACE", "REVISION", "ENDED", "NEXT", "NOTE"]);
+    let mut table = Table::new(["JOB", "STATE", "RUN", "NAMESPACE", "REVISION", "FINISHED", "NEXT", "NOTE"]);
     for job in jobs {
         let last = job.run.as_ref().or(job.last.as_ref());
         let note = job.message.clone().or_else(|| last.map(|run| run.message.clone()));
@@ -31,7 +34,7 @@ pub(crate) fn jobs(jobs: &[JobStatus]) -> String {
 
 /// Returns a line for each attempt of each run, newest first.
 pub(crate) fn job_runs<'a>(runs: impl Iterator<Item = &'a JobRun>) -> String {
-    let mut table = Table::new(["RUN", "CAUSE", "REVISION", "STATE", "ATTEMPT", "NODE", "BEGAN", "TOOK", "NOTE"]);
+    let mut table = Table::new(["RUN", "CAUSE", "REVISION", "STATE", "ATTEMPT", "NODE", "STARTED", "DURATION", "NOTE"]);
     for run in runs {
         let cells = |attempt: Option<&JobAttempt>, first: bool| {
             let of_run = |text: String| if first { text } else { String::new() };
@@ -40,7 +43,7 @@ pub(crate) fn job_runs<'a>(runs: impl Iterator<Item = &'a JobRun>) -> String {
                 of_run(run.number.to_string()),
                 of_run(run.cause.to_string()),
                 of_run(run.revision.short()),
-                of_run(run.outcome.map_or_else(|| style("under way").yellow().to_string(), outcome)),
+                of_run(run.outcome.map_or_else(|| style("in progress").yellow().to_string(), outcome)),
                 attempt.map(attempt_state).unwrap_or_default(),
                 attempt.and_then(|attempt| attempt.node.as_ref()).map(ToString::to_string).unwrap_or_default(),
                 attempt.map(|attempt| moment(attempt.began)).unwrap_or_default(),

@@ -1,6 +1,7 @@
-use icefield_command::paint::{safe_for_terminal};
-use icefield_command::{CommandError};
-use console::{Term, truncate_str};
+use icefield_command::paint::safe_for_terminal;
+use icefield_command::CommandError;
+use console::Term;
+use console::truncate_str;
 
 
 /// Text that is redrawn in place on a terminal. Elsewhere, it is written again after each change.

@@ -1,7 +1,15 @@
-use icefield_command::paint::{style};
-use icefield_api::{Condition, ConditionKind, LogSinkFailure, NodeState, NodeStatus, SystemState};
+use icefield_command::paint::style;
+use icefield_api::Condition;
+use icefield_api::ConditionKind;
+use icefield_api::LogSinkFailure;
+use icefield_api::NodeState;
+use icefield_api::NodeStatus;
+use icefield_api::SystemState;
+use crate::render::Table;
+use crate::render::amount;
+use crate::render::conditions;
+use crate::render::count;
 
-use crate::render::{Table, amount, conditions, count};
 
 /// Returns the messages of a node's agent.
 fn messages(node: &NodeStatus) -> impl Iterator<Item = &str> {
@@ -27,23 +35,23 @@ fn without_limits(nodes: &[NodeStatus]) -> Option<&str> {
     common
 }
 
-/// Describes the trouble of a node with a log sink.
-fn log_sink(trouble: &LogSinkFailure) -> Vec<String> {
-    let LogSinkFailure { sink, failure, refused, refusal, lost } = trouble;
+/// Describes a node's problem with a log sink.
+fn log_sink(problem: &LogSinkFailure) -> Vec<String> {
+    let LogSinkFailure { sink, failure, refused, refusal, lost } = problem;
     let mut notes = Vec::new();
-    notes.extend(failure.iter().map(|reason| format!("log sink {sink} gets nothing: {reason}")));
+    notes.extend(failure.iter().map(|reason| format!("log sink {sink} is failing: {reason}")));
     if *refused > 0 {
         let reason = refusal.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
-        notes.push(format!("log sink {sink} refused {}{reason}", count(*refused, "line")));
+        notes.push(format!("log sink {sink} rejected {}{reason}", count(*refused, "line")));
     }
     if lost.get() > 0 {
-        notes.push(format!("log sink {sink} was away for too long: {} of output are lost", amount(*lost)));
+        notes.push(format!("log sink {sink} was unavailable for too long: dropped {} of logs", amount(*lost)));
     }
     notes
 }
 
-/// Returns a summary of a node: its conditions, its own messages, the progress of its NixOS system, and its drift. Messages about
-/// limits are left out if they are `shown_elsewhere`, for all nodes together.
+/// Returns a summary of a node: its conditions, its own messages, the progress of its NixOS system, and its drift. Messages about limits
+/// are omitted if they are `shown_elsewhere`, for all nodes together.
 fn note(node: &NodeStatus, all: &[Condition], shown_elsewhere: bool) -> String {
     let mut parts = conditions::notes(all, "node", node.name.as_str());
     parts.extend(messages(node).filter(|message| !shown_elsewhere || !is_about_limits(message)).map(str::to_owned));
@@ -77,7 +85,7 @@ pub(crate) fn nodes(nodes: &[NodeStatus], all: &[Condition]) -> String {
             NodeState::Lost => style(node.state).red().to_string(),
             _ => style(node.state).yellow().to_string(),
         };
-        // The label `node` is the node's name, which has a column of its own.
+        // The label `node` is the node's name, which has its own column.
         let labels = node.labels.iter().filter(|(label, _)| *label != "node");
         let labels: Vec<String> = labels.map(|(label, value)| format!("{label}={value}")).collect();
         table.row([
@@ -110,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_that_no_node_enforces_are_told_once() {
+    fn unenforced_limits_are_reported_once() {
         let limits = "memory and CPU limits are not enforced: cannot make /sys/fs/cgroup/x, there is no cpu controller";
         let both = format!("its store is full; {limits}");
         let shown = |all: &[NodeStatus]| console::strip_ansi_codes(&nodes(all, &[])).into_owned();

@@ -1,15 +1,19 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use icefield_command::paint::one_line;
+use icefield_command::paint::style;
+use icefield_api::FieldChange;
+use icefield_api::PlanReport;
+use icefield_api::PlannedChange;
+use icefield_api::UnplacedReplica;
+use icefield_spec::ServiceName;
+use crate::render::count;
+use crate::render::scale::planned_scale;
 
-use icefield_command::paint::{one_line, style};
-use icefield_api::{FieldChange, PlanReport, PlannedChange, UnplacedReplica};
-use icefield_spec::{ServiceName};
 
-use crate::render::{count};
-use crate::render::scale::{planned_scale};
 
-/// The largest number of a service's replicas that are listed one by one.
-const LISTED: usize = 12;
+/// The maximum number of a service's replicas that are listed one by one.
+const MAX_LISTED: usize = 12;
 
 /// Returns the changes that an apply would make, and where replicas would go.
 pub(crate) fn plan(report: &PlanReport) -> String {
@@ -25,11 +29,11 @@ pub(crate) fn plan(report: &PlanReport) -> String {
         by_service.entry(change.name.rsplit_once('/').map_or("", |(service, _)| service)).or_default().push(change);
     }
     for changes in by_service.values() {
-        for change in changes.iter().take(LISTED) {
+        for change in changes.iter().take(MAX_LISTED) {
             let _ = writeln!(text, "{} {}  {} {}", sign(&change.action), change.name, change.action, change.reason);
         }
-        if changes.len() > LISTED {
-            let _ = writeln!(text, "  … and {} more", changes.len() - LISTED);
+        if changes.len() > MAX_LISTED {
+            let _ = writeln!(text, "  … and {} more", changes.len() - MAX_LISTED);
         }
     }
     let mut unplaced: BTreeMap<&ServiceName, Vec<&UnplacedReplica>> = BTreeMap::new();
@@ -43,7 +47,7 @@ pub(crate) fn plan(report: &PlanReport) -> String {
         }
     }
     if text.is_empty() {
-        text.push_str("No change: the file is in force already.\n");
+        text.push_str("No changes: the file is already applied.\n");
     }
     for planned in &report.scaled {
         let _ = writeln!(text, "{} {}", style("=").cyan(), planned_scale(planned));
@@ -54,8 +58,8 @@ pub(crate) fn plan(report: &PlanReport) -> String {
 /// Returns the old and the new value of each field, a field a line.
 fn fields(fields: &[FieldChange]) -> String {
     /// The widest name to which the others are aligned.
-    const WIDEST: usize = 32;
-    let width = fields.iter().map(|field| field.field.chars().count()).filter(|width| *width <= WIDEST).max();
+    const MAX_NAME_WIDTH: usize = 32;
+    let width = fields.iter().map(|field| field.field.chars().count()).filter(|width| *width <= MAX_NAME_WIDTH).max();
     let mut text = String::new();
     for FieldChange { field, old, new, lines } in fields {
         let name = format!("{:<width$}", one_line(field.clone()), width = width.unwrap_or(0));
@@ -79,9 +83,9 @@ fn fields(fields: &[FieldChange]) -> String {
 
 fn fits_nowhere(service: &ServiceName, replicas: &[&UnplacedReplica]) -> String {
     match replicas {
-        [only] => format!("{service}/{} fits nowhere", only.index),
+        [only] => format!("{service}/{} is unschedulable", only.index),
         [first, .., last] => {
-            format!("{} replicas of {service} fit nowhere ({} to {})", replicas.len(), first.index, last.index)
+            format!("{} replicas of {service} are unschedulable ({} to {})", replicas.len(), first.index, last.index)
         }
         [] => String::new(),
     }

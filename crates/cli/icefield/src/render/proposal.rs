@@ -1,20 +1,26 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use icefield_command::paint::style;
+use icefield_api::MeasuredInputs;
+use icefield_api::RebalanceProposal;
+use icefield_api::Reservation;
+use icefield_api::SolverOutcome;
+use icefield_placement::Change;
+use icefield_placement::ChangeKind;
+use crate::render::Table;
+use crate::render::count;
+use crate::render::time;
 
-use icefield_command::paint::{style};
-use icefield_api::{MeasuredInputs, RebalanceProposal, Reservation, SolverOutcome};
-use icefield_placement::{Change, ChangeKind};
 
-use crate::render::{Table, count, time};
 
-/// The largest number of changes that are listed one by one.
-const LISTED: usize = 40;
+/// The maximum number of changes that are listed one by one.
+const MAX_LISTED: usize = 40;
 
 /// Returns a description of a plan: its inputs, the results of its solvers, its moves and its reservations.
 pub(crate) fn proposal(proposal: &RebalanceProposal) -> String {
     let mut room = reservations("to reserve", &proposal.reservations);
     if proposal.unreserved > 0 {
-        let _ = writeln!(room, "There is no room for {}.", count(proposal.unreserved.into(), "expected replica"));
+        let _ = writeln!(room, "There is no capacity for {}.", count(proposal.unreserved.into(), "expected replica"));
     }
     let blocks = [measured(proposal.measured), solvers(&proposal.solvers), moves(proposal), room];
     blocks.into_iter().filter(|block| !block.is_empty()).collect::<Vec<_>>().join("\n")
@@ -62,31 +68,31 @@ pub(super) fn reservations(label: &str, reservations: &[Reservation]) -> String 
         let on = if nodes.len() > 4 { count(nodes.len() as u64, "node") } else { nodes.join(", ") };
         let replicas = count(own.len() as u64, "more replica");
         let until = time(own[0].until, "%H:%M:%S");
-        format!("{label}: room for {replicas} of {service} on {on}, until {until}\n")
+        format!("{label}: capacity for {replicas} of {service} on {on}, until {until}\n")
     };
-    services.into_iter().take(LISTED).map(line).collect()
+    services.into_iter().take(MAX_LISTED).map(line).collect()
 }
 
 /// Describes the moves, and their gain.
 fn moves(proposal: &RebalanceProposal) -> String {
     let RebalanceProposal { before, after, changes, .. } = proposal;
     if changes.is_empty() {
-        return format!("No better layout was found. The present one costs {before:.2} points.\n");
+        return format!("No better placement was found. The current one costs {before:.2} points.\n");
     }
-    let mut table = Table::new(["", "REPLICA", "FROM", "TO", "BECAUSE"]);
-    for change in changes.iter().take(LISTED) {
+    let mut table = Table::new(["", "REPLICA", "FROM", "TO", "REASON"]);
+    for change in changes.iter().take(MAX_LISTED) {
         table.row(row(change));
     }
     let mut text = table.render();
-    if changes.len() > LISTED {
-        let _ = writeln!(text, "  … and {} more", changes.len() - LISTED);
+    if changes.len() > MAX_LISTED {
+        let _ = writeln!(text, "  … and {} more", changes.len() - MAX_LISTED);
     }
     if after >= before {
-        let _ = writeln!(text, "\n{} would make room.", count(changes.len() as u64, "move"));
+        let _ = writeln!(text, "\n{} would free the capacity.", count(changes.len() as u64, "move"));
         return text;
     }
     let gain = style(format!("{:.2}", before - after)).green().bold();
-    // Wishes that are fulfilled make the cost negative, and then a share of it means nothing.
+    // Satisfied preferences can make the cost negative, and then a percentage is meaningless.
     let share = if *before > 0.0 && *after >= 0.0 {
         format!(" ({:.1} %)", (before - after) / before * 100.0)
     } else {
@@ -95,7 +101,7 @@ fn moves(proposal: &RebalanceProposal) -> String {
     let moves = count(changes.len() as u64, "move");
     let _ = writeln!(
         text,
-        "\nThe layout costs {before:.2} points; {moves} would make that {after:.2}: {gain} less{share}."
+        "\nThe placement costs {before:.2} points; {moves} would make that {after:.2}: {gain} less{share}."
     );
     text
 }
@@ -151,12 +157,12 @@ mod tests {
         ];
         assert!(shown(-20.0, changes.clone()).ends_with("-20.00: 140.50 less.\n"));
         assert_snapshot!(shown(90.0, changes), @r"
-           REPLICA  FROM     TO   BECAUSE
+           REPLICA  FROM     TO   REASON
         ~  web/0    n1       n12  less crowded
         +  web/11   nowhere  n1   less crowded
 
-        The layout costs 120.50 points; 2 moves would make that 90.00: 30.50 less (25.3 %).
+        The placement costs 120.50 points; 2 moves would make that 90.00: 30.50 less (25.3 %).
         ");
-        assert_snapshot!(shown(90.0, Vec::new()), @"No better layout was found. The present one costs 120.50 points.");
+        assert_snapshot!(shown(90.0, Vec::new()), @"No better placement was found. The current one costs 120.50 points.");
     }
 }

@@ -1,9 +1,14 @@
-use icefield_api::{RolloutEntry, RolloutHistory, RolloutPhase, RolloutStatus, ServiceStatus};
-use icefield_spec::{Revision, Timestamp};
-
+use icefield_api::RolloutEntry;
+use icefield_api::RolloutHistory;
+use icefield_api::RolloutPhase;
+use icefield_api::RolloutStatus;
+use icefield_api::ServiceStatus;
+use icefield_spec::Revision;
+use icefield_spec::Timestamp;
 use crate::render::Table;
 use crate::render::time;
 use crate::render::rollout_state::rollout_state;
+
 
 /// Returns a line for the rollout of each service.
 pub(crate) fn rollouts(services: &[ServiceStatus]) -> String {
@@ -38,7 +43,7 @@ pub(super) fn phase(rollout: &RolloutStatus) -> &'static str {
 
 /// Returns a line for each of a service's last rollouts.
 pub(crate) fn rollout_history(history: &RolloutHistory) -> String {
-    let mut table = Table::new(["STARTED", "TOOK", "FROM", "TO", "OUTCOME", "WHY"]);
+    let mut table = Table::new(["STARTED", "DURATION", "FROM", "TO", "OUTCOME", "REASON"]);
     for entry in &history.rollouts {
         table.row([
             time(entry.started, "%Y-%m-%d %H:%M:%S"),
@@ -52,7 +57,7 @@ pub(crate) fn rollout_history(history: &RolloutHistory) -> String {
     let kept: Vec<String> = history.kept.iter().map(Revision::short).collect();
     match kept.as_slice() {
         [] => table.render(),
-        kept => format!("{}\nkept for undo --to: {}\n", table.render(), kept.join(", ")),
+        kept => format!("{}\navailable for undo --to: {}\n", table.render(), kept.join(", ")),
     }
 }
 

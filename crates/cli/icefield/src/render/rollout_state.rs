@@ -1,5 +1,6 @@
-use icefield_command::paint::{Painted, style};
-use icefield_api::{RolloutState};
+use icefield_command::paint::Painted;
+use icefield_command::paint::style;
+use icefield_api::RolloutState;
 
 
 /// Returns the state of a rollout, in one or two words.

@@ -1,35 +1,38 @@
-use icefield_command::paint::{style};
-use icefield_api::{ConditionKind, ServerEntry, Servers};
-
+use icefield_command::paint::style;
+use icefield_api::ConditionKind;
+use icefield_api::ServerEntry;
+use icefield_api::Servers;
 use crate::render::time;
-use crate::render::{Table, conditions};
+use crate::render::Table;
+use crate::render::conditions;
+
 
 /// Returns a line for each server.
-pub(crate) fn servers(answer: &Servers) -> String {
+pub(crate) fn servers(response: &Servers) -> String {
     let mut table = Table::new(["SERVER", "ROLE", "STATE", "URL", "NOTE"]);
-    for server in &answer.servers {
+    for server in &response.servers {
         let role = match (server.leader, server.voter) {
             (true, _) => style("leader").green().to_string(),
             (false, true) => "voter".into(),
             (false, false) => style("learner").yellow().to_string(),
         };
-        let full = conditions::find(&answer.conditions, ConditionKind::DiskPressure, "server", &server.name);
-        let state = match server.answers {
+        let full = conditions::find(&response.conditions, ConditionKind::DiskPressure, "server", &server.name);
+        let state = match server.reachable {
             true if full.is_some() => style("disk full".to_owned()).red(),
-            true => style("answers".to_owned()).green(),
-            false => style(silent(answer, server)).red(),
+            true => style("alive".to_owned()).green(),
+            false => style(unreachable_state(response, server)).red(),
         };
-        let note = conditions::notes(&answer.conditions, "server", &server.name).join("; ");
+        let note = conditions::notes(&response.conditions, "server", &server.name).join("; ");
         table.row([server.name.clone(), role, state.to_string(), server.api.clone(), note]);
     }
     table.render()
 }
 
-fn silent(answer: &Servers, server: &ServerEntry) -> String {
-    match conditions::find(&answer.conditions, ConditionKind::ServerLost, "server", &server.name)
+fn unreachable_state(response: &Servers, server: &ServerEntry) -> String {
+    match conditions::find(&response.conditions, ConditionKind::ServerLost, "server", &server.name)
         .and_then(|lost| lost.since)
     {
-        Some(since) => format!("silent since {}", time(since, "%Y-%m-%d %H:%M:%S")),
-        None => "silent".into(),
+        Some(since) => format!("unreachable since {}", time(since, "%Y-%m-%d %H:%M:%S")),
+        None => "unreachable".into(),
     }
 }

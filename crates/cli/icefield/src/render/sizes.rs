@@ -3,7 +3,7 @@ use icefield_spec::{ServiceName, Size};
 
 use crate::render::{Table, amount, count};
 
-/// Returns a line for each service, with the CPU and the memory that a replica asks for, uses, and should have.
+/// Returns a line for each service, with the requested, used and recommended CPU and memory per replica.
 pub(crate) fn sizes<'a>(services: impl IntoIterator<Item = (&'a ServiceName, &'a Sizing)>) -> String {
     let mut services = services.into_iter().peekable();
     if services.peek().is_none() {
@@ -16,10 +16,10 @@ pub(crate) fn sizes<'a>(services: impl IntoIterator<Item = (&'a ServiceName, &'a
         let marked = |text: String, is_auto: bool| if is_auto { text + " auto" } else { text };
         table.row([
             name.to_string(),
-            marked(cpu(Some(size.asked)), size.max_cpu.is_some()),
+            marked(cpu(Some(size.requested)), size.max_cpu.is_some()),
             cpu(size.used),
             cpu(size.proposed),
-            marked(memory(Some(size.asked)), size.max_memory.is_some()),
+            marked(memory(Some(size.requested)), size.max_memory.is_some()),
             memory(size.used),
             memory(size.proposed),
             note(size),
@@ -32,13 +32,13 @@ fn note(size: &Sizing) -> String {
     let notes = [
         (size.waiting > 0).then(|| {
             format!(
-                "{} not resized yet: no room, no quota, or others restart first",
+                "{} not resized yet: waiting for capacity, quota or other restarts",
                 count(size.waiting.into(), "replica")
             )
         }),
-        (size.max_cpu == Some(size.asked.cpu)).then(|| "cpu is at its max".to_owned()),
-        (size.max_memory == Some(size.asked.memory)).then(|| "memory is at its max".to_owned()),
-        size.killed.then(|| "killed for want of memory lately".to_owned()),
+        (size.max_cpu == Some(size.requested.cpu)).then(|| "cpu is at its max".to_owned()),
+        (size.max_memory == Some(size.requested.memory)).then(|| "memory is at its max".to_owned()),
+        size.killed.then(|| "recently OOM-killed".to_owned()),
         Some(if size.used.is_some() {
             format!("measured for {}", size.measured)
         } else {

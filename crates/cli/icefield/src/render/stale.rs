@@ -3,14 +3,14 @@ use icefield_spec::{Millis, Timestamp};
 
 /// Returns a line that warns of a response that may be out of date, with its version.
 pub(crate) fn stale(stale: &Stale, now: Timestamp) -> String {
-    let heard = match stale.leader_heard {
+    let heard = match stale.last_leader_contact {
         Some(heard) => {
             let seconds = (now - heard).get() / 1_000;
-            format!("that server last heard of a leader {} ago", Millis::new(seconds * 1_000))
+            format!("its last leader contact was {} ago", Millis::new(seconds * 1_000))
         }
-        None => "that server has heard of no leader since it was started".to_owned(),
+        None => "it has had no leader contact since it started".to_owned(),
     };
-    format!("This may be out of date: it is what one server has at version {}; {heard}.\n", stale.version)
+    format!("This may be out of date: stale read from one server at version {}; {heard}.\n", stale.version)
 }
 
 #[cfg(test)]
@@ -19,12 +19,12 @@ mod tests {
     use icefield_api::StateVersion;
 
     #[test]
-    fn says_of_when_it_is() {
-        let heard = |leader_heard| {
-            stale(&Stale { version: StateVersion::new(7), leader_heard }, Timestamp::from_millis(65_400))
+    fn shows_the_age() {
+        let heard = |last_leader_contact| {
+            stale(&Stale { version: StateVersion::new(7), last_leader_contact }, Timestamp::from_millis(65_400))
         };
         let known = heard(Some(Timestamp::from_millis(1_000)));
-        assert!(known.contains("version 7; that server last heard of a leader 64s ago"), "{known}");
-        assert!(heard(None).contains("no leader since it was started"));
+        assert!(known.contains("version 7; its last leader contact was 64s ago"), "{known}");
+        assert!(heard(None).contains("no leader contact since it started"));
     }
 }

@@ -1,13 +1,25 @@
-use icefield_command::paint::{Painted, style};
-use icefield_api::{ConditionKind, NodeState, NodeStatus, ReplicaState, ServiceStatus, Status};
-
-use crate::render::conditions::{conditions, find};
+use icefield_command::paint::Painted;
+use icefield_command::paint::style;
+use icefield_api::ConditionKind;
+use icefield_api::NodeState;
+use icefield_api::NodeStatus;
+use icefield_api::ReplicaState;
+use icefield_api::ServiceStatus;
+use icefield_api::Status;
+use crate::render::conditions::conditions;
+use crate::render::conditions::find;
 use crate::render::time;
-use crate::render::namespace::{own_namespace};
-use crate::render::rollout_state::{rollout_state};
-use crate::render::{Table, bases, jobs, nodes, scaled, sizes};
+use crate::render::namespace::own_namespace;
+use crate::render::rollout_state::rollout_state;
+use crate::render::Table;
+use crate::render::bases;
+use crate::render::jobs;
+use crate::render::nodes;
+use crate::render::scaled;
+use crate::render::sizes;
 
-/// Returns the whole status of a cluster in at most `rows` lines. If it does not fit, replicas are left out first.
+
+/// Returns the whole status of a cluster in at most `rows` lines. If it does not fit, replicas are omitted first.
 pub(crate) fn status(status: &Status, rows: usize) -> String {
     let head = head(status);
     let services = services(&status.services);
@@ -64,7 +76,7 @@ fn head(status: &Status) -> String {
     let held = status.hold.as_ref().map_or(String::new(), |hold| {
         let nodes: Vec<&str> = hold.nodes.iter().map(|node| node.as_str()).collect();
         format!(
-            "{}: {} silent together since {}, probably a network fault; their replicas are not replaced before {}\n",
+            "{}: {} unreachable since {}, probably a network partition; their replicas are not replaced before {}\n",
             style("held").yellow(),
             nodes.join(", "),
             time(hold.since, "%H:%M:%S"),

@@ -12,7 +12,7 @@ use crate::render::{Table, amount, count};
 pub(crate) struct Top {
     schema: u32,
     replicas: Vec<TopReplica>,
-    /// The nodes that have not told what they use.
+    /// The nodes that did not report usage.
     silent: Vec<Name>,
 }
 
@@ -22,7 +22,7 @@ struct TopReplica {
     #[serde(skip)]
     service: ServiceName,
     node: Name,
-    /// The CPU time, in thousandths of a core.
+    /// The CPU usage in millicores.
     cpu_millis: u64,
     /// The memory in bytes, and its limit.
     memory: u64,
@@ -73,7 +73,7 @@ impl Top {
             }
         }
         replicas.sort_by(|one, other| (&one.service, &one.replica).cmp(&(&other.service, &other.replica)));
-        Self { schema: SCHEMA, replicas, silent: now.silent.clone() }
+        Self { schema: SCHEMA, replicas, silent: now.unreachable.clone() }
     }
 
     /// Returns a line for each replica.
@@ -119,7 +119,7 @@ impl Top {
     fn silence(&self) -> String {
         match self.silent.len() {
             0 => String::new(),
-            number => format!("\n{} did not tell what they use\n", count(number as u64, "node")),
+            number => format!("\n{} did not report usage\n", count(number as u64, "node")),
         }
     }
 }
@@ -154,7 +154,7 @@ mod tests {
             memory_limit: Bytes::new(64 << 20),
         });
         let node = NodeUsage { node: "n1".parse().unwrap(), at: Millis::new(at), replicas: replicas.collect() };
-        Usage { schema: SCHEMA, nodes: vec![node], silent: vec!["n2".parse().unwrap()] }
+        Usage { schema: SCHEMA, nodes: vec![node], unreachable: vec!["n2".parse().unwrap()] }
     }
 
     #[test]
@@ -169,7 +169,7 @@ mod tests {
         web/1    n1    0     10MiB of 64MiB  0
         web/2    n1    0     10MiB of 64MiB  0
 
-        1 node did not tell what they use
+        1 node did not report usage
         ");
     }
 }

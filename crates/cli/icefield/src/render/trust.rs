@@ -1,37 +1,42 @@
-use icefield_command::paint::{style};
-use icefield_api::{CaStatus, JoinTokenStatus, RotationPhase, UserTokenStatus};
-use icefield_pki::{TokenId};
-use icefield_spec::{Timestamp};
+use icefield_command::paint::style;
+use icefield_api::CaStatus;
+use icefield_api::JoinTokenStatus;
+use icefield_api::RotationPhase;
+use icefield_api::UserTokenStatus;
+use icefield_pki::TokenId;
+use icefield_spec::Timestamp;
+use super::Table;
+use super::count;
+use super::time;
 
-use super::{Table, count, time};
 
 const TIME: &str = "%Y-%m-%d %H:%M:%S";
 
 /// Returns the cluster's CAs, and the progress of a rotation.
 pub(crate) fn authorities(status: &CaStatus) -> String {
-    let mut table = Table::new(["AUTHORITY", "STATE", "ENDS"]);
+    let mut table = Table::new(["CA", "STATE", "EXPIRES"]);
     for authority in &status.authorities {
-        let state = if authority.signs { style("issues").green() } else { style("is trusted").dim() };
+        let state = if authority.signs { style("signing").green() } else { style("trusted").dim() };
         table.row([authority.fingerprint.to_string(), state.to_string(), time(authority.expires, TIME)]);
     }
     let mut text = table.render();
     if let Some(phase) = status.phase {
         let phase = match phase {
-            RotationPhase::Spreading => "the new authority is being made known",
-            RotationPhase::Renewing => "the new authority issues every machine a certificate",
+            RotationPhase::Distributing => "distributing the new CA",
+            RotationPhase::Renewing => "reissuing all machine certificates from the new CA",
         };
         text.push_str(&format!("\nrotation: {phase}\n"));
         if let Some(until) = status.until {
             text.push_str(&format!("  until {} at least\n", time(until, TIME)));
         }
         for identity in &status.waits_for {
-            text.push_str(&format!("  waits for {identity}\n"));
+            text.push_str(&format!("  waiting for {identity}\n"));
         }
     }
     for name in &status.outdated_tokens {
         text.push_str(&format!(
-            "\n{} the token of {name} names an authority that is gone: no new login is possible with it; `icefield token \
-             rotate {name}` makes another\n",
+            "\n{} the token of {name} pins a retired CA and cannot be used for new logins; replace it with `icefield auth token \
+             rotate {name}`\n",
             style("!").yellow()
         ));
     }
@@ -40,7 +45,7 @@ pub(crate) fn authorities(status: &CaStatus) -> String {
 
 /// Returns a line for each token that machines can join with.
 pub(crate) fn join_tokens(tokens: &[JoinTokenStatus]) -> String {
-    let mut table = Table::new(["ID", "FOR", "ENDS", "MADE BY", "USED BY"]);
+    let mut table = Table::new(["ID", "FOR", "EXPIRES", "CREATED BY", "USED BY"]);
     for token in tokens {
         let role = match (&token.name, &token.pool) {
             (Some(name), _) => format!("{} {name}", token.role),
@@ -56,12 +61,12 @@ pub(crate) fn join_tokens(tokens: &[JoinTokenStatus]) -> String {
     table.render()
 }
 
-/// Returns a line for each token of a person or a program. Tokens that end soon after `now` are highlighted.
+/// Returns a line for each user token. Tokens that expire soon after `now` are highlighted.
 pub(crate) fn user_tokens(tokens: &[UserTokenStatus], now: Timestamp) -> String {
-    let mut table = Table::new(["NAME", "ROLE", "NAMESPACES", "MADE", "BY", "SECRETS"]);
+    let mut table = Table::new(["NAME", "ROLE", "NAMESPACES", "CREATED", "BY", "SECRETS"]);
     let secret = |(id, ends): &(TokenId, Option<Timestamp>)| match ends {
-        Some(ends) if *ends - now <= UserTokenStatus::SOON => {
-            format!("{id} {}", style(format!("until {} ({})", time(*ends, TIME), ends_in(*ends, now))).yellow())
+        Some(ends) if *ends - now <= UserTokenStatus::EXPIRY_WARNING => {
+            format!("{id} {}", style(format!("until {} ({})", time(*ends, TIME), expires_in(*ends, now))).yellow())
         }
         Some(ends) => format!("{id} until {}", time(*ends, TIME)),
         None => format!("{id} forever"),
@@ -69,7 +74,7 @@ pub(crate) fn user_tokens(tokens: &[UserTokenStatus], now: Timestamp) -> String 
     for token in tokens {
         let namespaces: Vec<&str> = token.namespaces.iter().map(icefield_spec::Name::as_str).collect();
         let secrets: Vec<String> = token.secrets.iter().map(secret).collect();
-        let secrets = if secrets.is_empty() { style("ended").red().to_string() } else { secrets.join(", ") };
+        let secrets = if secrets.is_empty() { style("expired").red().to_string() } else { secrets.join(", ") };
         table.row([
             token.name.to_string(),
             token.role.to_string(),
@@ -82,17 +87,17 @@ pub(crate) fn user_tokens(tokens: &[UserTokenStatus], now: Timestamp) -> String 
     table.render()
 }
 
-/// Returns the warning for a user whose token ends soon.
+/// Returns the warning for a token that expires soon.
 pub(crate) fn token_end(ends: Timestamp, now: Timestamp) -> String {
     format!(
-        "{} your token ends {}, at {}; log in with a new one, which an admin makes (`icefield token rotate NAME`)\n",
+        "{} your token expires {}, at {}; ask an admin for a new one (`icefield auth token rotate NAME`) and log in with it\n",
         style("!").yellow(),
-        ends_in(ends, now),
+        expires_in(ends, now),
         time(ends, TIME)
     )
 }
 
-fn ends_in(ends: Timestamp, now: Timestamp) -> String {
+fn expires_in(ends: Timestamp, now: Timestamp) -> String {
     match (ends - now).get() / 3_600_000 {
         0 => "within an hour".to_owned(),
         hours @ ..24 => format!("in {}", count(hours, "hour")),
@@ -108,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_that_end_soon_or_never_or_have_ended_are_told_apart() {
+    fn expiring_expired_and_permanent_tokens_differ() {
         let day = |day: u64| Timestamp::from_millis(day * 24 * 3_600_000);
         let listed = |secrets: &[Option<Timestamp>]| {
             let id = "abcdefg2".parse::<TokenId>().unwrap();
@@ -126,8 +131,8 @@ mod tests {
         assert!(listed(&[Some(day(105))]).contains("in 5 days"));
         assert!(!listed(&[Some(day(190))]).contains("days"));
         assert!(listed(&[None]).contains("forever"));
-        assert!(listed(&[]).contains("ended"));
-        assert!(token_end(day(100) + Millis::new(1), day(100)).contains("ends within an hour"));
-        assert!(token_end(day(100) + Millis::new(7_200_000), day(100)).contains("ends in 2 hours"));
+        assert!(listed(&[]).contains("expired"));
+        assert!(token_end(day(100) + Millis::new(1), day(100)).contains("expires within an hour"));
+        assert!(token_end(day(100) + Millis::new(7_200_000), day(100)).contains("expires in 2 hours"));
     }
 }

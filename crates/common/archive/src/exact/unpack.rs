@@ -12,10 +12,10 @@ use rustix::process::geteuid;
 use tar::{Archive, Entry, EntryType};
 
 use super::attributes;
-use super::checksum::{ReadState, SummedReader, read_checksum};
+use super::checksum::{ReadState, ChecksumReader, read_checksum};
 use super::records::Records;
 
-/// The most bytes that the paths of all directories may have together. Their modes and times are set at the end.
+/// The maximum number of bytes that the paths of all directories may have together. Their modes and times are set at the end.
 const DIRECTORIES: usize = 256 << 20;
 
 /// The result of unpacking an exact copy.
@@ -30,14 +30,14 @@ pub struct UnpackedExactly {
 /// The reason why an exact copy could not be unpacked.
 #[derive(Debug, thiserror::Error)]
 pub enum ExactUnpackError {
-    /// The archive cannot be read, breaks off, or is damaged.
-    #[error("the archive is damaged, or broke off: {0}")]
+    /// The archive is unreadable, truncated or corrupt.
+    #[error("the archive is corrupt or truncated: {0}")]
     Read(io::Error),
-    /// The archive differs from what was packed.
-    #[error("the archive is damaged: its checksum differs")]
+    /// The checksum does not match.
+    #[error("the archive is corrupt: checksum mismatch")]
     Checksum,
-    /// The archive has something that does not belong there.
-    #[error("the archive has {path:?}, which does not belong there{}", directories(.expected))]
+    /// The archive has an entry outside the expected directories.
+    #[error("unexpected path {path:?} in the archive{}", directories(.expected))]
     Unexpected {
         /// The path in the archive.
         path: String,
@@ -49,7 +49,7 @@ pub enum ExactUnpackError {
     Write {
         /// The file's path in the archive.
         path: String,
-        /// The error of the system.
+        /// The I/O error.
         source: io::Error,
     },
 }
@@ -57,17 +57,16 @@ pub enum ExactUnpackError {
 /// Unpacks an exact copy into the directory `to`, which must be empty and open to nobody else. If `names` are given, the archive may have
 /// only directories with these names.
 ///
-/// Only root can set owners. Programs do not get the right to run as their owner (setuid), and devices are left out, because the
-/// archive may come from anybody.
+/// Only root can set owners. The archive is untrusted, so setuid bits are dropped and devices are skipped.
 ///
 /// # Errors
-/// The archive is damaged, incomplete or hostile, or a file cannot be written. What is in `to` then is of no use.
+/// The archive is corrupt, incomplete or hostile, or a file cannot be written. What is in `to` then is of no use.
 pub fn unpack_exactly(
     from: impl Read,
     to: &Path,
     names: Option<&[String]>,
 ) -> Result<UnpackedExactly, ExactUnpackError> {
-    let (reader, state) = SummedReader::new(from);
+    let (reader, state) = ChecksumReader::new(from);
     let mut archive = Archive::new(reader);
     archive.set_preserve_permissions(true);
     archive.set_preserve_ownerships(geteuid().is_root());
@@ -103,7 +102,7 @@ pub fn unpack_exactly(
 }
 
 fn directories(expected: &[String]) -> String {
-    if expected.is_empty() { String::new() } else { format!("; it may have the directories {}", expected.join(", ")) }
+    if expected.is_empty() { String::new() } else { format!("; allowed directories: {}", expected.join(", ")) }
 }
 
 struct Unpacker<'a> {
@@ -138,10 +137,10 @@ impl Unpacker<'_> {
         self.check_parents(&path).map_err(|source| ExactUnpackError::Write { path: shown.clone(), source })?;
         let target = self.to.join(&path);
         let done = match entry.header().entry_type() {
-            EntryType::Directory => self.make_directory(entry, records, &target),
-            EntryType::Fifo => self.make_pipe(entry, records, &target),
+            EntryType::Directory => self.create_directory(entry, records, &target),
+            EntryType::Fifo => self.create_fifo(entry, records, &target),
             EntryType::Block | EntryType::Char => return Ok(0),
-            _ => self.make_file(entry, records, &target),
+            _ => self.create_file(entry, records, &target),
         };
         done.map_err(|source| match self.state.borrow().has_failed() {
             true => ExactUnpackError::Read(source),
@@ -149,14 +148,14 @@ impl Unpacker<'_> {
         })
     }
 
-    fn make_file(&self, entry: &mut Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
+    fn create_file(&self, entry: &mut Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
         let kind = entry.header().entry_type();
         let size = entry.size();
         let changed = changed(entry, records)?;
         if !entry.unpack_in(self.to)? {
-            return Err(io::Error::other("the path leads out of the copy"));
+            return Err(io::Error::other("the path escapes the destination"));
         }
-        // A further link changes nothing about its file.
+        // An additional hard link does not change its file's metadata.
         if kind == EntryType::Link {
             return Ok(0);
         }
@@ -165,7 +164,7 @@ impl Unpacker<'_> {
         Ok(if kind == EntryType::Symlink { 0 } else { size })
     }
 
-    fn make_directory(&mut self, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
+    fn create_directory(&mut self, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
         // `tar -c a/b/c` writes no entries for `a` and `a/b`.
         DirBuilder::new().recursive(true).mode(0o755).create(target.parent().unwrap_or(self.to))?;
         match DirBuilder::new().mode(0o700).create(target) {
@@ -184,7 +183,7 @@ impl Unpacker<'_> {
         Ok(0)
     }
 
-    fn make_pipe(&self, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
+    fn create_fifo(&self, entry: &Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
         mknodat(CWD, target, FileType::Fifo, Mode::from_raw_mode(0o600), 0)?;
         set_owner(entry, target)?;
         fs::set_permissions(target, Permissions::from_mode(entry.header().mode()? & 0o777))?;
@@ -201,7 +200,7 @@ impl Unpacker<'_> {
                 child => child?,
             };
             if !parent.metadata().is_dir() {
-                return Err(io::Error::other("the path leads through a symlink or a file"));
+                return Err(io::Error::other("the path traverses a symlink or a file"));
             }
         }
         Ok(())
@@ -237,7 +236,7 @@ fn set_owner(entry: &Entry<'_, impl Read>, target: &Path) -> io::Result<()> {
     lchown(target, Some(id(entry.header().uid()?)?), Some(id(entry.header().gid()?)?))
 }
 
-/// Returns the time of an entry's last change.
+/// Returns an entry's modification time.
 fn changed(entry: &Entry<'_, impl Read>, records: &Records) -> io::Result<Timespec> {
     let exact = records.iter().find(|(key, _)| key == b"mtime").and_then(|(_, value)| {
         let (seconds, rest) = std::str::from_utf8(value).ok()?.split_once('.')?;

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use icefield_api::StateVersion;
 use icefield_api::operations::{
-    AddNote, AddServer, Apply, CancelVolumeMove, ConfirmHeartbeat, ExplainService, GetAllEndpoints, GetBackup,
-    GetDrainReport, GetEndpoints, GetHistory, GetJob, GetNodeGeneration, GetNodeHistory, GetNodePlan, GetPastSpec,
+    AddNote, AddServer, Apply, CancelVolumeMove, SendKeepalive, ExplainService, GetAllEndpoints, GetBackup,
+    GetDrainReport, GetEndpoints, GetHistory, GetJob, GetNodeGeneration, GetNodeHistory, GetNodeConfig, GetPastSpec,
     GetSpec, GetStatus, GetUsage, ListBaseRollouts, ListEvents, ListJobs, ListRollouts, ListServers, ListVolumes,
     MoveServer, MoveVolumes, Plan, PreviewVolumeMove, ProposeRebalance, ReleaseVolumes, RemoveServer, RemoveVolumes,
-    RunJob, ScaleService, SendHeartbeat, StartRebalance, SteerBaseRollout, SteerNode, SteerRollout, StopRebalance,
+    RunJob, ScaleService, SendHeartbeat, StartRebalance, ControlBaseRollout, ControlNode, ControlRollout, StopRebalance,
     UseVolumes,
 };
 use icefield_api::{
-    Alive, ApplyRequest, ApplyResponse, BaseHistory, BaseRolloutResponse, DrainReport, EndpointChanges, EndpointMark,
+    Alive, ApplyRequest, ApplyResponse, BaseHistory, BaseRolloutResponse, DrainReport, EndpointChanges, EndpointCursor,
     Endpoints, Events, Heartbeat, HeartbeatReply, History, JobHistory, JobRunRequest, JobRunResponse, Jobs,
     JoinRequest, JoinResponse, NodeAction, NodeHistory, NodeStatus, NoteRequest, NoteResponse, PastGeneration,
     PlanReport, RebalanceProposal, RebalanceRequest, RebalanceResponse, RebalanceStart, RebalanceStop, RolloutAction,
@@ -23,41 +23,41 @@ use icefield_api::{
 use icefield_plan::{Generation, GenerationNumber};
 use icefield_spec::{Name, ServiceName, Spec};
 
-use super::sending::absent_is_none;
+use super::sending::not_found_as_none;
 use super::{Client, ClientError};
 
 impl Client {
     /// Returns the cluster's status. With `after`, it first waits until the index is greater or `wait` is over.
     pub async fn status(&self, after: Option<u64>, wait: Duration) -> Result<Status, ClientError> {
-        self.answer(self.prepare(GetStatus, [], &())?.wait(after, wait)).await
+        self.send_json(self.prepare(GetStatus, [], &())?.wait(after, wait)).await
     }
 
     /// Returns the applied spec; `None` before the first apply.
     pub async fn spec(&self) -> Result<Option<Spec>, ClientError> {
-        absent_is_none(self.call(GetSpec, [], &()).await)
+        not_found_as_none(self.call(GetSpec, [], &()).await)
     }
 
     /// Returns what an apply would change.
     pub async fn plan(&self, request: &ApplyRequest) -> Result<PlanReport, ClientError> {
-        self.answer(self.prepare(Plan, [], request)?.placing(&request.spec)).await
+        self.send_json(self.prepare(Plan, [], request)?.placing(&request.spec)).await
     }
 
     /// Applies a spec.
     pub async fn apply(&self, request: &ApplyRequest) -> Result<ApplyResponse, ClientError> {
-        self.answer(self.prepare(Apply, [], request)?.placing(&request.spec)).await
+        self.send_json(self.prepare(Apply, [], request)?.placing(&request.spec)).await
     }
 
-    /// Asks for a better layout.
+    /// Requests a rebalance proposal.
     pub async fn rebalance(&self, request: &RebalanceRequest) -> Result<RebalanceProposal, ClientError> {
         self.call(ProposeRebalance, [], request).await
     }
 
-    /// Starts to carry out a proposal.
+    /// Starts to apply a proposal.
     pub async fn rebalance_start(&self, start: &RebalanceStart) -> Result<RebalanceResponse, ClientError> {
         self.call(StartRebalance, [], start).await
     }
 
-    /// Stops the rebalancing that is under way.
+    /// Stops the rebalancing in progress.
     pub async fn rebalance_stop(&self) -> Result<RebalanceResponse, ClientError> {
         self.call(StopRebalance, [], &RebalanceStop {}).await
     }
@@ -77,7 +77,7 @@ impl Client {
         self.call(RunJob, [job], &JobRunRequest {}).await
     }
 
-    /// Returns the specs that were put in force, newest first.
+    /// Returns the specs that were applied, newest first.
     pub async fn history(&self) -> Result<History, ClientError> {
         self.call(GetHistory, [], &()).await
     }
@@ -89,7 +89,7 @@ impl Client {
 
     /// Returns the events after number `after`. If there are none, it waits for one for at most `wait`.
     pub async fn events(&self, after: Option<u64>, wait: Duration) -> Result<Events, ClientError> {
-        self.answer(self.prepare(ListEvents, [], &())?.wait(after, wait)).await
+        self.send_json(self.prepare(ListEvents, [], &())?.wait(after, wait)).await
     }
 
     /// Adds a note to the events.
@@ -97,7 +97,7 @@ impl Client {
         self.call(AddNote, [], &NoteRequest { text: text.to_owned() }).await
     }
 
-    /// Returns the reasons why each replica of `service` is where it is.
+    /// Explains the placement of each replica of `service`.
     pub async fn explain(&self, service: &ServiceName) -> Result<ServiceExplanation, ClientError> {
         self.call(ExplainService, [service], &()).await
     }
@@ -107,9 +107,9 @@ impl Client {
         self.call(ListRollouts, [service], &()).await
     }
 
-    /// Carries out an action on the rollout of `service`.
+    /// Executes an action on the rollout of `service`.
     pub async fn rollout(&self, service: &ServiceName, action: RolloutAction) -> Result<RolloutResponse, ClientError> {
-        self.call(SteerRollout, [service], &action).await
+        self.call(ControlRollout, [service], &action).await
     }
 
     /// Sets the number of replicas of `service` without changing the file.
@@ -122,9 +122,9 @@ impl Client {
         self.call(ListBaseRollouts, [base], &()).await
     }
 
-    /// Carries out an action on the rollout of `base`.
+    /// Executes an action on the rollout of `base`.
     pub async fn base_rollout(&self, base: &Name, action: RolloutAction) -> Result<BaseRolloutResponse, ClientError> {
-        self.call(SteerBaseRollout, [base], &action).await
+        self.call(ControlBaseRollout, [base], &action).await
     }
 
     /// Returns the volumes on nodes' own disks, including orphaned ones.
@@ -132,7 +132,7 @@ impl Client {
         self.call(ListVolumes, [], &()).await
     }
 
-    /// Gives up the data of a replica or job, which gets empty volumes.
+    /// Releases the volumes of a replica or job, which gets empty ones.
     pub async fn release_volumes(&self, owner: &VolumeOwner) -> Result<Volumes, ClientError> {
         self.call(ReleaseVolumes, [], &VolumeRelease { owner: owner.clone() }).await
     }
@@ -166,7 +166,7 @@ impl Client {
         self.call(CancelVolumeMove, [], &VolumeRelease { owner: owner.clone() }).await
     }
 
-    /// Returns the systems that `node` was told to run, newest first.
+    /// Returns the systems that `node` was assigned, newest first.
     pub async fn node_history(&self, node: &Name) -> Result<NodeHistory, ClientError> {
         self.call(GetNodeHistory, [node], &()).await
     }
@@ -188,24 +188,24 @@ impl Client {
         after: Option<u64>,
         wait: Duration,
     ) -> Result<ServiceEndpoints, ClientError> {
-        self.answer(self.prepare(GetEndpoints, [service], &())?.wait(after, wait)).await
+        self.send_json(self.prepare(GetEndpoints, [service], &())?.wait(after, wait)).await
     }
 
     /// Returns the changes of all services' endpoints since `known`, once there are any or `wait` is over. Without
     /// `known`, it returns all endpoints at once.
     pub async fn changed_endpoints(
         &self,
-        known: Option<EndpointMark>,
+        known: Option<EndpointCursor>,
         wait: Duration,
     ) -> Result<EndpointChanges, ClientError> {
         let call = self.prepare(GetAllEndpoints, [], &())?.wait(known.map(|known| known.index), wait);
-        self.answer(call.query_if("epoch", known.map(|known| known.epoch))).await
+        self.send_json(call.query_if("epoch", known.map(|known| known.epoch))).await
     }
 
     /// Measures what the replicas of `service`, or of all services, use.
     pub async fn usage(&self, service: Option<&ServiceName>) -> Result<Usage, ClientError> {
         let service = service.map(ServiceName::file_name);
-        self.answer(self.prepare(GetUsage, [], &())?.query_if("service", service)).await
+        self.send_json(self.prepare(GetUsage, [], &())?.query_if("service", service)).await
     }
 
     /// Returns the servers of the cluster.
@@ -223,21 +223,21 @@ impl Client {
         self.call(MoveServer, [&server], to).await
     }
 
-    /// Removes a server; with `force` even if too few of the remaining ones answer.
+    /// Removes a server; with `force` even if that loses the quorum.
     pub async fn remove_server(&self, server: &str, force: bool) -> Result<Servers, ClientError> {
-        self.answer(self.prepare(RemoveServer, [&server], &())?.query("force", force)).await
+        self.send_json(self.prepare(RemoveServer, [&server], &())?.query("force", force)).await
     }
 
     /// Returns the whole state, for a restore.
     pub async fn backup(&self) -> Result<Vec<u8>, ClientError> {
-        let call = self.prepare(GetBackup, [], &())?.timeout(Some(Self::LONG));
+        let call = self.prepare(GetBackup, [], &())?.timeout(Some(Self::LONG_TIMEOUT));
         let whole = self.try_each_server(&call.request, Self::whole).await;
-        whole.map(|(content, _)| content.to_vec()).map_err(|unanswered| unanswered.error)
+        whole.map(|(content, _)| content.to_vec()).map_err(|attempt| attempt.error)
     }
 
     /// Cordons, drains, uncordons or removes a node.
     pub async fn node(&self, node: &Name, action: NodeAction) -> Result<NodeStatus, ClientError> {
-        self.call(SteerNode, [node], &action).await
+        self.call(ControlNode, [node], &action).await
     }
 
     /// Returns a preview of draining `node`, or what is left to do if it is draining.
@@ -247,13 +247,13 @@ impl Client {
 
     /// Returns the generation of `node` once its number is greater than `after`, or the current one when `wait` is
     /// over; `None` if it has none.
-    pub async fn node_plan(
+    pub async fn node_config(
         &self,
         node: &Name,
         after: Option<GenerationNumber>,
         wait: Duration,
     ) -> Result<Option<Generation>, ClientError> {
-        absent_is_none(self.answer(self.prepare(GetNodePlan, [node], &())?.wait(after, wait)).await)
+        not_found_as_none(self.send_json(self.prepare(GetNodeConfig, [node], &())?.wait(after, wait)).await)
     }
 
     /// Reports an agent's state. It is sent at most once to each server, because the next heartbeat replaces it.
@@ -261,9 +261,8 @@ impl Client {
         self.call(SendHeartbeat, [node], heartbeat).await
     }
 
-    /// Confirms that an agent's last report is still true. This has no timeout, because the agent's lease decides how long it
-    /// can wait.
+    /// Sends a keepalive. This has no timeout, because the agent's lease determines how long it can wait.
     pub async fn alive(&self, node: &Name, alive: &Alive) -> Result<HeartbeatReply, ClientError> {
-        self.answer(self.prepare(ConfirmHeartbeat, [node], alive)?.timeout(None)).await
+        self.send_json(self.prepare(SendKeepalive, [node], alive)?.timeout(None)).await
     }
 }

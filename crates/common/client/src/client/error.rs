@@ -1,10 +1,10 @@
 use icefield_api::{ErrorBody, ErrorCode};
 
-/// The reason why a request got no usable answer.
+/// An error from an API request.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// No server could be reached.
-    #[error("no server of the cluster answers ({})", servers.join(", "))]
+    #[error("cannot reach any server of the cluster ({})", servers.join(", "))]
     Unreachable {
         /// The servers that were tried.
         servers: Vec<String>,
@@ -12,15 +12,15 @@ pub enum ClientError {
         #[source]
         source: reqwest::Error,
     },
-    /// A server refused the request.
+    /// A server rejected the request.
     #[error("{0}")]
-    Refused(ErrorBody),
+    Rejected(ErrorBody),
     /// The request cannot be written as JSON.
-    #[error("the request cannot be written as JSON: {0}")]
-    Unwritable(String),
+    #[error("cannot serialize the request as JSON: {0}")]
+    Serialize(String),
     /// A server's response does not follow the API.
-    #[error("{server} gave an answer that does not follow Icefield's API: {reason}")]
-    Foreign {
+    #[error("invalid API response from {server}: {reason}")]
+    InvalidResponse {
         /// The server.
         server: String,
         /// The problem of the response.
@@ -28,7 +28,7 @@ pub enum ClientError {
     },
 }
 
-/// Returns true if a request has failed because nothing listens at the server's address, or there is no way to it.
+/// Returns true if a request failed because nothing listens at the server's address, or there is no route to it.
 pub(super) fn is_absent(error: &reqwest::Error) -> bool {
     use std::io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable};
     let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
@@ -37,21 +37,21 @@ pub(super) fn is_absent(error: &reqwest::Error) -> bool {
 }
 
 impl ClientError {
-    /// Returns true if the cause may be that the servers have too much to do.
+    /// Returns true if the servers may be overloaded.
     pub fn is_busy(&self) -> bool {
         match self {
             Self::Unreachable { source, .. } => !is_absent(source),
-            Self::Refused(body) => body.code == ErrorCode::Overloaded,
-            Self::Unwritable(_) | Self::Foreign { .. } => false,
+            Self::Rejected(body) => body.code == ErrorCode::Overloaded,
+            Self::Serialize(_) | Self::InvalidResponse { .. } => false,
         }
     }
 
     /// Returns true if the same request may succeed in a moment, because a server is restarting or a leader is being elected.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
-            Self::Refused(body) => matches!(body.code, ErrorCode::Unavailable | ErrorCode::Overloaded),
-            Self::Unwritable(_) | Self::Foreign { .. } => false,
+            Self::Rejected(body) => matches!(body.code, ErrorCode::Unavailable | ErrorCode::Overloaded),
+            Self::Serialize(_) | Self::InvalidResponse { .. } => false,
         }
     }
 }

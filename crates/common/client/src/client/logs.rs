@@ -3,7 +3,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use icefield_api::operations::{GetLogs, ListEndedLogs};
+use icefield_api::operations::{GetLogs, ListArchivedLogs};
 use icefield_api::{ArchivedLogs, LogEntry};
 use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
 
@@ -14,7 +14,7 @@ use super::{Client, ClientError};
 pub struct LogRequest {
     /// The number of last lines; `None` for all.
     pub tail: Option<u32>,
-    /// True if new lines are wanted as soon as they are written.
+    /// True to keep streaming new lines.
     pub follow: bool,
     /// The time of the first line.
     pub since: Option<Timestamp>,
@@ -31,7 +31,7 @@ pub struct LogRequest {
 pub struct LogLine {
     /// The time at which it was written, if that is known.
     pub at: Option<Timestamp>,
-    /// The line without its end.
+    /// The line without its newline.
     pub text: Vec<u8>,
 }
 
@@ -66,13 +66,13 @@ impl Client {
         // The log of a busy service takes as long as its reader.
         let call = call.timeout(None);
         let answered = self.try_each_server(&call.request, |response| async { Ok(response) }).await;
-        let (response, _) = answered.map_err(|unanswered| unanswered.error)?;
+        let (response, _) = answered.map_err(|attempt| attempt.error)?;
         Ok(LogStream { body: Box::pin(response.bytes_stream()), unfinished: Vec::new() })
     }
 
     /// Returns the logs of replicas of `service` that no longer run where they were.
-    pub async fn ended_logs(&self, service: &ServiceName) -> Result<ArchivedLogs, ClientError> {
-        self.call(ListEndedLogs, [service], &()).await
+    pub async fn archived_logs(&self, service: &ServiceName) -> Result<ArchivedLogs, ClientError> {
+        self.call(ListArchivedLogs, [service], &()).await
     }
 }
 
@@ -80,9 +80,9 @@ impl LogStream {
     /// Returns the next lines; `None` at the end of the log. If this is cancelled, no line is lost.
     ///
     /// # Errors
-    /// The log breaks off.
+    /// The log is interrupted.
     pub async fn next(&mut self) -> Result<Option<LogLines>, reqwest::Error> {
-        let Some(piece) = self.body.next().await.transpose()? else {
+        let Some(chunk) = self.body.next().await.transpose()? else {
             let last = std::mem::take(&mut self.unfinished);
             let mut lines = LogLines::default();
             if !last.is_empty() {
@@ -91,13 +91,13 @@ impl LogStream {
             return Ok((!lines.lines.is_empty()).then_some(lines));
         };
         let mut lines = LogLines::default();
-        for part in piece.split_inclusive(|byte| *byte == b'\n') {
+        for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             match part.strip_suffix(b"\n") {
                 Some(line) if self.unfinished.is_empty() => lines.add(line),
                 end => {
                     self.unfinished.extend_from_slice(end.unwrap_or(part));
                     // A faulty agent must not fill the memory with one endless line.
-                    if end.is_some() || self.unfinished.len() > 2 * LogEntry::LONGEST {
+                    if end.is_some() || self.unfinished.len() > 2 * LogEntry::MAX_BYTES {
                         lines.add(&std::mem::take(&mut self.unfinished));
                     }
                 }
@@ -125,9 +125,9 @@ mod tests {
 
     use super::*;
 
-    fn stream(pieces: &[&'static str]) -> LogStream {
-        let pieces: Vec<_> = pieces.iter().map(|piece| Ok(Bytes::from_static(piece.as_bytes()))).collect();
-        LogStream { body: Box::pin(iter(pieces)), unfinished: Vec::new() }
+    fn stream(chunks: &[&'static str]) -> LogStream {
+        let chunks: Vec<_> = chunks.iter().map(|chunk| Ok(Bytes::from_static(chunk.as_bytes()))).collect();
+        LogStream { body: Box::pin(iter(chunks)), unfinished: Vec::new() }
     }
 
     async fn read(mut stream: LogStream) -> Vec<(Vec<(Option<u64>, String)>, bool)> {

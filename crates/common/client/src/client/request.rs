@@ -25,7 +25,7 @@ pub(super) struct Call<O> {
     operation: PhantomData<O>,
 }
 
-/// One request of a client, however often it is sent.
+/// One logical request, across all its retries.
 #[derive(Debug)]
 pub(super) struct Request {
     operation: &'static Operation,
@@ -48,9 +48,9 @@ pub(super) struct Request {
 impl<O: TypedOperation<Request: Serialize>> Call<O> {
     /// Creates a call. `path` has the values of the parameters in the operation's path.
     pub(super) fn new<const N: usize>(_: O, path: [PathValue<'_>; N], body: &O::Request) -> Result<Self, ClientError> {
-        const { assert!(O::OPERATION.parameters() == N, "the path has another number of parameters") };
+        const { assert!(O::OPERATION.parameters() == N, "wrong number of path parameters") };
         let operation = O::OPERATION;
-        let unwritable = |error: serde_json::Error| ClientError::Unwritable(error.to_string());
+        let unwritable = |error: serde_json::Error| ClientError::Serialize(error.to_string());
         let body = match operation.request {
             Some(_) => Some(serde_json::to_vec(body).map_err(unwritable)?.into()),
             None => None,
@@ -61,7 +61,7 @@ impl<O: TypedOperation<Request: Serialize>> Call<O> {
             body,
             content_type: "application/json",
             key: operation.is_write.then(IdempotencyKey::fresh),
-            timeout: Some(Client::ANSWER + operation.work),
+            timeout: Some(Client::RESPONSE_TIMEOUT + operation.work),
             parent: None,
             header: None,
             stream: None,
@@ -89,7 +89,7 @@ impl<O> Call<O> {
 
     /// Waits up to `wait` for an index greater than `after`. Without `after`, the response comes at once.
     pub(super) fn wait(self, after: Option<impl Display>, wait: Duration) -> Self {
-        let call = self.timeout(Some(Client::ANSWER + wait));
+        let call = self.timeout(Some(Client::RESPONSE_TIMEOUT + wait));
         match after {
             Some(after) => call.query("after", after).query("wait", wait.as_millis()),
             None => call,
@@ -102,11 +102,11 @@ impl<O> Call<O> {
         self
     }
 
-    /// Sets the timeout for a response for which the leader places the replicas of `spec`: five minutes for a million. A server that
-    /// stands still must not hold up a small spec for so long.
+    /// Scales the timeout with the replicas that the leader must place for `spec`: five minutes for a million. A stalled server must not
+    /// block a small spec for that long.
     pub(super) fn placing(self, spec: &icefield_spec::Spec) -> Self {
         let work = Duration::from_micros(spec.replica_count().saturating_mul(300)).min(self.request.operation.work);
-        self.timeout(Some(Client::ANSWER + work))
+        self.timeout(Some(Client::RESPONSE_TIMEOUT + work))
     }
 
     /// Adds a header. Unlike a query parameter, it is ignored by servers that do not know it.
@@ -136,9 +136,9 @@ impl<O> Call<O> {
 }
 
 impl Request {
-    /// Returns true if the request is sent again when no server has answered it. The next heartbeat replaces the last
-    /// one, so that each is sent at most once to each server.
-    pub(super) fn may_repeat(&self) -> bool {
+    /// Returns true if the request is retried when no server has responded. Heartbeats are not: the next one supersedes the last, so each
+    /// is sent at most once per server.
+    pub(super) fn may_retry(&self) -> bool {
         self.operation.kind != RequestKind::Heartbeat
     }
 

@@ -16,7 +16,7 @@ impl Client {
         self.call(SetSecret, [], request).await
     }
 
-    /// Returns the login for a registry that a secret contains.
+    /// Returns a registry's credentials from a pull secret.
     pub async fn registry_login(&self, request: &RegistryLoginRequest) -> Result<RegistryLogin, ClientError> {
         self.call(GetRegistryLogin, [], request).await
     }
@@ -34,10 +34,10 @@ impl Client {
         force: bool,
     ) -> Result<SecretList, ClientError> {
         let call = self.prepare(RemoveSecret, [name], &())?;
-        self.answer(call.query("force", force).query_if("namespace", namespace)).await
+        self.send_json(call.query("force", force).query_if("namespace", namespace)).await
     }
 
-    /// Returns the secrets that the plan of `node` names. Only the node's agent may ask.
+    /// Returns the secrets that the config of `node` references. Restricted to the node's agent.
     pub async fn node_secrets(&self, node: &Name) -> Result<NodeSecrets, ClientError> {
         self.call(GetNodeSecrets, [node], &()).await
     }
@@ -51,7 +51,7 @@ impl Client {
         let only = versions.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         // A longer list might not fit into the head of a request.
         let only = Some(only).filter(|only| only.len() < 4_000);
-        self.answer(self.prepare(GetNodeSecrets, [node], &())?.query_if("only", only)).await
+        self.send_json(self.prepare(GetNodeSecrets, [node], &())?.query_if("only", only)).await
     }
 
     /// Registers the public key of a server.

@@ -1,4 +1,4 @@
-//! Sending of requests: to one server after the other, with retries, until one answers.
+//! Sends requests, with failover between servers and retries.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering;
@@ -14,11 +14,11 @@ use serde::de::DeserializeOwned;
 use super::request::{Call, Request};
 use super::retry::Retry;
 use super::{Client, ClientError};
-use crate::body::{REFUSAL, read_body};
+use crate::body::{MAX_ERROR_BYTES, read_body};
 use crate::keyring::without_removed;
 
 impl Client {
-    /// Carries out an operation. `path` has the values of the parameters in the operation's path.
+    /// Executes an operation. `path` has the values of the parameters in the operation's path.
     pub async fn call<O, const N: usize>(
         &self,
         operation: O,
@@ -28,10 +28,10 @@ impl Client {
     where
         O: TypedOperation<Request: Serialize, Response: DeserializeOwned>,
     {
-        self.answer(self.prepare(operation, path, body)?).await
+        self.send_json(self.prepare(operation, path, body)?).await
     }
 
-    /// Creates a call. If this client accepts outdated responses, the call does too, unless the operation has none.
+    /// Creates a call. It allows a stale read if both this client and the operation do.
     pub(super) fn prepare<O, const N: usize>(
         &self,
         operation: O,
@@ -46,17 +46,16 @@ impl Client {
         Ok(if stale { call.query("stale", true) } else { call })
     }
 
-    /// Sends the request of a call until it is answered or its time for retries is over, and reads the response.
-    pub(super) async fn answer<O>(&self, call: Call<O>) -> Result<O::Response, ClientError>
+    /// Sends a call with retries, and parses the response.
+    pub(super) async fn send_json<O>(&self, call: Call<O>) -> Result<O::Response, ClientError>
     where
         O: TypedOperation<Response: DeserializeOwned>,
     {
         let (body, server) = self.repeat(&call.request, Self::whole).await?;
-        serde_json::from_slice(&body).map_err(|error| ClientError::Foreign { server, reason: error.to_string() })
+        serde_json::from_slice(&body).map_err(|error| ClientError::InvalidResponse { server, reason: error.to_string() })
     }
 
-    /// Sends a request until it is answered or its time for retries is over. Returns the response as `read` reads it, and the
-    /// server that gave it.
+    /// Sends a request with retries. Returns the response as parsed by `read`, and the server that sent it.
     pub(super) async fn repeat<T, F>(
         &self,
         request: &Request,
@@ -67,43 +66,43 @@ impl Client {
     {
         let mut retry = Retry::new(Instant::now() + self.retry_for);
         loop {
-            let unanswered = match self.try_each_server(request, &read).await {
-                Ok(answer) => return Ok(answer),
-                Err(unanswered) => unanswered,
+            let attempt = match self.try_each_server(request, &read).await {
+                Ok(response) => return Ok(response),
+                Err(attempt) => attempt,
             };
-            let RetryPolicy::After(asked) = unanswered.policy else { return Err(unanswered.error) };
+            let RetryPolicy::After(asked) = attempt.policy else { return Err(attempt.error) };
             match retry.pause(Instant::now(), asked, random()) {
                 Some(pause) => tokio::time::sleep(pause).await,
-                None => return Err(unanswered.error),
+                None => return Err(attempt.error),
             }
         }
     }
 
-    /// Sends another program's request to the first server that can be reached, and returns its response, whatever that is.
+    /// Proxies a request to the first reachable server, and returns its response unchanged.
     ///
     /// # Errors
-    /// No server answers.
-    pub async fn pass_on(&self, method: reqwest::Method, path: &str, body: Bytes) -> Result<Response, ClientError> {
-        self.survey().await.map_err(|unanswered| unanswered.error)?;
+    /// No server responds.
+    pub async fn forward(&self, method: reqwest::Method, path: &str, body: Bytes) -> Result<Response, ClientError> {
+        self.discover().await.map_err(|attempt| attempt.error)?;
         let servers = self.servers();
         let first = self.preferred.load(Ordering::Relaxed);
-        let mut last = ClientError::Foreign { server: String::new(), reason: "no server is known".into() };
+        let mut last = ClientError::InvalidResponse { server: String::new(), reason: "no server address is configured".into() };
         for at in (0..servers.len()).map(|turn| (first + turn) % servers.len()) {
             let request =
                 self.http.client().request(method.clone(), format!("{}{path}", servers[at])).body(body.clone());
             let request = request.header(reqwest::header::CONTENT_TYPE, "application/json");
             match self.token.iter().fold(request, |request, token| request.bearer_auth(token)).send().await {
-                Ok(answer) => {
+                Ok(response) => {
                     // A server without a leader is not asked first again.
                     self.preferred
-                        .store(at + usize::from(answer.status() == StatusCode::SERVICE_UNAVAILABLE), Ordering::Relaxed);
-                    return Ok(answer);
+                        .store(at + usize::from(response.status() == StatusCode::SERVICE_UNAVAILABLE), Ordering::Relaxed);
+                    return Ok(response);
                 }
                 Err(source) => {
                     // The request has no idempotency key, so it is not repeated if it may have arrived.
-                    let may_repeat = source.is_connect() || method.is_safe();
+                    let may_retry = source.is_connect() || method.is_safe();
                     last = ClientError::Unreachable { servers: servers.to_vec(), source };
-                    if !may_repeat {
+                    if !may_retry {
                         break;
                     }
                 }
@@ -114,9 +113,9 @@ impl Client {
 
     /// Reads the body of a response.
     pub(super) async fn whole(response: Response) -> Result<Bytes, reqwest::Error> {
-        /// The most bytes of a response: several times the size of the largest fleet's status.
-        const LARGEST: usize = 512 << 20;
-        read_body(response, LARGEST).await
+        /// The maximum size in bytes of a response: several times the size of the largest fleet's status.
+        const MAX_RESPONSE_BYTES: usize = 512 << 20;
+        read_body(response, MAX_RESPONSE_BYTES).await
     }
 
     /// Sends the request to one server after the other until one accepts it. `read` reads the response.
@@ -126,11 +125,11 @@ impl Client {
         &self,
         request: &Request,
         read: impl Fn(Response) -> F,
-    ) -> Result<(T, String), Unanswered>
+    ) -> Result<(T, String), FailedAttempt>
     where
         F: Future<Output = Result<T, reqwest::Error>>,
     {
-        self.survey().await?;
+        self.discover().await?;
         let servers = self.servers();
         let first = self.preferred.load(Ordering::Relaxed);
         let mut last = None;
@@ -144,7 +143,7 @@ impl Client {
                 Ok(response) if response.status().is_success() => {
                     let outdated = self.is_outdated(&response);
                     self.report_token_expiry(&response);
-                    let next = if self.stays { at } else { leader(&response, &servers).unwrap_or(at) };
+                    let next = if self.is_pinned { at } else { leader(&response, &servers).unwrap_or(at) };
                     match read(response).await {
                         Ok(answer) => {
                             if outdated {
@@ -162,18 +161,18 @@ impl Client {
                 Ok(response) => {
                     let status = response.status();
                     let asked = retry_after(&response);
-                    let error = refusal(response, server).await;
+                    let error = rejection(response, server).await;
                     match status {
                         StatusCode::SERVICE_UNAVAILABLE => {
                             policy = RetryPolicy::After(None);
                             last = Some(error);
                         }
                         StatusCode::TOO_MANY_REQUESTS => {
-                            return Err(Unanswered { error, policy: RetryPolicy::After(Some(asked)) });
+                            return Err(FailedAttempt { error, policy: RetryPolicy::After(Some(asked)) });
                         }
                         _ => {
                             self.preferred.store(at, Ordering::Relaxed);
-                            return Err(Unanswered { error, policy: RetryPolicy::Never });
+                            return Err(FailedAttempt { error, policy: RetryPolicy::Never });
                         }
                     }
                 }
@@ -183,40 +182,40 @@ impl Client {
                     if !source.is_connect() || may_be_slow {
                         policy = RetryPolicy::After(None);
                     }
-                    // A refusal is kept as the error: it may explain that the other servers are gone.
-                    // So is the failure of a server that is there.
+                    // A rejection is kept as the error: it may explain that the other servers are gone. So is the failure of a server that
+                    // is there.
                     let says_less = super::error::is_absent(&source) && last.as_ref().is_some_and(ClientError::is_busy);
-                    if !says_less && !matches!(last, Some(ClientError::Refused(_))) {
+                    if !says_less && !matches!(last, Some(ClientError::Rejected(_))) {
                         last = Some(lost(source));
                     }
                 }
             }
         }
-        let nobody = || ClientError::Foreign { server: String::new(), reason: "no server is known".into() };
-        Err(Unanswered {
+        let nobody = || ClientError::InvalidResponse { server: String::new(), reason: "no server address is configured".into() };
+        Err(FailedAttempt {
             error: last.unwrap_or_else(nobody),
-            policy: if request.may_repeat() { policy } else { RetryPolicy::Never },
+            policy: if request.may_retry() { policy } else { RetryPolicy::Never },
         })
     }
 
     /// Asks the known servers for the trust settings, once, if this client keeps a keyring up to date or avoids removed servers.
-    async fn survey(&self) -> Result<(), Unanswered> {
+    async fn discover(&self) -> Result<(), FailedAttempt> {
         // A single server would not report its own removal.
         if let Some(authority) = self.authority
             && self.servers().len() > 1
         {
-            let survey = async || self.set_servers(without_removed(authority, &self.servers()).await);
-            self.surveyed.get_or_init(survey).await;
+            let discover = async || self.set_servers(without_removed(authority, &self.servers()).await);
+            self.discovered.get_or_init(discover).await;
         }
-        let Some(keyring) = &self.follows else { return Ok(()) };
-        let survey = async || {
-            let urls = keyring.survey(&self.named).await?;
-            if self.learns {
+        let Some(keyring) = &self.trust_keyring else { return Ok(()) };
+        let discover = async || {
+            let urls = keyring.discover(&self.named).await?;
+            if self.discovers_servers {
                 *self.servers.write() = urls.into();
             }
             Ok(())
         };
-        self.surveyed.get_or_try_init(survey).await.map(drop).map_err(|source| Unanswered {
+        self.discovered.get_or_try_init(discover).await.map(drop).map_err(|source| FailedAttempt {
             error: ClientError::Unreachable { servers: keyring.content().urls(&self.named), source },
             policy: RetryPolicy::Never,
         })
@@ -229,21 +228,21 @@ fn leader(response: &Response, servers: &[String]) -> Option<usize> {
     servers.iter().position(|server| server == leader)
 }
 
-/// The error of a request that no server has answered.
-pub(super) struct Unanswered {
+/// The error of a request that no server has responded.
+pub(super) struct FailedAttempt {
     pub(super) error: ClientError,
     policy: RetryPolicy,
 }
 
 /// The decision about sending a request again.
 enum RetryPolicy {
-    /// Do not repeat it: it was answered, or no server was reachable.
+    /// Do not retry: the response is final, or no server was reachable.
     Never,
-    /// Repeat it after a pause; of this length, if a server asked for one.
+    /// Retry after a backoff, or after the server's `Retry-After` if given.
     After(Option<Duration>),
 }
 
-/// Returns the pause that an overloaded server asks for; one second if it names none.
+/// Returns an overloaded server's `Retry-After`; one second by default.
 fn retry_after(response: &Response) -> Duration {
     let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
     Duration::from_secs(seconds.unwrap_or(1))
@@ -254,19 +253,19 @@ fn random() -> f64 {
     RandomState::new().hash_one(0) as f64 / u64::MAX as f64
 }
 
-async fn refusal(response: Response, server: &str) -> ClientError {
+async fn rejection(response: Response, server: &str) -> ClientError {
     let status = response.status();
-    let body = read_body(response, REFUSAL).await.unwrap_or_default();
+    let body = read_body(response, MAX_ERROR_BYTES).await.unwrap_or_default();
     match serde_json::from_slice(&body) {
-        Ok(body) => ClientError::Refused(body),
-        Err(_) => ClientError::Foreign { server: server.to_owned(), reason: format!("status {status}") },
+        Ok(body) => ClientError::Rejected(body),
+        Err(_) => ClientError::InvalidResponse { server: server.to_owned(), reason: format!("status {status}") },
     }
 }
 
-pub(super) fn absent_is_none<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+pub(super) fn not_found_as_none<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match result {
         Ok(value) => Ok(Some(value)),
-        Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => Ok(None),
+        Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use icefield_api::operations::{
-    Apply, GetBlock, GetForecast, GetKpis, GetMetrics, GetNodeMetrics, GetNodePlan, GetReplay, GetReplicaMetrics,
+    Apply, GetBlock, GetForecast, GetSlos, GetMetrics, GetNodeMetrics, GetNodeConfig, GetReplay, GetReplicaMetrics,
     GetSeries, ListBlocks,
 };
 use icefield_api::{
-    ApplyRequest, ApplyResponse, BlockPage, Forecast, HistoryBlocks, Kpis, Replay, TimeSeries, TraceParent,
+    ApplyRequest, ApplyResponse, BlockPage, Forecast, HistoryBlocks, SloReport, Replay, TimeSeries, TraceParent,
 };
 use icefield_plan::{Generation, GenerationNumber, ReplicaId};
 use icefield_spec::{Millis, Name, ServiceName};
 use reqwest::Response;
 
-use super::sending::absent_is_none;
+use super::sending::not_found_as_none;
 use super::{Client, ClientError};
 
 /// The source of metrics.
 #[derive(Debug, Clone, Copy)]
 pub enum MetricsOf<'a> {
-    /// The first server that answers.
+    /// The first server that responds.
     Server,
     /// A node and its replicas.
     Node(&'a Name),
@@ -45,14 +45,14 @@ impl Client {
         Ok(self.repeat(&request, Self::whole).await?.0)
     }
 
-    /// Returns the key performance indicators of one service or of all, over the time `since`.
-    pub async fn kpis(&self, service: Option<&ServiceName>, since: Millis) -> Result<Kpis, ClientError> {
-        self.answer(self.prepare(GetKpis, [], &())?.query("since", since).query_if("service", service)).await
+    /// Returns the SLIs and SLOs of one service or of all, over the window `since`.
+    pub async fn slos(&self, service: Option<&ServiceName>, since: Millis) -> Result<SloReport, ClientError> {
+        self.send_json(self.prepare(GetSlos, [], &())?.query("since", since).query_if("service", service)).await
     }
 
     /// Returns the measurements of a service over the time `since`.
     pub async fn service_series(&self, service: &ServiceName, since: Millis) -> Result<TimeSeries, ClientError> {
-        self.answer(self.prepare(GetSeries, [], &())?.query("service", service).query("since", since)).await
+        self.send_json(self.prepare(GetSeries, [], &())?.query("service", service).query("since", since)).await
     }
 
     /// Returns the expected load of a service.
@@ -60,19 +60,19 @@ impl Client {
         self.call(GetForecast, [service], &()).await
     }
 
-    /// Runs the last `days` of a service through the rules for its number of replicas.
+    /// Replays the last `days` of a service's load against each autoscaling rule.
     pub async fn replay(&self, service: &ServiceName, days: u32) -> Result<Replay, ClientError> {
-        self.answer(self.prepare(GetReplay, [service], &())?.query("days", days)).await
+        self.send_json(self.prepare(GetReplay, [service], &())?.query("days", days)).await
     }
 
     /// Lists the blocks of a server's history: all, or the `recent` ones.
     pub async fn blocks(&self, recent: bool) -> Result<HistoryBlocks, ClientError> {
-        self.answer(self.prepare(ListBlocks, [], &())?.query("recent", recent)).await
+        self.send_json(self.prepare(ListBlocks, [], &())?.query("recent", recent)).await
     }
 
     /// Returns the subjects after `from` in a block of a server's history.
     pub async fn block(&self, key: u64, from: &str) -> Result<BlockPage, ClientError> {
-        self.answer(self.prepare(GetBlock, [&key], &())?.query("from", from)).await
+        self.send_json(self.prepare(GetBlock, [&key], &())?.query("from", from)).await
     }
 
     /// Applies a spec, as a part of the trace of `parent`.
@@ -81,11 +81,11 @@ impl Client {
         request: &ApplyRequest,
         parent: Option<TraceParent>,
     ) -> Result<ApplyResponse, ClientError> {
-        self.answer(self.prepare(Apply, [], request)?.placing(&request.spec).within(parent)).await
+        self.send_json(self.prepare(Apply, [], request)?.placing(&request.spec).within(parent)).await
     }
 
-    /// Does the same as [`Self::node_plan`], and also returns the spans of the replicas. The generation lacks the units that `known`
-    /// names; see [`Generation::known_units`]. It is `None` if there is no other one than `after`.
+    /// Like [`Self::node_config`], and also returns the spans of the replicas. The generation lacks the units that `known` names; see
+    /// [`Generation::known_units`]. It is `None` if there is no other one than `after`.
     pub async fn traced_plan(
         &self,
         node: &Name,
@@ -93,7 +93,7 @@ impl Client {
         wait: Duration,
     ) -> Result<Option<TracedGeneration>, ClientError> {
         let call =
-            self.prepare(GetNodePlan, [node], &())?.wait(Some(after), wait).header(Generation::KNOWN_UNITS, known);
+            self.prepare(GetNodeConfig, [node], &())?.wait(Some(after), wait).header(Generation::KNOWN_UNITS, known);
         let read = |response: Response| async {
             let header = response.headers().get(TraceParent::OF_REPLICAS).and_then(|value| value.to_str().ok());
             let entries = header.unwrap_or_default().split(',').filter_map(|entry| entry.split_once('='));
@@ -105,9 +105,9 @@ impl Client {
                 return Ok(None);
             }
             let generation = serde_json::from_slice(&body)
-                .map_err(|error| ClientError::Foreign { server, reason: error.to_string() })?;
+                .map_err(|error| ClientError::InvalidResponse { server, reason: error.to_string() })?;
             Ok(Some((generation, spans)))
         });
-        absent_is_none(answered).map(Option::flatten)
+        not_found_as_none(answered).map(Option::flatten)
     }
 }

@@ -1,7 +1,7 @@
 use std::sync::atomic::Ordering;
 
 use icefield_api::operations::{
-    CreateJoinToken, CreateToken, Enrol, GetAuditLog, GetCa, GetTrust, ListJoinTokens, ListTokens, RecoverAdmin,
+    CreateJoinToken, CreateToken, Enroll, GetAuditLog, GetCa, GetTrust, ListJoinTokens, ListTokens, RecoverAdmin,
     RenewCertificate, RevokeJoinToken, RevokeTokens, RotateCa, RotateToken,
 };
 use icefield_api::{
@@ -13,7 +13,7 @@ use icefield_pki::TokenId;
 use icefield_spec::{Name, Revision, Timestamp};
 
 use super::{Client, ClientError};
-use crate::body::{TRUST, read_body};
+use crate::body::{MAX_TRUST_BYTES, read_body};
 
 /// Requests for certificates, tokens and the audit log.
 impl Client {
@@ -22,9 +22,9 @@ impl Client {
         self.call(GetTrust, [], &()).await
     }
 
-    /// Asks for this machine's first certificate.
-    pub async fn enrol(&self, request: &EnrollRequest) -> Result<EnrollResponse, ClientError> {
-        self.call(Enrol, [], request).await
+    /// Requests this machine's first certificate.
+    pub async fn enroll(&self, request: &EnrollRequest) -> Result<EnrollResponse, ClientError> {
+        self.call(Enroll, [], request).await
     }
 
     /// Reports which CAs this machine trusts, and asks for its next certificate.
@@ -57,17 +57,17 @@ impl Client {
         self.call(RevokeJoinToken, [&id], &()).await
     }
 
-    /// Returns the tokens of users and programs.
+    /// Returns the tokens of users and API clients.
     pub async fn tokens(&self) -> Result<UserTokens, ClientError> {
         self.call(ListTokens, [], &()).await
     }
 
-    /// Registers the token of a user or a program.
+    /// Registers the token of a user or an API client.
     pub async fn create_token(&self, request: &UserTokenRequest) -> Result<UserTokens, ClientError> {
         self.call(CreateToken, [], request).await
     }
 
-    /// Gives a user a token with another secret.
+    /// Rotates a user's token.
     pub async fn rotate_token(&self, name: &Name, request: &UserTokenRotation) -> Result<UserTokens, ClientError> {
         self.call(RotateToken, [name], request).await
     }
@@ -84,13 +84,13 @@ impl Client {
 
     /// Returns the entries of the audit log after number `after`.
     pub async fn audit(&self, after: u64) -> Result<AuditLog, ClientError> {
-        self.answer(self.prepare(GetAuditLog, [], &())?.query("after", after)).await
+        self.send_json(self.prepare(GetAuditLog, [], &())?.query("after", after)).await
     }
 
     /// Reports once that this client's token expires soon, if a response says so.
     pub(super) fn report_token_expiry(&self, response: &reqwest::Response) {
-        let Some(on_expiry) = self.token_ends else { return };
-        let ends = response.headers().get(UserTokenStatus::ENDS_HEADER);
+        let Some(on_expiry) = self.token_expiry else { return };
+        let ends = response.headers().get(UserTokenStatus::EXPIRY_HEADER);
         let ends = ends.and_then(|value| value.to_str().ok()?.parse().ok()).map(Timestamp::from_millis);
         if let Some(ends) = ends
             && !self.expiry_reported.swap(true, Ordering::Relaxed)
@@ -102,7 +102,7 @@ impl Client {
     /// Returns true if a response shows that the cluster's trust settings differ from this client's: another bundle, or
     /// other revoked certificates.
     pub(super) fn is_outdated(&self, response: &reqwest::Response) -> bool {
-        let Some(keyring) = &self.follows else { return false };
+        let Some(keyring) = &self.trust_keyring else { return false };
         let value_of = |header| response.headers().get(header).and_then(|value| value.to_str().ok()?.parse().ok());
         let content = keyring.content();
         value_of(TrustRevisions::HEADER).is_some_and(|value_of: Revision| value_of != content.bundle.revision())
@@ -112,15 +112,15 @@ impl Client {
 
     /// Fetches the cluster's current trust settings from `server`, and stores them in the keyring.
     pub(super) async fn follow(&self, server: &str) {
-        let Some(keyring) = &self.follows else { return };
-        let answer =
-            self.http.client().get(format!("{server}{}", GetTrust::OPERATION.path)).timeout(Self::ANSWER).send().await;
-        let body = match answer {
-            Ok(answer) => read_body(answer, TRUST).await,
+        let Some(keyring) = &self.trust_keyring else { return };
+        let response =
+            self.http.client().get(format!("{server}{}", GetTrust::OPERATION.path)).timeout(Self::RESPONSE_TIMEOUT).send().await;
+        let body = match response {
+            Ok(response) => read_body(response, MAX_TRUST_BYTES).await,
             Err(error) => Err(error),
         };
-        let answer: Option<TrustResponse> = body.ok().and_then(|body| serde_json::from_slice(&body).ok());
-        if let Some(TrustResponse { bundle, revoked, .. }) = answer {
+        let response: Option<TrustResponse> = body.ok().and_then(|body| serde_json::from_slice(&body).ok());
+        if let Some(TrustResponse { bundle, revoked, .. }) = response {
             keyring.update(|content| {
                 content.bundle = bundle;
                 content.policy.revoked = revoked;

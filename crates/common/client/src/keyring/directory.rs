@@ -20,7 +20,7 @@ pub struct IdentityDirectory {
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// A file cannot be read or written.
-    #[error("{path} cannot be used: {source}")]
+    #[error("cannot access {path}: {source}")]
     Io {
         /// The file.
         path: PathBuf,
@@ -30,9 +30,9 @@ pub enum IdentityError {
     },
     /// A file has unexpected content.
     #[error(
-        "{path} cannot be used: {source}; move it away and join again with a new token (`icefield join-token create`)"
+        "cannot load {path}: {source}; move it aside and join again with a new token (`icefield auth join-token create`)"
     )]
-    Damaged {
+    Corrupt {
         /// The file.
         path: PathBuf,
         /// The problem of the file.
@@ -70,7 +70,7 @@ impl IdentityDirectory {
         }
     }
 
-    /// Returns the path of the file with the id of the token that the machine joined with.
+    /// Returns the path of the file with the ID of the token that the machine joined with.
     fn joined(&self) -> PathBuf {
         self.path.join("joined-with")
     }
@@ -80,7 +80,7 @@ impl IdentityDirectory {
         read(&self.joined()).is_ok_and(|text| text.is_some_and(|text| text.trim().parse() == Ok(token)))
     }
 
-    /// Records the id of the token that the identity was issued for.
+    /// Records the ID of the token that the identity was issued for.
     pub(super) fn note_token(&self, token: TokenId) -> Result<(), IdentityError> {
         let path = self.joined();
         write_private(&path, format!("{token}\n").as_bytes()).map_err(|source| IdentityError::Io { path, source })
@@ -98,12 +98,12 @@ impl IdentityDirectory {
         self.path.join("servers.json")
     }
 
-    /// Reads a list that the cluster sends again at the first contact. So a damaged file is ignored and does not keep
-    /// the machine from starting.
+    /// Reads a list that the cluster sends again at the first contact. So a corrupt file is ignored and does not keep the machine from
+    /// starting.
     fn load_list<T: DeserializeOwned + Default>(path: &Path) -> Result<T, IdentityError> {
         let Some(text) = read(path)? else { return Ok(T::default()) };
         Ok(serde_json::from_str(&text).unwrap_or_else(|error| {
-            tracing::warn!(%error, "{} is damaged and ignored; the cluster sends the list again", path.display());
+            tracing::warn!(%error, "ignoring corrupt file {}; the list will be fetched from the cluster again", path.display());
             T::default()
         }))
     }
@@ -111,14 +111,14 @@ impl IdentityDirectory {
     /// Reads the stored identity; `None` if there is none yet.
     ///
     /// # Errors
-    /// A file cannot be read, or is damaged.
+    /// A file cannot be read, or is corrupt.
     pub fn load(&self) -> Result<Option<KeyringContent>, IdentityError> {
         let identity = self.identity();
         let bundle = self.bundle();
         let Some(text) = read(&identity)? else { return Ok(None) };
         let damaged = |path: &Path| {
             let path = path.to_owned();
-            move |source| IdentityError::Damaged { path, source }
+            move |source| IdentityError::Corrupt { path, source }
         };
         let credential = Credential::from_pem(&text).map_err(damaged(&identity))?;
         let trusted = read(&bundle)?.unwrap_or_default();
@@ -169,18 +169,18 @@ mod tests {
     use std::time::Duration;
 
     use icefield_api::KnownServer;
-    use icefield_pki::{Authority, Identity, KeyPair};
+    use icefield_pki::{CertificateAuthority, Identity, KeyPair};
     use icefield_spec::{Name, Timestamp};
 
     use super::*;
 
     #[test]
     fn only_its_owner_can_read_an_identity() {
-        let home = tempfile::tempdir().unwrap();
-        let directory = IdentityDirectory::new(home.path().join("new"));
+        let data_dir = tempfile::tempdir().unwrap();
+        let directory = IdentityDirectory::new(data_dir.path().join("new"));
         assert!(directory.load().unwrap().is_none());
         let name = |text| Name::new(text).unwrap();
-        let authority = Authority::create(&name("shop"), Timestamp::from_millis(1_800_000_000_000)).unwrap();
+        let authority = CertificateAuthority::create(&name("shop"), Timestamp::from_millis(1_800_000_000_000)).unwrap();
         let key = KeyPair::generate().unwrap();
         let identity = Identity::Node(name("n1"));
         let validity = Duration::from_secs(3600);

@@ -10,11 +10,11 @@ use icefield_spec::MachineFacts;
 use super::{IdentityDirectory, IdentityError, KeyringContent};
 use crate::{Client, ClientError, Http, HttpOptions};
 
-/// The reason why a machine has not joined.
+/// An error from joining a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// The directory belongs to another machine, or to another role of this one.
-    #[error("{path} is the directory of {found}, and this is {identity}; give each a directory of its own")]
+    #[error("{path} belongs to {found}, but this is {identity}; give each a separate data directory")]
     Foreign {
         /// The directory.
         path: PathBuf,
@@ -29,8 +29,8 @@ pub enum JoinError {
     /// A key or a certificate cannot be made or used.
     #[error(transparent)]
     Pki(#[from] PkiError),
-    /// The cluster has refused the machine.
-    #[error("the cluster of {} refused to let this machine join", servers.join(", "))]
+    /// The cluster has rejected the machine.
+    #[error("cannot join the cluster at {}", servers.join(", "))]
     Refused {
         /// The servers that were asked.
         servers: Vec<String>,
@@ -40,12 +40,12 @@ pub enum JoinError {
     },
     /// The cluster that answered is not the one that the token names.
     #[error(
-        "the bundle that the cluster gave does not hold the authority that the token names; nothing was taken over"
+        "the cluster's trust bundle does not contain the CA pinned by the token; nothing was saved"
     )]
     Unpinned,
 }
 
-/// The statements of a machine that joins about itself.
+/// The self-reported details of a joining machine.
 #[derive(Debug, Clone)]
 pub struct JoiningMachine {
     /// The identity that it asks for; `None` for the next free name of its token's pool.
@@ -73,7 +73,7 @@ pub async fn join(
     token: &JoinToken,
     JoiningMachine { identity, facts }: JoiningMachine,
 ) -> Result<KeyringContent, JoinError> {
-    // A damaged identity must not keep the machine from joining.
+    // A corrupt identity must not keep the machine from joining.
     let former = directory.load().ok().flatten().and_then(|content| content.credential);
     if let Some(identity) = identity.clone()
         && let Some(found) = former.as_ref().map(Credential::identity).filter(|found| **found != identity)
@@ -89,9 +89,9 @@ pub async fn join(
     };
     let http = Http::new(HttpOptions::default(), Some(joining_config(token.authority())));
     let request = EnrollRequest { token: token.reveal(), request, identity, facts };
-    let answer = Client::over(http, servers.to_vec()).enrol(&request).await;
-    let refused = |source| JoinError::Refused { servers: servers.to_vec(), source: Box::new(source) };
-    let EnrollResponse { chain, bundle, .. } = answer.map_err(refused)?;
+    let response = Client::over(http, servers.to_vec()).enroll(&request).await;
+    let rejected = |source| JoinError::Refused { servers: servers.to_vec(), source: Box::new(source) };
+    let EnrollResponse { chain, bundle, .. } = response.map_err(rejected)?;
     if !bundle.contains(token.authority()) {
         return Err(JoinError::Unpinned);
     }

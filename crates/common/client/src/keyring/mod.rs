@@ -4,8 +4,8 @@ mod directory;
 mod due;
 mod join;
 mod renewer;
-mod survey;
-mod survey_result;
+mod discovery;
+mod discovery_result;
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use parking_lot::{Mutex, RwLock};
 pub use self::directory::{IdentityDirectory, IdentityError};
 pub use self::join::{JoinError, JoiningMachine, join};
 pub use self::renewer::CertRenewer;
-pub(crate) use self::survey::without_removed;
-pub use self::survey_result::{ServerDiscovery, ServerList, SurveyResult};
+pub(crate) use self::discovery::without_removed;
+pub use self::discovery_result::{ServerDiscovery, ServerList, DiscoveryResult};
 use crate::{Http, HttpOptions};
 
 /// The trust settings and the certificate of this process. Both can be replaced while it runs. Clones share them.
@@ -50,9 +50,9 @@ pub struct KeyringContent {
     pub bundle: Bundle,
     /// The process's certificate and private key, if it has them.
     pub credential: Option<Credential>,
-    /// The rules for refusing otherwise valid certificates.
+    /// The rules for rejecting otherwise valid certificates.
     pub policy: PeerPolicy,
-    /// The cluster's servers by name, as a majority of them last reported; empty before the first [`Keyring::survey`].
+    /// The cluster's servers by name, as a majority of them last reported; empty before the first [`Keyring::discover`].
     pub servers: Vec<KnownServer>,
 }
 
@@ -127,7 +127,7 @@ impl Keyring {
         }
     }
 
-    /// Replaces the rules for refusing certificates. Existing connections are not affected.
+    /// Replaces the rules for rejecting certificates. Existing connections are not affected.
     pub fn set_policy(&self, policy: PeerPolicy) {
         let mut content = self.inner.content.write();
         self.inner.policy.set(policy.clone());
@@ -165,14 +165,14 @@ impl Keyring {
         self.inner.content.read().bundle.contains(authority)
     }
 
-    /// Returns the identity of a client from its certificate chain, which TLS has verified with
-    /// [`Keyring::server_config`]; `None` if the certificate is refused.
+    /// Returns the identity of a client from its certificate chain, which TLS has verified with [`Keyring::server_config`]; `None` if the
+    /// certificate is rejected.
     pub fn member(&self, shown: &Chain) -> Option<Identity> {
         if !self.trusts(shown.authority()) {
             return None;
         }
         let checked = self.inner.policy.get().check(shown.certificates().first()?);
-        checked.inspect_err(|error| tracing::debug!(%error, "a client was refused")).ok()
+        checked.inspect_err(|error| tracing::debug!(%error, "rejected a client certificate")).ok()
     }
 }
 

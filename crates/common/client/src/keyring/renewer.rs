@@ -28,12 +28,12 @@ pub struct CertRenewer {
 type RenewalError = Box<dyn std::error::Error + Send + Sync>;
 
 impl CertRenewer {
-    /// The interval at which the keeper checks if a renewal is due.
-    const LOOK: Duration = Duration::from_secs(60);
-    /// The pause after the first failure, and the longest pause.
-    const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
+    /// The interval for checking whether a renewal is due.
+    const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+    /// The minimum and maximum backoff.
+    const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 
-    /// Does the same as [`Self::run`], but begins only after `delay`, unless the machine needs something from the cluster earlier.
+    /// Like [`Self::run`], but begins only after `delay`, unless the machine needs something from the cluster earlier.
     pub async fn run_after(mut self, delay: impl Future<Output = ()>) {
         let content = self.keyring.content();
         let revoked = &content.policy.revoked;
@@ -54,43 +54,43 @@ impl CertRenewer {
     pub async fn run(mut self) {
         let jitter = RandomState::new().hash_one(0) as f64 / u64::MAX as f64;
         let mut reported = None;
-        let mut pause = Self::PAUSE.0;
+        let mut delay = Self::BACKOFF.0;
         loop {
             let mark = *self.mark.borrow_and_update();
             match due(&self.keyring.content(), reported, mark.as_ref(), now(), jitter) {
                 KeyringTask::Nothing => {
                     tokio::select! {
                         changed = self.mark.changed() => if changed.is_err() { return },
-                        () = tokio::time::sleep(Self::LOOK) => {}
+                        () = tokio::time::sleep(Self::CHECK_INTERVAL) => {}
                     }
                     continue;
                 }
-                todo => match self.ask(todo == KeyringTask::Renew).await {
+                todo => match self.exchange(todo == KeyringTask::Renew).await {
                     Ok(bundle) => {
                         let revoked = mark.and_then(|mark| mark.revoked);
                         reported = bundle.map(|bundle| LastExchange { bundle, revoked });
-                        pause = Self::PAUSE.0;
+                        delay = Self::BACKOFF.0;
                         continue;
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "the certificate or the bundle is not up to date; it is tried again");
+                        tracing::warn!(%error, "cannot renew the certificate or refresh the trust bundle; retrying");
                     }
                 },
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(Self::PAUSE.1);
+            tokio::time::sleep(delay).await;
+            delay = (delay * 2).min(Self::BACKOFF.1);
         }
     }
 
     /// Reports this machine's bundle, and stores the bundle and certificate from the response. Returns the bundle that
     /// was reported; `None` after a renewal, because a new report must then show that the new certificate works.
-    async fn ask(&self, renew: bool) -> Result<Option<Revision>, RenewalError> {
+    async fn exchange(&self, renew: bool) -> Result<Option<Revision>, RenewalError> {
         let content = self.keyring.content();
         let next = if renew { NextKey::of(&content)? } else { None };
         let request = next.as_ref().map(NextKey::request).transpose()?;
         let reported = content.bundle.revision();
-        let answer = self.client.renew(&RenewRequest { bundle: reported, request }).await?;
-        let credential = match (answer.chain, next) {
+        let response = self.client.renew(&RenewRequest { bundle: reported, request }).await?;
+        let credential = match (response.chain, next) {
             (Some(chain), Some(next)) => {
                 tracing::info!(identity = %chain.identity(), "the certificate was renewed");
                 Some(next.with(chain)?)
@@ -99,10 +99,10 @@ impl CertRenewer {
         };
         // A server takes the list from the state, which may have given it a newer one meanwhile.
         let is_server = matches!(content.credential.as_ref().map(Credential::identity), Some(Identity::Server(_)));
-        let revoked = if is_server { content.policy.revoked.clone() } else { answer.revoked };
-        if renew || answer.bundle != content.bundle || revoked != content.policy.revoked {
+        let revoked = if is_server { content.policy.revoked.clone() } else { response.revoked };
+        if renew || response.bundle != content.bundle || revoked != content.policy.revoked {
             let policy = PeerPolicy { revoked, ..content.policy };
-            let content = KeyringContent { bundle: answer.bundle, credential, policy, servers: content.servers };
+            let content = KeyringContent { bundle: response.bundle, credential, policy, servers: content.servers };
             // It is written to the disk first, because it would be lost at the next start otherwise.
             self.directory.save(&content)?;
             self.keyring.update(|now| {

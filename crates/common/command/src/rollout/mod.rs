@@ -6,6 +6,6 @@ mod status_follower;
 mod websites;
 
 pub use progress::{Progress, Tally, progress, service_progress};
-pub use scope::Followed;
+pub use scope::RolloutScope;
 pub use status_follower::StatusFollower;
 pub use websites::websites;

@@ -1,22 +1,28 @@
 use crate::format::time;
-use icefield_api::{
-    BaseStatus, JobStatus, ReplicaState, RolloutPhase, RolloutState, RolloutStatus, RunOutcome, ServiceStatus, Status,
-};
-use icefield_spec::{Revision, Timestamp};
+use icefield_api::BaseStatus;
+use icefield_api::JobStatus;
+use icefield_api::ReplicaState;
+use icefield_api::RolloutPhase;
+use icefield_api::RolloutState;
+use icefield_api::RolloutStatus;
+use icefield_api::RunOutcome;
+use icefield_api::ServiceStatus;
+use icefield_api::Status;
+use icefield_spec::Revision;
+use icefield_spec::Timestamp;
 
 
 /// The progress of a cluster towards a spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
-    /// The cluster is as declared, except for replicas that fit nowhere.
+    /// The cluster has converged, except for unschedulable replicas.
     Done {
         /// The number of those replicas; 0 unless they are allowed.
         unplaceable: usize,
     },
     /// The cluster is still changing. A line for each service, base or job says what it waits for, or why it has failed.
     Waiting(Vec<String>),
-    /// The rest goes on only after a person confirms or resumes it. A line for each service, base or job says what it waits
-    /// for.
+    /// The remaining rollouts must be promoted or resumed manually. Holds a line for each service, base or job.
     NeedsApproval(Vec<String>),
     /// A rollout or a job has failed. A line for each says why.
     Failed(Vec<String>),
@@ -24,8 +30,7 @@ pub enum Progress {
     Superseded,
 }
 
-/// Returns the progress of a cluster towards the spec with this revision. Replicas that fit nowhere are waited for unless
-/// `allow_unplaced`.
+/// Returns the progress of a cluster towards the spec with this revision. Unschedulable replicas are waited for unless `allow_unplaced`.
 pub fn progress(status: &Status, revision: &Revision, allow_unplaced: bool) -> Progress {
     if status.revision.as_ref() != Some(revision) {
         return Progress::Superseded;
@@ -60,7 +65,7 @@ pub fn progress(status: &Status, revision: &Revision, allow_unplaced: bool) -> P
     for job in status.jobs.iter().filter(|job| job.schedule.is_none() && !job.succeeded) {
         match job_progress(job) {
             Ok(line) => {
-                following += usize::from(job.follows);
+                following += usize::from(job.awaits_dependency);
                 waiting.push(line);
             }
             Err(line) => failed.push(line),
@@ -69,14 +74,14 @@ pub fn progress(status: &Status, revision: &Revision, allow_unplaced: bool) -> P
     Tally { waiting, asking, following, failed }.progress(unplaceable)
 }
 
-/// The services, bases and jobs that are not as declared.
+/// The services, bases and jobs that have not converged.
 #[derive(Debug, Default)]
 pub struct Tally {
     /// A line for each that is still changing.
     pub waiting: Vec<String>,
-    /// The number of those that wait for a person.
+    /// The number that need manual approval.
     pub asking: usize,
-    /// The number of those that wait for another one.
+    /// The number that are waiting for a dependency.
     pub following: usize,
     /// A line for each that has failed.
     pub failed: Vec<String>,
@@ -86,7 +91,7 @@ impl Tally {
     /// Returns the progress of all together.
     pub fn progress(self, unplaceable: usize) -> Progress {
         let Self { waiting, asking, following, failed } = self;
-        // A failure is final only when nothing else is under way, so that the message also tells how a rollback ended.
+        // A failure is final only when nothing else is in progress, so that the message also tells how a rollback ended.
         match (waiting.is_empty(), failed.is_empty()) {
             (true, true) => Progress::Done { unplaceable },
             (true, false) => Progress::Failed(failed),
@@ -104,13 +109,13 @@ fn fits_nowhere(service: &ServiceStatus) -> usize {
     service.replicas.iter().filter(|replica| replica.node.is_none() && replica.message.is_some()).count()
 }
 
-/// Returns true if a rollout waits for a person to confirm or resume it.
+/// Returns true if a rollout must be promoted or resumed manually.
 fn needs_approval(rollout: &RolloutStatus) -> bool {
-    rollout.paused || (rollout.phase == Some(RolloutPhase::Held) && rollout.message.contains("rollout confirm"))
+    rollout.paused || (rollout.phase == Some(RolloutPhase::Held) && rollout.message.contains("rollout promote"))
 }
 
-/// Returns what a service waits for (`Ok`), or why it has failed (`Err`); `None` if it is as declared. `without_place` is the
-/// number of replicas that fit nowhere and are not waited for.
+/// Returns what a service waits for (`Ok`), or why it has failed (`Err`); `None` if it is up to date. `without_place` is the number of
+/// unschedulable replicas and are not waited for.
 pub fn service_progress(service: &ServiceStatus, without_place: usize) -> Option<Result<String, String>> {
     let name = &service.name;
     if let Some(rollout) = &service.rollout {
@@ -133,7 +138,7 @@ pub fn service_progress(service: &ServiceStatus, without_place: usize) -> Option
         }
     }
     let wanted = (service.desired as usize).saturating_sub(without_place);
-    // A rollout never ends while a replica fits nowhere, so its end is not waited for.
+    // A rollout never ends while a replica is unschedulable, so its end is not waited for.
     let rolled =
         without_place > 0 || service.rollout.as_ref().is_none_or(|rollout| rollout.state == RolloutState::Done);
     if service.updated as usize >= wanted && rolled && service.replicas.len() <= service.desired as usize {
@@ -167,7 +172,7 @@ pub fn service_progress(service: &ServiceStatus, without_place: usize) -> Option
     Some(Ok(line))
 }
 
-/// Returns what a base waits for (`Ok`), or why it has failed (`Err`); `None` if its nodes are as declared.
+/// Returns what a base waits for (`Ok`), or why it has failed (`Err`); `None` if its nodes are up to date.
 fn base_progress(base: &BaseStatus) -> Option<Result<String, String>> {
     let name = &base.name;
     let rollout = &base.rollout;
@@ -204,12 +209,12 @@ fn job_progress(job: &JobStatus) -> Result<String, String> {
         (Some(run), _) => Ok(match (&job.message, run.open().and_then(|attempt| attempt.node.as_ref())) {
             (Some(message), _) => format!("job {name}: {message}"),
             (None, Some(node)) => format!("job {name}: runs on {node}"),
-            (None, None) => format!("job {name}: is being placed"),
+            (None, None) => format!("job {name}: is being scheduled"),
         }),
         (None, Some(last)) if last.revision == job.revision && last.outcome == Some(RunOutcome::Failed) => {
             Err(format!("job {name}: {}", last.message))
         }
-        (None, _) => Ok(format!("job {name}: has not begun")),
+        (None, _) => Ok(format!("job {name}: has not started")),
     }
 }
 
@@ -307,14 +312,14 @@ pub mod tests {
     }
 
     #[test]
-    fn what_waits_for_a_person_is_told_apart_from_what_goes_on() {
+    fn pending_approval_differs_from_in_progress() {
         let mut status = status([HEALTHY, HEALTHY], RolloutState::Progressing);
         let rollout = status.services[0].rollout.as_mut().unwrap();
         rollout.phase = Some(RolloutPhase::Held);
-        rollout.message = "`icefield rollout confirm web`".into();
+        rollout.message = "`icefield rollout promote web`".into();
         let revision = Revision::of("spec");
         assert!(matches!(progress(&status, &revision, false), Progress::NeedsApproval(_)));
-        status.services[0].rollout.as_mut().unwrap().message = "goes on after 5s".into();
+        status.services[0].rollout.as_mut().unwrap().message = "continuing after 5s".into();
         assert!(matches!(progress(&status, &revision, false), Progress::Waiting(_)));
         status.services[0].rollout.as_mut().unwrap().paused = true;
         assert!(matches!(progress(&status, &revision, false), Progress::NeedsApproval(_)));

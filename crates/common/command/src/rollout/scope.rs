@@ -1,21 +1,25 @@
-use icefield_api::{HistoryEntry, Status};
-use icefield_client::{Client};
-use icefield_spec::{DeclarationName, Revision, ServiceName};
+use icefield_api::HistoryEntry;
+use icefield_api::Status;
+use icefield_client::Client;
+use icefield_spec::StackName;
+use icefield_spec::Revision;
+use icefield_spec::ServiceName;
+use super::Progress;
+use super::progress;
 
-use super::{Progress, progress};
 
 /// The part of a cluster that a command waits for after it has applied a spec.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Followed<'a> {
-    /// The declaration; `None` for the fleet's.
-    pub part: Option<&'a DeclarationName>,
-    /// The services and jobs; all of the declaration if there are none.
+pub struct RolloutScope<'a> {
+    /// The stack; `None` for the fleet's.
+    pub part: Option<&'a StackName>,
+    /// The services and jobs; empty for the whole stack.
     pub only: &'a [ServiceName],
-    /// True if replicas that fit nowhere are not waited for.
+    /// True if unschedulable replicas are not waited for.
     pub allow_unplaced: bool,
 }
 
-impl Followed<'_> {
+impl RolloutScope<'_> {
     /// Removes everything else from `status`.
     pub fn restrict(&self, status: &mut Status) {
         let owners = &status.declared_by;
@@ -29,8 +33,8 @@ impl Followed<'_> {
         }
     }
 
-    /// Restricts `status`, and returns the progress towards the spec with `revision`. Specs that have changed only other
-    /// declarations do not supersede it: `revision` becomes theirs.
+    /// Restricts `status`, and returns the progress towards `revision`. An apply that only changed other stacks does not supersede it, but
+    /// advances `revision`.
     pub async fn progress(&self, client: &Client, status: &mut Status, revision: &mut Revision) -> Progress {
         let is_shared = self.part.is_some() || !status.declared_by.is_empty();
         self.restrict(status);

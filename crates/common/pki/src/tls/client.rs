@@ -29,7 +29,7 @@ pub fn client_config(bundle: &Bundle, credential: Option<&Credential>, expect: E
     client_config_with(bundle, credential, expect, SharedPolicy::default())
 }
 
-/// Returns the same configuration as [`client_config`], which also refuses the certificates that `policy` refuses.
+/// Returns the same configuration as [`client_config`], which also rejects the certificates that `policy` rejects.
 pub fn client_config_with(
     bundle: &Bundle,
     credential: Option<&Credential>,
@@ -101,7 +101,7 @@ fn own_name(identity: Identity) -> String {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("{identity} answers where {expected:?} was expected")]
+#[error("unexpected peer {identity}, expected {expected:?}")]
 struct Unexpected {
     expected: ExpectedPeer,
     identity: Identity,

@@ -4,7 +4,7 @@ use data_encoding::BASE32_NOPAD_NOCASE as BASE32;
 
 use super::{InvalidToken, Join, TokenId, TokenKind, User};
 
-/// The length in bytes of the checksum, which distinguishes a damaged token from an unknown one.
+/// The length in bytes of the checksum, which distinguishes a corrupt token from an unknown one.
 const CHECK_LEN: usize = 5;
 /// The longest text that is decoded, in bytes. No token is as long.
 const MAX_LEN: usize = 256;
@@ -38,7 +38,7 @@ pub(super) fn read(wanted: &'static str, text: &str) -> Result<Parts, InvalidTok
 
 fn kind(text: &str) -> Option<(&'static str, &str)> {
     let (start, rest) = text.split_once('.')?;
-    let found = [Join::WORD, User::WORD].into_iter().find(|word| {
+    let found = [Join::PREFIX, User::PREFIX].into_iter().find(|word| {
         start.split_once('-').is_some_and(|(icefield, kind)| {
             icefield.eq_ignore_ascii_case("icefield") && kind.eq_ignore_ascii_case(word)
         })

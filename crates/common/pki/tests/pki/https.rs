@@ -10,7 +10,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use icefield_pki::rustls::{ClientConfig, ServerConfig};
 use icefield_pki::{
-    Authority, Bundle, Credential, ExpectedPeer, Identity, KeyPair, client_config, explain, joining_config,
+    CertificateAuthority, Bundle, Credential, ExpectedPeer, Identity, KeyPair, client_config, explain, joining_config,
     server_config,
 };
 use icefield_spec::Timestamp;
@@ -28,16 +28,16 @@ async fn serve(config: Arc<ServerConfig>) -> String {
             let (tcp, _) = listener.accept().await.unwrap();
             let acceptor = TlsAcceptor::from(config.clone());
             tokio::spawn(async move {
-                // The client reports a refused handshake.
+                // The client reports a rejected handshake.
                 let Ok(tls) = acceptor.accept(tcp).await else { return };
                 let peer = tls.get_ref().1.peer_certificates().map(|chain| Identity::of(&chain[0]).unwrap());
                 let peer = peer.map_or("nobody".to_owned(), |identity| identity.to_string());
-                let answer = service_fn(move |request: Request<Incoming>| {
+                let response = service_fn(move |request: Request<Incoming>| {
                     let text = format!("{:?} {peer}", request.version());
                     async move { Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(text)))) }
                 });
                 // The connection ends when the client disconnects.
-                let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(tls), answer).await;
+                let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(tls), response).await;
             });
         }
     });
@@ -51,14 +51,14 @@ async fn get(config: ClientConfig, url: &str) -> Result<String, reqwest::Error> 
 
 struct Shop {
     bundle: Bundle,
-    authority: Authority,
+    authority: CertificateAuthority,
     now: Timestamp,
 }
 
 impl Shop {
     fn new() -> Self {
         let now = Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH).unwrap().into();
-        let authority = Authority::create(&name("shop"), now).unwrap();
+        let authority = CertificateAuthority::create(&name("shop"), now).unwrap();
         Self { bundle: Bundle::from(&authority), authority, now }
     }
 
@@ -92,13 +92,13 @@ async fn reqwest_says_why_it_refuses() {
     let url = serve(server_config(&shop.bundle, &shop.credential(server("s1")))).await;
     let error = get(joining_config(other.authority.fingerprint()), &url).await.unwrap_err();
     let text = explain(&error).unwrap();
-    assert!(text.contains("does not belong to the authority that the token or --ca names"), "{text}");
+    assert!(text.contains("not issued by the certificate authority pinned by the token or --ca"), "{text}");
 
     let n1 = shop.credential(node("n1"));
     let text = async |config| explain(&get(config, &url).await.unwrap_err()).unwrap();
     let foreign = text(client_config(&other.bundle, None, ExpectedPeer::Server)).await;
-    assert!(foreign.contains("not trusted here"), "{foreign}");
+    assert!(foreign.contains("unknown certificate authority"), "{foreign}");
     let wrong = text(client_config(&shop.bundle, Some(&n1), ExpectedPeer::Node(name("n2")))).await;
-    assert!(wrong.contains("not the one that was expected"), "{wrong}");
+    assert!(wrong.contains("not the expected machine"), "{wrong}");
     assert_eq!(explain(&std::io::Error::other("no TLS")), None);
 }

@@ -2,7 +2,7 @@ use icefield_api::{Access, ErrorCode, Role};
 
 use super::Caller;
 
-/// The refusal of a request that its caller may not make.
+/// An authorization failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Denied {
     /// [`ErrorCode::Unauthenticated`] if the caller is unknown, [`ErrorCode::Forbidden`] if it is known and lacks the
@@ -36,19 +36,19 @@ pub fn allows(caller: &Caller, access: Access, node: Option<&str>) -> Result<(),
         return Ok(());
     }
     Err(match caller {
-        Caller::Nobody(reason) => Denied { code: ErrorCode::Unauthenticated, message: (*reason).to_owned() },
+        Caller::Anonymous(reason) => Denied { code: ErrorCode::Unauthenticated, message: (*reason).to_owned() },
         Caller::User { name, role, namespaces } => {
             let only = match namespaces.is_empty() {
                 true => String::new(),
                 false => format!(
-                    " for the namespaces {}",
+                    " in namespaces {}",
                     namespaces.iter().map(|n| n.as_str()).collect::<Vec<_>>().join(", ")
                 ),
             };
-            let message = format!("this is for {access}, and {name} has the role {role}{only}");
+            let message = format!("permission denied: restricted to {access}, but {name} has the role {role}{only}");
             Denied { code: ErrorCode::Forbidden, message }
         }
-        other => Denied { code: ErrorCode::Forbidden, message: format!("this is for {access}, and not for {other}") },
+        other => Denied { code: ErrorCode::Forbidden, message: format!("permission denied: restricted to {access}, but the caller is {other}") },
     })
 }
 
@@ -74,7 +74,7 @@ mod tests {
     fn table() {
         let callers = [
             ("local", Caller::Local),
-            ("nobody", Caller::Nobody("the request has neither a token nor a certificate")),
+            ("nobody", Caller::Anonymous("the request has neither a token nor a certificate")),
             ("node n1", Caller::Node(name("n1"))),
             ("node n2", Caller::Node(name("n2"))),
             ("server", Caller::Server(name("s1"))),
@@ -93,19 +93,19 @@ mod tests {
     }
 
     #[test]
-    fn says_which_role_is_needed_and_whether_it_is_known_who_asks() {
+    fn denial_names_the_required_role_and_the_caller() {
         let denied = allows(&user(Role::Viewer, &[]), Access::Admin, None).unwrap_err();
         assert_eq!(denied.code, ErrorCode::Forbidden);
-        assert_eq!(denied.message, "this is for the role admin, and anna has the role viewer");
+        assert_eq!(denied.message, "permission denied: restricted to the role admin, but anna has the role viewer");
         let denied = allows(&user(Role::Deployer, &["shop"]), Access::DeployerOfAll, None).unwrap_err();
-        assert!(denied.message.ends_with("anna has the role deployer for the namespaces shop"), "{}", denied.message);
-        let denied = allows(&Caller::Nobody("this token has ended"), Access::Viewer, None).unwrap_err();
+        assert!(denied.message.ends_with("anna has the role deployer in namespaces shop"), "{}", denied.message);
+        let denied = allows(&Caller::Anonymous("this token has expired"), Access::Viewer, None).unwrap_err();
         assert_eq!(denied.code, ErrorCode::Unauthenticated);
-        assert_eq!(denied.message, "this token has ended");
+        assert_eq!(denied.message, "this token has expired");
     }
 
     #[test]
-    fn a_node_is_only_itself() {
+    fn a_node_cannot_act_as_another() {
         let node = Caller::Node(name("n1"));
         assert!(allows(&node, Access::Node, Some("n1")).is_ok());
         for other in [None, Some("n2"), Some("n%31"), Some("")] {

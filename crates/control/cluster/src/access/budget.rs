@@ -13,7 +13,7 @@ const MAX_REQUEST_SIZE: u64 = 4 << 20;
 /// Validation copies the keys on the path to a problem, once for each problem.
 const MAX_KEY_LEN: usize = 512;
 
-/// Refuses an oversized spec from a deployer of `namespaces`, before any time is spent on validating it.
+/// Rejects an oversized spec from a deployer of `namespaces`, before any time is spent on validating it.
 ///
 /// # Errors
 /// The response to send.
@@ -22,7 +22,7 @@ pub fn check_request_size(state: &State, request: &ApplyRequest, namespaces: &BT
         return Ok(());
     }
     // A tenant in the fleet's file sends all of that file.
-    let fleet = if request.declaration.is_none() { json_size(&state.spec) } else { 0 };
+    let fleet = if request.stack.is_none() { json_size(&state.spec) } else { 0 };
     let message = if json_size(&request.spec) > fleet + MAX_REQUEST_SIZE {
         format!("the spec is larger than {}; put large files into a package", Bytes::new(MAX_REQUEST_SIZE))
     } else if serde_json::to_value(&request.spec).is_ok_and(|spec| has_long_key(&spec)) {
@@ -41,7 +41,7 @@ pub(super) fn exceeded_budgets(before: Option<&Spec>, after: &Spec, namespaces: 
     let budgets = [
         ("services, jobs and log sinks", old.workloads, new.workloads, 5_000),
         ("replicas", old.replicas, new.replicas, after.max_replicas() / 10 + u64::from(granted)),
-        ("objectives", old.objectives, new.objectives, Objective::PER_NAMESPACE.max(Objective::MOST / 4) as u64),
+        ("objectives", old.objectives, new.objectives, Objective::PER_NAMESPACE.max(Objective::MAX_TOTAL / 4) as u64),
         ("uses of fixed ports", old.used_ports, new.used_ports, 20_000),
         // A node has 12,000 dynamic ports, and mesh addresses for 4,096 services.
         ("dynamic ports in one replica", old.dynamic_ports, new.dynamic_ports, 32),
@@ -74,7 +74,7 @@ impl TenantUsage {
         let jobs = owned(&spec.jobs, namespaces);
         let sinks = owned(&spec.log_sinks, namespaces);
         let nodes = spec.node_count();
-        let replicas = |service: &Service| if service.daemon { nodes } else { service.most_replicas().into() };
+        let replicas = |service: &Service| if service.daemon { nodes } else { service.max_replicas().into() };
         let mut usage = Self {
             workloads: (services.len() + jobs.len() + sinks.len()) as u64,
             replicas: services.iter().map(|service| replicas(service)).sum(),

@@ -1,4 +1,4 @@
-//! The effects that a deployer of one namespace can have on the services of others: they compete for room at their own
+//! The effects that a deployer of one namespace can have on the services of others: they compete for capacity at their own
 //! priority, and no more.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use icefield_placement::Unplaced;
 use icefield_spec::{Affinity, Port, Quota, ReplicaIndex, Service, ServiceName, Spec, Volume};
 use proptest::prelude::*;
 
-use super::check_overreach;
+use super::check_admission;
 use crate::reconcile::{UnjoinedNodes, solve};
 use crate::state::sample::{Sample, name, service, spec, time};
 use crate::state::{Author, Proposal, RolloutStep};
@@ -69,7 +69,7 @@ fn declared(services: BTreeMap<&'static str, Service>) -> Spec {
     spec
 }
 
-/// Carries out everything that follows from the applied spec, and returns the replicas that have no place then.
+/// Reconciles until nothing changes, and returns the replicas that remain unplaced.
 fn settle(sample: &mut Sample) -> Vec<Unplaced> {
     for _ in 0..100 {
         let solution = solve(&sample.state, UnjoinedNodes::Absent);
@@ -77,8 +77,8 @@ fn settle(sample: &mut Sample) -> Vec<Unplaced> {
             sample.done(Command::Place { at: time(1), seen: sample.state.version, changes: solution.changes });
             continue;
         }
-        let under_way = sample.state.services.iter().find(|(_, record)| record.rollout.is_under_way());
-        let Some((service, record)) = under_way.map(|(service, record)| (service.clone(), record.clone())) else {
+        let in_progress = sample.state.services.iter().find(|(_, record)| record.rollout.is_in_progress());
+        let Some((service, record)) = in_progress.map(|(service, record)| (service.clone(), record.clone())) else {
             return solution.unplaced;
         };
         let placed = sample.state.placed.placement().service(service.as_str());
@@ -87,7 +87,7 @@ fn settle(sample: &mut Sample) -> Vec<Unplaced> {
         let step = if indexes.is_empty() { RolloutStep::Finish } else { RolloutStep::Advance { indexes } };
         sample.done(Command::Rollout { at: time(1), service, to: record.target, seen: sample.state.version, step });
     }
-    panic!("it does not settle: {:?}", sample.state.events.iter().rev().take(10).collect::<Vec<_>>());
+    panic!("the cluster does not converge: {:?}", sample.state.events.iter().rev().take(10).collect::<Vec<_>>());
 }
 
 /// Returns `spec` with the namespaces in the names of its services, as a server keeps it.
@@ -108,7 +108,7 @@ fn apply(sample: &mut Sample, spec: &Spec) -> Result<(), String> {
     if !excessive.is_empty() {
         return Err(format!("{excessive:?}"));
     }
-    check_overreach(&sample.state, spec, &namespaces).map_err(|failure| format!("{failure:?}"))?;
+    check_admission(&sample.state, spec, &namespaces).map_err(|failure| format!("{failure:?}"))?;
     let author = Author {
         at: time(1),
         who: "user sam".into(),
@@ -132,7 +132,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, max_global_rejects: 100_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn others_lose_nothing_but_room(
+    fn others_lose_nothing_but_capacity(
         before in services(&NAMESPACES),
         own in services(&NAMESPACES[..1]),
         any in prop::option::weighted(0.1, services(&NAMESPACES)),
@@ -144,9 +144,8 @@ proptest! {
         let own_names: BTreeSet<ServiceName> = before.services.keys().filter(|service| is_own(service)).cloned().collect();
         for service in before.services.values_mut() {
             if is_foreign(service) {
-                // A service with a rule about another one has chosen to depend on its place. So services of other
-                // namespaces have no such rules here about the deployer's services, and are not kept with services of
-                // low priority, which may have to give way.
+                // An affinity rule opts a service into depending on another's placement. So here, services of other namespaces have no
+                // rules about the deployer's services, and no affinity to low-priority services, which may be preempted.
                 service.rules.anti_affinity.retain(|company| !own_names.contains(&company.service));
                 service.rules.affinity.retain(|company| !own_names.contains(&company.service));
                 service.rules.affinity.retain(|company| !lower_names.contains(&company.service));
@@ -186,10 +185,10 @@ proptest! {
             prop_assert_eq!(sample.state.services[service].target, then.services[service].target);
             for (index, _) in then.placed.placement().service(service.as_str()) {
                 let lost = sample.state.placed.placement().service(service.as_str()).all(|(other, _)| other != index);
-                prop_assert!(declared.priority < 0 || !lost, "{service}/{index} has lost its place");
+                prop_assert!(declared.priority < 0 || !lost, "{service}/{index} was evicted");
             }
         }
-        // The services of others may not be kept away from nodes with room either.
+        // Nor may other tenants' services be excluded from nodes with free capacity.
         for Unplaced { replica, reasons } in unplaced {
             let declared = &after.services[&replica.service];
             if !is_foreign(declared) {

@@ -3,44 +3,42 @@ use std::collections::BTreeMap;
 
 use crate::rate_limit::{Rate, RateLimit};
 
-/// Limits how many refusals get into the audit log: a caller that is refused over and over must not push out the
-/// records of what was done.
+/// Rate-limits denials in the audit log, so that a flood of denied requests cannot push out the records of real changes.
 ///
-/// Each known caller has an allowance of its own. All unknown callers share one, so nobody hides the refusals of others
-/// by causing many. Rejected certificates share one for all nodes and one for all servers, because whoever has an
-/// CA's key can make them for any number of names. Within an allowance, each operation is limited too, so that a
-/// program that keeps asking for one thing does not hide that its bearer tried another.
+/// Each authenticated caller has its own budget, and unauthenticated clients share one, so no caller can suppress the denials of others.
+/// Rejected certificates share one budget for nodes and one for servers, because a stolen CA key can issue them for any number of names.
+/// Each operation is also limited within a budget, so that a retry loop on one operation does not hide an attempt at another.
 #[derive(Debug, Default)]
 pub struct RejectionThrottle {
-    callers: BTreeMap<String, Refused>,
+    callers: BTreeMap<String, CallerRejections>,
 }
 
-/// The refusals of one caller.
+/// The rejections of one caller.
 #[derive(Debug)]
-struct Refused {
+struct CallerRejections {
     all: RateLimit,
     operations: BTreeMap<String, RateLimit>,
-    /// The number of refusals that were not logged since the last one that was.
+    /// The number of rejections that were not logged since the last one that was.
     held_back: u64,
 }
 
 impl RejectionThrottle {
-    /// The limit on logged refusals of one caller: at most 1,440 a day, of the ten thousand entries that are kept.
+    /// The limit on logged rejections of one caller: at most 1,440 a day, of the ten thousand entries that are kept.
     const ALL: Rate = Rate { burst: 20, refill: Millis::new(60_000) };
-    /// The limit on logged refusals of one caller for one operation.
+    /// The limit on logged rejections of one caller for one operation.
     const OPERATION: Rate = Rate { burst: 3, refill: Millis::new(600_000) };
     /// With this many callers, those whose allowance is full again are forgotten.
     const MAX_CALLERS: usize = 1_000;
 
-    /// Counts a refusal. Returns `None` if it is not to be logged, otherwise the number of refusals of the same caller
+    /// Counts a rejection. Returns `None` if it is not to be logged, otherwise the number of rejections of the same caller
     /// that were not logged since the last one that was.
     pub fn admit(&mut self, who: &str, operation: &str, now: Timestamp) -> Option<u64> {
-        // Only the name of an unrecognised caller has a slash: `nobody (claims to be node/n1)`.
+        // Only the name of an unrecognised caller has a slash: `anonymous (claims to be node/n1)`.
         let who = who.split_once('/').map_or(who, |(kind, _)| kind);
         if self.callers.len() >= Self::MAX_CALLERS && !self.callers.contains_key(who) {
-            self.callers.retain(|_, refused| refused.held_back > 0 || !refused.all.is_whole(now));
+            self.callers.retain(|_, refused| refused.held_back > 0 || !refused.all.is_full(now));
         }
-        let refused = self.callers.entry(who.to_owned()).or_insert_with(|| Refused {
+        let refused = self.callers.entry(who.to_owned()).or_insert_with(|| CallerRejections {
             all: RateLimit::new(Self::ALL, now),
             operations: BTreeMap::new(),
             held_back: 0,
@@ -75,9 +73,9 @@ mod tests {
     }
 
     #[test]
-    fn nobody_hides_the_refusals_of_others() {
+    fn one_caller_cannot_suppress_the_denials_of_others() {
         let mut throttle = RejectionThrottle::default();
-        let through = (0..1_000).filter(|at| throttle.admit("nobody", &format!("o{}", at % 50), time(1_000)).is_some());
+        let through = (0..1_000).filter(|at| throttle.admit("anonymous", &format!("o{}", at % 50), time(1_000)).is_some());
         assert_eq!(through.count(), 20);
         let through =
             (0..1_000).filter(|at| throttle.admit("user eve", &format!("o{}", at % 50), time(1_000)).is_some());
@@ -89,12 +87,12 @@ mod tests {
     fn certificates_for_any_number_of_names_share_an_allowance() {
         let mut throttle = RejectionThrottle::default();
         let through = (0..5_000).filter(|at| {
-            let who = format!("nobody (claims to be node/n{at})");
+            let who = format!("anonymous (claims to be node/n{at})");
             throttle.admit(&who, &format!("o{}", at % 50), time(1_000)).is_some()
         });
         assert_eq!(through.count(), 20);
         assert_eq!(throttle.callers.len(), 1);
-        assert_eq!(throttle.admit("nobody (claims to be server/s1)", "backup", time(1_000)), Some(0));
+        assert_eq!(throttle.admit("anonymous (claims to be server/s1)", "backup", time(1_000)), Some(0));
     }
 
     #[test]

@@ -1,22 +1,22 @@
-//! Property test: a heartbeat with arbitrary values is refused, or what is stored of it is short and plain.
+//! Property test: an arbitrary heartbeat is either rejected, or truncated and sanitized before it is stored.
 
 use std::sync::{Arc, LazyLock};
 
 use icefield_api::{FullDisk, Heartbeat, LogSinkFailure, ReplicaState, SystemReport};
-use icefield_pki::Authority;
+use icefield_pki::CertificateAuthority;
 use proptest::prelude::*;
 use serde_json::Value;
 
 use super::sample::{heartbeat, report};
-use super::{Observations, check_reach, registration};
+use super::{Observations, check_advertised_address, registration};
 use crate::State;
 use crate::state::sample::{Sample, name, spec, time};
 
 /// A cluster with certificates and the node n1.
 static STATE: LazyLock<State> = LazyLock::new(|| {
     let mut state = Sample::with(&["n1"], &spec(&["n1", "n2"], &[("web", "a", 1)])).state;
-    let authority = Authority::create(&name("test"), time(1_700_000_000_000)).unwrap();
-    let record = icefield_secrets::ClusterKey::generate().unwrap().seal_authority(&authority).unwrap();
+    let authority = CertificateAuthority::create(&name("test"), time(1_700_000_000_000)).unwrap();
+    let record = icefield_secrets::ClusterKey::generate().unwrap().seal_ca(&authority).unwrap();
     Arc::make_mut(&mut state.trust).authorities.push(record);
     state
 });
@@ -34,7 +34,7 @@ fn whole() -> Heartbeat {
         foreign_ports: vec![20_000],
         killed: Vec::new(),
         log_sinks: vec![LogSinkFailure::none("central".parse().unwrap())],
-        ended_logs: vec!["web/1".parse().unwrap()],
+        archived_logs: vec!["web/1".parse().unwrap()],
         boot: Some("1b4e28ba".into()),
         directory: Some([2_049, 17]),
         copies: Vec::new(),
@@ -93,7 +93,7 @@ fn anything() -> impl Strategy<Value = Value> {
 #[test]
 fn the_whole_heartbeat_is_taken() {
     let mut sent: Heartbeat = serde_json::from_value(serde_json::to_value(whole()).unwrap()).unwrap();
-    check_reach(&STATE, &name("n1"), &mut sent, "10.0.0.1").unwrap();
+    check_advertised_address(&STATE, &name("n1"), &mut sent, "10.0.0.1").unwrap();
     assert_eq!(sent, whole());
 }
 
@@ -111,7 +111,7 @@ proptest! {
         }
         let Ok(mut sent) = serde_json::from_value::<Heartbeat>(sent) else { return Ok(()) };
         let node = name("n1");
-        if check_reach(&STATE, &node, &mut sent, from).is_err() {
+        if check_advertised_address(&STATE, &node, &mut sent, from).is_err() {
             return Ok(());
         }
         let kept = serde_json::to_value(&sent).unwrap();

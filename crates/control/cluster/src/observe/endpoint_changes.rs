@@ -13,15 +13,15 @@ use crate::State;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ChangedServices {
     services: BTreeSet<ServiceName>,
-    /// The nodes that were heard of for the first time. Their replicas counted as serving before.
+    /// The nodes that sent their first heartbeat. Until then, their replicas were assumed to be serving.
     nodes: Vec<Name>,
     /// True if there were too many to keep.
     is_all: bool,
 }
 
 impl ChangedServices {
-    /// The most services that are kept. Nodes can make up names.
-    const MOST: usize = 20_000;
+    /// The maximum number of tracked services. It is bounded because nodes can report arbitrary names.
+    const MAX_TRACKED: usize = 20_000;
 
     pub(super) fn note(&mut self, node: &Name, before: Option<&NodeObservation>, after: &NodeObservation) {
         match before {
@@ -29,7 +29,7 @@ impl ChangedServices {
             Some(before) => self.services.extend(before.services_that_differ(after).cloned()),
             None => self.nodes.push(node.clone()),
         }
-        if self.services.len() > Self::MOST {
+        if self.services.len() > Self::MAX_TRACKED {
             *self = Self { is_all: true, ..Self::default() };
         }
     }

@@ -6,8 +6,8 @@ use icefield_spec::{Millis, Name, ServiceName, Timestamp};
 
 use crate::State;
 
-/// The time for which new loads can move replicas. After it, a fleet without room is not searched again at every change.
-const FRESH: Millis = Millis::new(120_000);
+/// The time for which new loads can move replicas. After it, a fleet without capacity is not searched again at every change.
+const TTL: Millis = Millis::new(120_000);
 
 /// The CPU that replicas are expected to use, and the moves that this leader has lately made for it.
 #[derive(Debug, Clone, Default)]
@@ -20,7 +20,7 @@ pub struct ExpectedLoads {
     day: Millis,
     /// The times of the moves of the last day.
     moved: VecDeque<Timestamp>,
-    /// The last move that was proposed, with the node that it leads to.
+    /// The last proposed move, with its destination node.
     pub(crate) proposed: Option<(ReplicaId, Name)>,
 }
 
@@ -29,7 +29,7 @@ impl ExpectedLoads {
     pub fn set(&mut self, by_service: BTreeMap<ServiceName, Load>, day: Millis, now: Timestamp) {
         self.by_service = by_service;
         self.day = day;
-        self.until = now + FRESH;
+        self.until = now + TTL;
     }
 
     /// Counts the proposed move if `state` has it, and forgets those that are a day old.

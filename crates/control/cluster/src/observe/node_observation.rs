@@ -15,15 +15,15 @@ use super::recent_gap::RecentGap;
 /// The leader's latest knowledge of one node, from its heartbeats.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct NodeObservation {
-    /// The time of the last sign of life.
-    pub(crate) heard_at: Timestamp,
+    /// The time of the last heartbeat.
+    pub(crate) last_seen_at: Timestamp,
     /// The time of the agent's last full report.
     pub(crate) reported_at: Timestamp,
-    /// This server's total deafness until `at`; see [`super::Observations`].
-    pub(super) deaf: Millis,
-    /// The longest recent gap between its signs of life.
+    /// This server's total stall time until `at`; see [`super::Observations`].
+    pub(super) stalled_for: Millis,
+    /// The longest recent gap between its heartbeats.
     pub(super) recent_gap: RecentGap,
-    /// The time until which it was promised that it may run its singletons.
+    /// The expiry of its singleton lease.
     pub(super) promised: Timestamp,
     /// The time when its agent was started.
     pub(super) started: Timestamp,
@@ -51,7 +51,7 @@ pub(crate) struct NodeObservation {
     /// The replicas with `memory = auto()` that were just killed for want of memory, each with its limit.
     pub(crate) killed: Vec<(ReplicaId, icefield_spec::Bytes)>,
     /// The replicas that no longer run on it, but whose logs it still has.
-    pub(crate) ended_logs: Vec<ReplicaId>,
+    pub(crate) archived_logs: Vec<ReplicaId>,
     /// The data on it, once its agent has read its disk.
     pub(super) inventory: Option<Arc<VolumeInventory>>,
     /// The volumes that it copies from other nodes.
@@ -62,9 +62,9 @@ pub(crate) struct NodeObservation {
     pub(crate) clock: Option<Arc<ClockReport>>,
     /// The parts per million by which its clock gains on its server's, if that endangers leases.
     pub(crate) runaway_ppm: Option<i32>,
-    /// True if its agent has ended together with its replicas.
+    /// True if its agent has shut down and stopped its replicas.
     pub(crate) leaving: bool,
-    /// True if its agent has ended, and another one is to take its replicas over.
+    /// True if its agent has exited to hand its replicas over to a new agent.
     pub(crate) handing_over: bool,
     /// The revisions of the endpoints that its agent knows, for the services that its replicas use.
     pub(crate) endpoints: BTreeMap<ServiceName, Option<Revision>>,
@@ -72,20 +72,20 @@ pub(crate) struct NodeObservation {
     pub(crate) replicas: Arc<BTreeMap<ReplicaId, ReplicaReport>>,
     /// True if the node's facts differ from its record, and changed too often lately to be recorded at once.
     pub(super) unrecorded: bool,
-    /// The sessions of the servers that answer its heartbeats themselves, and vouch for it.
-    pub(super) vouched_by: Vec<u64>,
+    /// The sessions of the servers that handle its heartbeats and relay its liveness.
+    pub(super) relayed_by: Vec<u64>,
 }
 
 impl NodeObservation {
-    /// Creates the knowledge from a `heartbeat` that arrived at `at`, when this server's total deafness was `deaf`.
-    /// `before` is the knowledge so far.
-    pub(super) fn new(heartbeat: Heartbeat, at: Timestamp, deaf: Millis, before: Option<&Self>) -> Self {
+    /// Creates an observation from a `heartbeat` that arrived at `at`, when this server's total stall time was `stalled_for`. `before` is
+    /// the previous observation.
+    pub(super) fn new(heartbeat: Heartbeat, at: Timestamp, stalled_for: Millis, before: Option<&Self>) -> Self {
         let predecessors = Predecessors::of(&heartbeat, before);
         let replicas = heartbeat.replicas.into_iter().map(|report| (report.replica.clone(), report)).collect();
         let mut observed = Self {
-            heard_at: at,
+            last_seen_at: at,
             reported_at: at,
-            deaf,
+            stalled_for,
             recent_gap: RecentGap::default(),
             promised: before.map_or(Timestamp::EPOCH, |before| before.promised),
             started: heartbeat.started,
@@ -102,7 +102,7 @@ impl NodeObservation {
             disk: if heartbeat.returning { before.and_then(|before| before.disk.clone()) } else { heartbeat.disk },
             foreign_ports: heartbeat.foreign_ports.into_iter().collect(),
             killed: heartbeat.killed,
-            ended_logs: heartbeat.ended_logs,
+            archived_logs: heartbeat.archived_logs,
             inventory: heartbeat.inventory.map(Arc::new),
             copies: heartbeat.copies,
             log_sinks: heartbeat.log_sinks,
@@ -113,26 +113,26 @@ impl NodeObservation {
             endpoints: heartbeat.endpoints,
             replicas: Arc::new(replicas),
             unrecorded: false,
-            vouched_by: Vec::new(),
+            relayed_by: Vec::new(),
         };
         // A restarted agent was not late; it was not running.
         if let Some(before) = before.filter(|before| before.started == observed.started) {
-            observed.vouched_by.clone_from(&before.vouched_by);
+            observed.relayed_by.clone_from(&before.relayed_by);
             observed.recent_gap = before.recent_gap;
-            observed.recent_gap.note(before.silence(at, deaf), at);
+            observed.recent_gap.note(before.silence(at, stalled_for), at);
         }
         observed
     }
 
-    /// Notes that the last full report is still true.
-    pub(super) fn renew(&mut self, at: Timestamp, deaf: Millis) {
-        let gap = self.silence(at, deaf);
+    /// Records that the last full report is still true.
+    pub(super) fn renew(&mut self, at: Timestamp, stalled_for: Millis) {
+        let gap = self.silence(at, stalled_for);
         self.recent_gap.note(gap, at);
-        self.heard_at = at;
-        self.deaf = deaf;
+        self.last_seen_at = at;
+        self.stalled_for = stalled_for;
     }
 
-    /// Returns the longest recent gap between its signs of life.
+    /// Returns the longest recent gap between its heartbeats.
     pub(crate) fn gap(&self, now: Timestamp) -> Millis {
         self.recent_gap.longest(now)
     }
@@ -142,9 +142,9 @@ impl NodeObservation {
         self.copies.iter().find(|copy| copy.id == id && copy.epoch == epoch).map(|copy| &copy.state)
     }
 
-    /// Returns for how long it has been silent at `now`, without the time in which this server was deaf.
-    pub(super) fn silence(&self, now: Timestamp, deaf: Millis) -> Millis {
-        (now - self.heard_at) - (deaf - self.deaf)
+    /// Returns the time since its last heartbeat, excluding time in which this server was stalled.
+    pub(super) fn silence(&self, now: Timestamp, stalled_for: Millis) -> Millis {
+        (now - self.last_seen_at) - (stalled_for - self.stalled_for)
     }
 
     /// Returns the services whose replicas serve in one of the two observations and not in the other.
@@ -168,7 +168,7 @@ impl NodeObservation {
             && self.system == other.system
             && self.log_sinks == other.log_sinks
             && self.inventory == other.inventory
-            && ClockReport::are_alike(self.clock.as_deref(), other.clock.as_deref())
+            && ClockReport::are_equivalent(self.clock.as_deref(), other.clock.as_deref())
             && self.replicas.len() == other.replicas.len()
             && self.replicas.values().zip(other.replicas.values()).all(|(a, b)| {
                 a.replica == b.replica

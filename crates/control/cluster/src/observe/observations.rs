@@ -1,7 +1,7 @@
 mod findings;
 mod inventories;
-mod silence;
-mod vouching;
+mod heartbeat_age;
+mod relayed_liveness;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,31 +11,31 @@ use icefield_placement::{Exclusion, ReplicaId, Unplaced};
 use icefield_spec::{Millis, Name, Timestamp};
 
 pub use self::findings::FindingSource;
-use self::vouching::Session;
-use super::budget::Budget;
-use super::endpoint_changes::ChangedServices;
-use super::health::Health;
-use super::log_sinks;
-use super::node_observation::NodeObservation;
-use super::reachability::Reachability;
-use super::recent_gap::RecentGap;
-use super::servers::ServerObservations;
+use self::relayed_liveness::{Session};
+use super::budget::{Budget};
+use super::endpoint_changes::{ChangedServices};
+use super::health::{Health};
+use super::{log_sinks};
+use super::node_observation::{NodeObservation};
+use super::reachability::{Reachability};
+use super::recent_gap::{RecentGap};
+use super::servers::{ServerObservations};
 use super::transition::{EVENTS, describe};
-use crate::rate_limit::RateLimit;
+use crate::rate_limit::{RateLimit};
 use crate::{Command, State};
 
-/// Everything that the leader has observed since it began to lead.
+/// Everything that the leader has observed since its election.
 ///
-/// A server that was suspended for a while has received no heartbeats meanwhile, which is not the nodes' fault. It
-/// notices this by how late its own loop comes round. That time counts as the server's deafness and not as any node's silence.
+/// A suspended server receives no heartbeats, which is not the nodes' fault. It detects the stall from the delay of its own loop, and does
+/// not count that time against any node.
 ///
-/// All times are by a clock that never goes back: the wall clock as of the server's start, then a monotonic clock.
+/// All times are monotonic: the wall clock at server start, plus the elapsed monotonic time.
 #[derive(Debug, Clone)]
 pub struct Observations {
     since: Timestamp,
-    /// The time when this server last listened, its total deafness until then, and how late it was lately.
+    /// The last tick of this server's loop, its total stall time until then, and its recent scheduling delay.
     listened: Timestamp,
-    pub(super) deaf: Millis,
+    pub(super) stalled_for: Millis,
     lateness: RecentGap,
     index: u64,
     inventory_revision: u64,
@@ -44,7 +44,7 @@ pub struct Observations {
     usual: Millis,
     /// The time between a node's heartbeats in this fleet.
     pub(crate) pace: Millis,
-    /// The sessions of servers that vouch for nodes.
+    /// The sessions of servers that relay node liveness.
     sessions: BTreeMap<u64, Session>,
     pub(crate) reachability: Reachability,
     pub(crate) changed: ChangedServices,
@@ -72,12 +72,12 @@ struct Note {
 }
 
 impl Observations {
-    /// Creates the empty observations of a server that leads from `now` on. Each node then has its whole lease to send a heartbeat.
+    /// Creates the empty observations of a leader elected at `now`. Each node then has its whole lease to send a heartbeat.
     pub fn new(now: Timestamp) -> Self {
         Self {
             since: now,
             listened: now,
-            deaf: Millis::default(),
+            stalled_for: Millis::default(),
             lateness: RecentGap::default(),
             // Starting from the time makes the index higher than any that an earlier leader has given.
             index: now.millis(),
@@ -102,7 +102,7 @@ impl Observations {
         }
     }
 
-    /// Returns the nodes that have just been silent three times as long as is usual in the fleet.
+    /// Returns the nodes whose heartbeat gap has just reached three times the fleet's typical gap.
     pub fn late_nodes(&self, now: Timestamp) -> Vec<Name> {
         let is_late = |observed: &NodeObservation| {
             self.usual.get() > 0 && observed.recent_gap.longest(now) > self.usual.max(self.pace) * 3
@@ -110,29 +110,28 @@ impl Observations {
         self.nodes.iter().filter(|(_, observed)| is_late(observed)).map(|(node, _)| node.clone()).collect()
     }
 
-    /// Returns a number that rises whenever anything changes that [`crate::view::status`] shows. It never falls, not
-    /// even when another server comes to lead.
+    /// Returns a number that increases with every change to [`crate::view::status`]. It is monotonic across leader changes.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// Returns the time since when this server leads.
+    /// Returns the time when this server became the leader.
     pub fn since(&self) -> Timestamp {
         self.since
     }
 
-    /// Returns the time when this server last listened.
+    /// Returns the time of the last tick of this server's loop.
     pub(crate) fn listened(&self) -> Timestamp {
         self.listened
     }
 
     /// Stores an agent's heartbeat, and notes the events that follow from it.
     pub fn heartbeat(&mut self, node: &Name, heartbeat: Heartbeat, now: Timestamp) {
-        /// The most changes of replicas that are examined. The node's budget would not allow events for more.
+        /// The maximum number of replica changes to examine. The node's rate limit would not allow events for more.
         const NOTES: usize = 200;
         self.catch_up(node);
         let before = self.nodes.get(node);
-        let observed = NodeObservation::new(heartbeat, now, self.deaf, before);
+        let observed = NodeObservation::new(heartbeat, now, self.stalled_for, before);
         self.changed.note(node, before, &observed);
         if before.and_then(|before| before.inventory.as_ref()) != observed.inventory.as_ref() {
             self.inventory_revision += 1;
@@ -203,41 +202,41 @@ impl Observations {
         self.budgets.entry(node.clone()).or_insert_with(|| Budget::new(now)).worse_clocks.take(now);
     }
 
-    /// Notes that a node's facts differ from its record. Its agent is asked for them again once [`Self::may_record`] allows it.
+    /// Records that a node's facts differ from its record. Its agent is asked for them again once [`Self::may_record`] allows it.
     pub(super) fn defer_registration(&mut self, node: &str) {
         if let Some(observed) = self.nodes.get_mut(node) {
             observed.unrecorded = true;
         }
     }
 
-    /// Notes that an agent's last full report is still true. Returns false if that report is not known, or is to be sent again.
+    /// Records that an agent's last full report is still true. Returns false if that report is not known, or is to be sent again.
     pub fn alive(&mut self, node: &Name, alive: &Alive, now: Timestamp) -> bool {
         self.catch_up(node);
         let known =
             |observed: &&mut NodeObservation| (observed.started, observed.number) == (alive.started, alive.number);
         let Some(observed) = self.nodes.get_mut(node).filter(known) else { return false };
-        observed.renew(now, self.deaf);
+        observed.renew(now, self.stalled_for);
         !(observed.unrecorded && self.may_record(node, now))
     }
 
-    /// Notes the promise that a node may run its singletons until `until`.
+    /// Records that a node was granted a singleton lease until `until`.
     pub(crate) fn promise(&mut self, node: &str, until: Timestamp) {
         if let Some(observed) = self.nodes.get_mut(node) {
             observed.promised = observed.promised.max(until);
         }
     }
 
-    /// Returns the time until which this server has promised a node that it may run its singletons; [`Timestamp::EPOCH`] if it has not.
+    /// Returns the expiry of the singleton lease that this server granted to a node; [`Timestamp::EPOCH`] if there is none.
     pub(crate) fn promised(&self, node: &str) -> Timestamp {
         self.nodes.get(node).map_or(Timestamp::EPOCH, |observed| observed.promised)
     }
 
-    /// Returns the last judgement of the nodes' health.
+    /// Returns the latest assessment of node health.
     pub(crate) fn health(&self) -> &Health {
         &self.health
     }
 
-    /// Stores a new judgement of the nodes' health.
+    /// Stores a new assessment of node health.
     pub(crate) fn set_health(&mut self, health: Health, now: Timestamp) {
         if self.health != health {
             self.health = health;
@@ -263,17 +262,18 @@ impl Observations {
         self.index = now.millis().max(self.index + 1);
     }
 
-    /// Returns what was last heard of a node; `None` if nothing was since this server leads.
+    /// Returns the latest observation of a node; `None` if it has sent no heartbeat since the election.
     pub(crate) fn node(&self, node: &str) -> Option<&NodeObservation> {
         self.nodes.get(node)
     }
 
-    /// Returns what was last heard of every node, by name.
+    /// Returns the latest observation of every node, sorted by name.
     pub(crate) fn nodes(&self) -> impl ExactSizeIterator<Item = (&Name, &NodeObservation)> {
         self.nodes.iter()
     }
 
-    /// Pairs each node with what was last heard of it. `nodes` must be sorted by name: then no node of thousands needs a look-up.
+    /// Pairs each node with its latest observation. `nodes` must be sorted by name, which allows a merge join instead of thousands of
+    /// lookups.
     pub(crate) fn with_observation<'nodes, R>(
         &self,
         nodes: impl Iterator<Item = (&'nodes Name, R)>,

@@ -6,13 +6,13 @@ use super::node_observation::NodeObservation;
 
 /// The agents that have reported for a node before its current one.
 ///
-/// A copied machine, or a copied directory of an agent, comes back under the same name. Then two agents report for one node, and both
-/// would run its replicas. Only the one that came last is listened to.
+/// A cloned machine, or a copied agent data directory, registers under the same name. Then two agents report for one node, and both would
+/// run its replicas. Only the newest one is accepted.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Predecessors {
-    /// The times when they were started, the last one at the end.
+    /// Their start times, newest last.
     started: Vec<Timestamp>,
-    /// The time until which singletons were promised to one on another machine, or with another directory.
+    /// The expiry of the singleton lease granted to an agent on another machine, or with another data directory.
     promised: Option<Timestamp>,
     /// True once an event says that one of them still runs.
     reported: bool,
@@ -20,11 +20,11 @@ pub(super) struct Predecessors {
 
 impl Predecessors {
     /// The number of agents that are remembered.
-    const MOST: usize = 8;
-    /// The silence of the current agent after which an earlier one may take its place again.
+    const MAX_PREDECESSORS: usize = 8;
+    /// The time without heartbeats from the current agent after which an earlier one is accepted again.
     const SILENCE: Millis = Millis::new(60_000);
 
-    /// Returns the predecessors of the agent that has sent `heartbeat`. `before` is what was last heard of the node.
+    /// Returns the predecessors of the agent that sent `heartbeat`. `before` is the previous observation of the node.
     pub(super) fn of(heartbeat: &Heartbeat, before: Option<&NodeObservation>) -> Self {
         let Some(before) = before else { return Self::default() };
         let started = heartbeat.started;
@@ -34,7 +34,7 @@ impl Predecessors {
         }
         all.started.retain(|known| *known != started);
         all.started.push(before.started);
-        if all.started.len() > Self::MOST {
+        if all.started.len() > Self::MAX_PREDECESSORS {
             all.started.remove(0);
         }
         // A new agent with the same directory on the same machine takes over what still runs. Any other would start it a second time.
@@ -57,8 +57,7 @@ fn differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
 }
 
 impl Observations {
-    /// Returns true if another agent has taken the place of the one that was `started` then; see `Predecessors`. Notes an event
-    /// when this is found for the first time.
+    /// Returns true if the agent that was `started` then has been superseded; see `Predecessors`. Emits an event the first time.
     pub fn is_replaced(&mut self, node: &Name, started: Timestamp, now: Timestamp) -> bool {
         let silence = self.silence(node.as_str(), now);
         let Some(observed) = self.nodes.get_mut(node) else { return false };
@@ -67,13 +66,13 @@ impl Observations {
         }
         if !std::mem::replace(&mut observed.predecessors.reported, true) {
             let message =
-                "two agents run under this name, perhaps because a machine was copied; the earlier one is refused";
+                "two agents use this node name, perhaps because a machine was cloned; the older one is rejected";
             self.add_event(EventKind::Node, format!("node {node}"), message.into());
         }
         true
     }
 
-    /// Returns the end of the promises to earlier agents of `node` whose singletons the current one cannot take over.
+    /// Returns the expiry of the leases granted to earlier agents of `node` whose singletons the current one cannot adopt.
     pub(crate) fn promised_elsewhere(&self, node: &str) -> Option<Timestamp> {
         self.nodes.get(node)?.predecessors.promised
     }
@@ -91,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_agent_that_came_last_is_listened_to() {
+    fn only_the_newest_agent_is_accepted() {
         let mut seen = Observations::new(time(0));
         let n1 = name("n1");
         seen.heartbeat(&n1, beat(5, "a"), time(100));

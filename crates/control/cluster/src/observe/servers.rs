@@ -14,8 +14,8 @@ use crate::state::NodeConditions;
 #[derive(Debug, Clone, Default)]
 pub(super) struct ServerObservations {
     servers: BTreeMap<Name, ServerObservation>,
-    troubles: NodeConditions,
-    /// The budgets for recording troubles of servers; those of nodes are charged to the nodes.
+    node_conditions: NodeConditions,
+    /// The budgets for recording conditions of servers; those of nodes are charged to the nodes.
     budgets: BTreeMap<Name, Budget>,
 }
 
@@ -33,21 +33,21 @@ pub(crate) struct ServerObservation {
 }
 
 impl ServerObservation {
-    /// The number of unanswered questions after which a server counts as silent. A restart takes less. They are counted
-    /// and not timed, because the asking server may itself have been suspended.
+    /// The number of missed probes after which a server counts as unreachable. A restart takes less. Probes are counted rather than timed,
+    /// because the probing server may itself have been suspended.
     const MAX_MISSED_PROBES: u32 = 5;
 
-    /// Returns the time since when the server has been silent; `None` if it is not.
-    pub(crate) fn silent_since(&self) -> Option<Timestamp> {
+    /// Returns the time when the server became unreachable; `None` if it is reachable.
+    pub(crate) fn unreachable_since(&self) -> Option<Timestamp> {
         self.unanswered.filter(|(_, times)| *times >= Self::MAX_MISSED_PROBES).map(|(since, _)| since)
     }
 
-    /// Returns true if the server answered the last question.
+    /// Returns true if the server responded to the last probe.
     pub(crate) fn answers(&self) -> bool {
         self.unanswered.is_none()
     }
 
-    /// Returns true if the server answers and has room on its disk for changes.
+    /// Returns true if the server is reachable and has disk space for writes.
     pub(crate) fn can_write(&self) -> bool {
         self.answers() && self.disk.is_none()
     }
@@ -76,35 +76,34 @@ impl Observations {
         self.watch.budgets.retain(|server, _| self.watch.servers.contains_key(server));
     }
 
-    /// Returns the servers by name; empty until they were asked for the first time.
+    /// Returns the servers by name; empty until the first probe.
     pub(crate) fn servers(&self) -> &BTreeMap<Name, ServerObservation> {
         &self.watch.servers
     }
 
-    /// Returns the troubles of all machines, as last judged.
-    pub fn troubles(&self) -> &NodeConditions {
-        &self.watch.troubles
+    /// Returns the conditions of all machines, as last evaluated.
+    pub fn node_conditions(&self) -> &NodeConditions {
+        &self.watch.node_conditions
     }
 
-    /// Stores the current troubles of all machines.
-    pub(crate) fn set_troubles(&mut self, troubles: NodeConditions, now: Timestamp) {
-        if self.watch.troubles != troubles {
-            self.watch.troubles = troubles;
+    /// Stores the current conditions of all machines.
+    pub(crate) fn set_node_conditions(&mut self, node_conditions: NodeConditions, now: Timestamp) {
+        if self.watch.node_conditions != node_conditions {
+            self.watch.node_conditions = node_conditions;
             self.bump_index(now);
         }
     }
 
-    /// Returns true if the start or end of a trouble of this machine may be recorded in the log now. A trouble that
-    /// comes and goes all the time has to wait.
-    pub(crate) fn may_record_trouble(&self, machine: &Identity, now: Timestamp) -> bool {
+    /// Returns true if a condition change of this machine may be recorded now. Flapping conditions are rate-limited.
+    pub(crate) fn may_record_condition(&self, machine: &Identity, now: Timestamp) -> bool {
         match machine {
             Identity::Node(node) => self.may_record(node, now),
             Identity::Server(server) => self.watch.budgets.get(server).is_none_or(|budget| budget.may_record(now)),
         }
     }
 
-    /// Counts the recorded start or end of a trouble.
-    pub(crate) fn record_trouble(&mut self, machine: &Identity, now: Timestamp) {
+    /// Counts the recorded start or end of a condition.
+    pub(crate) fn record_condition(&mut self, machine: &Identity, now: Timestamp) {
         match machine {
             Identity::Node(node) => self.record(node, now),
             Identity::Server(server) => {
@@ -120,12 +119,12 @@ mod tests {
     use crate::state::sample::{name, time};
 
     #[test]
-    fn a_server_is_silent_once_it_was_asked_in_vain_for_a_while() {
+    fn a_server_is_unreachable_after_several_missed_probes() {
         let mut seen = Observations::new(time(0));
         let mut ask = |answers: bool, now| {
             let presence = ServerPresence { supports: ClusterVersion::FIRST, disk: None };
             seen.survey([(name("s2"), true, answers.then_some(presence))], now);
-            seen.servers()["s2"].silent_since().map(Timestamp::millis)
+            seen.servers()["s2"].unreachable_since().map(Timestamp::millis)
         };
         assert_eq!(ask(true, time(1)), None);
         let silent: Vec<_> = (2..8).map(|now| ask(false, time(now))).collect();

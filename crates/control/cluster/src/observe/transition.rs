@@ -27,7 +27,7 @@ pub(super) fn describe(node: &Name, before: &ReplicaReport, after: &ReplicaRepor
         _ if after.restarts > before.restarts => {
             Some(format!("restarted on {node} ({} so far){because}", after.restarts))
         }
-        _ if after.memory_kills > before.memory_kills => Some(format!("still runs on {node}{because}")),
+        _ if after.oom_kills > before.oom_kills => Some(format!("still running on {node}{because}")),
         _ => None,
     }
 }
@@ -47,7 +47,7 @@ mod tests {
             since: Millis::new(0),
             restarts,
             message: message.map(Into::into),
-            memory_kills: 0,
+            oom_kills: 0,
             crash_loop: false,
             oversized_volume: None,
             exit: None,
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_of_failures_and_recoveries_only() {
+    fn reports_only_failures_and_recoveries() {
         use ReplicaState::{Failed, Healthy, Running, Starting, Unhealthy};
         let cases = [
             (Starting, Healthy, 0, None, None),
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn another_revision_is_another_life() {
+    fn a_new_revision_is_not_a_transition() {
         let mut after = report(ReplicaState::Failed, 0, None);
         after.revision = revision("b");
         assert_eq!(describe(&name("n1"), &report(ReplicaState::Healthy, 0, None), &after), None);

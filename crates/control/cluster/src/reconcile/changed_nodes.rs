@@ -7,22 +7,22 @@ use imbl::OrdMap;
 use crate::state::{Enrollment, NodeRecord};
 use crate::{State, changed_keys};
 
-/// Finds the nodes that placement has to look at again, in time that follows the changes and not the size of the fleet.
+/// Finds the nodes that placement must re-examine, in time proportional to the changes rather than the fleet.
 #[derive(Debug, Default)]
 pub(super) struct ChangedNodes {
     nodes: OrdMap<Name, NodeRecord>,
     enrolled: OrdMap<Identity, Enrollment>,
-    /// The nodes that had a risk, a reservation or a trouble, or were named by the caller.
+    /// The nodes that had a risk, a reservation or a condition, or were named by the caller.
     unusual: BTreeSet<Name>,
 }
 
 impl ChangedNodes {
-    /// Returns the nodes whose record or enrolment has changed since the last call, and those that are or were unusual. `observed`
+    /// Returns the nodes whose record or enrollment has changed since the last call, and those that are or were unusual. `observed`
     /// are unusual in a way that the state does not show.
     pub(super) fn take<'a>(&mut self, state: &'a State, observed: impl Iterator<Item = &'a Name>) -> BTreeSet<Name> {
-        let troubled = state.troubles.all().iter().map(|trouble| trouble.machine.name());
+        let with_conditions = state.node_conditions.all().iter().map(|node_condition| node_condition.machine.name());
         let unusual: BTreeSet<Name> =
-            observed.chain(state.risks.keys()).chain(state.reservations.held.keys()).chain(troubled).cloned().collect();
+            observed.chain(state.risks.keys()).chain(state.reservations.held.keys()).chain(with_conditions).cloned().collect();
         let mut due = &self.unusual | &unusual;
         due.extend(changed_keys(&self.nodes, &state.nodes).cloned());
         due.extend(changed_keys(&self.enrolled, &state.trust.enrolled).map(|machine| machine.name().clone()));

@@ -2,33 +2,32 @@ use icefield_spec::{Millis, Timestamp};
 
 use crate::State;
 
-/// The settings of the cluster itself: when a silent node counts as lost, and how much is replaced at once. All servers
-/// of a cluster must have the same.
+/// Failure detection settings: when an unreachable node counts as lost, and how many nodes fail over at once. They must be identical on all
+/// servers.
 ///
-/// `docs/health.md` explains the rules behind these numbers.
+/// `docs/failover.md` explains the rules behind these numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Config {
     /// The time from one heartbeat of an agent to the next, unless the fleet is too large for that.
     pub heartbeat: Millis,
-    /// The most heartbeats per second that the servers are to get. In a larger fleet, agents send them less often.
+    /// The maximum total heartbeat rate, per second. In a larger fleet, agents use a longer interval.
     pub heartbeats_per_second: u32,
-    /// The shortest lease of a node. A node counts as lost after it has been silent for its lease.
+    /// The minimum lease of a node. A node is lost after a whole lease without a heartbeat.
     pub lease: Millis,
     /// The longest lease of a node, however late its heartbeats come. Only fleets with rare heartbeats have longer ones, and
     /// never for singletons.
     pub longest_lease: Millis,
-    /// The time that an agent has to come back after it ended for an upgrade.
+    /// The grace period for an agent that has exited for an upgrade.
     pub restart: Millis,
     /// The time for which an agent may stall without being lost, on top of its usual delay.
     pub stall: Millis,
-    /// Nodes that go silent within this time count as having gone silent together.
+    /// Nodes that become unreachable within this window count as one correlated failure.
     pub together: Millis,
-    /// The time for which nodes that went silent together are held before the first of them count as lost.
+    /// The time for which failover is held after a correlated failure, before the first nodes are declared lost.
     pub hold_for: Millis,
     /// The time from one batch of held nodes that are declared lost to the next.
     pub hold_step: Millis,
-    /// The time between the end of a node's lease and the start of its singletons elsewhere. Supervisors need it to
-    /// kill them.
+    /// The fencing margin between the expiry of a node's lease and the start of its singletons elsewhere. Supervisors need it to kill them.
     pub fence_margin: Millis,
 }
 
@@ -53,7 +52,7 @@ impl Config {
     /// The largest difference between the rates of two machines' clocks: one part in this many.
     const CLOCK_RATE: u64 = 50;
     /// The longest time between heartbeats, however large the fleet is.
-    const RAREST: Millis = Millis::new(30_000);
+    const MAX_HEARTBEAT_INTERVAL: Millis = Millis::new(30_000);
 
     /// Returns these settings with the lease that the applied spec declares. The longest lease is then at least three
     /// times as long.
@@ -66,8 +65,8 @@ impl Config {
         (lease * 3).max(self.longest_lease)
     }
 
-    /// Returns the longest lease that an earlier leader may have promised. A new leader waits that long before it
-    /// starts a singleton elsewhere.
+    /// Returns the longest lease that an earlier leader may have granted. A new leader waits that long before it starts a singleton
+    /// elsewhere.
     pub(crate) fn inherited_lease(&self, state: &State, now: Timestamp) -> Millis {
         let former = state.former_lease.filter(|former| now < former.until);
         former.map_or(self.longest_lease, |former| self.longest_lease_for(former.lease))
@@ -77,16 +76,16 @@ impl Config {
     /// lease send a third of [`Self::heartbeats_per_second`], because their servers have more else to do.
     pub(crate) fn every(&self, nodes: usize) -> Millis {
         let paced = (nodes as u64).saturating_mul(1_000) / u64::from(self.heartbeats_per_second.max(1));
-        let paced = Millis::new(paced.min(Self::RAREST.get()));
+        let paced = Millis::new(paced.min(Self::MAX_HEARTBEAT_INTERVAL.get()));
         if paced > self.every_with_singletons() {
-            (paced * 3).min(Self::RAREST).max(self.heartbeat)
+            (paced * 3).min(Self::MAX_HEARTBEAT_INTERVAL).max(self.heartbeat)
         } else {
             paced.max(self.heartbeat)
         }
     }
 
-    /// Returns the time between heartbeats in the fleet of `state`. Machines have their certificates before they register, so the
-    /// first of a large fleet get its pace already.
+    /// Returns the heartbeat interval for the fleet of `state`. Machines get certificates before they register, so even the first nodes of
+    /// a large fleet use its interval.
     pub fn pace(&self, state: &State) -> Millis {
         self.every(state.nodes.len().max(state.trust.enrolled.len()))
     }
@@ -106,13 +105,13 @@ impl Config {
         lease.min(self.longest_lease).max(shortest)
     }
 
-    /// Returns the time after which a silent node with this lease gets no new replicas.
+    /// Returns the time after which an unreachable node with this lease gets no new replicas.
     pub(crate) fn suspect_after(lease: Millis) -> Millis {
         lease / 2
     }
 
-    /// Returns the time that a node has to come back after its agent ended for an upgrade. Singletons are killed when
-    /// the node's lease expires, so a node with singletons has no longer than that.
+    /// Returns the grace period for a node whose agent has exited for an upgrade. Singletons are killed when the lease expires, which caps
+    /// it for nodes with singletons.
     pub(crate) fn time_to_return(&self, has_singletons: bool) -> Millis {
         if has_singletons { self.longest_lease } else { self.restart.max(self.longest_lease) }
     }
@@ -124,9 +123,9 @@ impl Config {
         if third == 0 { 1 } else { third }
     }
 
-    /// Returns the time at which a promise of at most `longest`, which ends at `until` by this server's clock, has
-    /// certainly ended on the node. The node's clock may be a little slower.
-    pub(crate) fn surely_over(&self, until: Timestamp, longest: Millis) -> Timestamp {
+    /// Returns the time by which a lease of at most `longest`, expiring at `until` on this server's clock, has certainly expired on the
+    /// node, whose clock may run slightly slower.
+    pub(crate) fn guaranteed_expiry(&self, until: Timestamp, longest: Millis) -> Timestamp {
         until + longest / Self::CLOCK_RATE + self.fence_margin
     }
 }
@@ -136,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_bears_a_stall_on_top_of_the_usual_delay() {
+    fn a_lease_tolerates_a_stall_on_top_of_the_usual_delay() {
         let config = Config::default();
         let leases =
             [0, 500, 750, 1_000, 1_500, 60_000].map(|gap| config.lease_for(config.heartbeat, Millis::new(gap)).get());

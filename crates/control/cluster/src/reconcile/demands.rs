@@ -14,8 +14,8 @@ const DISK: &str = "disk";
 /// The conversion of services into demands on the placement engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Demands {
-    /// True if the sizes of volumes count. They do if any machine declares a disk. Otherwise operators must see to it
-    /// themselves that there is room.
+    /// True if volume sizes count for scheduling, which is when any machine declares a disk. Otherwise operators must provision enough
+    /// space themselves.
     pub(super) volumes_count: bool,
     /// True if the risks of nodes are costs.
     pub(super) avoids_risks: bool,
@@ -41,7 +41,7 @@ impl Demands {
         record: &ServiceRecord,
     ) -> Vec<Demand> {
         let pins = state.volumes.pins(name);
-        let ties = Some(wanted.nodes(name).unwrap_or(&pins));
+        let pins = Some(wanted.nodes(name).unwrap_or(&pins));
         let mut alike: BTreeMap<(bool, Revision), Vec<ReplicaIndex>> =
             BTreeMap::from([((false, record.target), Vec::new())]);
         if record.rollout.is_over() {
@@ -51,8 +51,8 @@ impl Demands {
                 state.placed.placement().service(name.as_str()).collect();
             for index in wanted.all(name, service, record) {
                 let has = current.get(&index).map(|assignment| assignment.revision);
-                let is_beside = record.rollout.is_beside(index);
-                alike.entry((is_beside, record.wanted(index, has))).or_default().push(index);
+                let is_extra = record.rollout.is_extra(index);
+                alike.entry((is_extra, record.wanted(index, has))).or_default().push(index);
             }
         }
         let mut demands = Vec::new();
@@ -65,7 +65,7 @@ impl Demands {
                     beside,
                     optional: beside && service.update.prefer_surge,
                     had_reservation: state.reservations.claimed.contains(name),
-                    ..self.demand(revision, &planned.unit, service, indexes, ties)
+                    ..self.demand(revision, &planned.unit, service, indexes, pins)
                 });
             }
         }
@@ -74,22 +74,22 @@ impl Demands {
         demands
     }
 
-    /// Returns the demand of the replicas `indexes`, which have one revision. `ties` may contain other replicas too.
+    /// Returns the demand of the replicas `indexes`, which have one revision. `pins` may contain other replicas too.
     pub(super) fn demand(
         self,
         revision: Revision,
         unit: &Unit,
         service: &Service,
         indexes: Vec<ReplicaIndex>,
-        ties: Option<&BTreeMap<ReplicaIndex, Name>>,
+        pins: Option<&BTreeMap<ReplicaIndex, Name>>,
     ) -> Demand {
         let mut demand = Demand::new(revision, unit, service, indexes);
         if self.avoids_risks {
             demand.rules.prefer.extend(super::risks::costs());
         }
-        if let Some(ties) = ties {
-            let tied = demand.indexes.iter().filter_map(|index| Some((*index, ties.get(index)?.clone())));
-            demand.ties = tied.collect();
+        if let Some(pins) = pins {
+            let tied = demand.indexes.iter().filter_map(|index| Some((*index, pins.get(index)?.clone())));
+            demand.pins = tied.collect();
         }
         let sizes = unit.volumes.values().filter_map(|volume| volume.size);
         let size = sizes.fold(0_u64, |sum, size| sum.saturating_add(size.get()));

@@ -43,8 +43,7 @@ pub(super) fn due(
     leaving.step(state, seen, planner, usize::MAX, now)
 }
 
-/// Returns the reason for which `replica` cannot leave its node. There is none if it can run elsewhere, or if it is an
-/// attempt of a job, which runs to its end.
+/// Returns the reason why `replica` is pinned to its node; `None` if it can run elsewhere, or is a job attempt, which runs to completion.
 pub(super) fn bond(state: &State, replica: &ReplicaId) -> Option<PinReason> {
     let service = state.spec.as_deref()?.services.get(&replica.service)?;
     if service.daemon { Some(PinReason::Daemon) } else { state.pinned_to(replica).map(|_| PinReason::Volumes) }
@@ -59,7 +58,7 @@ fn bound(state: &State, node: &Name) -> Vec<Change> {
     let waits = |replica: &ReplicaId| {
         let rollout = state.services.get(&replica.service).map(|record| &record.rollout);
         bond(state, replica) == Some(PinReason::Volumes)
-            && rollout.is_some_and(|rollout| rollout.is_under_way() && !rollout.rests())
+            && rollout.is_some_and(|rollout| rollout.is_in_progress() && !rollout.is_inactive())
     };
     on_it()
         .filter(|replica| !waits(replica))

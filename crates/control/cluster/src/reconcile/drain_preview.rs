@@ -1,19 +1,19 @@
 use std::collections::BTreeMap;
 
 use icefield_api::{DrainOutcome, DrainWait, DrainedReplica, ReplicaMove};
-use icefield_placement::{Acceptance, Change, ChangeKind, Engine, Host, ReplicaId};
+use icefield_placement::{Schedulability, Change, ChangeKind, Engine, Host, ReplicaId};
 use icefield_spec::{Name, ServiceName, Timestamp};
 
-use super::desired_replicas::DesiredReplicas;
-use super::drain::bond;
-use super::fitting::fitting;
+use super::desired_replicas::{DesiredReplicas};
+use super::drain::{bond};
+use super::displaced::{fitting};
 use super::host::{UnjoinedNodes, host};
-use super::placing::engine;
-use super::safe_moves::SafeMoves;
-use crate::State;
-use crate::observe::Observations;
+use super::placing::{engine};
+use super::safe_moves::{SafeMoves};
+use crate::{State};
+use crate::observe::{Observations};
 
-/// Returns the fate of each replica on `node` during a drain, and the moves of other nodes' replicas that make room.
+/// Returns the outcome of a drain for each replica on `node`, and the moves on other nodes that free capacity for them.
 ///
 /// The preview follows the rules of [`super::drain`]. The targets can change until the replicas move.
 pub(crate) fn preview_drain(
@@ -40,13 +40,13 @@ pub(crate) fn preview_drain(
             _ => {}
         }
     }
-    let mut fate = |replica: &ReplicaId| {
+    let mut outcome = |replica: &ReplicaId| {
         if let Some(because) = bond(state, replica) {
-            return DrainOutcome::Stops { because };
+            return DrainOutcome::Stops { reason: because };
         }
         let is_service = state.spec.as_deref().is_some_and(|spec| spec.services.contains_key(&replica.service));
         if !is_service {
-            return DrainOutcome::Ends;
+            return DrainOutcome::Completes;
         }
         match goals.remove(replica) {
             Some(to) => {
@@ -60,16 +60,16 @@ pub(crate) fn preview_drain(
         }
     };
     let on_it = state.placed.on_node(node.as_str()).map(|(replica, _)| replica);
-    let replicas = on_it.map(|replica| DrainedReplica { replica: replica.clone(), fate: fate(replica) }).collect();
+    let replicas = on_it.map(|replica| DrainedReplica { replica: replica.clone(), outcome: outcome(replica) }).collect();
     (replicas, others)
 }
 
 /// Moves all replicas that can leave `host` away in `engine`, and returns the moves.
 fn leave(engine: &mut Engine, state: &State, host: Host) -> Vec<Change> {
-    engine.set_host(Host { acceptance: Acceptance::Evicting, ..host.clone() });
+    engine.set_host(Host { schedulability: Schedulability::Evicting, ..host.clone() });
     let is_move = |change: &Change| matches!(change.kind, ChangeKind::Move { .. });
     let moves: Vec<Change> = engine.solve().changes.into_iter().filter(is_move).collect();
-    engine.set_host(Host { acceptance: Acceptance::Draining, ..host });
+    engine.set_host(Host { schedulability: Schedulability::Draining, ..host });
     let placement = state.placed.placement();
     let moves = match fitting(engine, placement, &moves) {
         Ok(moves) => moves,
@@ -93,10 +93,10 @@ fn leave(engine: &mut Engine, state: &State, host: Host) -> Vec<Change> {
     moves
 }
 
-/// Returns the reason for which a replica of `service` cannot move now.
+/// Returns the reason why a replica of `service` cannot move now.
 fn wait(state: &State, service: &ServiceName) -> DrainWait {
     let rollout = state.services.get(service).map(|record| &record.rollout);
-    match rollout.is_some_and(|rollout| rollout.is_under_way() && !rollout.rests()) {
+    match rollout.is_some_and(|rollout| rollout.is_in_progress() && !rollout.is_inactive()) {
         true => DrainWait::Rollout,
         false => DrainWait::Health,
     }

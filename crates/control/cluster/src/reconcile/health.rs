@@ -8,18 +8,17 @@ use crate::State;
 use crate::count::count;
 use crate::observe::{Health, Observations};
 
-/// Judges the health of every node by the time for which it has been silent, and stores the result in `seen`.
+/// Evaluates the health of every node from its heartbeat age, and stores the result in `seen`.
 ///
-/// A node is suspect after half its lease, and lost after all of it. But if more than a third of the nodes went silent
-/// together, they are held for a while, because then the network or this server is more likely to have failed than the
-/// nodes. After that they are declared lost in batches. An agent that has announced its end is lost at once; one that
-/// is being upgraded has time to come back.
-pub(super) fn judge(state: &State, seen: &mut Observations, config: &Config, now: Timestamp) {
+/// A node is suspect after half its lease, and lost after all of it. If more than a third of the nodes become unreachable together,
+/// failover is held for a while, because a failure of the network or of this server is more likely. After that they are declared lost in
+/// batches. An agent that announces its shutdown is lost at once; one that is being upgraded gets a grace period.
+pub(super) fn evaluate(state: &State, seen: &mut Observations, config: &Config, now: Timestamp) {
     seen.listen(now);
     seen.pace = config.pace(state);
     seen.measure_gaps(now);
     seen.follow_reachability(state);
-    // Nodes that fail at the same moment were last heard of up to one interval apart.
+    // The last heartbeats of nodes that fail simultaneously are up to one interval apart.
     let config = &Config { together: config.together.max(seen.pace), ..*config };
     let silent = UnreachableNodes::new(state, seen, config, now);
     let is_silent = |node: &Name| silent.nodes.binary_search_by(|one| one.node.cmp(node)).is_ok();
@@ -28,18 +27,18 @@ pub(super) fn judge(state: &State, seen: &mut Observations, config: &Config, now
     // While a large fleet joins, a node that has lost its connection waits for its turn like the others.
     let joined = seen.returns.newly_joined(state.nodes.len());
     seen.returns.add(returned + if seen.pace > config.heartbeat { joined } else { 0 }, silent.count, now);
-    let is_rush = seen.returns.is_rush();
+    let is_storm = seen.returns.is_storm();
     let before = seen.health();
     let mut health = Health { last_batch: before.last_batch, flapping: silent.flapping.clone(), ..Health::default() };
     for one in &silent.nodes {
         let node = one.node;
         health.suspects.insert(node.clone());
-        let silence = || format!("not heard of for {}", one.silence);
+        let silence = || format!("no heartbeat for {}", one.silence);
         if one.leaving {
-            health.declare_lost.insert(node.clone(), "its agent has ended, and its replicas with it".into());
+            health.declare_lost.insert(node.clone(), "agent shut down and stopped its replicas".into());
         } else if !one.is_expired() {
             continue;
-        } else if !is_rush && silent.together(one, config) <= Config::at_once(silent.count)
+        } else if !is_storm && silent.together(one, config) <= Config::at_once(silent.count)
             || before.declare_lost.contains_key(node)
         {
             health.declare_lost.insert(node.clone(), before.declare_lost.get(node).cloned().unwrap_or_else(silence));
@@ -47,7 +46,7 @@ pub(super) fn judge(state: &State, seen: &mut Observations, config: &Config, now
             health.held.insert(node.clone(), before.held.get(node).copied().unwrap_or(now));
         }
     }
-    declare_lost(&mut health, &silent, config, now, is_rush);
+    declare_lost(&mut health, &silent, config, now, is_storm);
     let event = hold_event(before, &health, silent.count, config);
     seen.set_health(health, now);
     if let Some(message) = event {
@@ -55,7 +54,7 @@ pub(super) fn judge(state: &State, seen: &mut Observations, config: &Config, now
     }
 }
 
-/// Returns the present lease of a node. It allows for the delays that are usual in the fleet and on this server, and
+/// Returns the current lease of a node. It allows for the delays that are usual in the fleet and on this server, and
 /// not only for those of this node.
 pub fn lease(seen: &Observations, config: &Config, node: &str, now: Timestamp) -> Millis {
     config.lease_for(every(seen, config), seen.gap(node, now).max(common(seen, config, now)))
@@ -71,7 +70,7 @@ pub fn every(seen: &Observations, config: &Config) -> Millis {
     config.every(seen.nodes().len()).max(seen.pace)
 }
 
-/// A silent node that is not lost yet.
+/// An unreachable node that is not lost yet.
 struct UnreachableNode<'a> {
     node: &'a Name,
     silence: Millis,
@@ -85,14 +84,14 @@ impl UnreachableNode<'_> {
     }
 }
 
-/// All silent nodes.
+/// All unreachable nodes.
 struct UnreachableNodes<'a> {
     nodes: Vec<UnreachableNode<'a>>,
-    /// The silences of these nodes, and of nodes that were lost together with them, in rising order.
+    /// The heartbeat ages of these nodes, and of nodes that were lost together with them, in ascending order.
     silences: Vec<Millis>,
     /// The number of nodes, without those that were lost earlier.
     count: usize,
-    /// The lost nodes that are heard again, and have to wait because they were lost too often.
+    /// The lost nodes that have reconnected, but are in backoff because they are flapping.
     flapping: BTreeMap<Name, Timestamp>,
 }
 
@@ -104,7 +103,7 @@ impl<'a> UnreachableNodes<'a> {
         let mut lost = Vec::new();
         let nodes = state.nodes.iter().filter(|(_, record)| !record.removed);
         for (node, record, observed) in seen.with_observation(nodes) {
-            let silence = seen.silence_of(observed, now);
+            let silence = seen.time_since_heartbeat_of(observed, now);
             let returning = observed.is_some_and(|observed| observed.handing_over);
             let lease = match returning {
                 true => config.time_to_return(state.has_singletons(node.as_str())),
@@ -115,7 +114,7 @@ impl<'a> UnreachableNodes<'a> {
                 if observed.is_some() && silence < Config::suspect_after(lease) {
                     silent.flapping.extend(seen.next_record(node, now).map(|until| (node.clone(), until)));
                 }
-                // A new leader does not know how long such a node has been silent, unless it was in contact since.
+                // A new leader does not know how long such a node has been unreachable, unless it was in contact since.
                 if observed.is_some() && silence >= Config::suspect_after(lease) {
                     lost.push(silence);
                 }
@@ -123,12 +122,12 @@ impl<'a> UnreachableNodes<'a> {
             }
             silent.count += 1;
             let leaving = observed.is_some_and(|observed| observed.leaving);
-            // An evacuated node counts as silent for a new leader, too.
+            // An evacuated node counts as unreachable for a new leader, too.
             let is_unreachable =
                 seen.reachability.is_unreachable(node) || observed.is_none() && state.unreachable.contains_key(node);
             if leaving || returning || is_unreachable || silence >= Config::suspect_after(lease) {
                 silent.nodes.push(UnreachableNode { node, silence, lease, leaving });
-                // A silence that was announced does not point to the network.
+                // An announced absence is no evidence of a partition.
                 let is_announced = leaving || returning && silence < lease;
                 silent.silences.extend((!is_announced).then_some(silence));
             }
@@ -143,7 +142,7 @@ impl<'a> UnreachableNodes<'a> {
         silent
     }
 
-    /// Returns the number of nodes that went silent together with `one`, including itself.
+    /// Returns the number of nodes that became unreachable together with `one`, including itself.
     fn together(&self, one: &UnreachableNode<'_>, config: &Config) -> usize {
         let within = config.together;
         let first = self.silences.partition_point(|silence| *silence + within < one.silence);
@@ -152,12 +151,11 @@ impl<'a> UnreachableNodes<'a> {
     }
 }
 
-/// Declares the next batch of held nodes lost, if it is due. Batches have a limited size, and there is a pause between
-/// them.
-fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Config, now: Timestamp, is_rush: bool) {
+/// Declares the next batch of held nodes lost, if it is due. Batches are limited in size and rate.
+fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Config, now: Timestamp, is_storm: bool) {
     let hold_for = config.hold_for;
     let next = health.last_batch.map_or(Timestamp::EPOCH, |batch| batch + config.hold_step);
-    if now >= next && !is_rush {
+    if now >= next && !is_storm {
         let mut due: Vec<(Timestamp, Name)> = health.held.iter().map(|(node, since)| (*since, node.clone())).collect();
         due.retain(|(since, _)| now - *since >= hold_for);
         due.sort();
@@ -168,7 +166,7 @@ fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Con
         for (since, node) in due {
             health.held.remove(&node);
             let held = now - since;
-            health.declare_lost.insert(node, format!("silent, and held for {held} because others were silent too"));
+            health.declare_lost.insert(node, format!("still unreachable after failover was held for {held} for a suspected network partition"));
         }
     }
     match health.held.values().min() {
@@ -182,24 +180,23 @@ fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Con
 
 /// Returns the message of an event, if a hold begins or ends.
 fn hold_event(before: &Health, after: &Health, nodes: usize, config: &Config) -> Option<String> {
-    /// The most nodes that the message names.
-    const NAMED: usize = 50;
+    /// The maximum number of nodes that the message names.
+    const MAX_LISTED: usize = 50;
     match (before.held.is_empty(), after.held.is_empty()) {
         (true, false) => {
-            let mut names: Vec<&str> = after.held.keys().take(NAMED).map(Name::as_str).collect();
-            names.extend((after.held.len() > NAMED).then_some("and others"));
+            let mut names: Vec<&str> = after.held.keys().take(MAX_LISTED).map(Name::as_str).collect();
+            names.extend((after.held.len() > MAX_LISTED).then_some("and others"));
             let silent = after.suspects.len();
             let hold_for = config.hold_for;
             Some(format!(
-                "{silent} of {} went silent together, so the network has probably failed, not they: held for {hold_for}, not \
-                 replaced: {}",
+                "{silent} of {} became unreachable together; suspecting a network partition, so failover is held for {hold_for}: {}",
                 count(nodes as u64, "node"),
                 names.join(", ")
             ))
         }
         (false, true) => Some(match after.declare_lost.len() {
-            0 => "no node is held any more: they answer again".into(),
-            gone => format!("no node is held any more: the last {} lost", if gone == 1 { "is" } else { "are" }),
+            0 => "failover hold lifted: the nodes are reachable again".into(),
+            gone => format!("failover hold lifted: the remaining {} declared lost", if gone == 1 { "node was" } else { "nodes were" }),
         }),
         _ => None,
     }
@@ -238,7 +235,7 @@ mod tests {
                         self.seen.heartbeat(&name(node), heartbeat(vec![]), self.now);
                     }
                 }
-                judge(&self.sample.state, &mut self.seen, &Config::default(), self.now);
+                evaluate(&self.sample.state, &mut self.seen, &Config::default(), self.now);
                 for (node, reason) in self.seen.health().declare_lost.clone() {
                     self.sample.done(Command::Lease { at: self.now, node, lost: true, reason });
                 }
@@ -289,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_usual_in_the_fleet_goes_for_each() {
+    fn the_fleets_typical_gap_applies_to_each_node() {
         let mut case = Case::new(&NODES);
         case.pass(1_500, &NODES[4..]);
         case.pass(500, &NODES);
@@ -308,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn held_nodes_are_let_go_a_few_at_a_time() {
+    fn held_nodes_are_declared_lost_in_batches() {
         let mut case = Case::new(&NODES);
         case.pass(5_000, &NODES[5..]);
         assert_eq!((case.lost(), case.held()), (vec![], NODES[..5].to_vec()));
@@ -328,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hold_is_told_of_when_it_begins_and_when_it_ends() {
+    fn a_failover_hold_emits_start_and_end_events() {
         let mut case = Case::new(&NODES);
         case.pass(5_000, &NODES[3..]);
         case.pass(1_000, &NODES);
@@ -337,15 +334,14 @@ mod tests {
         assert_eq!(
             reported,
             [
-                "3 of 6 nodes went silent together, so the network has probably failed, not they: held for 30s, not replaced: \
-                 n1, n2, n3",
-                "no node is held any more: they answer again",
+                "3 of 6 nodes became unreachable together; suspecting a network partition, so failover is held for 30s: n1, n2, n3",
+                "failover hold lifted: the nodes are reachable again",
             ]
         );
     }
 
     #[test]
-    fn an_agent_that_ends_is_gone_at_once() {
+    fn a_node_is_lost_as_soon_as_its_agent_shuts_down() {
         let mut case = Case::new(&NODES);
         for node in ["n1", "n2", "n3"] {
             let output = icefield_api::Heartbeat { leaving: true, ..heartbeat(vec![]) };
@@ -356,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_another_one_follows_has_time_for_that() {
+    fn an_agent_handover_has_a_grace_period() {
         let mut case = Case::new(&NODES);
         let pause = |case: &mut Case, node: &str| {
             let output = icefield_api::Heartbeat { returning: true, ..heartbeat(vec![]) };
@@ -383,7 +379,7 @@ mod tests {
     fn a_node_that_never_joined_is_not_missed() {
         let sample = Sample::with(&[], &spec(&["n1"], &[]));
         let mut seen = Observations::new(time(0));
-        judge(&sample.state, &mut seen, &Config::default(), time(1_000_000));
+        evaluate(&sample.state, &mut seen, &Config::default(), time(1_000_000));
         assert_eq!(seen.health(), &Health::default());
     }
 }

@@ -8,9 +8,9 @@ use crate::{Command, State};
 
 /// Returns a command for each singleton that its last holder certainly no longer runs, so that another node may get it.
 ///
-/// This is certain once the node's agent says so and has a generation without the singleton. It is also certain if all
-/// promises to the node have ended, because its supervisors have then killed the singleton. The promises of earlier
-/// leaders have ended when this one has been leading for the longest lease.
+/// This is certain once the node's agent reports it and has a generation without the singleton. It is also certain once all leases granted
+/// to the node have expired, because its supervisors have then fenced the singleton. Leases granted by earlier leaders have expired once
+/// this server has been the leader for the longest lease.
 pub(super) fn due(state: &State, seen: &Observations, config: &Config, now: Timestamp) -> Vec<Command> {
     let inherited = config.inherited_lease(state, now);
     let mut commands = Vec::new();
@@ -24,9 +24,9 @@ pub(super) fn due(state: &State, seen: &Observations, config: &Config, now: Time
             .is_some_and(|observed| observed.generation == newest && !observed.replicas.contains_key(replica))
             && !may_run_elsewhere(seen, config, node, now);
         let reason = if has_stopped {
-            "it has stopped it"
-        } else if now >= config.surely_over(until(seen, inherited, node.as_str()), inherited) {
-            "its lease has run out"
+            "the replica has stopped"
+        } else if now >= config.guaranteed_expiry(until(seen, inherited, node.as_str()), inherited) {
+            "the lease expired"
         } else {
             continue;
         };
@@ -44,16 +44,15 @@ fn until(seen: &Observations, inherited: Millis, node: &str) -> Timestamp {
 
 /// Returns true if an earlier agent of `node` may still run singletons that the current one does not know of.
 fn may_run_elsewhere(seen: &Observations, config: &Config, node: &Name, now: Timestamp) -> bool {
-    seen.promised_elsewhere(node.as_str()).is_some_and(|until| now < config.surely_over(until, config.longest_lease))
+    seen.promised_elsewhere(node.as_str()).is_some_and(|until| now < config.guaranteed_expiry(until, config.longest_lease))
 }
 
-/// Promises `node`, which has just sent a heartbeat, that it may run its singletons for the returned time. Returns
-/// `None` if nothing can be promised, because the node does not have its newest generation yet: it may be about to
-/// start a singleton that another node has by now. The same holds while an earlier agent of the node may run them on another
-/// machine or from another directory.
+/// Grants a singleton lease to `node`, which has just sent a heartbeat, and returns its duration. Returns `None` if the node lacks its
+/// newest generation: it may be about to start a singleton that has since moved. The same holds while an earlier agent of the node may run
+/// singletons on another machine or from another data directory.
 ///
-/// `state` must have been confirmed after the heartbeat. Otherwise another server may lead, and count the wait from an
-/// earlier time.
+/// `state` must come from a linearizable read after the heartbeat. Otherwise another server may be the leader, and start its fencing wait
+/// earlier.
 pub fn promise(state: &State, seen: &mut Observations, config: &Config, node: &Name, now: Timestamp) -> Option<Millis> {
     let record = state.nodes.get(node).filter(|record| !record.lost)?;
     let observed = seen.node(node.as_str()).filter(|observed| observed.generation == record.generation)?;
@@ -68,8 +67,8 @@ pub fn promise(state: &State, seen: &mut Observations, config: &Config, node: &N
     Some(lease)
 }
 
-/// Returns the part of `changes` that is allowed now. A singleton that is to move is only removed at first, and placed
-/// after its last holder has given it up.
+/// Returns the part of `changes` that is allowed now. A singleton moves in two steps: it is removed first, and placed once its holder has
+/// released it.
 pub(super) fn permitted(state: &State, changes: Vec<Change>) -> Vec<Change> {
     let permitted = changes.into_iter().filter_map(|change| match &change.kind {
         ChangeKind::Move { from, .. } if state.is_singleton(&change.replica) => {
@@ -113,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_that_says_so_has_given_it_up() {
+    fn a_singleton_is_released_when_its_holder_reports_it_stopped() {
         let mut sample = removed();
         let mut seen = Observations::new(time(0));
         assert_eq!(hear(&sample, &mut seen, 0, true, time(10_000)), Some(Millis::new(2_000)));
@@ -124,24 +123,24 @@ mod tests {
         assert_eq!(hear(&sample, &mut seen, 0, true, time(10_600)), None, "it does not belong there any more");
         assert_eq!(released(&sample, &seen, time(10_600)), None, "and has not stopped it yet");
         hear(&sample, &mut seen, 0, false, time(10_700));
-        assert_eq!(released(&sample, &seen, time(10_700)).unwrap(), "it has stopped it");
+        assert_eq!(released(&sample, &seen, time(10_700)).unwrap(), "the replica has stopped");
     }
 
     #[test]
-    fn a_silent_holder_has_given_it_up_when_all_that_was_promised_is_over() {
+    fn an_unreachable_holder_is_released_when_all_its_leases_expire() {
         let mut sample = removed();
         let mut seen = Observations::new(time(0));
         hear(&sample, &mut seen, 0, true, time(10_000));
         sample.remove("web/0");
         assert_eq!(released(&sample, &seen, time(12_619)), None);
-        assert_eq!(released(&sample, &seen, time(12_620)).unwrap(), "its lease has run out");
+        assert_eq!(released(&sample, &seen, time(12_620)).unwrap(), "the lease expired");
         let other = Observations::new(time(12_000));
         assert_eq!(released(&sample, &other, time(18_619)), None, "the promises of the leader before are unknown");
-        assert_eq!(released(&sample, &other, time(18_620)).unwrap(), "its lease has run out");
+        assert_eq!(released(&sample, &other, time(18_620)).unwrap(), "the lease expired");
     }
 
     #[test]
-    fn an_agent_with_another_directory_neither_gets_nor_gives_up_what_the_one_before_may_still_run() {
+    fn an_agent_with_a_new_data_directory_neither_acquires_nor_releases_its_predecessors_singletons() {
         let mut sample = removed();
         let mut seen = Observations::new(time(0));
         let hear = |sample: &Sample, seen: &mut Observations, agent: u64, now| {
@@ -163,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_promised_is_never_longer_than_what_is_waited_for() {
+    fn a_granted_lease_never_exceeds_the_fencing_wait() {
         let sample = removed();
         let mut seen = Observations::new(time(0));
         let config = Config::default();
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_singleton_is_taken_away_before_it_is_given() {
+    fn a_singleton_is_removed_before_it_is_placed_elsewhere() {
         let mut sample = removed();
         let to = crate::state::sample::assignment("n2", "a");
         let kinds = |state: &State, kind| {

@@ -1,14 +1,14 @@
-use icefield_placement::{Acceptance, Host};
+use icefield_placement::{Schedulability, Host};
 use icefield_spec::{CLOCK_LABEL, FleetNode, Name, Nanos, Size, Spec};
 
-use crate::State;
-use crate::state::NodeRecord;
-use crate::state::reservations::add;
+use crate::{State};
+use crate::state::{NodeRecord};
+use crate::state::placement::reservations::{add};
 
 /// The treatment of nodes that are declared and have not joined yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UnjoinedNodes {
-    /// They are left out.
+    /// They are omitted.
     Absent,
     /// They count as if they had joined without replicas, to show the placement after they have joined. Clocks that
     /// were not graded yet count as perfect.
@@ -32,13 +32,13 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
     let clock = if is_expected { Some(Nanos::default()) } else { state.clock_error(&node.name) };
     host.labels.extend(clock.map(clock_label));
     host.drivers = Some(record.drivers.iter().cloned().collect());
-    host.acceptance = acceptance(state, &node.name, record);
+    host.schedulability = schedulability(state, &node.name, record);
     let reserve = Size { cpu: host.reserve.cpu, memory: host.reserve.memory };
     Size { cpu: host.reserve.cpu, memory: host.reserve.memory } = add(reserve, state.reservations.on(&node.name));
     Some(host)
 }
 
-/// Describes a node of which only the declaration is known. If it has a source of time, its clock counts as perfect.
+/// Describes a node that is known only from its spec. If it has a time source, its clock is assumed to be perfect.
 pub(super) fn declared_host(spec: &Spec, node: &FleetNode<'_>) -> Host {
     let mut host = Host::ready(node);
     host.labels.extend(spec.time_of(node).map(|_| clock_label(Nanos::default())));
@@ -53,18 +53,18 @@ fn clock_label(error: Nanos) -> (String, String) {
 ///
 /// The engine does not move the replicas of a draining node: they leave step by step, see [`super::drain`]. If the node
 /// is lost as well, its replicas serve nobody, and all leave at once.
-pub(super) fn acceptance(state: &State, node: &Name, record: &NodeRecord) -> Acceptance {
+pub(super) fn schedulability(state: &State, node: &Name, record: &NodeRecord) -> Schedulability {
     if record.lost && record.draining {
-        Acceptance::Evicting
+        Schedulability::Evicting
     } else if record.lost {
-        Acceptance::Lost
+        Schedulability::Lost
     } else if record.draining {
-        Acceptance::Draining
+        Schedulability::Draining
     } else if record.cordoned {
-        Acceptance::Cordoned
-    } else if state.troubles.has_full_disk(node) {
-        Acceptance::Full
+        Schedulability::Cordoned
+    } else if state.node_conditions.has_full_disk(node) {
+        Schedulability::Full
     } else {
-        Acceptance::Ready
+        Schedulability::Ready
     }
 }

@@ -4,25 +4,25 @@ use std::collections::BTreeMap;
 
 use icefield_api::{MeasuredInputs, RebalanceProposal, SCHEMA, SolverOutcome};
 use icefield_placement::{Change, Cost, Effort, Engine, Improvement, Solver, SolverResult};
-use icefield_spec::ServiceName;
+use icefield_spec::{ServiceName};
 
 pub use self::external::{LayoutError, export_problem, propose_layout};
-use super::demands::Demands;
-use super::desired_replicas::DesiredReplicas;
-use super::fitting::{Displaced, fitting};
-use super::host::UnjoinedNodes;
-use super::outlook::{Forecasts, Placeholders};
-use super::placing::engine;
-use crate::State;
-use crate::state::Reservations;
+use super::demands::{Demands};
+use super::desired_replicas::{DesiredReplicas};
+use super::displaced::{Displaced, fitting};
+use super::host::{UnjoinedNodes};
+use super::forecasts::{Forecasts, Placeholders};
+use super::placing::{engine};
+use crate::{State};
+use crate::state::{Reservations};
 
 /// The inputs and limits of the search for a better layout.
 pub struct Search<'a> {
     /// The solvers, which run side by side.
     pub solvers: &'a [&'a dyn Solver],
     /// The measured use and the expected load.
-    pub outlook: &'a Forecasts,
-    /// The most replicas that may move. The default is a tenth of the placed replicas, and at least 10.
+    pub forecasts: &'a Forecasts,
+    /// The maximum number of replicas that may move. The default is a tenth of the placed replicas, and at least 10.
     pub moves: Option<u32>,
     /// The number of threads.
     pub threads: usize,
@@ -36,15 +36,15 @@ pub struct Search<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SearchRejection {
     /// Nothing is declared.
-    #[error("no spec has been applied yet, so there is nothing to lay out better")]
+    #[error("no spec has been applied yet, so there is nothing to rebalance")]
     NoSpec,
     /// This service has a rollout.
-    #[error("a rollout of {0} is under way; try again when it is done")]
+    #[error("a rollout of {0} is in progress; try again when it is done")]
     Rollout(ServiceName),
     /// An earlier rebalancing is not done.
     #[error(
-        "a better layout is being carried out already: {left} of {moves} moves are left; let it end, or stop it by \
-         `icefield rebalance --stop`"
+        "a rebalance is already in progress: {left} of {moves} moves are left; wait for it, or stop it with `icefield cluster \
+         rebalance --stop`"
     )]
     Rebalancing {
         /// The number of its moves that are left.
@@ -60,23 +60,23 @@ pub enum SearchRejection {
     Overflow,
 }
 
-/// Searches for a better layout, and for room for the expected replicas.
+/// Searches for a better layout, and for capacity for the expected replicas.
 ///
 /// # Errors
-/// The state does not allow a rebalancing now.
+/// The state does not allow a rebalance now.
 pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, SearchRejection> {
     ensure_settled(state)?;
     let state = &without_reservations(state);
-    let proposal = search_with(state, search, search.outlook, None);
+    let proposal = search_with(state, search, search.forecasts, None);
     if proposal.reservations.is_empty() || check(state, &proposal.changes).is_ok() {
         return Ok(proposal);
     }
     // The moves keep a rule only together with replicas that do not exist yet. The time is spent, so this search is short.
-    let outlook = Forecasts { expected: BTreeMap::new(), ..search.outlook.clone() };
+    let forecasts = Forecasts { expected: BTreeMap::new(), ..search.forecasts.clone() };
     let unreserved = proposal.unreserved + proposal.reservations.len() as u32;
     Ok(RebalanceProposal {
         unreserved,
-        ..search_with(state, &Search { stop: &|| false, ..*search }, &outlook, Some(100_000))
+        ..search_with(state, &Search { stop: &|| false, ..*search }, &forecasts, Some(100_000))
     })
 }
 
@@ -85,7 +85,7 @@ fn ensure_settled(state: &State) -> Result<(), SearchRejection> {
     if state.spec.is_none() {
         return Err(SearchRejection::NoSpec);
     }
-    if let Some((name, _)) = state.services.iter().find(|(_, record)| record.rollout.is_under_way()) {
+    if let Some((name, _)) = state.services.iter().find(|(_, record)| record.rollout.is_in_progress()) {
         return Err(SearchRejection::Rollout(name.clone()));
     }
     if let Some(rebalance) = &state.rebalance {
@@ -97,13 +97,13 @@ fn ensure_settled(state: &State) -> Result<(), SearchRejection> {
     Ok(())
 }
 
-/// Returns the state as a new plan finds it, which replaces all reservations.
+/// Returns the state without reservations, since a new rebalance plan replaces them all.
 fn without_reservations(state: &State) -> State {
     State { reservations: Reservations::default(), ..state.clone() }
 }
 
-fn search_with(state: &State, search: &Search<'_>, outlook: &Forecasts, steps: Option<u64>) -> RebalanceProposal {
-    let (mut engine, placeholders) = engine_with(state, outlook);
+fn search_with(state: &State, search: &Search<'_>, forecasts: &Forecasts, steps: Option<u64>) -> RebalanceProposal {
+    let (mut engine, placeholders) = engine_with(state, forecasts);
     let moves = search.moves.unwrap_or_else(|| default_moves(state));
     let effort = Effort {
         seed: state.version.get(),
@@ -121,26 +121,26 @@ fn search_with(state: &State, search: &Search<'_>, outlook: &Forecasts, steps: O
         won: Some(result.solver) == improvement.winner,
     };
     let solvers = improvement.results.iter().map(outcome).collect();
-    to_proposal(state, outlook, &placeholders, improvement, solvers)
+    to_proposal(state, forecasts, &placeholders, improvement, solvers)
 }
 
 fn to_proposal(
     state: &State,
-    outlook: &Forecasts,
+    forecasts: &Forecasts,
     placeholders: &Placeholders,
     improvement: Improvement,
     solvers: Vec<SolverOutcome>,
 ) -> RebalanceProposal {
     let Improvement { mut changes, before, after, .. } = improvement;
-    let reservations = placeholders.reserve(&mut changes, outlook.until);
+    let reservations = placeholders.reserve(&mut changes, forecasts.until);
     if let Some(credit) = credit(before.points(), &solvers) {
         changes.iter_mut().for_each(|change| change.reason = format!("{}; {credit}", change.reason));
     }
     let measured = MeasuredInputs {
-        usage: outlook.usage.len() as u32,
+        usage: forecasts.usage.len() as u32,
         traffic: state.services.keys().filter(|name| !state.measured_traffic(name).is_empty()).count() as u32,
         risks: state.risks.keys().filter(|node| state.avoided(node).is_some()).count() as u32,
-        forecasts: outlook.expected.len() as u32,
+        forecasts: forecasts.expected.len() as u32,
     };
     RebalanceProposal {
         schema: SCHEMA,
@@ -155,25 +155,25 @@ fn to_proposal(
     }
 }
 
-/// Says which solver has won and by how much, for the reasons of moves, which `explain` shows.
+/// Describes which solver has won and by how much, for the reasons of moves, which `explain` shows.
 fn credit(before: f64, solvers: &[SolverOutcome]) -> Option<String> {
     let winner = solvers.iter().find(|own| own.won)?;
     let cost = winner.cost?;
     let others = solvers.iter().filter(|own| !own.won).filter_map(|own| Some((own.cost?, &own.solver)));
     let lead = match others.min_by(|a, b| a.0.total_cmp(&b.0)) {
-        Some((next, solver)) if next > cost => format!(", {:.2} more than that of {solver}", next - cost),
-        Some((_, solver)) => format!(", as does that of {solver}"),
+        Some((next, solver)) if next > cost => format!(", {:.2} more than {solver}", next - cost),
+        Some((_, solver)) => format!(", tied with {solver}"),
         None => String::new(),
     };
     Some(format!("{} found the layout, which saves {:.2} points{lead}", winner.solver, before - cost))
 }
 
 /// Creates an engine that also knows the outlook.
-fn engine_with(state: &State, outlook: &Forecasts) -> (Engine, Placeholders) {
+fn engine_with(state: &State, forecasts: &Forecasts) -> (Engine, Placeholders) {
     let mut engine = engine(state, UnjoinedNodes::Absent);
     let mut placeholders = Placeholders::default();
     let Some(spec) = state.spec.as_deref() else { return (engine, placeholders) };
-    outlook.price_usage(&mut engine, state, spec);
+    forecasts.price_usage(&mut engine, state, spec);
     let demands = Demands::of(spec);
     for (name, service) in &spec.services {
         let Some(record) = state.services.get(name) else { continue };
@@ -184,7 +184,7 @@ fn engine_with(state: &State, outlook: &Forecasts) -> (Engine, Placeholders) {
             wanted.set(state, name, placed.map(|(index, assignment)| (index, assignment.node.clone())).collect());
         }
         let mut own = demands.make(state, &wanted, name, service, record);
-        outlook.extend(name, &mut own, &mut placeholders);
+        forecasts.extend(name, &mut own, &mut placeholders);
         engine.set_service(name.clone(), own);
     }
     (engine, placeholders)

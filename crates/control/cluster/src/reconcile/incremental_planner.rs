@@ -2,18 +2,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_api::{Capacity, RiskLevel, StateVersion};
-use icefield_placement::{Acceptance, Assignment, Change, ChangeKind, Engine, Host, ReplicaId, Solution};
+use icefield_placement::{Schedulability, Assignment, Change, ChangeKind, Engine, Host, ReplicaId, Solution};
 use icefield_spec::{Bytes, FleetNode, MachineFacts, Name, ReplicaIndex, ServiceName, Size, Spec};
 
-use super::changed_nodes::ChangedNodes;
-use super::demands::Demands;
+use super::changed_nodes::{ChangedNodes};
+use super::demands::{Demands};
 use super::desired_replicas::{DesiredReplicas, nodes_of};
-use super::fitting::fitting;
-use super::host::{UnjoinedNodes, acceptance, host};
-use super::job_demands::JobInputs;
-use super::objective::objective;
-use crate::State;
-use crate::observe::ForeignPorts;
+use super::displaced::{fitting};
+use super::host::{UnjoinedNodes, schedulability, host};
+use super::job_demands::{JobInputs};
+use super::objective::{objective};
+use crate::{State};
+use crate::observe::{ForeignPorts};
 use crate::state::{NodeRecord, ServiceRecord};
 
 /// A placement engine that is kept from one decision to the next, and gets only the changes.
@@ -38,7 +38,7 @@ pub(super) struct IncrementalPlanner {
 /// The facts of a node that placement depends on. [`ChangedNodes`] must know the source of each.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct NodeInputs {
-    acceptance: Acceptance,
+    schedulability: Schedulability,
     capacity: Capacity,
     drivers: Vec<String>,
     foreign_ports: BTreeSet<u16>,
@@ -48,11 +48,11 @@ struct NodeInputs {
     reserved: Size,
 }
 
-/// The facts that a service's demands were made from, besides its declaration and the placement.
+/// The facts that a service's demands were made from, besides its spec and the placement.
 #[derive(Debug)]
 struct ServiceInputs {
     record: ServiceRecord,
-    ties: BTreeMap<ReplicaIndex, Name>,
+    pins: BTreeMap<ReplicaIndex, Name>,
     traffic: BTreeMap<ServiceName, Bytes>,
     had_reservation: bool,
 }
@@ -64,20 +64,19 @@ enum MovedServices<'a> {
 }
 
 impl NodeInputs {
-    /// Reads the facts of a node, from its record and from what the leader has heard. Returns `None` if it was removed, even if it
-    /// is declared.
+    /// Reads a node's inputs from its record and the leader's observations. Returns `None` if it was removed, even if it is declared.
     fn of(state: &State, node: &Name, record: &NodeRecord, planner: &IncrementalPlanner) -> Option<Self> {
         if record.removed {
             return None;
         }
-        let acceptance = match acceptance(state, node, record) {
-            Acceptance::Ready if planner.suspects.contains(node) => Acceptance::Suspect,
-            acceptance => acceptance,
+        let schedulability = match schedulability(state, node, record) {
+            Schedulability::Ready if planner.suspects.contains(node) => Schedulability::Suspect,
+            schedulability => schedulability,
         };
         let foreign_ports = planner.foreign_ports.get(node).cloned().unwrap_or_default();
         let reported = state.facts(node).cloned();
         Some(Self {
-            acceptance,
+            schedulability,
             capacity: record.capacity,
             drivers: record.drivers.clone(),
             foreign_ports,
@@ -116,13 +115,13 @@ impl IncrementalPlanner {
             .filter_map(|node| {
                 let mut host = host(state, &spec.fleet_node(node.as_str())?, UnjoinedNodes::Absent)?;
                 let facts = self.hosts.get(*node)?;
-                host.acceptance = facts.acceptance;
+                host.schedulability = facts.schedulability;
                 host.foreign_ports.clone_from(&facts.foreign_ports);
                 Some(host)
             })
             .collect();
         for host in &hosts {
-            self.engine.set_host(Host { acceptance: Acceptance::Evicting, ..host.clone() });
+            self.engine.set_host(Host { schedulability: Schedulability::Evicting, ..host.clone() });
         }
         let changes = self.engine.solve().changes;
         for host in hosts {
@@ -143,19 +142,19 @@ impl IncrementalPlanner {
         }
     }
 
-    /// Returns moves of `replicas` to nodes that have room for the memory that their services want. The state must have been solved
+    /// Returns moves of `replicas` to nodes that have capacity for the memory that their services want. The state must have been solved
     /// before.
-    pub(super) fn with_wanted_memory(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
+    pub(super) fn with_desired_memory(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
         let mut replicas = replicas.clone();
         let changes = loop {
-            let changes = self.place_with_wanted_memory(state, &replicas);
-            // A replica that finds no node stays where it is, so its room is not free for the others.
+            let changes = self.place_with_desired_memory(state, &replicas);
+            // A replica that finds no node stays where it is, so its capacity is not free for the others.
             let placed: BTreeSet<&ReplicaId> = changes.iter().map(|change| &change.replica).collect();
             if replicas.extract_if(.., |replica| !placed.contains(replica)).count() == 0 || replicas.is_empty() {
                 break changes;
             }
         };
-        // Room that others would have to make is not there.
+        // Capacity that would require evicting others does not count.
         let displaced = changes.iter().filter(|change| !replicas.contains(&change.replica));
         let crowded: BTreeSet<&Name> =
             displaced.filter_map(|change| Some(&state.placed.get(&change.replica)?.node)).collect();
@@ -164,7 +163,7 @@ impl IncrementalPlanner {
                 return None;
             };
             let kind = ChangeKind::Move { from: from.clone(), to: to.clone() };
-            let reason = format!("{from} has no room for its new size");
+            let reason = format!("{from} lacks the capacity for its new size");
             (to.node != *from && !crowded.contains(&to.node)).then(|| Change {
                 replica: change.replica.clone(),
                 kind,
@@ -175,7 +174,7 @@ impl IncrementalPlanner {
     }
 
     /// Returns the changes if `replicas` were placed again with the memory that their services want. The engine stays as it was.
-    fn place_with_wanted_memory(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
+    fn place_with_desired_memory(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
         let mut records: BTreeMap<&ServiceName, ServiceRecord> = BTreeMap::new();
         for replica in replicas {
             let Some(record) = state.services.get(&replica.service) else { continue };
@@ -209,9 +208,9 @@ impl IncrementalPlanner {
         has_spec && self.version.is_some_and(|own| own >= state.basis || state.placed.changed_since(own).is_some())
     }
 
-    /// Returns the room on a node, as of the last decision; see [`Engine::room_on`].
-    pub(super) fn room_on(&mut self, node: &Name) -> Size {
-        self.engine.room_on(node)
+    /// Returns the free capacity of a node as of the last decision; see [`Engine::free_capacity`].
+    pub(super) fn free_capacity_on(&mut self, node: &Name) -> Size {
+        self.engine.free_capacity(node)
     }
 
     /// Returns the nodes that a replica could move to, as of the last decision; see [`Engine::equally_good_nodes`].
@@ -219,9 +218,9 @@ impl IncrementalPlanner {
         self.engine.equally_good_nodes(replica)
     }
 
-    /// Returns the room in a quota, as of the last decision; see [`Engine::room_in`].
-    pub(super) fn room_in(&mut self, namespace: &Name) -> Option<(Name, Size)> {
-        self.engine.room_in(namespace)
+    /// Returns the capacity in a quota, as of the last decision; see [`Engine::remaining_quota`].
+    pub(super) fn free_quota_in(&mut self, namespace: &Name) -> Option<(Name, Size)> {
+        self.engine.remaining_quota(namespace)
     }
 
     /// Returns the replicas that the services are to have, as of the last decision.
@@ -307,7 +306,7 @@ impl IncrementalPlanner {
             return self.hosts.remove(&node.name).is_some();
         };
         let foreign_ports = facts.foreign_ports.clone();
-        self.engine.set_host(Host { acceptance: facts.acceptance, foreign_ports, ..host });
+        self.engine.set_host(Host { schedulability: facts.schedulability, foreign_ports, ..host });
         self.hosts.insert(node.name.clone(), facts);
         true
     }
@@ -343,8 +342,7 @@ impl IncrementalPlanner {
         }
     }
 
-    /// Updates the services whose demands may have changed; `before` is the previous spec, if another one was put in
-    /// force.
+    /// Updates the services whose demands may have changed; `before` is the previous spec, if another one was applied.
     fn sync_services(
         &mut self,
         state: &State,
@@ -373,7 +371,7 @@ impl IncrementalPlanner {
                 || redeclared
                 || previous.is_some_and(|previous| previous.had_reservation != had_reservation)
                 || previous.is_none_or(|previous| previous.record != *record || previous.traffic != traffic);
-            let ties = if !service.daemon {
+            let pins = if !service.daemon {
                 self.wanted.remove(name);
                 state.volumes.pins(name)
             } else if fresh || hosts_changed || moved.has(name) {
@@ -385,11 +383,11 @@ impl IncrementalPlanner {
             };
             // Only during a rollout does the revision that a replica is to have depend on the one that it has.
             let rolling = !record.rollout.is_over() && moved.has(name);
-            if fresh || rolling || previous.is_none_or(|previous| previous.ties != ties) {
+            if fresh || rolling || previous.is_none_or(|previous| previous.pins != pins) {
                 let made = demands.make(state, &self.wanted, name, service, record);
                 self.engine.set_service(name.clone(), made);
                 self.services
-                    .insert(name.clone(), ServiceInputs { record: record.clone(), ties, traffic, had_reservation });
+                    .insert(name.clone(), ServiceInputs { record: record.clone(), pins, traffic, had_reservation });
             }
         }
     }

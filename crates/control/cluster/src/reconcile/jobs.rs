@@ -7,7 +7,7 @@ use crate::observe::Observations;
 use crate::state::{JobRecord, JobStep};
 use crate::{Command, State};
 
-/// Returns the next step of each job that can go on.
+/// Returns the next step of each job that can continue.
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
     let Some(spec) = state.spec.as_deref() else { return Vec::new() };
     let due = spec.jobs.iter().filter_map(|(name, job)| {
@@ -25,7 +25,7 @@ pub(crate) fn run_follows(state: &State, name: &ServiceName) -> Option<UnmetDepe
     if run.started.is_none() { unmet(state, &job.after) } else { None }
 }
 
-/// Says what the run under way of a job waits for. Returns `None` if it only waits for its attempt.
+/// Describes what blocks a job's current run. Returns `None` if it only waits for its attempt.
 pub(crate) fn run_waits_for(state: &State, name: &ServiceName) -> Option<String> {
     let job = state.spec.as_deref()?.jobs.get(name)?;
     let record = state.jobs.get(name)?;
@@ -34,15 +34,15 @@ pub(crate) fn run_waits_for(state: &State, name: &ServiceName) -> Option<String>
         return Some(unmet.words());
     }
     if let Some((replica, node)) = state.holders.of_service(name).next() {
-        return Some(format!("waits until {node} has surely stopped {replica}"));
+        return Some(format!("waiting for {node} to stop {replica} or for its lease to expire"));
     }
-    (run.failures > 0).then(|| format!("tries again after a pause of {}", job.pause_after(run.failures)))
+    (run.failures > 0).then(|| format!("retrying after a backoff of {}", job.backoff_after(run.failures)))
 }
 
 /// Returns the time of a run's next attempt.
 fn resumes(job: &Job, run: &JobRun) -> Timestamp {
     let ended = run.attempts.last().and_then(|last| last.ended);
-    ended.map_or(Timestamp::EPOCH, |ended| ended + job.pause_after(run.failures))
+    ended.map_or(Timestamp::EPOCH, |ended| ended + job.backoff_after(run.failures))
 }
 
 /// A job with everything that its next step depends on.
@@ -67,7 +67,7 @@ impl JobView<'_> {
             return Some(scheduled);
         }
         match &self.record.run {
-            Some(run) => self.goes_on(run),
+            Some(run) => self.continues_run(run),
             None if self.job.schedule.is_none() && self.record.tried != Some(self.record.revision) => {
                 let revision = self.record.revision;
                 Some(JobStep::Start { cause: RunCause::Declared, revision, next: None })
@@ -76,7 +76,7 @@ impl JobView<'_> {
         }
     }
 
-    /// Returns the end of the last attempt, if its node has reported it.
+    /// Returns the result of the last attempt, if its node has reported it.
     fn ended(&self, run: &JobRun) -> Option<JobStep> {
         let last = run.attempts.last()?;
         if !matches!(last.outcome, None | Some(AttemptOutcome::Lost)) {
@@ -115,7 +115,7 @@ impl JobView<'_> {
         Some(match &self.record.run {
             None => JobStep::Start { cause: RunCause::Schedule, revision, next: Some(due) },
             Some(run) => {
-                let skips = Some(format!("a run that was due is skipped: run {} is still under way", run.number));
+                let skips = Some(format!("scheduled run skipped: run {} is still in progress", run.number));
                 JobStep::Next { due, skips }
             }
         })
@@ -123,7 +123,7 @@ impl JobView<'_> {
 
     /// Returns the step that brings the `next` run forward, if it was scheduled by a clock that was far ahead.
     fn corrected(&self, schedule: &Schedule, next: Timestamp) -> Option<JobStep> {
-        /// The time for which a new leader checks this. Only with it can the cluster's time go back.
+        /// The time for which a new leader checks this. Cluster time can only move backwards at a leader change.
         const NEW_LEADER: Millis = Millis::new(60_000);
         /// A leader whose clock is a little behind must not repeat the last run.
         const MAX_SKEW: Millis = Millis::new(300_000);
@@ -137,7 +137,7 @@ impl JobView<'_> {
         Some(JobStep::Next { due: timetable.after(self.now)?, skips: None })
     }
 
-    fn goes_on(&self, run: &JobRun) -> Option<JobStep> {
+    fn continues_run(&self, run: &JobRun) -> Option<JobStep> {
         let overdue = |started: Timestamp| started + self.job.deadline <= self.now;
         if run.started.is_some_and(overdue) {
             return Some(JobStep::Fail { run: run.number, reason: late(self.job.deadline) });
@@ -152,5 +152,5 @@ impl JobView<'_> {
 }
 
 fn late(deadline: Millis) -> String {
-    format!("it was not done within {deadline}")
+    format!("deadline of {deadline} exceeded")
 }

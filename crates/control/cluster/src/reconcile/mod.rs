@@ -1,12 +1,11 @@
 //! The decisions of the leader: the next commands, as a pure function of the state, the observations and the time.
 //!
-//! `reconciler` asks the other modules in a fixed order: first for steps of a rotation of the certificate authority,
-//! then for lost and returned nodes and for volumes, then for the placement, then for rollouts, jobs and bases, and at last for drains
-//! and rebalancing. It stops at the first of these with commands. So rollouts can rely on a placement that needs no
-//! changes.
+//! `reconciler` runs the other modules in a fixed order: CA rotation, lost and returned nodes, volumes, placement, then rollouts, jobs and
+//! bases, and finally drains and rebalancing. It stops at the first stage that yields commands, so rollouts can rely on a converged
+//! placement.
 //!
-//! `health` judges which nodes are silent, and `troubles` which problems need an operator. `incremental_planner`
-//! holds the placement engine between two decisions and tells it only what has changed.
+//! `health` detects unreachable nodes, and `conditions` the problems that need an operator. `incremental_planner` keeps the placement
+//! engine between decisions and feeds it only the changes.
 
 mod bases;
 mod batches;
@@ -19,7 +18,7 @@ mod desired_replicas;
 mod drain;
 mod drain_preview;
 mod evacuations;
-mod fitting;
+mod displaced;
 mod health;
 mod holders;
 mod host;
@@ -31,7 +30,7 @@ mod leases;
 mod moves;
 mod objective;
 mod offline;
-mod outlook;
+mod forecasts;
 mod overload;
 mod placing;
 mod pushes;
@@ -46,18 +45,18 @@ mod safe_moves;
 mod sizes;
 mod spread;
 mod stranded;
-mod troubles;
+mod conditions;
 mod trust;
 mod upgrade;
 mod volumes;
 
 pub use config::Config;
-pub use fitting::Displaced;
+pub use displaced::{Displaced};
 pub use health::{every, lease};
 pub use holders::promise;
 pub use improve::{LayoutError, Search, SearchRejection, check, export_problem, propose, propose_layout};
 pub use offline::place_offline;
-pub use outlook::Forecasts;
+pub use forecasts::{Forecasts};
 pub use reconciler::{PlacementInputs, Reconciler, reconcile};
 pub use recovery::{Difference, differences};
 

@@ -1,30 +1,27 @@
 use std::collections::BTreeSet;
 
-use icefield_api::StateVersion;
+use icefield_api::{StateVersion};
 use icefield_placement::{ReplicaId, Solution, Unplaced};
 use icefield_spec::{Name, Timestamp};
 
-use super::batches::PlacementBatches;
-use super::drain::DrainMoves;
+use super::batches::{PlacementBatches};
+use super::drain::{DrainMoves};
 use super::evacuations::{self, FailedEvacuations};
-use super::incremental_planner::IncrementalPlanner;
-use super::safe_moves::SafeMoves;
+use super::incremental_planner::{IncrementalPlanner};
+use super::safe_moves::{SafeMoves};
 use super::volumes::{self, VolumeSync};
-use super::{
-    Config, bases, clocks, drain, health, holders, jobs, leases, moves, overload, pushes, rebalance, recovery,
-    reservations, risks, rollouts, sizes, spread, stranded, troubles, trust, upgrade,
-};
+use super::{Config, bases, clocks, drain, health, holders, jobs, leases, moves, overload, pushes, rebalance, recovery, reservations, risks, rollouts, sizes, spread, stranded, conditions, trust, upgrade};
 use crate::observe::{ForeignPorts, Observations};
-use crate::state::VolumeStep;
+use crate::state::{VolumeStep};
 use crate::{Command, State};
 
 /// Returns the commands that are due now, in order; none if everything is as declared.
 ///
 /// The commands do not conflict with each other. Call it again when they are applied, because leases change the
-/// placement, the placement changes rollouts, and rollouts change the placement. If a command is refused, wait for the
+/// placement, the placement changes rollouts, and rollouts change the placement. If a command is rejected, wait for the
 /// next change or tick first.
 ///
-/// The health of the nodes is as it was last judged; see [`Reconciler::reconcile`].
+/// The health of the nodes is as it was last evaluated; see [`Reconciler::reconcile`].
 pub fn reconcile(state: &State, seen: &Observations, config: &Config, now: Timestamp) -> Vec<Command> {
     Reconciler::new().decide(state, seen, config, now).0
 }
@@ -60,16 +57,16 @@ pub struct Reconciler {
     volumes: VolumeSync,
     /// The moves away from draining nodes.
     leaving: DrainMoves,
-    /// The moves of a rebalancing that were tried last.
+    /// The moves of a rebalance that were tried last.
     tried: SafeMoves,
-    /// The moves to nodes with room for new sizes.
+    /// The moves to nodes with capacity for new sizes.
     growing: sizes::SizeMoves,
     /// The moves away from nodes with a high risk.
     escaping: DrainMoves,
     /// The moves away from nodes that may run short of CPU, and the one of them that the last decision has made.
     relieving: overload::OverloadMoves,
     relief: Option<(ReplicaId, Name)>,
-    /// The turns of interrupted pushes for which the way back was proposed.
+    /// The turns of interrupted pushes for which the rollback was proposed.
     undone: BTreeSet<u64>,
     /// The number of placement decisions so far.
     decisions: u64,
@@ -81,10 +78,10 @@ impl Reconciler {
         Self::default()
     }
 
-    /// Returns the commands that are due now; see [`reconcile`]. Call it after each change, and at least ten times a
-    /// second: a delay counts as this server's own, and not as silence of the nodes.
+    /// Returns the commands that are due now; see [`reconcile`]. Call it after each change, and at least ten times a second: a delay counts
+    /// as a stall of this server, not as missed heartbeats.
     ///
-    /// It also judges the health of the nodes, stores in `seen` which replicas fit on no node and why, and adds the
+    /// It also evaluates the health of the nodes, stores in `seen` which replicas fit on no node and why, and adds the
     /// notes in `seen` to the commands.
     pub fn reconcile(
         &mut self,
@@ -93,8 +90,8 @@ impl Reconciler {
         config: &Config,
         now: Timestamp,
     ) -> Vec<Command> {
-        health::judge(state, seen, config, now);
-        troubles::judge(state, seen, now);
+        health::evaluate(state, seen, config, now);
+        conditions::evaluate(state, seen, now);
         seen.loads.follow(state, now);
         seen.spread_rounds.advance(state, now);
         let (mut commands, placing) = self.decide(state, seen, config, now);
@@ -108,9 +105,9 @@ impl Reconciler {
         for command in &commands {
             match command {
                 Command::System { node, .. }
-                | Command::TakeBack { node, .. }
+                | Command::RevertEvacuation { node, .. }
                 | Command::Lease { node, lost: false, .. } => seen.record(node, now),
-                Command::Trouble { trouble, .. } => seen.record_trouble(&trouble.machine, now),
+                Command::Condition { node_condition, .. } => seen.record_condition(&node_condition.machine, now),
                 Command::Volume { step: VolumeStep::Sync { updates, .. }, .. } => {
                     let nodes: BTreeSet<&Name> =
                         updates.iter().filter_map(|one| volumes::unasked(state, one)).collect();
@@ -130,7 +127,7 @@ impl Reconciler {
         commands
     }
 
-    /// Returns the inputs for [`Self::prepare`], if the next decision has to take in a large spec or a whole large placement.
+    /// Returns the inputs for [`Self::prepare`], if the next decision must load a large spec or placement.
     pub fn needs_preparation(&self, state: &State, seen: &Observations) -> Option<PlacementInputs> {
         /// The number of replicas from which that takes longer than heartbeats should wait.
         const LARGE: u64 = 20_000;
@@ -147,7 +144,7 @@ impl Reconciler {
         self.prepared = (!solution.changes.is_empty()).then_some((state.basis, solution));
     }
 
-    /// Notes that the last [`Command::Place`] has led to `version`. A large placement then goes on without being decided again.
+    /// Records that the last [`Command::Place`] has led to `version`. A large placement then continues without being decided again.
     pub fn placed(&mut self, version: StateVersion) {
         self.batches.applied(version);
     }
@@ -172,10 +169,10 @@ impl Reconciler {
         let mut leases = leases::due(state, seen, config, now);
         leases.extend(holders::due(state, seen, config, now));
         leases.extend(upgrade::due(state, seen));
-        leases.extend(troubles::due(state, seen, now));
+        leases.extend(conditions::due(state, seen, now));
         leases.extend(clocks::due(state, seen, now));
         leases.extend(moves::due(state, seen, now));
-        leases.extend(sizes::after_kills(state, seen, now));
+        leases.extend(sizes::after_oom_kills(state, seen, now));
         if !leases.is_empty() || state.spec.is_none() {
             return (leases, None);
         }
@@ -203,7 +200,7 @@ impl Reconciler {
         });
         match placing {
             Some((changes, placing)) if !placing.settled => {
-                if let Some(release) = reservations::in_the_way(state, &changes, &placing.unplaced, now) {
+                if let Some(release) = reservations::blocking_reservations(state, &changes, &placing.unplaced, now) {
                     return (vec![release], None);
                 }
                 let changes = self.batches.begin(changes);
@@ -211,7 +208,7 @@ impl Reconciler {
             }
             // After the placement, so that a replica on no node is known to fit on none.
             placing => {
-                let urgent = evacuations::take_back(state, seen, &mut self.planner, now)
+                let urgent = evacuations::revert_evacuation(state, seen, &mut self.planner, now)
                     .or_else(|| {
                         evacuations::evacuate(state, seen, &mut self.planner, &mut self.failed_evacuations, now)
                     })
@@ -280,7 +277,7 @@ mod tests {
         let other = pass(&mut sample, 200, vec![first[0]]);
         assert_eq!(other, [first[1] + 1, first[1]], "the neighbour keeps its port");
         let event = sample.state.events.iter().rfind(|event| event.subject() == "web/0").unwrap().message();
-        let reason = format!("port http {} → {}, because a program that is not Icefield's uses", first[0], other[0]);
+        let reason = format!("port http {} → {}, because an unmanaged process uses", first[0], other[0]);
         assert!(event.contains(&reason), "{event}");
         assert_eq!(pass(&mut sample, 300, vec![]), other, "nothing moves back");
     }

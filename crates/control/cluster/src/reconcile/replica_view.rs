@@ -11,7 +11,7 @@ const WITNESSED: Millis = Millis::new(500);
 /// The health of a declared replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplicaHealth {
-    /// The replica is on no node.
+    /// The replica is unplaced.
     Nowhere,
     /// The health is unknown: the node has not sent a heartbeat yet, or not recently, or not since the last decision
     /// about the replica. The node may also be lost, if the replica cannot run elsewhere.
@@ -22,7 +22,7 @@ pub(super) enum ReplicaHealth {
     /// The replica serves, but not for long enough.
     Healthy,
     /// The replica has served for long enough.
-    Proven,
+    Ready,
 }
 
 /// A declared replica with its assignment, report and health.
@@ -46,18 +46,18 @@ impl<'a> ReplicaView<'a> {
         let assignment = state.placed.get(&replica);
         let (health, report) = match assignment {
             None => (ReplicaHealth::Nowhere, None),
-            Some(assignment) => judge(state, seen, &replica, assignment, healthy_for, now),
+            Some(assignment) => evaluate(state, seen, &replica, assignment, healthy_for, now),
         };
         Self { id: replica, assignment, report, health }
     }
 
     /// Returns true if the replica serves.
     pub(super) fn serves(&self) -> bool {
-        matches!(self.health, ReplicaHealth::Healthy | ReplicaHealth::Proven)
+        matches!(self.health, ReplicaHealth::Healthy | ReplicaHealth::Ready)
     }
 }
 
-fn judge<'a>(
+fn evaluate<'a>(
     state: &State,
     seen: &'a Observations,
     replica: &ReplicaId,
@@ -88,10 +88,10 @@ fn judge<'a>(
     let has_lasted = |report| {
         let by_now = seen.age(node, report, now) >= healthy_for;
         // One report is not enough: the replica may have brought its node down since.
-        by_now && seen.age_when_heard(node, report) >= healthy_for.min(WITNESSED)
+        by_now && seen.age_when_received(node, report) >= healthy_for.min(WITNESSED)
     };
     let health = match report {
-        Some(report) if is_healthy(report) && has_lasted(report) => ReplicaHealth::Proven,
+        Some(report) if is_healthy(report) && has_lasted(report) => ReplicaHealth::Ready,
         Some(report) if is_healthy(report) => ReplicaHealth::Healthy,
         // The replica may have become healthy since the last heartbeat.
         _ if seen.is_outdated(node, now) => ReplicaHealth::Unknown,
@@ -109,7 +109,7 @@ mod tests {
     use crate::state::sample::{Sample, name, replica, spec, time};
 
     #[test]
-    fn what_was_seen_to_serve_but_once_has_not_proved_itself() {
+    fn a_single_healthy_report_is_not_enough_for_readiness() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[("web", "a", 1)]));
         sample.place("web/0", "n1");
         let health = |seen: &Observations, now| {
@@ -122,11 +122,11 @@ mod tests {
         seen.heartbeat(&name("n1"), healthy(450), time(1_450));
         assert_eq!(health(&seen, time(1_600)), ReplicaHealth::Healthy);
         seen.heartbeat(&name("n1"), healthy(500), time(1_500));
-        assert_eq!(health(&seen, time(1_600)), ReplicaHealth::Proven);
+        assert_eq!(health(&seen, time(1_600)), ReplicaHealth::Ready);
     }
 
     #[test]
-    fn what_did_not_serve_a_while_ago_may_serve_by_now() {
+    fn a_stale_unhealthy_report_is_inconclusive() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[("web", "a", 1)]));
         sample.place("web/0", "n1");
         let mut seen = Observations::new(time(0));

@@ -1,9 +1,9 @@
-//! The way of replicas to the sizes that their services want.
+//! Resizes replicas to the desired size of their service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{SizeReason, StateVersion};
-use icefield_autoscale::overload::room_to_grow;
+use icefield_autoscale::overload::growth_capacity;
 use icefield_placement::ReplicaId;
 use icefield_spec::{Bytes, Cpu, Name, Service, ServiceName, Size, Timestamp, Unit};
 
@@ -14,17 +14,17 @@ use crate::observe::Observations;
 use crate::state::{SizeChange, SizeGrants};
 use crate::{Command, State};
 
-/// Moves to nodes with room, decided from one version of the state, its suspect nodes, and the replicas that lack room.
+/// Moves to nodes with capacity, decided from one version of the state, its suspect nodes, and the replicas that lack capacity.
 pub(super) type SizeMoves = PendingMoves<(StateVersion, BTreeSet<Name>, BTreeSet<ReplicaId>)>;
 
 /// Returns the command that doubles the memory of services with a replica that was killed for want of it.
 ///
-/// A node is believed only about its own replicas, and only about the limit that they have now.
-pub(super) fn after_kills(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
+/// A node's report is trusted only for the replicas placed on it, and only for their current limit.
+pub(super) fn after_oom_kills(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
     let change = |node: &Name, (replica, limit): &(ReplicaId, Bytes)| {
         let record = state.services.get(&replica.service)?;
         let unit = record.target_unit()?;
-        let from = record.wanted_size(unit);
+        let from = record.desired_size(unit);
         let is_true = state.placed.get(replica)?.node == *node && state.size_of(replica)?.memory == *limit;
         let to = unit.nearest_size(Size { memory: Bytes::new(limit.get().saturating_mul(2)), ..from });
         let service = replica.service.clone();
@@ -43,10 +43,10 @@ pub(super) fn after_kills(state: &State, seen: &Observations, now: Timestamp) ->
     (!changes.is_empty()).then_some(Command::Resize { at: now, changes })
 }
 
-/// Returns the command that gives the next replicas their sizes, or else the one that moves replicas to nodes with room for them.
+/// Returns the command that gives the next replicas their sizes, or else the one that moves replicas to nodes with capacity for them.
 ///
-/// A replica grows only into free room of its node and its quota; see also [`room_to_grow`]. Replicas that have to restart for it, or to
-/// move, do so by the rules of a rollout. Only a replica that waits for memory is moved, never its neighbours. CPU is no limit, so
+/// A replica grows only into free capacity of its node and its quota; see also [`growth_capacity`]. Replicas that have to restart for it,
+/// or to move, do so by the rules of a rollout. Only a replica that waits for memory is moved, never its neighbours. CPU is no limit, so
 /// `overload` decides about moves for it.
 pub(super) fn due(
     state: &State,
@@ -80,14 +80,14 @@ pub(super) fn due(
         return None;
     }
     moves.update((state.version, seen.health().suspects.clone(), cramped.clone()), || {
-        planner.with_wanted_memory(state, &cramped)
+        planner.with_desired_memory(state, &cramped)
     });
     moves.step(state, seen, planner, usize::MAX, now)
 }
 
 /// True if the cluster may take a replica of `service` with `unit` to another node for its size.
 pub(super) fn can_move(service: &Service, unit: &Unit) -> bool {
-    !service.daemon && !unit.is_tied() && !unit.is_singleton()
+    !service.daemon && !unit.is_pinned() && !unit.is_singleton()
 }
 
 /// One decision about all replicas that wait.
@@ -96,7 +96,7 @@ struct GrantRound<'a> {
     seen: &'a Observations,
     now: Timestamp,
     planner: &'a mut IncrementalPlanner,
-    /// The room that is left on each node that was looked at.
+    /// The remaining capacity of each node examined so far.
     nodes: BTreeMap<Name, Size>,
     /// The same for quotas.
     quotas: BTreeMap<Name, Size>,
@@ -113,17 +113,17 @@ impl GrantRound<'_> {
         if state.waiting_for_size(name).next().is_none() {
             grants.insert(name.clone(), Vec::new());
         }
-        let quota = service.namespace.as_ref().and_then(|namespace| self.planner.room_in(namespace));
+        let quota = service.namespace.as_ref().and_then(|namespace| self.planner.free_quota_in(namespace));
         let mut unlimited = Size { cpu: Cpu::from_millis(u64::MAX), memory: Bytes::new(u64::MAX) };
         let quota = quota.map_or(&mut unlimited, |(namespace, left)| self.quotas.entry(namespace).or_insert(left));
-        let is_rolling = record.rollout.is_under_way() && !record.rollout.rests();
+        let is_rolling = record.rollout.is_in_progress() && !record.rollout.is_inactive();
         let was_killed = record.sizes.as_ref().is_some_and(|sizes| sizes.killed.is_some());
         let mut restarts = None;
         for (index, node, unit) in state.waiting_for_size(name) {
             let replica = ReplicaId::new(name.clone(), index);
-            let room = self.nodes.entry(node.clone()).or_insert_with(|| room_on(state, self.planner, node));
+            let room = self.nodes.entry(node.clone()).or_insert_with(|| free_capacity_on(state, self.planner, node));
             let from = record.size_of(index, unit);
-            let wanted = record.wanted_size(unit);
+            let wanted = record.desired_size(unit);
             let allowed = within(from, wanted, *quota);
             let mut to = within(from, allowed, *room);
             if to.memory != allowed.memory && can_move(service, unit) {
@@ -151,11 +151,11 @@ impl GrantRound<'_> {
     }
 }
 
-/// Returns the room that the replicas of a node may grow into.
-fn room_on(state: &State, planner: &mut IncrementalPlanner, node: &Name) -> Size {
-    let free = planner.room_on(node);
+/// Returns the capacity that the replicas of a node may grow into.
+fn free_capacity_on(state: &State, planner: &mut IncrementalPlanner, node: &Name) -> Size {
+    let free = planner.free_capacity_on(node);
     let declared = state.spec.as_ref().and_then(|spec| spec.fleet_node(node.as_str()));
-    Size { cpu: declared.map_or(free.cpu, |declared| room_to_grow(state.node_size(&declared).cpu, free.cpu)), ..free }
+    Size { cpu: declared.map_or(free.cpu, |declared| growth_capacity(state.node_size(&declared).cpu, free.cpu)), ..free }
 }
 
 /// Returns `to`, except for the resources whose growth is more than `room`.
@@ -176,7 +176,7 @@ const fn with_free_memory(memory: Bytes, free: Bytes) -> Bytes {
     if more >= memory.get() / 8 { Bytes::new(memory.get() + more) } else { memory }
 }
 
-/// Takes the growth between two sizes from `room`. What a replica gives up counts from the next decision on.
+/// Subtracts the growth between two sizes from `room`. Capacity freed by shrinking counts from the next decision on.
 const fn less_growth(room: Size, from: Size, to: Size) -> Size {
     Size {
         cpu: Cpu::from_millis(room.cpu.millis() - to.cpu.millis().saturating_sub(from.cpu.millis())),

@@ -9,14 +9,14 @@ use crate::{Command, State};
 /// The time that a replica has to start on a node with a full disk before it goes elsewhere.
 const START_TIMEOUT: Millis = Millis::new(5_000);
 
-/// Takes replicas off nodes with a full disk if they do not run there. They were placed before the disk was known to be
-/// full, or have ended since, and cannot start without space.
+/// Evicts replicas that are not running from nodes with a full disk. They were placed before the disk was known to be full, or have exited
+/// since, and cannot start without space.
 ///
 /// Replicas that cannot run elsewhere stay: those with a volume on the node, and those of daemons. So do attempts of
 /// jobs, which would count as failed.
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
-    let full = state.troubles.all().iter().filter(|trouble| matches!(trouble.kind, NodeConditionKind::FullDisk(_)));
-    let full = full.filter_map(|trouble| match &trouble.machine {
+    let full = state.node_conditions.all().iter().filter(|node_condition| matches!(node_condition.kind, NodeConditionKind::FullDisk(_)));
+    let full = full.filter_map(|node_condition| match &node_condition.machine {
         Identity::Node(node) => Some(node),
         Identity::Server(_) => None,
     });
@@ -30,14 +30,14 @@ fn stranded<'a>(
     node: &'a Name,
     now: Timestamp,
 ) -> impl Iterator<Item = Change> + 'a {
-    // Nobody knows what runs on a silent node.
+    // Nobody knows what runs on an unreachable node.
     let is_heard = seen.node(node.as_str()).is_some() && !seen.health().is_suspect(node.as_str());
     let replicas = state.placed.on_node(node.as_str()).map(|(replica, _)| replica).filter(move |_| is_heard);
     let replicas = replicas.filter(move |replica| can_leave(state, replica) && waits(state, seen, node, replica, now));
     replicas.map(move |replica| Change {
         replica: replica.clone(),
         kind: ChangeKind::Remove { from: node.clone() },
-        reason: format!("the disk of {node} is full, and it does not run there"),
+        reason: format!("cannot start on {node}, whose disk is full"),
     })
 }
 

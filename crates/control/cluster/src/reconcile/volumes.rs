@@ -10,7 +10,7 @@ use crate::observe::Observations;
 use crate::state::{Usage, VolumeRecord, VolumeStep, VolumeUpdate};
 use crate::{Command, State};
 
-/// The most updates in one command.
+/// The maximum number of updates in one command.
 const BATCH: usize = 500;
 
 /// Finds the records that differ from the nodes' reports. It compares them only when one of both has changed.
@@ -44,7 +44,7 @@ impl VolumeSync {
     }
 }
 
-/// Returns the node of an update that no plan or operator has asked for. Such updates count against the node's budget.
+/// Returns the node of an unsolicited update. Such updates count against the node's rate limit.
 pub(super) fn unasked<'a>(state: &State, update: &'a VolumeUpdate) -> Option<&'a Name> {
     let VolumeUpdate::Put(owner, record) = update else { return None };
     let before = state.volumes.of(owner).iter().find(|before| before.id == record.id && before.node == record.node);

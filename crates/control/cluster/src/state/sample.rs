@@ -63,16 +63,16 @@ pub(crate) fn assignment(node: &str, version: &str) -> Assignment {
     Assignment { node: name(node), revision: revision(version), ports: BTreeMap::new() }
 }
 
-/// Returns the words of the refusal that a command must have met with.
+/// Returns the message of a rejection, and panics on any other outcome.
 pub(crate) fn refusal(applied: Applied) -> String {
     match applied {
-        Applied::Refused(refusal) => refusal.to_string(),
-        other => panic!("it was not refused: {other:?}"),
+        Applied::Rejected(refusal) => refusal.to_string(),
+        other => panic!("expected a rejection, got {other:?}"),
     }
 }
 
 impl Sample {
-    /// Returns a state in which `nodes` have registered and `spec` is in force.
+    /// Returns a state in which `nodes` have registered and `spec` is applied.
     pub(crate) fn with(nodes: &[&str], spec: &Spec) -> Self {
         let mut sample = Self::default();
         for node in nodes {

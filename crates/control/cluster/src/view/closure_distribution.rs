@@ -9,11 +9,10 @@ use crate::observe::{NodeObservation, Observations};
 
 /// The number of nodes that fetch a closure from the same node, as children in a heap.
 const CHILDREN: usize = 4;
-/// The most further nodes with the closure that a node is given in case its ancestors fail: this many of its own zone,
-/// and this many of all zones.
+/// The maximum number of fallback peers in case a node's ancestors fail: this many from its own zone, and this many from all zones.
 const OTHERS: usize = 4;
-/// The most peers that a node is given.
-const MOST: usize = 12;
+/// The maximum number of peers that a node is given.
+const MAX_PEERS: usize = 12;
 /// The label that names a node's zone, in which nodes are near each other. Nodes without it form a zone of their own.
 const ZONE: &str = "zone";
 
@@ -82,7 +81,7 @@ impl ClosureDistribution {
     pub fn peers_for(&self, node: &Name) -> Vec<ClosurePeer> {
         let Some((zone, place)) = self.place.get(node) else { return Vec::new() };
         let line = &self.zones[zone];
-        // A node that asks for a closure that it runs has lost it. It is treated as the first node without it.
+        // A node that requests a closure that it runs has lost it. It is treated as the first node without it.
         let lost = |line: &[Candidate], place: usize| {
             if line[place].lacks { place } else { with_closure(line).count() }
         };
@@ -100,7 +99,7 @@ impl ClosureDistribution {
         let peer =
             |candidate: &Candidate| Some(ClosurePeer { node: candidate.node.clone(), url: candidate.url.clone()? });
         let mut listed = BTreeSet::from([node]);
-        above.chain(others).filter(|one| listed.insert(&one.node)).filter_map(peer).take(MOST).collect()
+        above.chain(others).filter(|one| listed.insert(&one.node)).filter_map(peer).take(MAX_PEERS).collect()
     }
 }
 
@@ -115,7 +114,7 @@ fn ancestors(line: &[Candidate], place: usize) -> impl Iterator<Item = &Candidat
     std::iter::successors(up(&place), up).filter_map(|at| line.get(at))
 }
 
-/// Returns the nodes whose plans contain the closure, and the closure's path.
+/// Returns the nodes whose configs contain the closure, and the closure's path.
 fn wanting(state: &State, hash: &str) -> (BTreeSet<Name>, Option<StorePath>) {
     let mut nodes = BTreeSet::new();
     let mut path = None;
@@ -201,7 +200,7 @@ mod tests {
         let mut across = 0;
         for (node, (zone, _)) in &distribution.place {
             let above = distribution.peers_for(node);
-            assert!(above.len() <= MOST && above.iter().all(|peer| peer.node != *node));
+            assert!(above.len() <= MAX_PEERS && above.iter().all(|peer| peer.node != *node));
             match above.first() {
                 None => roots += 1,
                 Some(peer) => {
@@ -217,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_have_it_are_asked_first_and_those_of_the_own_zone_before_others() {
+    fn peers_with_the_closure_come_first_starting_with_the_same_zone() {
         let distribution = distribution(&[("a", 9, 2), ("b", 3, 0)]);
         for (node, (zone, _)) in &distribution.place {
             let above = distribution.peers_for(node);

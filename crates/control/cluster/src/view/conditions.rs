@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use icefield_api::Severity::{Page, Ticket};
 use icefield_api::{
     Condition, ConditionKind, JobStatus, NodeCondition, NodeConditionKind, NodeState, NodeStatus, ReplicaState,
-    ReplicaStatus, RolloutState, RunOutcome, ServiceStatus, Status, runaway_words,
+    ReplicaStatus, RolloutState, RunOutcome, ServiceStatus, Status, describe_runaway,
 };
 use icefield_pki::Identity;
 use icefield_spec::{Millis, Spec, Timestamp};
@@ -15,12 +15,12 @@ use crate::count::count;
 use crate::observe::Observations;
 use crate::reconcile::differences;
 
-/// The most differences from a backup that are listed.
+/// The maximum number of differences from a backup that are listed.
 const MAX_DIFFERENCES: usize = 10;
 
 /// Returns all conditions, the most urgent first. `status` needs everything but them.
 pub(super) fn conditions(state: &State, seen: &Observations, status: &Status) -> Vec<Condition> {
-    let mut all = recorded_conditions(state, seen.troubles().all(), seen.listened(), status);
+    let mut all = recorded_conditions(state, seen.node_conditions().all(), seen.listened(), status);
     all.extend(quorum_at_risk(seen));
     all.extend(recovering(state, seen));
     all.extend(status.nodes.iter().filter_map(failing_log_sink));
@@ -33,11 +33,11 @@ pub(super) fn conditions(state: &State, seen: &Observations, status: &Status) ->
 /// Returns the conditions that any server knows of, because they are in the replicated state.
 pub(super) fn recorded_conditions(
     state: &State,
-    troubles: &[NodeCondition],
+    node_conditions: &[NodeCondition],
     now: Timestamp,
     status: &Status,
 ) -> Vec<Condition> {
-    let mut all: Vec<Condition> = troubles.iter().map(|trouble| machine_condition(trouble, now)).collect();
+    let mut all: Vec<Condition> = node_conditions.iter().map(|node_condition| machine_condition(node_condition, now)).collect();
     all.extend(status.nodes.iter().filter_map(lost));
     all.extend(state.volume_problems().map(|problem| {
         let kind = if problem.is_conflict() { ConditionKind::VolumeConflict } else { ConditionKind::VolumeUnavailable };
@@ -68,38 +68,38 @@ pub(super) fn sorted(mut conditions: Vec<Condition>) -> Vec<Condition> {
 pub fn quorum_lost(server: &str) -> Condition {
     let message = format!("quorum lost: {server} cannot reach a leader, so nothing is deployed or rescheduled");
     Condition::new(ConditionKind::QuorumLost, Page, "cluster".into(), message)
-        .hint("running replicas go on; bring a majority of the servers back, or repair the network between them")
+        .hint("running replicas are unaffected; bring a majority of the servers back, or repair the network between them")
 }
 
 /// Returns the condition for a problem that the leader has found with a machine.
 pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition, now: Timestamp) -> Condition {
     let name = machine.name();
     let (role, effect) = match machine {
-        Identity::Server(_) => ("server", "accepts no changes"),
+        Identity::Server(_) => ("server", "rejects writes"),
         Identity::Node(_) => ("node", "gets no new replicas"),
     };
     let new = |kind, severity, what: String| {
         Condition::new(kind, severity, machine.to_string(), format!("{role} {name} {what}")).since(*since)
     };
     match kind {
-        NodeConditionKind::Silent => new(ConditionKind::ServerLost, Ticket, "does not respond".into())
-            .hint(format!("bring it back, or `icefield member remove {name}` if it is gone for good")),
+        NodeConditionKind::Unreachable => new(ConditionKind::ServerLost, Ticket, "does not respond".into())
+            .hint(format!("bring it back, or `icefield cluster member remove {name}` if it is gone for good")),
         NodeConditionKind::FullDisk(disk) => {
             new(ConditionKind::DiskPressure, Page, format!("has a full disk ({disk}) and {effect}"))
                 .hint("free some space there")
         }
         NodeConditionKind::RunawayClock { ppm } => {
-            let what = format!("has a clock that {}, and leases allow for 2%", runaway_words(*ppm));
+            let what = format!("has a clock that {}, but leases tolerate only 2% drift", describe_runaway(*ppm));
             new(ConditionKind::ClockSkew, Ticket, what)
                 .hint("check its time daemon and hypervisor, or the leader's if many nodes report this")
         }
-        NodeConditionKind::OldCertificate { ends } => {
+        NodeConditionKind::CertificateExpiring { expires: ends } => {
             let what = format!("has not renewed its certificate, which {}", expiry(*ends, now));
             let has_expired = *ends <= now;
             let hint = match machine {
                 Identity::Node(_) if has_expired => {
                     format!(
-                        "run `icefield install` for it again, or give its agent a token of `icefield join-token create --node {name}`"
+                        "run `icefield install` for it again, or give its agent a token of `icefield auth join-token create --node {name}`"
                     )
                 }
                 _ => "see its log, and check that it reaches the servers".into(),
@@ -109,7 +109,7 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
     }
 }
 
-/// Says when a certificate expires: `expires in 3 days`.
+/// Describes when a certificate expires: `expires in 3 days`.
 pub fn expiry(ends: Timestamp, now: Timestamp) -> String {
     const DAY: u64 = 24 * 3_600_000;
     match (ends - now).get() {
@@ -122,7 +122,7 @@ pub fn expiry(ends: Timestamp, now: Timestamp) -> String {
 fn quorum_at_risk(seen: &Observations) -> Option<Condition> {
     let voters = seen.servers().values().filter(|server| server.votes);
     let all = voters.clone().count();
-    let working = voters.filter(|server| server.silent_since().is_none() && server.disk.is_none()).count();
+    let working = voters.filter(|server| server.unreachable_since().is_none() && server.disk.is_none()).count();
     if working == all || working > all / 2 + 1 {
         return None;
     }
@@ -153,7 +153,7 @@ fn lost(node: &NodeStatus) -> Option<Condition> {
     let name = &node.name;
     let new = |message| Condition::new(ConditionKind::NodeLost, Ticket, format!("node/{name}"), message);
     Some(match node.returns {
-        Some(_) => new(format!("node {name} is back, but was lost too often")).hint("it gets replicas after a backoff"),
+        Some(_) => new(format!("node {name} is back, but is flapping")).hint("it becomes schedulable after a backoff"),
         None => new(format!("node {name} is lost"))
             .hint(format!("bring it back, or `icefield node remove {name}` if it is gone for good")),
     })
@@ -166,12 +166,12 @@ fn failing_log_sink(node: &NodeStatus) -> Option<Condition> {
 }
 
 fn dangling_references(spec: &Spec) -> impl Iterator<Item = Condition> {
-    spec.declared_by.iter().filter_map(|(user, declaration)| {
+    spec.declared_by.iter().filter_map(|(user, stack)| {
         let used = spec.dangling_reference(user)?;
         let object = if spec.jobs.contains_key(user) { "job" } else { "service" };
         let message = format!("{user} uses {used}, which was removed or has changed its ports");
         let condition = Condition::new(ConditionKind::DanglingReference, Ticket, format!("{object}/{user}"), message);
-        Some(condition.hint(format!("update the declaration {declaration}, and apply it again")))
+        Some(condition.hint(format!("update the stack {stack}, and apply it again")))
     })
 }
 
@@ -204,7 +204,7 @@ fn unhealthy(seen: &Observations, service: &ServiceStatus) -> Option<Condition> 
     if healthy >= desired || is_expected {
         return None;
     }
-    // A new leader has not heard of all nodes yet.
+    // Not all nodes have sent a new leader a heartbeat yet.
     let is_known = |replica: &&ReplicaStatus| replica.node.as_ref().is_none_or(|node| seen.knows_health_of(node));
     let failing = service.replicas.iter().filter(is_known).find(|replica| replica.state != ReplicaState::Healthy)?;
     let cause = describe(failing);
@@ -233,7 +233,7 @@ fn failed_job(job: &JobStatus) -> Option<Condition> {
     // A run of another revision says nothing about a job that runs once.
     let is_current = |revision| revision == job.revision || job.schedule.is_some();
     let run = job.last.as_ref().filter(|run| run.outcome == Some(RunOutcome::Failed) && is_current(run.revision))?;
-    let message = format!("run {} of the job {name} has failed: {}", run.number, run.message);
+    let message = format!("run {} of job {name} has failed: {}", run.number, run.message);
     let condition = Condition::new(ConditionKind::JobFailed, Ticket, format!("job/{name}"), message);
     Some(Condition { since: run.ended, ..condition.hint(format!("see `icefield job history {name}`")) })
 }
@@ -246,15 +246,15 @@ fn overdue_job(job: &JobStatus, now: Timestamp) -> Option<Condition> {
     let is_pending = run.open().is_some_and(|attempt| attempt.node.is_none() && now - attempt.began >= MAX_PENDING);
     let what = if is_pending {
         job.message.as_deref().unwrap_or("fits on no node")
-    } else if job.schedule.as_ref()?.timetable().ok()?.after(run.asked)? <= now {
+    } else if job.schedule.as_ref()?.timetable().ok()?.after(run.requested)? <= now {
         "has not finished, and the next one was skipped"
     } else {
         return None;
     };
-    let message = format!("run {} of the job {name} {what}", run.number);
+    let message = format!("run {} of job {name} {what}", run.number);
     Some(
         Condition::new(ConditionKind::JobOverdue, Ticket, format!("job/{name}"), message)
-            .since(run.asked)
-            .hint(format!("`icefield job cancel {name}` ends it")),
+            .since(run.requested)
+            .hint(format!("cancel it with `icefield job cancel {name}`")),
     )
 }

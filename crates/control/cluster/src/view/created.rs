@@ -1,4 +1,4 @@
-//! Short descriptions of new declarations, for the report of a plan.
+//! Short descriptions of newly declared objects, for a plan report.
 
 use icefield_spec::{Job, LogSink, Machine, Node, Pool, Quota, Schedule, Service};
 
@@ -22,12 +22,12 @@ fn size(machine: &Machine) -> String {
 
 pub(super) fn quota(quota: &Quota) -> String {
     let limits = [
-        quota.replicas.map(|most| format!("at most {most} replicas")),
-        quota.cpu.map(|most| format!("cpu {most}")),
-        quota.memory.map(|most| format!("memory {most}")),
+        quota.replicas.map(|max| format!("at most {max} replicas")),
+        quota.cpu.map(|max| format!("cpu {max}")),
+        quota.memory.map(|max| format!("memory {max}")),
     ];
     let priority = (quota.max_priority != 0).then(|| format!("priorities up to {}", quota.max_priority));
-    let others = quota.resources.iter().map(|(resource, most)| format!("{resource} {most}"));
+    let others = quota.resources.iter().map(|(resource, max)| format!("{resource} {max}"));
     let limits: Vec<String> = limits.into_iter().flatten().chain(others).chain(priority).collect();
     match &quota.team {
         _ if limits.is_empty() => "without limits".into(),
@@ -53,9 +53,9 @@ pub(super) fn service(service: &Service) -> String {
 pub(super) fn log_sink(sink: &LogSink) -> String {
     let services: Vec<String> = sink.services.iter().map(ToString::to_string).collect();
     match (&sink.namespace, services.is_empty()) {
-        (_, false) => format!("gets the output of {}", services.join(", ")),
-        (Some(namespace), true) => format!("gets the output of namespace {namespace}"),
-        (None, true) => "gets all output".into(),
+        (_, false) => format!("receives the logs of {}", services.join(", ")),
+        (Some(namespace), true) => format!("receives the logs of namespace {namespace}"),
+        (None, true) => "receives all logs".into(),
     }
 }
 

@@ -37,7 +37,7 @@ mod tests {
 
     fn fates(sample: &Sample, seen: &Observations) -> Vec<(String, DrainOutcome)> {
         let report = drain_report(&sample.state, seen, &name("n1"), time(10_000)).unwrap();
-        report.replicas.into_iter().map(|row| (row.replica.to_string(), row.fate)).collect()
+        report.replicas.into_iter().map(|row| (row.replica.to_string(), row.outcome)).collect()
     }
 
     fn unseen(sample: &Sample) -> Vec<(String, DrainOutcome)> {
@@ -75,8 +75,8 @@ mod tests {
         let names: Vec<&str> = fates.iter().map(|(replica, _)| replica.as_str()).collect();
         assert_eq!(names, ["api/0", "db/0", "log/0", "one/0", "web/0"]);
         assert_eq!(fates[0].1, moves(false));
-        assert_eq!(fates[1].1, DrainOutcome::Stops { because: PinReason::Volumes });
-        assert_eq!(fates[2].1, DrainOutcome::Stops { because: PinReason::Daemon });
+        assert_eq!(fates[1].1, DrainOutcome::Stops { reason: PinReason::Volumes });
+        assert_eq!(fates[2].1, DrainOutcome::Stops { reason: PinReason::Daemon });
         assert_eq!(fates[3].1, moves(true));
         let DrainOutcome::Stays { obstacles } = &fates[4].1 else { panic!("{fates:?}") };
         assert_eq!(obstacles.len(), 1, "{obstacles:?}");
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_push_off_others_stays() {
+    fn a_replica_that_would_preempt_others_stays() {
         let mut declared = spec(&NODES, &[("web", "web", 1), ("api", "api", 1)]);
         for (service, cpu, priority) in [("web", "3", 10), ("api", "3", 0)] {
             let service = declared.services.get_mut(service).unwrap();
@@ -134,13 +134,13 @@ mod tests {
         declared.jobs.insert(name("move"), Job::new(unit));
         let mut sample = Sample::with(&NODES, &declared);
         let revision = sample.state.jobs["move"].revision;
-        for step in [JobStep::Start { cause: RunCause::Asked, revision, next: None }, JobStep::Attempt { run: 1 }] {
+        for step in [JobStep::Start { cause: RunCause::Manual, revision, next: None }, JobStep::Attempt { run: 1 }] {
             sample.done(Command::Job { at: time(5), job: name("move"), step });
         }
         let to = Assignment { node: name("n1"), revision, ports: Default::default() };
         let change = Change { replica: replica("move/0"), kind: ChangeKind::Place { to }, reason: "new".into() };
         sample.done(Command::Place { at: time(5), seen: sample.state.version, changes: vec![change] });
-        assert_eq!(unseen(&sample), [("move/0".to_owned(), DrainOutcome::Ends)]);
+        assert_eq!(unseen(&sample), [("move/0".to_owned(), DrainOutcome::Completes)]);
         sample.done(Command::Node { at: time(6), node: name("n1"), action: NodeAction::Drain });
         let commands =
             crate::reconcile::reconcile(&sample.state, &Observations::new(time(0)), &Default::default(), time(7));

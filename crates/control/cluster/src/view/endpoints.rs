@@ -10,11 +10,10 @@ use crate::State;
 use crate::observe::{Observations, is_healthy};
 
 /// Returns the endpoints of `service`: one for each replica that serves. Replicas that a blue/green rollout hides are
-/// left out: new ones until the switch, and old ones after it.
+/// omitted: new ones until the switch, and old ones after it.
 ///
-/// A replica also counts as serving while this server has not heard of its node yet: a new leader must not remove
-/// working endpoints because it has no heartbeats yet. Those that a rollout has just placed there may still be starting, so
-/// they are left out if the service can spare them.
+/// A replica also counts as serving until its node's first heartbeat, so that a new leader does not remove working endpoints. Replicas that
+/// a rollout has just placed there may still be starting, so they are omitted if the service can spare them.
 pub fn endpoints(state: &State, seen: &Observations, service: &ServiceName) -> Endpoints {
     Endpoints::new(serving(state, seen, service))
 }
@@ -94,8 +93,8 @@ pub fn all_endpoints(state: &State, seen: &Observations) -> BTreeMap<ServiceName
     state.services.keys().map(|service| (service.clone(), serving(state, seen, service))).collect()
 }
 
-/// Returns true if this server has heard of every node that has replicas and is not lost.
-pub fn is_heard_of(state: &State, seen: &Observations) -> bool {
+/// Returns true if every node that has replicas and is not lost has sent this server a heartbeat.
+pub fn has_reported(state: &State, seen: &Observations) -> bool {
     state.placed.placement().iter().all(|(_, assignment)| {
         let node = assignment.node.as_str();
         seen.node(node).is_some() || state.nodes.get(node).is_none_or(|record| record.lost)
@@ -165,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn are_of_the_replicas_that_serve() {
+    fn endpoints_list_the_serving_replicas() {
         let mut sample = Sample::with(&["n1", "n2"], &spec(&["n1", "n2"], &[("web", "a", 3)]));
         for (text, node) in [("web/0", "n1"), ("web/1", "n1"), ("web/2", "n2")] {
             sample.place(text, node);
@@ -207,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_is_told_what_it_does_not_know() {
+    fn an_agent_receives_only_changed_endpoints() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[("web", "a", 1)]));
         sample.place("web/0", "n1");
         let seen = Observations::new(time(0));

@@ -1,17 +1,17 @@
-//! The state and the observations in the API's words, for users and agents.
+//! Builds API responses for users and agents from the state and the observations.
 
 mod base;
 mod closure_distribution;
 mod conditions;
 mod created;
-mod declaration;
-mod difference;
+mod stack;
+mod field_diff;
 mod drain;
-mod ended_logs;
+mod archived_logs;
 mod endpoints;
 mod explain;
 mod job_status;
-mod leftovers;
+mod orphan_replicas;
 mod node_status;
 mod plan_report;
 mod rollout;
@@ -29,8 +29,8 @@ pub use base::{base_history, base_status, base_step, node_history};
 pub use closure_distribution::ClosureDistribution;
 pub use conditions::{expiry, machine_condition, quorum_lost};
 pub use drain::drain_report;
-pub use ended_logs::ended_logs;
-pub use endpoints::{all_endpoints, changed_endpoints, endpoints, is_heard_of};
+pub use archived_logs::archived_logs;
+pub use endpoints::{all_endpoints, changed_endpoints, endpoints, has_reported};
 pub use explain::explain;
 pub use job_status::{job_history, job_statuses};
 pub use node_status::{node_status, unseen_node};

@@ -2,9 +2,9 @@ use std::collections::BTreeMap;
 
 use icefield_api::{PlanBasis, PlanReport, PlannedChange, RolloutState, SCHEMA, UnplacedReason, UnplacedReplica};
 use icefield_placement::{Assignment, Change, ChangeKind, Exclusion, Placement, Solution, Unplaced};
-use icefield_spec::{DeclarationName, ReplicaIndex, ResolvedSpec, Spec, Timestamp};
+use icefield_spec::{StackName, ReplicaIndex, ResolvedSpec, Spec, Timestamp};
 
-use super::declaration::{change, changes};
+use super::stack::{change, changes};
 use super::volume_changes::volume_changes;
 use crate::State;
 use crate::reconcile::{UnjoinedNodes, place_offline, solve};
@@ -16,7 +16,7 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     let mut next = state.clone();
     let same = state.spec.as_deref() == Some(&**spec);
     if !same {
-        next.take_up(state.version.next(), Timestamp::EPOCH, spec.clone());
+        next.adopt(state.version.next(), Timestamp::EPOCH, spec.clone());
     }
     for record in next.services.values_mut() {
         record.rollout.end(RolloutState::Done, Timestamp::EPOCH);
@@ -31,23 +31,23 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     }
     let mut placement = next.placed.placement().clone();
     follow(&mut placement, &solution.changes);
-    // If the spec is in force already, the changes that are still to come are under way anyway: applying it again adds none.
+    // If the spec is already applied, the changes that are still to come are in progress anyway: applying it again adds none.
     let mut declared = if same { Vec::new() } else { changes(state.spec.as_deref(), spec) };
     declared.extend(volume_changes(state, &next));
     let moved = if same { &[] } else { solution.changes.as_slice() };
-    // A pending attempt of a job is a condition of its own, and no reason to refuse a spec.
+    // A pending attempt of a job is a condition of its own, and no reason to reject a spec.
     solution
         .unplaced
-        .retain(|unplaced| !state.is_on_trial(&unplaced.replica) && !next.is_job(&unplaced.replica.service));
+        .retain(|unplaced| !state.is_tentative_replica(&unplaced.replica) && !next.is_job(&unplaced.replica.service));
     let mut report = report(declared, moved, &placement, &solution.unplaced);
-    let in_force = state.history.back().map(|entry| entry.revision);
-    report.basis = Some(PlanBasis { spec: in_force, plan: Some(report.hash()), event: state.last_event });
+    let applied_spec = state.history.back().map(|entry| entry.revision);
+    report.basis = Some(PlanBasis { spec: applied_spec, plan: Some(report.hash()), event: state.last_event });
     report
 }
 
-/// Leaves out what concerns only other declarations than `part`. Their replicas that wait for a place, or that are being rolled
-/// out, are not this plan's business. Those that it moves or takes off their nodes are, and stay in it.
-pub fn restrict_report(report: &mut PlanReport, state: &State, spec: &Spec, part: Option<&DeclarationName>) {
+/// Omits what concerns only stacks other than `part`, such as their pending replicas and rollouts. Replicas that this plan moves or evicts
+/// stay in the report.
+pub fn restrict_report(report: &mut PlanReport, state: &State, spec: &Spec, part: Option<&StackName>) {
     let owner_before = |service: &str| state.spec.as_ref().and_then(|before| before.declared_by.get(service));
     let is_declared = |service: &str| spec.services.contains_key(service) || spec.jobs.contains_key(service);
     let is_own = |service: &str| match is_declared(service) {
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_what_changes_and_what_it_leads_to() {
+    fn lists_changes_and_their_effects() {
         let sample = settled();
         let mut next = spec(&["n1", "n2", "n3"], &[("web", "b", 3), ("api", "a", 1)]);
         let web = next.services.get_mut("web").unwrap();
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_spec_in_force_changes_nothing() {
+    fn the_applied_spec_changes_nothing() {
         let mut sample = settled();
         sample.done(Command::Lease { at: time(0), node: name("n2"), lost: true, reason: String::new() });
         let report =

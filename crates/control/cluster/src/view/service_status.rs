@@ -17,15 +17,15 @@ pub(super) fn service_status(
     seen: &Observations,
     wanted: &DesiredReplicas,
     name: &ServiceName,
-    leftovers: &[(&Name, &ReplicaReport)],
+    orphan_replicas: &[(&Name, &ReplicaReport)],
 ) -> Option<ServiceStatus> {
     let record = state.services.get(name);
     let revision =
-        record.map(|record| record.target).or_else(|| leftovers.first().map(|(_, report)| report.revision))?;
+        record.map(|record| record.target).or_else(|| orphan_replicas.first().map(|(_, report)| report.revision))?;
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(name));
-    let wanted_now = declared.zip(record);
-    let own = wanted_now.map_or_else(Vec::new, |(service, record)| wanted.own(name, service, record));
-    let indexes = wanted_now.map_or_else(Vec::new, |(service, record)| wanted.all(name, service, record));
+    let desired_now = declared.zip(record);
+    let own = desired_now.map_or_else(Vec::new, |(service, record)| wanted.own(name, service, record));
+    let indexes = desired_now.map_or_else(Vec::new, |(service, record)| wanted.all(name, service, record));
     let placed: BTreeMap<ReplicaIndex, &Assignment> = state.placed.placement().service(name.as_str()).collect();
     let beyond = placed.keys().copied().filter(|index| indexes.binary_search(index).is_err());
     let row = |index: ReplicaIndex| {
@@ -60,7 +60,7 @@ pub(super) fn service_status(
         rollout: record.map(|record| status_of(state, seen, wanted, name, record)),
         replicas: Vec::new(),
     };
-    replicas.extend(leftovers.iter().map(|(node, report)| leftover_row(state, seen, node, report)));
+    replicas.extend(orphan_replicas.iter().map(|(node, report)| orphan_row(state, seen, node, report)));
     // The sort is stable, so that leftover replicas come after the ones that belong there.
     replicas.sort_by_key(|row| row.index);
     status.replicas = replicas;
@@ -92,13 +92,13 @@ fn placed_row(state: &State, seen: &Observations, replica: &ReplicaId, assignmen
         return pending(format!("{node} is lost"));
     }
     let Some(observed) = seen.node(node.as_str()) else {
-        return pending(format!("{node} has not been heard of since this server leads"));
+        return pending(format!("no heartbeat from {node} since the leader election"));
     };
     let mut row = match seen.report(node.as_str(), replica) {
-        None => pending(format!("{node} has not taken it up yet")),
+        None => pending(format!("{node} has not applied it yet")),
         Some(report) if report.restart != state.restart_of(replica) => ReplicaStatus {
             state: ReplicaState::Stopping,
-            message: Some("is to be restarted".into()),
+            message: Some("restart pending".into()),
             ..reported_row(node, report, assignment.ports.clone())
         },
         Some(report) => reported_row(node, report, assignment.ports.clone()),
@@ -127,7 +127,7 @@ fn waits_for_data(state: &State, replica: &ReplicaId) -> Option<String> {
         return Some(problem.to_string());
     }
     let is_stateful = state.placed_unit(replica).is_some_and(|unit| !unit.volumes.is_empty());
-    (is_stateful && state.recovery.is_some()).then(|| "waits until the cluster has recovered from its restore".into())
+    (is_stateful && state.recovery.is_some()).then(|| "waiting until the cluster has recovered from its restore".into())
 }
 
 fn reported_row(node: &Name, report: &ReplicaReport, ports: BTreeMap<Name, u16>) -> ReplicaStatus {
@@ -145,7 +145,7 @@ fn reported_row(node: &Name, report: &ReplicaReport, ports: BTreeMap<Name, u16>)
 
 /// Returns the row of a replica that a node runs although it is not placed there. It is shown as stopping, unless the
 /// node keeps it after a restore.
-fn leftover_row(state: &State, seen: &Observations, node: &Name, report: &ReplicaReport) -> ReplicaStatus {
+fn orphan_row(state: &State, seen: &Observations, node: &Name, report: &ReplicaReport) -> ReplicaStatus {
     let mut row = reported_row(node, report, BTreeMap::new());
     let is_stateful = seen.inventory(node).is_some_and(|inventory| inventory.replicas.contains_key(&report.replica));
     if is_stateful && state.recovery.is_some() {
@@ -154,7 +154,7 @@ fn leftover_row(state: &State, seen: &Observations, node: &Name, report: &Replic
     }
     row.state = ReplicaState::Stopping;
     if state.unreachable.get(node).is_some_and(|evacuation| evacuation.replicas.contains_key(&report.replica)) {
-        row.message = Some(format!("{node} is unreachable; this one may stay if {node} returns within its lease"));
+        row.message = Some(format!("{node} is unreachable; this replica may be kept if {node} returns within its lease"));
     }
     row
 }
@@ -165,7 +165,7 @@ fn unplaced_row(
     replica: &ReplicaId,
     record: Option<&ServiceRecord>,
 ) -> ReplicaStatus {
-    let held = state.holders.get(replica).map(|node| format!("waits until {node} has surely stopped it"));
+    let held = state.holders.get(replica).map(|node| format!("waiting for {node} to stop it or for its lease to expire"));
     let message = waits_for_data(state, replica).or_else(|| fits_nowhere(seen, replica)).or(held);
     ReplicaStatus {
         index: replica.index,
@@ -186,7 +186,7 @@ pub(super) fn fits_nowhere(seen: &Observations, replica: &ReplicaId) -> Option<S
     let rules = rules.collect::<Vec<_>>().join(", ");
     // The rule that excludes most nodes is most likely the one worth changing. Giving up a volume's data is suggested last.
     let helping = reasons.iter().rev().filter(|reason| !reason.fix.is_empty());
-    Some(match helping.max_by_key(|reason| (!reason.rule.starts_with("tied to "), reason.nodes)) {
+    Some(match helping.max_by_key(|reason| (!reason.rule.starts_with("pinned to "), reason.nodes)) {
         Some(reason) => format!("fits on no node: {rules}; {}", reason.fix),
         None => format!("fits on no node: {rules}"),
     })

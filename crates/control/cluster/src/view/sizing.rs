@@ -3,7 +3,7 @@ use icefield_spec::{Millis, ServiceName, Unit};
 
 use crate::State;
 
-/// Returns the size that replicas of a service with `unit` ask for. The caller adds their use, which is not in the state.
+/// Returns the size that replicas of a service with `unit` request. The caller adds their use, which is not in the state.
 pub fn sizing(state: &State, service: &ServiceName, unit: &Unit) -> Sizing {
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service));
     let record = state.services.get(service);
@@ -15,9 +15,9 @@ pub fn sizing(state: &State, service: &ServiceName, unit: &Unit) -> Sizing {
     };
     let unit = target.map_or(unit, |target| &**target);
     let known = declared.zip(record).filter(|(declared, record)| record.keeps_size(&declared.unit, unit));
-    let present = known.map(|(declared, record)| record.wanted_size(target.map_or(&declared.unit, |target| target)));
+    let present = known.map(|(declared, record)| record.desired_size(target.map_or(&declared.unit, |target| target)));
     Sizing {
-        asked: unit.nearest_size(present.unwrap_or(unit.size())),
+        requested: unit.nearest_size(present.unwrap_or(unit.size())),
         max_cpu: unit.auto_cpu().map(|bounds| bounds.max),
         max_memory: unit.auto_memory().map(|bounds| bounds.max),
         used: None,

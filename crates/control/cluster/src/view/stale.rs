@@ -6,12 +6,12 @@ use super::{Group, status};
 use crate::State;
 use crate::observe::Observations;
 
-/// Returns the status as a server knows it that does not lead. Facts that only the leader sees are marked as unknown.
+/// Returns the status as a follower knows it. Fields that only the leader observes are marked as unknown.
 pub fn stale_status(state: &State, group: Group, stale: Stale) -> Status {
     let mut status = status(state, &Observations::new(Timestamp::EPOCH), group);
     status.stale = Some(stale);
     let mut conditions =
-        recorded_conditions(state, state.troubles.all(), stale.leader_heard.unwrap_or_default(), &status);
+        recorded_conditions(state, state.node_conditions.all(), stale.last_leader_contact.unwrap_or_default(), &status);
     if status.leader.is_none() {
         conditions.push(quorum_lost(&format!("the server at {}", status.api)));
     }
@@ -45,13 +45,13 @@ mod tests {
     use crate::state::sample::{Sample, name, spec, time};
 
     #[test]
-    fn nothing_is_said_of_what_only_the_leader_sees() {
+    fn leader_only_fields_are_unknown() {
         let mut sample = Sample::with(&["n1", "n2"], &spec(&["n1", "n2"], &[("web", "a", 3)]));
         sample.place("web/0", "n1");
         sample.place("web/1", "n2");
         sample.done(Command::Lease { at: time(0), node: name("n2"), lost: true, reason: String::new() });
         let group = Group { api: "http://127.0.0.1:7000".into(), leader: None, servers: Vec::new() };
-        let stale = Stale { version: sample.state.version, leader_heard: Some(time(9)) };
+        let stale = Stale { version: sample.state.version, last_leader_contact: Some(time(9)) };
         let status = stale_status(&sample.state, group, stale);
         assert_eq!((status.stale, status.index), (Some(stale), sample.state.version.get()));
         let web = &status.services[0];

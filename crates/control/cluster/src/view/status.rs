@@ -1,23 +1,23 @@
 use std::collections::BTreeSet;
 
 use icefield_api::{HoldStatus, SCHEMA, ServerStatus, ServiceStatus, Status};
-use icefield_spec::ServiceName;
+use icefield_spec::{ServiceName};
 
-use super::base::bases;
-use super::conditions::conditions;
-use super::job_status::job_statuses;
-use super::leftovers::leftovers;
-use super::node_status::nodes;
-use super::service_status::service_status;
-use crate::State;
-use crate::observe::Observations;
-use crate::reconcile::DesiredReplicas;
-use crate::state::Rebalance;
+use super::base::{bases};
+use super::conditions::{conditions};
+use super::job_status::{job_statuses};
+use super::orphan_replicas::{orphan_replicas};
+use super::node_status::{nodes};
+use super::service_status::{service_status};
+use crate::{State};
+use crate::observe::{Observations};
+use crate::reconcile::{DesiredReplicas};
+use crate::state::{Rebalance};
 
-/// The servers, as the answering server knows them.
+/// The servers, as known to the responding server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
-    /// The URL of the answering server.
+    /// The URL of the responding server.
     pub api: String,
     /// The name of the leading server, if there is one.
     pub leader: Option<String>,
@@ -27,8 +27,8 @@ pub struct Group {
 
 /// Returns the index of [`status`] without building the rest.
 ///
-/// It rises with every change of the status, whether of the replicated state or of observations, as long as one server
-/// leads. A new leader's index is higher than all earlier ones.
+/// Within one leader's term, it increases with every change of the status, whether replicated or observed. A new leader's index is higher
+/// than all earlier ones.
 pub fn status_index(state: &State, seen: &Observations) -> u64 {
     state.version.get() + seen.index()
 }
@@ -36,13 +36,13 @@ pub fn status_index(state: &State, seen: &Observations) -> u64 {
 /// Returns the cluster's status; see [`status_index`].
 pub fn status(state: &State, seen: &Observations, group: Group) -> Status {
     let spec = state.spec.as_deref();
-    let leftovers = leftovers(state, seen);
-    let left = leftovers.keys().copied().filter(|name| !state.jobs.contains_key(*name));
+    let orphan_replicas = orphan_replicas(state, seen);
+    let left = orphan_replicas.keys().copied().filter(|name| !state.jobs.contains_key(*name));
     let names: BTreeSet<&ServiceName> = state.services.keys().chain(left).collect();
     let wanted = DesiredReplicas::new(state);
     let service = |name: &ServiceName| {
-        let leftovers = leftovers.get(name).map_or(&[][..], Vec::as_slice);
-        service_status(state, seen, &wanted, name, leftovers)
+        let orphan_replicas = orphan_replicas.get(name).map_or(&[][..], Vec::as_slice);
+        service_status(state, seen, &wanted, name, orphan_replicas)
     };
     let status = Status {
         schema: SCHEMA,
@@ -66,7 +66,7 @@ pub fn status(state: &State, seen: &Observations, group: Group) -> Status {
     Status { conditions: conditions(state, seen, &status), ..status }
 }
 
-/// Returns the status of some services, without replicas that are left over on other nodes. Those that do not exist are left out.
+/// Returns the status of some services, without replicas that are left over on other nodes. Those that do not exist are omitted.
 pub fn services<'a>(
     state: &State,
     seen: &Observations,
@@ -83,7 +83,7 @@ pub fn services<'a>(
     names.into_iter().filter_map(|name| service_status(state, seen, &wanted, name, &[])).collect()
 }
 
-/// Returns the nodes that are silent and not declared lost yet because too many went silent together; `None` if there are none.
+/// Returns the nodes whose failover is held because of a suspected network partition; `None` if there are none.
 fn hold(seen: &Observations) -> Option<HoldStatus> {
     let health = seen.health();
     let since = *health.held.values().min()?;
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_true_before_the_first_apply() {
+    fn status_is_empty_before_the_first_apply() {
         let sample = Sample::default();
         let status = look(&sample, &Observations::new(time(7)));
         assert_eq!((status.index, status.cluster, status.revision), (7, None, None));
@@ -152,9 +152,9 @@ mod tests {
                 (1, name("n1"), ReplicaState::Stopping),
             ]
         );
-        assert_eq!(web.replicas[1].message.as_deref(), Some("n2 has not been heard of since this server leads"));
+        assert_eq!(web.replicas[1].message.as_deref(), Some("no heartbeat from n2 since the leader election"));
         let rollout = web.rollout.unwrap();
-        assert_eq!((rollout.state, rollout.message.as_str()), (RolloutState::Progressing, "waits for web/1 (pending)"));
+        assert_eq!((rollout.state, rollout.message.as_str()), (RolloutState::Progressing, "waiting for web/1 (pending)"));
         sample.apply(&spec(&["n1", "n2"], &[]));
         for text in ["web/0", "web/1"] {
             sample.remove(text);

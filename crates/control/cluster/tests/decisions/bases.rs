@@ -1,4 +1,4 @@
-//! Rollouts of a base: nodes change their system in waves, and go back if one of them fails.
+//! Rollouts of a base: nodes change their system in waves, and roll back if one of them fails.
 
 use std::collections::BTreeSet;
 
@@ -70,7 +70,7 @@ fn follow(world: &mut World, most: usize) -> usize {
     let seen = std::cell::Cell::new(0);
     world.until(300_000, |world| {
         seen.set(seen.get().max(open(world, most).len()));
-        !world.state.bases["std"].rollout.is_under_way()
+        !world.state.bases["std"].rollout.is_in_progress()
     });
     seen.get()
 }
@@ -92,7 +92,7 @@ fn one_node_first_and_then_zone_by_zone() {
 }
 
 #[test]
-fn a_node_that_goes_back_has_all_go_back() {
+fn one_node_rolling_back_rolls_back_the_base() {
     let mut world = settled(4, "v1");
     let generations: Vec<GenerationNumber> = world.state.nodes.values().map(|record| record.generation).collect();
     world.apply(&fleet(4, "bad", update()));
@@ -101,8 +101,8 @@ fn a_node_that_goes_back_has_all_go_back() {
     let touched = world.state.nodes.values().zip(generations).filter(|(record, before)| record.generation > *before);
     assert_eq!(touched.count(), 1, "only the first was asked");
     let status = world.status().bases.remove(0);
-    assert_eq!(status.rollout.message, "n1 went back by itself: no server answers");
-    // The version that failed is not tried again by itself.
+    assert_eq!(status.rollout.message, "n1 rolled back automatically: no server answers");
+    // The version that failed is not retried by itself.
     world.run(30_000);
     assert_eq!(rollout(&world), RolloutState::RolledBack);
     world.apply(&fleet(4, "v2", update()));
@@ -111,7 +111,7 @@ fn a_node_that_goes_back_has_all_go_back() {
 }
 
 #[test]
-fn a_leader_whose_clock_is_ahead_gives_nodes_their_time_anew() {
+fn a_leader_whose_clock_is_ahead_resets_node_deadlines() {
     let mut world = settled(4, "v1");
     world.apply(&fleet(4, "v2", update()));
     world.until(5_000, |world| open(world, 1).len() == 1);
@@ -122,7 +122,7 @@ fn a_leader_whose_clock_is_ahead_gives_nodes_their_time_anew() {
 }
 
 #[test]
-fn without_a_way_back_it_stops_where_it_is() {
+fn without_a_rollback_the_rollout_stops() {
     let mut world = settled(4, "v1");
     world.apply(&fleet(4, "bad", Update { rollback: false, ..update() }));
     follow(&mut world, 2);
@@ -133,13 +133,13 @@ fn without_a_way_back_it_stops_where_it_is() {
 }
 
 #[test]
-fn what_takes_too_long_has_failed() {
+fn exceeding_the_deadline_fails_the_rollout() {
     let mut world = settled(2, "v1");
     world.apply(&fleet(2, "stuck", update()));
     follow(&mut world, 1);
     assert_eq!(rollout(&world), RolloutState::RolledBack);
     let message = &world.state.bases["std"].rollout.message;
-    assert_eq!(message, "n1 did not prove itself within 20s (fetching)");
+    assert_eq!(message, "n1 did not become ready within 20s (fetching)");
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn a_node_is_drained_for_its_restart_and_takes_replicas_after() {
             drained.set(drained.get() || world.state.nodes[node].draining);
         }
         open(world, 1);
-        !world.state.bases["std"].rollout.is_under_way()
+        !world.state.bases["std"].rollout.is_in_progress()
     });
     assert_eq!((rollout(&world), drained.get()), (RolloutState::Done, true));
     assert!(world.state.nodes.values().all(|record| !record.draining));
@@ -175,7 +175,7 @@ fn a_drain_of_an_operator_stays() {
 }
 
 #[test]
-fn a_node_that_is_lost_on_its_way_fails_and_one_that_is_lost_before_follows_later() {
+fn a_node_lost_while_switching_fails_and_one_lost_earlier_catches_up() {
     let mut world = settled(4, "v1");
     world.agents.get_mut("n4").unwrap().lose_power();
     world.run(5_000);
@@ -193,13 +193,13 @@ fn a_node_that_is_lost_on_its_way_fails_and_one_that_is_lost_before_follows_late
     world.until(60_000, |world| {
         rollout(world) == RolloutState::RollingBack || rollout(world) == RolloutState::RolledBack
     });
-    assert!(world.state.bases["std"].rollout.message.starts_with(&format!("{first} did not prove itself")));
+    assert!(world.state.bases["std"].rollout.message.starts_with(&format!("{first} did not become ready")));
     world.agents.get_mut(&first).unwrap().powered = true;
     world.until(120_000, |world| running(world) == BTreeSet::from(["v2".to_owned()]));
 }
 
 #[test]
-fn a_node_that_went_silent_on_its_way_to_another_system_counts_until_it_is_back() {
+fn a_node_unreachable_while_switching_counts_as_unavailable() {
     let mut world = settled(4, "v1");
     let one = Update { max_unavailable: 1, ..update() };
     world.apply(&fleet(4, "v2", one.clone()));
@@ -222,7 +222,7 @@ fn a_node_that_went_silent_on_its_way_to_another_system_counts_until_it_is_back(
 }
 
 #[test]
-fn a_node_that_is_to_take_replicas_again_is_not_restarted_under_them() {
+fn an_uncordoned_node_is_not_rebooted() {
     let mut world = settled(3, "v1");
     world.apply(&fleet(3, "kernel-2", Update { max_unavailable: 1, ..update() }));
     world.until(30_000, |world| world.state.nodes.values().any(|record| record.draining));
@@ -232,39 +232,39 @@ fn a_node_that_is_to_take_replicas_again_is_not_restarted_under_them() {
         let agent = &world.agents[&node];
         let restarts = agent.system.as_ref().unwrap().report.state == SystemState::Rebooting;
         assert!(!restarts || agent.processes.is_empty(), "{:#?}", world.summary());
-        !world.state.bases["std"].rollout.is_under_way()
+        !world.state.bases["std"].rollout.is_in_progress()
     });
     assert_eq!(rollout(&world), RolloutState::RolledBack);
 }
 
 #[test]
-fn agents_that_activate_no_systems_are_passed_over() {
+fn agents_that_activate_no_systems_are_skipped() {
     let mut world = World::new(2);
     world.apply(&fleet(2, "v1", update()));
     world.until(60_000, |world| rollout(world) == RolloutState::Done);
     let status = world.status().bases.remove(0);
-    assert_eq!((status.desired, status.updated, status.unable), (0, 0, 2));
+    assert_eq!((status.desired, status.updated, status.unsupported), (0, 0, 2));
     assert!(status.rollout.message.contains("cannot switch systems"), "{}", status.rollout.message);
     assert_eq!(status.outcome(), RolloutState::Failed);
     assert_eq!(world.state.bases["std"].good, None, "nothing has proved it");
 }
 
 #[test]
-fn a_person_steers_it() {
+fn a_user_can_control_a_base_rollout() {
     let mut world = settled(4, "v1");
-    let kind = Strategy::Canary { share: Share::Count(1), wait: Wait::Confirm };
+    let kind = Strategy::Canary { share: Share::Count(1), wait: Wait::Promotion };
     world.apply(&fleet(4, "v2", Update { kind, ..update() }));
     let steer = |world: &mut World, action| {
         let step = BaseStep::Steer { action };
         world.propose(Command::Base { at: world.time(), base: name("std"), to: None, seen: None, step })
     };
-    assert!(matches!(steer(&mut world, RolloutAction::Confirm), Applied::Refused(_)));
+    assert!(matches!(steer(&mut world, RolloutAction::Promote), Applied::Rejected(_)));
     world.until(30_000, |world| world.state.bases["std"].rollout.phase == RolloutPhase::Held);
     world.run(30_000);
     assert_eq!(running(&world).len(), 2, "it waits for someone");
-    assert!(world.status().bases[0].rollout.message.contains("icefield rollout confirm base/std"));
+    assert!(world.status().bases[0].rollout.message.contains("icefield rollout promote base/std"));
     steer(&mut world, RolloutAction::Pause);
-    steer(&mut world, RolloutAction::Confirm);
+    steer(&mut world, RolloutAction::Promote);
     world.run(10_000);
     assert_eq!(running(&world).len(), 2);
     steer(&mut world, RolloutAction::Resume);
@@ -276,12 +276,12 @@ fn a_person_steers_it() {
 }
 
 #[test]
-fn one_node_goes_back_alone_and_stays_there() {
+fn one_node_rolls_back_alone_and_stays_there() {
     let mut world = settled(2, "v1");
     let back = |world: &mut World| {
         world.propose(Command::Node { at: world.time(), node: name("n1"), action: NodeAction::Rollback })
     };
-    assert_eq!(back(&mut world), Applied::Refused(NodeRejection::NoGoodSystem { node: name("n1") }.into()));
+    assert_eq!(back(&mut world), Applied::Rejected(NodeRejection::NoGoodSystem { node: name("n1") }.into()));
     world.apply(&fleet(2, "v2", update()));
     follow(&mut world, 1);
     assert!(matches!(back(&mut world), Applied::Done(_)));
@@ -291,7 +291,7 @@ fn one_node_goes_back_alone_and_stays_there() {
     world.apply(&fleet(2, "v3", update()));
     follow(&mut world, 1);
     assert_eq!(running(&world), BTreeSet::from(["v3".to_owned()]));
-    // No node goes back to a version that the base itself was rolled back from.
+    // No node rolls back to a version that the base itself was rolled back from.
     let step = BaseStep::Steer { action: RolloutAction::Undo };
     world.propose(Command::Base { at: world.time(), base: name("std"), to: None, seen: None, step });
     follow(&mut world, 1);
@@ -302,7 +302,7 @@ fn one_node_goes_back_alone_and_stays_there() {
 }
 
 #[test]
-fn another_leader_goes_on() {
+fn another_leader_continues() {
     let mut world = settled(6, "v1");
     world.apply(&fleet(6, "v2", update()));
     for _ in 0..20 {
@@ -315,7 +315,7 @@ fn another_leader_goes_on() {
 }
 
 #[test]
-fn a_zone_whose_node_was_not_heard_of_is_waited_for() {
+fn the_rollout_waits_for_a_zone_whose_node_has_not_reported() {
     let only_first = |version: &str| {
         let mut spec = fleet(6, version, update());
         for (node, declared) in &mut spec.nodes {
@@ -335,7 +335,7 @@ fn a_zone_whose_node_was_not_heard_of_is_waited_for() {
     };
     world.run(800);
     assert!(asked(&world).is_empty() && !world.state.nodes["n1"].lost, "{:#?}", world.summary());
-    // A lost node is left out, and follows when it is back.
+    // A lost node is omitted, and follows when it is back.
     world.until(5_000, |world| asked(world) == ["n2"]);
     assert!(world.state.nodes["n1"].lost);
     world.agents.get_mut("n1").unwrap().connected = true;
@@ -371,9 +371,9 @@ fn two_on_their_way(second: &str) -> (World, &'static str) {
 }
 
 #[test]
-fn nodes_of_two_zones_that_are_on_their_way_come_to_their_end_first() {
+fn nodes_switching_in_two_zones_finish_first() {
     let (mut world, other) = two_on_their_way("v2");
-    // The two nodes are more than the one that a trial may change at once, and they may be in different zones.
+    // The two nodes are more than the one that a canary phase may change at once, and they may be in different zones.
     world.apply(&fleet(6, "v3", Update { max_unavailable: 1, ..update() }));
     world.until(20_000, |world| {
         let is_over = !is_open(world, other);
@@ -385,7 +385,7 @@ fn nodes_of_two_zones_that_are_on_their_way_come_to_their_end_first() {
 }
 
 #[test]
-fn nodes_of_two_zones_that_never_come_to_their_end_are_asked_anew() {
+fn nodes_stuck_in_two_zones_are_told_to_switch_again() {
     let (mut world, _) = two_on_their_way("stuck-2");
     world.apply(&fleet(6, "v3", update()));
     world.until(120_000, |world| rollout(world) == RolloutState::Done);
@@ -393,7 +393,7 @@ fn nodes_of_two_zones_that_never_come_to_their_end_are_asked_anew() {
 }
 
 #[test]
-fn a_step_that_was_decided_before_the_base_changed_is_refused() {
+fn a_step_that_was_decided_before_the_base_changed_is_rejected() {
     let mut world = settled(4, "v1");
     let before = world.state.version;
     world.apply(&fleet(4, "v2", update()));
@@ -402,6 +402,6 @@ fn a_step_that_was_decided_before_the_base_changed_is_refused() {
         world.propose(Command::Base { at: world.time(), base: name("std"), to: None, seen: Some(seen), step })
     };
     let refused = proceed(before);
-    assert!(matches!(refused, Applied::Refused(Rejection::Stale { seen, .. }) if seen == before), "{refused:?}");
+    assert!(matches!(refused, Applied::Rejected(Rejection::Stale { seen, .. }) if seen == before), "{refused:?}");
     assert!(matches!(proceed(StateVersion::new(u64::MAX)), Applied::Done(_)));
 }

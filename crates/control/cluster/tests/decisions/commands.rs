@@ -60,8 +60,8 @@ fn command() -> impl Strategy<Value = Command> {
     let services = (0..4_usize, 0..5_u32, 0..4_usize, 0..5_u32);
     let kind = prop::sample::select(vec![
         icefield_spec::Strategy::Rolling,
-        icefield_spec::Strategy::Canary { share: Share::Count(1), wait: Wait::Confirm },
-        icefield_spec::Strategy::BlueGreen { wait: Wait::Confirm, keep: Millis::new(5) },
+        icefield_spec::Strategy::Canary { share: Share::Count(1), wait: Wait::Promotion },
+        icefield_spec::Strategy::BlueGreen { wait: Wait::Promotion, keep: Millis::new(5) },
     ]);
     let expect = prop::option::weighted(0.3, (prop::option::of(revision()), prop::option::of(0..3_u64)));
     let apply = (1..=4_u32, services, expect, kind).prop_map(
@@ -112,7 +112,7 @@ fn command() -> impl Strategy<Value = Command> {
     let actions = [
         RolloutAction::Pause,
         RolloutAction::Resume,
-        RolloutAction::Confirm,
+        RolloutAction::Promote,
         RolloutAction::Undo,
         RolloutAction::Restart,
         RolloutAction::RestartReplica(ReplicaIndex::new(1)),
@@ -179,11 +179,11 @@ fn check(state: &State) {
         }
     }
     for (node, record) in &state.nodes {
-        let plan = state.node_plan(node);
+        let plan = state.node_config(node);
         assert_eq!(plan.is_some(), record.generation > GenerationNumber::NONE);
         let Some(generation) = plan else { continue };
-        assert_eq!(generation.hash, generation.plan.hash(), "the plan of {node} is that of its generation");
-        assert_eq!(generation.plan.replicas.len(), state.placed.on_node(node.as_str()).count());
+        assert_eq!(generation.hash, generation.config.hash(), "the plan of {node} is that of its generation");
+        assert_eq!(generation.config.replicas.len(), state.placed.on_node(node.as_str()).count());
     }
 }
 
@@ -228,7 +228,7 @@ proptest! {
                 }
                 None => prop_assert_ne!(&applied, &Applied::KeyReused),
             }
-            if let Some(key) = key.filter(|_| !matches!(applied, Applied::Outdated(_))) {
+            if let Some(key) = key && !matches!(applied, Applied::Outdated(_)) {
                 answered.insert(key, (text, applied.clone()));
             }
             match applied {

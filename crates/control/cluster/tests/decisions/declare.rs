@@ -23,7 +23,7 @@ pub(crate) fn service(version: &str, replicas: u32) -> Service {
     Service { rules, update, ..Service::new(replicas, unit(version)) }
 }
 
-/// Returns the same service with a volume that ties each replica to its node.
+/// Returns the same service with a volume that pins each replica to its node.
 pub(crate) fn store(version: &str, replicas: u32) -> Service {
     let mut store = service(version, replicas);
     store.unit.volumes.insert(name("data"), Volume::default());
@@ -42,7 +42,7 @@ pub(crate) fn daemon(version: &str) -> Service {
     Service { daemon: true, ..service(version, 0) }
 }
 
-/// Returns a spec with nodes `n1`, `n2`, …, each with room for eight replicas, and the given services.
+/// Returns a spec with nodes `n1`, `n2`, …, each with capacity for eight replicas, and the given services.
 pub(crate) fn spec(nodes: u32, services: &[(&str, Service)]) -> Spec {
     let machine = Machine::new(Cpu::from_millis(4_000), Bytes::new(8 << 30));
     let node = |number: u32| (name(&format!("n{number}")), Node { address: None, machine: machine.clone() });

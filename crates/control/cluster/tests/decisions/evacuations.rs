@@ -1,4 +1,4 @@
-//! Nodes whose machines do not answer others: their replicas start elsewhere before the lease has expired.
+//! Nodes that peers cannot reach: their replicas are rescheduled before the lease expires.
 
 use icefield_cluster::view;
 
@@ -21,7 +21,7 @@ fn replicas_leave_at_once_and_for_good_when_the_lease_expires() {
     assert_eq!(world.state.offered_plan(&name("n1")), None, "the node must not hear of it yet");
     world.until(2_000, |world| world.state.nodes["n1"].lost);
     assert!(world.state.unreachable.is_empty());
-    assert!(world.state.offered_plan(&name("n1")).unwrap().plan.replicas.is_empty());
+    assert!(world.state.offered_plan(&name("n1")).unwrap().config.replicas.is_empty());
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn status_and_explanations_know_of_it() {
     let status = world.status();
     assert!(status.nodes[0].message.as_ref().unwrap().starts_with("unreachable"), "{status:#?}");
     let left = status.services[0].replicas.iter().find(|replica| replica.node == Some(name("n1"))).unwrap();
-    assert!(left.message.as_ref().unwrap().contains("may stay if n1 returns"), "{left:#?}");
+    assert!(left.message.as_ref().unwrap().contains("may be kept if n1 returns"), "{left:#?}");
     let explained = view::explain(&world.state, &status.services[0].name).unwrap().replicas;
     assert!(explained.iter().flat_map(|one| &one.explanation.alternatives).all(|other| other.node != "n1"));
 }

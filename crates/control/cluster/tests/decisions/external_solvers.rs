@@ -10,7 +10,7 @@ use crate::declare::{name, service, spec};
 use crate::rebalance::crowded;
 use crate::world::World;
 
-/// Returns three nodes with room for eight replicas each. Twelve replicas that want to be spread are on the first two.
+/// Returns three nodes with capacity for eight replicas each. Twelve replicas that want to be spread are on the first two.
 fn uneven() -> World {
     let mut web = service("v1", 12);
     web.rules.spread = vec![Spread::over(Affinity::same_node())];
@@ -18,8 +18,8 @@ fn uneven() -> World {
 }
 
 /// Fetches the problem as JSON and solves it, as a client does.
-fn solve(world: &World, outlook: &Forecasts) -> RebalanceLayout {
-    let json = serde_json::to_vec(&export_problem(&world.state, outlook, Millis::default()).unwrap()).unwrap();
+fn solve(world: &World, forecasts: &Forecasts) -> RebalanceLayout {
+    let json = serde_json::to_vec(&export_problem(&world.state, forecasts, Millis::default()).unwrap()).unwrap();
     let RebalanceProblem { basis, problem, layout, .. } = serde_json::from_slice(&json).unwrap();
     let effort = Effort { seed: 1, threads: 1, steps: Some(20_000), stop: &|| false, spent: None };
     let layout = improve(&problem, &layout, &effort, &mut |_| ()).unwrap().assignment;
@@ -76,7 +76,7 @@ fn malformed_and_invalid_layouts_are_rejected() {
 }
 
 #[test]
-fn a_random_layout_is_rejected_or_can_be_carried_out() {
+fn a_random_layout_is_rejected_or_can_be_executed() {
     let world = uneven();
     let mut request = solve(&world, &Forecasts::default());
     let mut random = Random::new(1);

@@ -1,4 +1,4 @@
-//! Jobs: each runs to its end and never twice at once. The model checks the latter at every step.
+//! Jobs: each runs to completion and never twice at once. The model checks the latter at every step.
 
 use icefield_api::{AttemptOutcome, JobRun, RolloutState, RunCause, RunOutcome};
 use icefield_cluster::state::{JobRejection, JobStep};
@@ -82,7 +82,7 @@ fn a_job_runs_once_for_each_revision() {
 }
 
 #[test]
-fn one_that_fails_is_tried_again_after_pauses_and_then_has_failed() {
+fn a_failing_job_retries_with_backoff_and_then_fails() {
     let mut world = world(&declared(job("fails")));
     let run = until_over(&mut world, 1).remove(0);
     assert_eq!(run.outcome, Some(RunOutcome::Failed));
@@ -95,7 +95,7 @@ fn one_that_fails_is_tried_again_after_pauses_and_then_has_failed() {
 }
 
 #[test]
-fn one_that_ends_well_at_last_has_succeeded() {
+fn a_job_can_succeed_on_its_last_attempt() {
     let mut world = world(&declared(job("third")));
     let run = until_over(&mut world, 1).remove(0);
     assert_eq!((run.outcome, run.failures), (Some(RunOutcome::Succeeded), 2));
@@ -114,7 +114,7 @@ fn a_service_waits_for_it() {
     world.apply(&with_web("v2", job("third-long")));
     world.run(5_000);
     let before = world.status().services.remove(0);
-    assert_eq!(before.rollout.unwrap().message, "waits for the job move");
+    assert_eq!(before.rollout.unwrap().message, "waiting for job move");
     assert_eq!((before.healthy, before.updated), (2, 0));
     world.apply(&with_web("v2", job("v3")));
     world.until(60_000, |world| world.rollout() == RolloutState::Done && world.healthy("web") == 2);
@@ -127,14 +127,14 @@ fn a_failed_job_fails_what_waits_for_it() {
     world.run(20_000);
     assert_eq!(world.healthy("web"), 0);
     let message = world.status().services.remove(0).rollout.unwrap().message;
-    assert_eq!(message, "the job move failed: move/2 exit status 1, after 3 attempts");
+    assert_eq!(message, "job move failed: move/2 exit status 1, after 3 attempts");
     // Once the job succeeds after all, the service starts.
     world.apply(&with_web("v1", job("v2")));
     world.until(60_000, |world| world.healthy("web") == 2 && world.rollout() == RolloutState::Done);
 }
 
 #[test]
-fn a_lost_node_costs_an_attempt_and_the_next_one_waits_until_the_last_is_surely_over() {
+fn a_lost_node_costs_an_attempt_and_the_retry_waits_for_fencing() {
     let mut world = world(&declared(job("v1-long")));
     let first = node(&mut world);
     world.agents.get_mut(first.as_str()).unwrap().connected = false;
@@ -152,7 +152,7 @@ fn a_lost_node_costs_an_attempt_and_the_next_one_waits_until_the_last_is_surely_
 }
 
 #[test]
-fn a_node_that_comes_back_in_time_tells_that_it_ended_well() {
+fn a_node_that_returns_in_time_reports_the_success() {
     let mut world = world(&declared(job("v1")));
     let first = node(&mut world);
     world.agents.get_mut(first.as_str()).unwrap().connected = false;
@@ -170,7 +170,7 @@ fn a_node_that_comes_back_in_time_tells_that_it_ended_well() {
 fn the_deadline_bounds_all_attempts_together() {
     let mut world = world(&declared(job("v1-long")));
     let run = until_over(&mut world, 1).remove(0);
-    assert_eq!((run.outcome, run.message.as_str()), (Some(RunOutcome::Failed), "it was not done within 30s"));
+    assert_eq!((run.outcome, run.message.as_str()), (Some(RunOutcome::Failed), "deadline of 30s exceeded"));
     assert_eq!(outcomes(&run), [AttemptOutcome::Stopped]);
     world.until(10_000, |world| world.state.holders.is_empty());
     assert!(world.agents.values().all(|agent| agent.processes.is_empty()));
@@ -186,17 +186,17 @@ fn another_revision_ends_the_run_of_the_one_before() {
 }
 
 #[test]
-fn someone_may_ask_for_a_run_but_not_for_two_at_once() {
+fn manual_runs_cannot_overlap() {
     let mut world = world(&declared(job("v1")));
     until_over(&mut world, 1);
     let revision = world.state.jobs["move"].revision;
-    let step = JobStep::Start { cause: RunCause::Asked, revision, next: None };
+    let step = JobStep::Start { cause: RunCause::Manual, revision, next: None };
     let ask = Command::Job { at: world.time(), job: name("move"), step };
     assert!(matches!(world.propose(ask.clone()), Applied::Done(_)));
-    let refused = Applied::Refused(JobRejection::UnderWay { job: name("move"), run: 2 }.into());
+    let refused = Applied::Rejected(JobRejection::InProgress { job: name("move"), run: 2 }.into());
     assert_eq!(world.propose(ask), refused);
     let runs = until_over(&mut world, 2);
-    assert_eq!((runs[1].outcome, runs[1].cause), (Some(RunOutcome::Succeeded), RunCause::Asked));
+    assert_eq!((runs[1].outcome, runs[1].cause), (Some(RunOutcome::Succeeded), RunCause::Manual));
 }
 
 /// Returns a spec whose job runs every minute. The model begins at 1970-01-01 00:16:40.
@@ -212,9 +212,9 @@ fn a_schedule_is_kept_and_what_is_missed_is_made_up_for_once() {
     assert!(runs(&world).is_empty(), "its time has not come");
     let first = until_over(&mut world, 1).remove(0);
     assert_eq!(first.cause, RunCause::Schedule);
-    assert!((1_020_000..1_021_000).contains(&first.asked.millis()), "{:?}", first.asked);
+    assert!((1_020_000..1_021_000).contains(&first.requested.millis()), "{:?}", first.requested);
     let second = until_over(&mut world, 2).remove(1);
-    assert!((1_080_000..1_081_000).contains(&second.asked.millis()), "{:?}", second.asked);
+    assert!((1_080_000..1_081_000).contains(&second.requested.millis()), "{:?}", second.requested);
     // There is no leader for ten minutes.
     world.now += 600_000;
     world.change_leader();
@@ -222,16 +222,16 @@ fn a_schedule_is_kept_and_what_is_missed_is_made_up_for_once() {
     let made_up = runs(&world);
     assert_eq!(made_up.len(), 3, "{made_up:#?}");
     let fourth = until_over(&mut world, 4).remove(3);
-    assert!(fourth.asked.millis() % 60_000 < 1_000, "{:?}", fourth.asked);
+    assert!(fourth.requested.millis() % 60_000 < 1_000, "{:?}", fourth.requested);
 }
 
 #[test]
-fn a_run_that_still_goes_lets_the_next_one_be_skipped_and_says_so() {
+fn an_overlapping_scheduled_run_is_skipped_with_an_event() {
     let mut spec = scheduled("v1-long");
     spec.jobs.get_mut("move").unwrap().deadline = "100s".parse().unwrap();
     let mut world = world(&spec);
     let run = until_over(&mut world, 1).remove(0);
     assert_eq!((run.outcome, run.attempts.len()), (Some(RunOutcome::Failed), 1));
-    let output = "job move: a run that was due is skipped: run 1 is still under way".to_owned();
+    let output = "job move: scheduled run skipped: run 1 is still in progress".to_owned();
     assert!(world.messages().contains(&output), "{:#?}", world.messages());
 }

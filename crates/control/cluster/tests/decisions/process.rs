@@ -6,10 +6,10 @@ use icefield_spec::{Millis, RestartPolicy, Revision, Unit};
 
 /// The time from the start until the process is healthy, in milliseconds.
 const WARM_UP: u64 = 300;
-/// The time from the start until a version that crashes ends, in milliseconds.
+/// The time until a crashing version exits, in milliseconds.
 const CRASH_AFTER: u64 = 200;
-/// The time from the end to the next start, in milliseconds.
-const PAUSE: u64 = 300;
+/// The delay between an exit and the restart, in milliseconds.
+const RESTART_BACKOFF: u64 = 300;
 /// The running time of a process that runs once, in milliseconds.
 const RUN: u64 = 1_000;
 
@@ -69,7 +69,7 @@ impl Process {
         self.state == ReplicaState::Healthy
     }
 
-    /// Lets it end by itself.
+    /// Crashes the process.
     pub(crate) fn crash(&mut self, now: u64) {
         self.turn(ReplicaState::Failed, now);
     }
@@ -82,7 +82,7 @@ impl Process {
             return self.pass_once(age, now);
         }
         match self.state {
-            ReplicaState::Failed if age >= PAUSE && !self.policy.is_exhausted(self.restarts) => {
+            ReplicaState::Failed if age >= RESTART_BACKOFF && !self.policy.is_exhausted(self.restarts) => {
                 self.restarts += 1;
                 self.turn(ReplicaState::Starting, now);
             }
@@ -127,7 +127,7 @@ impl Process {
             since: Millis::new(now - self.since),
             restarts: self.restarts,
             message: (self.state == ReplicaState::Failed || self.restarts > 0).then(|| "exit status 1".into()),
-            memory_kills: 0,
+            oom_kills: 0,
             crash_loop: false,
             oversized_volume: None,
             exit: self.exit,

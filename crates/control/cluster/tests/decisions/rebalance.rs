@@ -31,7 +31,7 @@ fn start(world: &mut World, to: &[(&str, &str)]) {
     world.fewest = usize::MAX;
 }
 
-/// Runs the rebalancing to its end, and returns the message about it.
+/// Runs the rebalance to its end, and returns the message about it.
 fn end(world: &mut World) -> String {
     world.until(60_000, |world| world.state.rebalance.is_none());
     let messages = world.messages().into_iter().rev();
@@ -66,7 +66,7 @@ fn moves_no_more_at_once_than_may_be_unavailable() {
 }
 
 #[test]
-fn another_leader_goes_on_with_it() {
+fn another_leader_resumes_it() {
     let mut world = crowded(web(3, "v1", 6));
     start(&mut world, &TO_N3);
     world.run(1_700);
@@ -93,16 +93,16 @@ fn full_nodes_swap_at_once_or_not_at_all() {
     let other = on(&world, "web", "n2");
     start(&mut world, &[(&one, "n2"), (&other, "n1")]);
     let reported = end(&mut world);
-    assert_eq!(reported, "ended with 2 of 2 moves undone: there is no room to move them one after the other");
+    assert_eq!(reported, "aborted with 2 of 2 moves remaining: not enough spare capacity to move the replicas one at a time");
 }
 
 #[test]
-fn a_node_that_is_lost_on_the_way_is_not_moved_to() {
+fn a_node_that_is_lost_midway_is_not_moved_to() {
     let mut world = crowded(web(3, "v1", 6));
     start(&mut world, &TO_N3);
     world.run(300);
     world.agents.get_mut("n3").unwrap().lose_power();
     let reported = end(&mut world);
-    assert!(reported.starts_with("ended with 2 of 3 moves undone"), "{reported}");
+    assert!(reported.starts_with("aborted with 2 of 3 moves remaining"), "{reported}");
     assert!(TO_N3.iter().all(|(replica, node)| world.node_of(replica) != Some(name(node))));
 }

@@ -1,4 +1,4 @@
-//! Plans from measurements and forecasts: their moves, and the room that they keep for expected replicas.
+//! Plans from measurements and forecasts: their moves, and the capacity that they keep for expected replicas.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -21,18 +21,18 @@ fn tenths(replicas: u32, tenths: u64) -> Service {
     service
 }
 
-/// Returns three nodes with one replica of `web` and two of `small`, which leave no node room for another of `web`.
+/// Returns three nodes with one replica of `web` and two of `small`, which leave no node capacity for another of `web`.
 fn fragmented(web: u32, others: u32) -> Spec {
     spec(3, &[("web", tenths(web, 8)), ("small", tenths(2, 3)), ("other", tenths(others, 8))])
 }
 
-fn plan(world: &World, outlook: &Forecasts) -> RebalanceProposal {
+fn plan(world: &World, forecasts: &Forecasts) -> RebalanceProposal {
     let calls = AtomicU32::new(0);
     let stop = || calls.fetch_add(1, Ordering::Relaxed) > 50;
     let spent = || f64::from(calls.load(Ordering::Relaxed)) / 50.0;
     propose(
         &world.state,
-        &Search { solvers: &[&Annealing], outlook, moves: None, threads: 1, stop: &stop, spent: &spent },
+        &Search { solvers: &[&Annealing], forecasts, moves: None, threads: 1, stop: &stop, spent: &spent },
     )
     .unwrap()
 }
@@ -54,7 +54,7 @@ fn expecting(world: &World, more: u32) -> Forecasts {
     }
 }
 
-/// Returns the world of [`fragmented`] after a plan has made room for one more replica of `web`.
+/// Returns the world of [`fragmented`] after a plan has freed capacity for one more replica of `web`.
 fn reserved() -> World {
     let mut world = World::settled(&fragmented(1, 0));
     let proposal = plan(&world, &expecting(&world, 2));
@@ -69,7 +69,7 @@ fn has_said(world: &World, message: &str) -> bool {
 }
 
 #[test]
-fn reserved_room_is_kept_from_others_and_given_to_the_service() {
+fn reserved_capacity_is_kept_from_others_and_given_to_the_service() {
     let mut world = reserved();
     let node = world.status().reservations[0].node.clone();
     world.apply(&fragmented(1, 1));
@@ -81,7 +81,7 @@ fn reserved_room_is_kept_from_others_and_given_to_the_service() {
 }
 
 #[test]
-fn the_service_gets_its_room_even_if_others_wait_for_it() {
+fn the_service_gets_its_capacity_even_if_others_wait_for_it() {
     let mut world = reserved();
     world.apply(&fragmented(1, 1));
     world.run(3_000);
@@ -96,7 +96,7 @@ fn a_reservation_ends_at_its_time() {
     world.apply(&fragmented(1, 1));
     world.change_leader();
     world.until(300_000, |world| world.node_of("other/0").is_some());
-    assert!(has_said(&world, "1 reservation given up: the expected load has not come"), "{:?}", world.messages());
+    assert!(has_said(&world, "1 reservation released: the forecast load did not arrive"), "{:?}", world.messages());
 }
 
 #[test]
@@ -106,16 +106,16 @@ fn no_running_replica_stays_down_for_a_reservation() {
     let lost = world.node_of("web/0").unwrap();
     world.agents.get_mut(&lost).unwrap().lose_power();
     world.until(60_000, |world| world.node_of("web/0").as_ref() == Some(&reserved));
-    assert!(has_said(&world, "given up: a running replica needs a node"), "{:?}", world.messages());
+    assert!(has_said(&world, "released: a running replica needs the capacity"), "{:?}", world.messages());
 }
 
 #[test]
-fn room_that_is_taken_meanwhile_is_not_reserved() {
+fn capacity_that_is_taken_meanwhile_is_not_reserved() {
     let mut world = World::settled(&fragmented(1, 0));
     let proposal = plan(&world, &expecting(&world, 1));
-    // Without the move, the room is not free.
+    // Without the move, the capacity is not free.
     accept(&mut world, RebalanceProposal { changes: Vec::new(), ..proposal });
-    assert!(has_said(&world, "room is reserved for 0 of 1 expected replicas"), "{:?}", world.messages());
+    assert!(has_said(&world, "reserved capacity for 0 of 1 expected replicas"), "{:?}", world.messages());
     assert_eq!((world.placed(), world.status().reservations), (1, Vec::new()));
 }
 

@@ -13,7 +13,7 @@ use crate::world::World;
 fn restarted(declared: &Spec, meanwhile: impl Fn(&mut World)) -> World {
     let mut world = World::settled(declared);
     let before = world.state.placed.placement().clone();
-    world.count_anew();
+    world.reset_counts();
     assert!(matches!(world.steer(RolloutAction::Restart), Applied::Done(_)));
     meanwhile(&mut world);
     world.until(120_000, World::is_settled);
@@ -31,7 +31,7 @@ fn no_more_are_down_than_an_update_may_take() {
         (web(3, "v1", 4), 3, 4),
         (canary("v1", Share::Percent(50), wait), 3, 4),
         (surging("v1", 1), 4, 5),
-        (blue_green("v1", Wait::Confirm, 1_000), 4, 5),
+        (blue_green("v1", Wait::Promotion, 1_000), 4, 5),
     ];
     for (declared, fewest, most) in cases {
         let world = restarted(&declared, |_| {});
@@ -40,7 +40,7 @@ fn no_more_are_down_than_an_update_may_take() {
 }
 
 #[test]
-fn another_leader_goes_on_with_it() {
+fn another_leader_resumes_it() {
     let world = restarted(&web(3, "v1", 4), |world| {
         world.run(2_500);
         world.change_leader();

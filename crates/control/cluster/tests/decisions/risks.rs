@@ -14,7 +14,7 @@ fn with_policy(mut spec: Spec, policy: RiskPolicy) -> Spec {
 }
 
 fn mark(world: &mut World, node: &str, level: Option<RiskLevel>) {
-    let risk = level.map(|level| Risk { level, sign: FailureSignal::DiskErrors });
+    let risk = level.map(|level| Risk { level, signal: FailureSignal::DiskErrors });
     world.propose(Command::Risks { at: world.time(), changes: [(name(node), risk)].into() });
 }
 
@@ -34,12 +34,12 @@ fn traffic_leaves_first_and_then_replicas_but_only_if_that_is_asked_for() {
     world.run(10_000);
     assert_eq!(weights(&world), [Some(6_000), Some(12_000), Some(12_000)]);
 
-    world.count_anew();
+    world.reset_counts();
     mark(&mut world, "n1", Some(RiskLevel::High));
     world.until(10_000, |world| world.state.placed.on_node("n1").count() == 0 && world.is_settled());
     world.run(1_000);
     assert_eq!((weights(&world), world.fewest), (vec![None; 3], 2));
-    assert!(world.messages().iter().any(|message| message.contains("n1 has a high risk of failing: errors of a disk")));
+    assert!(world.messages().iter().any(|message| message.contains("n1 has a high risk of failure: disk errors")));
 }
 
 #[test]

@@ -29,15 +29,15 @@ fn auto(mut service: Service) -> Service {
 }
 
 fn want(world: &mut World, service: &str, to: Size) -> Applied {
-    let from = world.state.services[service].wanted_size(&world.state.spec.as_ref().unwrap().services[service].unit);
+    let from = world.state.services[service].desired_size(&world.state.spec.as_ref().unwrap().services[service].unit);
     let changes = vec![SizeChange { service: name(service), from, to, reason: SizeReason::Use(to) }];
     world.propose(Command::Resize { at: world.time(), changes })
 }
 
-/// Returns the sizes of the replicas of "web" in the plans of their nodes, sorted.
+/// Returns the sizes of the replicas of "web" in their node configs, sorted.
 fn sizes(world: &World) -> Vec<Size> {
-    let plans = world.state.nodes.keys().filter_map(|node| world.state.node_plan(node));
-    let replicas = plans.flat_map(|generation| generation.plan.replicas).filter(|(id, _)| id.service.name() == "web");
+    let plans = world.state.nodes.keys().filter_map(|node| world.state.node_config(node));
+    let replicas = plans.flat_map(|generation| generation.config.replicas).filter(|(id, _)| id.service.name() == "web");
     let mut sizes: Vec<Size> = replicas.filter_map(|(_, replica)| replica.size).collect();
     sizes.sort();
     sizes
@@ -63,9 +63,9 @@ fn expect(world: &mut World, cores: &[(&str, f32)]) {
 }
 
 #[test]
-fn replicas_grow_in_place_as_far_as_there_is_room() {
+fn replicas_grow_in_place_as_far_as_there_is_capacity() {
     let mut world = World::settled(&spec(1, &[("web", auto(service("v1", 3)))]));
-    world.count_anew();
+    world.reset_counts();
     want(&mut world, "web", size(1_300, 128));
     assert!(world.state.waits_for_memory(&name("web")));
     world.run(3_000);
@@ -105,7 +105,7 @@ fn a_replica_that_waits_for_more_cpu_than_any_node_has_still_moves_for_memory() 
 }
 
 #[test]
-fn the_room_of_a_replica_that_fits_nowhere_else_draws_no_other() {
+fn the_capacity_of_a_replica_that_fits_nowhere_else_draws_no_other() {
     let sized = |mut service: Service, node: &str, mebibytes| {
         service.rules.prefer = vec![Prefer { label: "node".into(), value: node.into(), weight: 5 }];
         service.unit.memory = size(0, mebibytes).memory;
@@ -156,7 +156,7 @@ fn replicas_that_were_not_measured_count_with_their_sizes_against_taking_more() 
 }
 
 #[test]
-fn no_replica_gives_up_a_wish_to_relieve_its_node() {
+fn no_replica_gives_up_a_preference_to_relieve_its_node() {
     let mut web = auto(service("v1", 2));
     web.rules =
         Rules { prefer: vec![Prefer { label: "node".into(), value: "n1".into(), weight: 5 }], ..Rules::default() };
@@ -184,7 +184,7 @@ fn one_replica_in_five_moves_in_a_day_and_one_at_a_time() {
     web.rules.move_cost = Some(0);
     web.unit.cpu = Cpu::from_millis(100);
     let mut world = crowded(&spec(2, &[("web", web)]));
-    world.count_anew();
+    world.reset_counts();
     let mut moved_after = |pause| {
         world.run(pause);
         expect(&mut world, &[("web", 0.6)]);
@@ -233,7 +233,7 @@ fn containers_restart_for_other_memory_one_after_the_other() {
     let mut web = auto(service("v1", 4));
     web.unit.run = serde_json::from_str(r#"{"kind": "container", "image": "a", "command": ["serve", "v1"]}"#).unwrap();
     let mut world = World::settled(&spec(2, &[("web", web)]));
-    world.count_anew();
+    world.reset_counts();
     want(&mut world, "web", size(900, 64));
     world.run(1_000);
     assert_eq!((sizes(&world), world.fewest), (vec![size(900, 64); 4], 4));
@@ -266,7 +266,7 @@ fn a_rollback_brings_the_bounds_of_its_revision_back() {
     let own = world.node_of("web/0").unwrap();
     world.agents.get_mut(&own).unwrap().killed = vec![("web/0".parse().unwrap(), size(0, 64).memory)];
     world.until(5_000, |world| sizes(world) == [size(500, 128); 2]);
-    assert_eq!(world.status().services[0].size.as_ref().unwrap().asked, size(500, 128));
+    assert_eq!(world.status().services[0].size.as_ref().unwrap().requested, size(500, 128));
 }
 
 proptest! {

@@ -11,7 +11,7 @@ use crate::world::World;
 fn with_a_surge_none_is_ever_missing_and_none_is_left_over() {
     for surge in [1, 2, 9] {
         let mut world = World::settled(&surging("v1", surge));
-        world.count_anew();
+        world.reset_counts();
         world.apply(&surging("v2", surge));
         world.until(60_000, World::is_settled);
         assert_eq!((world.rollout(), world.fewest_known), (RolloutState::Done, 4));
@@ -22,10 +22,10 @@ fn with_a_surge_none_is_ever_missing_and_none_is_left_over() {
 }
 
 #[test]
-fn a_surge_of_a_bad_version_goes_back_without_a_loss() {
+fn a_surge_of_a_bad_version_rolls_back_without_a_loss() {
     for bad in ["v2-crash", "v2-never"] {
         let mut world = World::settled(&surging("v1", 1));
-        world.count_anew();
+        world.reset_counts();
         world.apply(&surging(bad, 1));
         world.until(20_000, World::is_rolled_back);
         world.until(5_000, World::is_settled);
@@ -37,7 +37,7 @@ fn a_surge_of_a_bad_version_goes_back_without_a_loss() {
 #[test]
 fn another_version_in_the_middle_of_a_surge_finds_its_way() {
     let mut world = World::settled(&surging("v1", 1));
-    world.count_anew();
+    world.reset_counts();
     world.apply(&surging("v2", 1));
     world.until(10_000, |world| world.revisions().len() == 2 && world.known() == 5);
     world.apply(&surging("v3", 1));
@@ -53,7 +53,7 @@ fn another_version_in_the_middle_of_a_surge_finds_its_way() {
 }
 
 #[test]
-fn a_surge_for_which_there_is_no_room_fails_where_nothing_else_would_do() {
+fn a_surge_for_which_there_is_no_capacity_fails_where_nothing_else_would_do() {
     let full = |version: &str, max_unavailable| {
         updated(1, version, 8, Update { max_unavailable, max_surge: 1, ..Update::default() })
     };
@@ -71,7 +71,7 @@ fn a_surge_for_which_there_is_no_room_fails_where_nothing_else_would_do() {
 fn canaries_are_held_and_then_the_rest_follows() {
     let wait = Wait::Hold(Millis::new(5_000));
     let mut world = World::settled(&canary("v1", Share::Percent(50), wait));
-    world.count_anew();
+    world.reset_counts();
     world.apply(&canary("v2", Share::Percent(50), wait));
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
     let new = |world: &World| {
@@ -81,27 +81,27 @@ fn canaries_are_held_and_then_the_rest_follows() {
     assert_eq!(new(&world), 2);
     world.run(4_800);
     assert_eq!(new(&world), 2, "not before the time is over");
-    assert!(world.status().services[0].rollout.as_ref().unwrap().message.contains("goes on after 5s"));
+    assert!(world.status().services[0].rollout.as_ref().unwrap().message.contains("continuing after 5s"));
     world.until(20_000, World::is_settled);
     assert_eq!((world.rollout(), world.fewest_known, world.most_placed), (RolloutState::Done, 3, 4));
 }
 
 #[test]
-fn canaries_that_wait_for_a_person_wait_as_long_as_it_takes() {
-    let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Confirm));
-    assert!(matches!(world.steer(RolloutAction::Confirm), Applied::Refused(_)));
-    world.apply(&canary("v2", Share::Count(1), Wait::Confirm));
+fn canaries_wait_for_promotion_indefinitely() {
+    let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Promotion));
+    assert!(matches!(world.steer(RolloutAction::Promote), Applied::Rejected(_)));
+    world.apply(&canary("v2", Share::Count(1), Wait::Promotion));
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
     world.run(100_000);
     assert_eq!(world.known_revisions().len(), 2);
-    assert!(world.status().services[0].rollout.as_ref().unwrap().message.contains("rollout confirm web"));
+    assert!(world.status().services[0].rollout.as_ref().unwrap().message.contains("rollout promote web"));
     // Replacing the replicas of a node that is lost meanwhile starts no more of the new version.
     let lost = world.node_of("web/3").unwrap();
     world.agents.get_mut(&lost).unwrap().lose_power();
     world.run(30_000);
     let placed = world.state.placed.placement().service("web");
     assert_eq!(placed.filter(|(_, assignment)| only("v2").contains(&assignment.revision)).count(), 1);
-    assert!(matches!(world.steer(RolloutAction::Confirm), Applied::Done(_)));
+    assert!(matches!(world.steer(RolloutAction::Promote), Applied::Done(_)));
     world.until(60_000, |world| world.rollout() == RolloutState::Done);
     assert_eq!(world.revisions(), only("v2"));
 }
@@ -109,18 +109,18 @@ fn canaries_that_wait_for_a_person_wait_as_long_as_it_takes() {
 #[test]
 fn a_canary_that_fails_takes_nothing_along() {
     for bad in ["v2-crash", "v2-never"] {
-        let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Confirm));
-        world.count_anew();
-        world.apply(&canary(bad, Share::Count(1), Wait::Confirm));
+        let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Promotion));
+        world.reset_counts();
+        world.apply(&canary(bad, Share::Count(1), Wait::Promotion));
         world.until(20_000, World::is_rolled_back);
         assert_eq!((world.fewest_known, world.revisions()), (3, only("v1")));
     }
 }
 
 #[test]
-fn a_canary_that_fails_while_it_is_held_goes_back() {
-    let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Confirm));
-    world.apply(&canary("v2", Share::Count(1), Wait::Confirm));
+fn a_canary_that_fails_while_it_is_held_rolls_back() {
+    let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Promotion));
+    world.apply(&canary("v2", Share::Count(1), Wait::Promotion));
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
     world.run(50_000);
     for _ in 0..4 {
@@ -134,13 +134,13 @@ fn a_canary_that_fails_while_it_is_held_goes_back() {
 }
 
 #[test]
-fn the_way_may_change_in_the_middle() {
+fn the_strategy_can_change_mid_rollout() {
     let ways = [
         surging("v2", 1),
         canary("v2", Share::Count(2), AT_ONCE),
         blue_green("v2", AT_ONCE, 500),
-        canary("v2", Share::Count(1), Wait::Confirm),
-        blue_green("v2", Wait::Confirm, 0),
+        canary("v2", Share::Count(1), Wait::Promotion),
+        blue_green("v2", Wait::Promotion, 0),
     ];
     for first in &ways {
         for second in &ways[..3] {
@@ -174,25 +174,25 @@ fn a_paused_rollout_takes_no_step_and_is_held_to_no_deadline() {
 }
 
 #[test]
-fn what_is_undone_goes_back_in_its_own_way() {
+fn an_undo_uses_the_rollout_strategy() {
     for (one, two) in [
         (surging("v1", 1), surging("v2", 1)),
         (canary("v1", Share::Count(1), AT_ONCE), canary("v2", Share::Count(1), AT_ONCE)),
         (blue_green("v1", AT_ONCE, 0), blue_green("v2", AT_ONCE, 0)),
     ] {
         let mut world = World::settled(&one);
-        assert!(matches!(world.steer(RolloutAction::Undo), Applied::Refused(_)), "there is none before");
+        assert!(matches!(world.steer(RolloutAction::Undo), Applied::Rejected(_)), "there is none before");
         world.apply(&two);
         world.run(1_500);
         world.steer(RolloutAction::Undo);
         world.until(20_000, World::is_settled);
         assert_eq!((world.rollout(), world.revisions()), (RolloutState::RolledBack, only("v1")), "on the way");
-        assert!(matches!(world.steer(RolloutAction::Undo), Applied::Refused(_)), "it is there already");
-        // The undone version is tried again only if another one was applied in between.
+        assert!(matches!(world.steer(RolloutAction::Undo), Applied::Rejected(_)), "it is there already");
+        // The undone version is retried only if another one was applied in between.
         world.apply(&one);
         world.apply(&two);
         world.until(60_000, World::is_settled);
-        world.count_anew();
+        world.reset_counts();
         world.steer(RolloutAction::Undo);
         world.until(60_000, World::is_settled);
         assert_eq!((world.rollout(), world.revisions()), (RolloutState::RolledBack, only("v1")), "when it is done");
@@ -203,7 +203,7 @@ fn what_is_undone_goes_back_in_its_own_way() {
 }
 
 #[test]
-fn the_history_tells_what_became_of_each() {
+fn the_history_records_each_outcome() {
     let mut world = World::settled(&surging("v1", 1));
     world.apply(&surging("v2", 1));
     world.run(1_000);
@@ -232,7 +232,7 @@ fn the_history_tells_what_became_of_each() {
 fn a_change_that_needs_no_restart_causes_none() {
     let mut world = World::settled(&surging("v1", 1));
     let started: Vec<_> = world.agents.values().map(|agent| agent.number).collect();
-    let mut changed = blue_green("v1", Wait::Confirm, 9_000);
+    let mut changed = blue_green("v1", Wait::Promotion, 9_000);
     changed.services.get_mut("web").unwrap().rules.prefer.push(icefield_spec::Prefer {
         label: "zone".into(),
         value: "a".into(),
@@ -270,7 +270,7 @@ fn zones(world: &World, version: &str) -> [usize; 3] {
 #[test]
 fn the_new_version_is_spread_by_itself() {
     // Three canaries are spread over the three zones, although the first three replicas by number may not be.
-    let canary = Strategy::Canary { share: Share::Count(3), wait: Wait::Confirm };
+    let canary = Strategy::Canary { share: Share::Count(3), wait: Wait::Promotion };
     let mut world = World::settled(&zoned("v1", canary, 1));
     assert_eq!(zones(&world, "v1"), [2, 2, 2]);
     world.apply(&zoned("v2", canary, 1));
@@ -304,7 +304,7 @@ fn the_new_version_is_spread_by_itself() {
 fn as_many_again_fit_where_a_node_may_have_but_one() {
     let blue_green = Strategy::BlueGreen { wait: AT_ONCE, keep: Millis::new(0) };
     let mut world = World::settled(&zoned("v1", blue_green, 1));
-    world.count_anew();
+    world.reset_counts();
     world.apply(&zoned("v2", blue_green, 1));
     world.until(30_000, World::is_settled);
     assert_eq!((world.rollout(), world.fewest_known), (RolloutState::Done, 6));
@@ -325,7 +325,7 @@ fn a_node_that_is_lost_in_the_middle_stops_nothing() {
             let lost = world.node_of("web/0").or_else(|| world.node_of("web/4")).unwrap();
             world.agents.get_mut(&lost).unwrap().lose_power();
             world.until(90_000, |world| {
-                !world.state.services["web"].rollout.is_under_way() && world.known() == 4 && world.placed() == 4
+                !world.state.services["web"].rollout.is_in_progress() && world.known() == 4 && world.placed() == 4
             });
             assert_eq!((world.rollout(), world.revisions()), (RolloutState::Done, only("v2")));
         }
@@ -333,7 +333,7 @@ fn a_node_that_is_lost_in_the_middle_stops_nothing() {
 }
 
 #[test]
-fn a_leader_that_changes_in_the_middle_goes_on() {
+fn a_leader_that_changes_in_the_middle_continues() {
     for (one, two) in [
         (surging("v1", 1), surging("v2", 1)),
         (
@@ -343,7 +343,7 @@ fn a_leader_that_changes_in_the_middle_goes_on() {
         (blue_green("v1", AT_ONCE, 1_000), blue_green("v2", AT_ONCE, 1_000)),
     ] {
         let mut world = World::settled(&one);
-        world.count_anew();
+        world.reset_counts();
         world.apply(&two);
         for _ in 0..12 {
             world.run(700);
@@ -363,13 +363,13 @@ fn ordered(db: &str, web: &str) -> Spec {
 }
 
 #[test]
-fn what_comes_after_another_starts_and_changes_after_it() {
+fn a_dependent_service_starts_and_updates_after_its_dependency() {
     let mut world = World::new(3);
     world.apply(&ordered("v1", "v1"));
     while world.state.services["db"].rollout.state != RolloutState::Done {
         assert_eq!(world.placed(), 0, "it has not begun");
         let status = world.status().services.remove(1);
-        assert_eq!(status.rollout.unwrap().message, "waits for the service db");
+        assert_eq!(status.rollout.unwrap().message, "waiting for service db");
         world.run(50);
     }
     world.until(10_000, World::is_settled);
@@ -383,14 +383,14 @@ fn what_comes_after_another_starts_and_changes_after_it() {
 }
 
 #[test]
-fn what_comes_after_something_bad_waits_and_keeps_what_it_has() {
+fn a_service_with_a_failed_dependency_waits_and_keeps_its_replicas() {
     let mut world = World::settled(&ordered("v1", "v1"));
     world.apply(&ordered("v2-crash", "v2"));
     world.until(20_000, |world| world.state.services["db"].rollout.state == RolloutState::RolledBack);
     world.run(60_000);
     assert_eq!((world.rollout(), world.known_revisions()), (RolloutState::Progressing, only("v1")));
     let message = world.status().services.remove(1).rollout.unwrap().message;
-    assert_eq!(message, "waits for the service db, whose rollout has failed");
+    assert_eq!(message, "waiting for service db, whose rollout has failed");
     // A replica that is lost meanwhile comes back with the old version.
     let lost = world.node_of("web/0").unwrap();
     world.agents.get_mut(&lost).unwrap().lose_power();

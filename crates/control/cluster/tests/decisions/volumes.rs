@@ -1,4 +1,4 @@
-//! Replicas that are tied to their node by a volume there.
+//! Replicas that are pinned to their node by a volume there.
 
 use icefield_api::{NodeAction, VolumeChoice, VolumeDetach};
 use icefield_cluster::state::VolumeStep;
@@ -47,7 +47,7 @@ fn data_of(world: &World, replica: &str) -> Vec<VolumeId> {
     let replica: icefield_placement::ReplicaId = replica.parse().unwrap();
     let nodes = world.agents.iter().filter(|(_, agent)| agent.processes.contains_key(&replica));
     let plans = nodes.filter_map(|(node, _)| world.state.offered_plan(node));
-    plans.flat_map(|offered| offered.plan.replicas[&replica].volume_ids().into_values()).collect()
+    plans.flat_map(|offered| offered.config.replicas[&replica].volume_ids().into_values()).collect()
 }
 
 fn step(world: &mut World, step: VolumeStep) -> Applied {
@@ -56,7 +56,7 @@ fn step(world: &mut World, step: VolumeStep) -> Applied {
 
 #[track_caller]
 fn assert_refused(applied: Applied, reason: &str) {
-    assert!(matches!(&applied, Applied::Refused(refusal) if refusal.to_string().contains(reason)), "{applied:?}");
+    assert!(matches!(&applied, Applied::Rejected(refusal) if refusal.to_string().contains(reason)), "{applied:?}");
 }
 
 #[track_caller]
@@ -75,13 +75,13 @@ fn a_replica_waits_for_an_undeclared_node_until_its_data_is_released() {
     world.apply(&without);
     world.run(20_000);
     assert_eq!(data_of(&world, "web/1"), []);
-    assert_condition(&world, &format!("web/1 waits for its data on {home}, which is not declared"));
+    assert_condition(&world, &format!("web/1 is waiting for its data on {home}, which is not declared"));
 
     world.apply(&databases(3, "v1"));
     world.until(20_000, World::is_settled);
     assert_eq!(data_of(&world, "web/1"), before);
     let release = || VolumeStep::Release { owner: "web/1".parse().unwrap() };
-    assert!(matches!(step(&mut world, release()), Applied::Refused(_)), "it is in service");
+    assert!(matches!(step(&mut world, release()), Applied::Rejected(_)), "it is in service");
 
     world.apply(&without);
     world.run(5_000);
@@ -147,7 +147,7 @@ fn a_missing_directory_is_reported_and_never_created_again() {
 
 fn restore(world: &mut World, backup: icefield_cluster::State) {
     world.state = backup;
-    world.state.begin_anew("s1", world.time());
+    world.state.reset_after_restore("s1", world.time());
     world.change_leader();
 }
 
@@ -182,7 +182,7 @@ fn a_restore_from_before_a_database_neither_stops_nor_replaces_it() {
     world.run(20_000);
     assert_eq!(world.healthy("web"), 1);
     assert_condition(&world, &format!("icefield volume use web/0 {home}"));
-    assert!(matches!(step(&mut world, VolumeStep::Resume { unplanned: Vec::new() }), Applied::Refused(_)));
+    assert!(matches!(step(&mut world, VolumeStep::Resume { unplanned: Vec::new() }), Applied::Rejected(_)));
 
     step(
         &mut world,
@@ -201,7 +201,7 @@ fn on_network(nodes: u32) -> Spec {
 }
 
 #[test]
-fn a_network_volume_ties_to_no_node_and_goes_on_only_once_the_last_one_has_given_it_up() {
+fn a_network_volume_is_not_pinned_and_moves_only_after_its_release() {
     let mut world = World::settled(&on_network(3));
     let home = world.node_of("web/0").unwrap();
     assert!(world.state.volumes.is_empty());

@@ -15,7 +15,7 @@ const SERVICE: &str = r#"cluster="$cluster",namespace="$namespace",service="$ser
 /// A chart: its title, its unit, and its lines, each with a legend and a query.
 type Panel = (&'static str, &'static str, Vec<(&'static str, String)>);
 
-/// Returns the dashboards of a cluster, of a service, and of all objectives.
+/// Returns the dashboards of a cluster, of a service, and of all SLOs.
 pub fn grafana_dashboards(spec: &Spec) -> Vec<NamedText> {
     let declared = spec.services.values().filter_map(|service| service.metrics.as_ref()?.request_metric.as_deref());
     let names: BTreeSet<&str> = declared.chain(MetricsEndpoint::REQUEST_METRICS).collect();
@@ -47,10 +47,10 @@ fn cluster() -> Vec<Panel> {
     let own = vec![
         ("Replicas", "none", replica_charts(CLUSTER)),
         one("Nodes", "none", "{{state}}", "max by (state) (icefield_nodes{$C})"),
-        one("Replicas on no node", "none", "unplaced", r#"sum(icefield_service_replicas{$C,state="unplaced"})"#),
+        one("Unplaced replicas", "none", "unplaced", r#"sum(icefield_service_replicas{$C,state="unplaced"})"#),
         one("Rollouts", "none", "{{state}}", "count by (state) (icefield_rollout_info{$C})"),
         one(
-            "Time of the leader's decisions",
+            "Reconcile duration",
             "s",
             "p99",
             "histogram_quantile(0.99, sum by (le) (rate(icefield_decision_seconds_bucket{$C}[$W])))",
@@ -65,7 +65,7 @@ fn cluster() -> Vec<Panel> {
             "sum by (outcome) (rate(icefield_cache_fetches_total{$C}[$W]))",
         ),
         one(
-            "Memory of servers",
+            "Server memory",
             "bytes",
             "{{instance}}",
             r#"process_resident_memory_bytes{$C,job="icefield-servers"}"#,

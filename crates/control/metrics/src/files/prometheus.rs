@@ -32,7 +32,7 @@ pub fn prometheus_config(servers: &[String], agent_port: Option<u16>) -> String 
         |port| job("icefield-nodes", &format!("nodes?port={port}"), false),
     );
     format!(
-        "# Written by `icefield metrics prometheus`.
+        "# Written by `icefield cluster metrics prometheus`.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -50,7 +50,7 @@ scrape_configs:
 ",
         job("icefield-servers", "servers", true),
         job("icefield-services", "services", false),
-        TextReader::SERIES_OF_REPLICA,
-        TextReader::BYTES_OF_REPLICA >> 20,
+        TextReader::MAX_REPLICA_SERIES,
+        TextReader::MAX_REPLICA_BYTES >> 20,
     )
 }

@@ -1,4 +1,4 @@
-//! Objectives as rules for Prometheus and as OpenSLO. Both say the same as `indicators`.
+//! SLOs as Prometheus rules and as OpenSLO. Both match the computation in `indicators`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -11,17 +11,17 @@ use super::{NamedText, quoted};
 use crate::indicators::burn_rules;
 use crate::queries::{Requests, of_service};
 
-/// An objective with what it belongs to.
-struct Declared<'a> {
+/// An SLO with its cluster and service.
+struct DeclaredSlo<'a> {
     cluster: &'a Name,
     service: (&'a ServiceName, &'a Service),
     name: &'a Name,
     objective: &'a Objective,
 }
 
-fn objectives(spec: &Spec) -> impl Iterator<Item = Declared<'_>> {
+fn objectives(spec: &Spec) -> impl Iterator<Item = DeclaredSlo<'_>> {
     spec.services.iter().flat_map(move |service| {
-        service.1.objectives.iter().map(move |(name, objective)| Declared {
+        service.1.objectives.iter().map(move |(name, objective)| DeclaredSlo {
             cluster: &spec.cluster,
             service,
             name,
@@ -40,7 +40,7 @@ fn window(seconds: u32) -> String {
     format!("{}{unit}", seconds / size)
 }
 
-impl Declared<'_> {
+impl DeclaredSlo<'_> {
     fn path(&self) -> String {
         format!("{}.{}.yaml", self.service.0.file_name(), self.name)
     }
@@ -57,8 +57,8 @@ impl Declared<'_> {
         format!("max(icefield_service_down{{{}}})", of_service(self.cluster, self.service.0))
     }
 
-    /// Returns the query for the bad share of a window. `down` is that for the share of its time without a healthy replica.
-    fn bad_share(&self, down: &str, window: &str) -> String {
+    /// Returns the query for the error ratio of a window. `down` is the query for the fraction of time without a healthy replica.
+    fn error_ratio(&self, down: &str, window: &str) -> String {
         match self.requests() {
             None => down.to_owned(),
             Some(requests) => {
@@ -95,7 +95,7 @@ impl Declared<'_> {
         for window in windows.into_iter().map(window).chain([self.whole_window()]) {
             record(
                 &format!("slo_bad:ratio_{window}"),
-                &self.bad_share(&format!("max(avg_over_time(icefield:slo_down{own}[{window}]))"), &window),
+                &self.error_ratio(&format!("max(avg_over_time(icefield:slo_down{own}[{window}]))"), &window),
             );
         }
         record("slo_burn_rate", &format!("icefield:slo_bad:ratio_{}{own} / {budget}", window(rules[0].windows[0])));
@@ -109,7 +109,7 @@ impl Declared<'_> {
             let _ = write!(
                 text,
                 "      - alert: ErrorBudgetBurn\n        labels: {{severity: {severity}, {labels}}}\n        annotations: {{summary: {}}}\n        expr: {}\n",
-                quoted(&format!("{service} is about to miss its objective {name} of {}", objective.objective)),
+                quoted(&format!("{service} is about to miss its SLO {name} of {}", objective.objective)),
                 quoted(&conditions.collect::<Vec<_>>().join(" or ")),
             );
         }
@@ -158,12 +158,12 @@ spec:
     }
 }
 
-/// Returns a file of recording and alerting rules for each objective.
+/// Returns a file of recording and alerting rules for each SLO.
 pub fn prometheus_rules(spec: &Spec) -> Vec<NamedText> {
     objectives(spec).map(|declared| (declared.path(), declared.rules())).collect()
 }
 
-/// Returns a file in OpenSLO v1 for each objective.
+/// Returns a file in OpenSLO v1 for each SLO.
 pub fn openslo(spec: &Spec) -> Vec<NamedText> {
     objectives(spec).map(|declared| (declared.path(), declared.openslo())).collect()
 }

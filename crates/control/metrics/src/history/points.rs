@@ -1,13 +1,13 @@
 use std::collections::BTreeMap;
 use std::io;
 
-/// The time of a point in seconds since 1970, and the number of seconds from then on that it covers.
+/// The time of a point in Unix seconds, and the number of seconds from then on that it covers.
 pub type Interval = (u32, u32);
 
 /// The measurements of one subject, as a table.
 ///
-/// The name of a column says how several points become one: those that end in `_total` are counts and add up, those that end in
-/// `_max` keep their largest value, and all others their mean over time. Names with a dot always have a mean.
+/// A column's name determines its aggregation: `_total` is summed, `_max` takes the maximum, and all others take the time-weighted mean.
+/// Names with a dot always take the mean.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Points {
     /// The rows, by rising time.
@@ -57,7 +57,7 @@ impl Points {
         Self { times, columns: columns.into_iter().map(|(name, values)| (name.clone(), values)).collect() }
     }
 
-    /// Makes one row of all rows within each multiple of `width` seconds.
+    /// Downsamples to one row per `width` seconds.
     pub fn coarser(&self, width: u32) -> Self {
         let groups: Vec<&[Interval]> = self.times.chunk_by(|one, other| one.0 / width == other.0 / width).collect();
         let covered = |group: &[Interval]| group.iter().fold(0_u32, |sum, (_, seconds)| sum.saturating_add(*seconds));
@@ -80,9 +80,9 @@ impl Points {
         combine(name, rows.filter(|(interval, _)| end(interval) > from))
     }
 
-    /// Keeps the columns with the first `most` names, those without a dot first. A service could have other names in each point.
-    pub(super) fn limit_columns(&mut self, most: usize) {
-        let mut room = most.saturating_sub(self.columns.keys().filter(|name| !name.contains('.')).count());
+    /// Keeps the columns with the first `max` names, those without a dot first. A service could have other names in each point.
+    pub(super) fn limit_columns(&mut self, max: usize) {
+        let mut room = max.saturating_sub(self.columns.keys().filter(|name| !name.contains('.')).count());
         self.columns.retain(|name, _| !name.contains('.') || room.checked_sub(1).map(|left| room = left).is_some());
     }
 
@@ -102,15 +102,15 @@ impl Points {
         Ok([&[COMPRESSED], &zstd::bulk::compress(&bytes[1..], 1)?[..]].concat())
     }
 
-    /// Reads a chunk; `None` if it is damaged.
+    /// Reads a chunk; `None` if it is corrupt.
     pub fn decode(chunk: &[u8]) -> Option<Self> {
         /// The largest chunk after decompression, in bytes.
-        const LARGEST: usize = 16 << 20;
+        const MAX_CHUNK_BYTES: usize = 16 << 20;
         match chunk.split_first()? {
             (&PLAIN, plain) => Self::decode_plain(plain),
             (&COMPRESSED, packed) => {
                 let size = usize::try_from(zstd::zstd_safe::get_frame_content_size(packed).ok()??).ok()?;
-                Self::decode_plain(&zstd::bulk::decompress(packed, size.min(LARGEST)).ok()?)
+                Self::decode_plain(&zstd::bulk::decompress(packed, size.min(MAX_CHUNK_BYTES)).ok()?)
             }
             _ => None,
         }

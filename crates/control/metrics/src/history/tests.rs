@@ -59,15 +59,15 @@ fn a_clock_in_the_future_removes_nothing() {
 fn a_file_of_something_else_is_damage() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("a"), [7; 9_000]).unwrap();
-    assert!(History::open(&directory.path().join("a")).unwrap_err().is_damage());
+    assert!(History::open(&directory.path().join("a")).unwrap_err().is_corruption());
     let _first = open(&directory, "b");
-    assert!(!History::open(&directory.path().join("b")).unwrap_err().is_damage());
+    assert!(!History::open(&directory.path().join("b")).unwrap_err().is_corruption());
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
-    /// Whichever server leads, and whenever they compact and copy, all end up with each point once.
+    /// Whichever server is the leader, and whenever they compact and copy, all end up with each point once.
     #[test]
     fn servers_end_up_with_the_same_history(steps in prop::collection::vec((0..3_usize, 0..3_usize, 0..3_usize, 1..9_u8), 1..16)) {
         let directory = tempfile::tempdir().unwrap();

@@ -3,11 +3,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::Change;
+use super::error::Corruption;
 use super::record::Record;
 use crate::disk::DiskFile;
 use crate::types::{LogId, Vote};
 
-/// The combined contents of the log's files: the facts that must not be forgotten, and the place of each entry.
+/// The combined contents of the log's files: the facts that must not be forgotten, and the location of each entry.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     /// This server's last vote.
@@ -23,7 +24,7 @@ pub(super) struct Contents {
     entries: VecDeque<Place>,
 }
 
-/// The place of an entry in the log's files.
+/// The location of an entry in the log's files.
 #[derive(Debug, Clone, Copy)]
 struct Place {
     file: u64,
@@ -31,7 +32,7 @@ struct Place {
     length: u32,
 }
 
-/// The place of an entry, with the open file to read it from.
+/// The location of an entry, with the open file to read it from.
 #[derive(Debug)]
 pub(super) struct EntryLocation {
     pub(super) file: Arc<dyn DiskFile>,
@@ -42,17 +43,17 @@ pub(super) struct EntryLocation {
 
 impl Contents {
     /// Applies a record from the file with the number `file`.
-    pub(super) fn take(&mut self, record: Record, file: u64) -> Result<(), String> {
+    pub(super) fn take(&mut self, record: Record, file: u64) -> Result<(), Corruption> {
         match record {
             Record::Entry { index, place } => {
                 let end = self.first + self.entries.len() as u64;
                 if self.entries.is_empty() {
                     self.first = index;
                 } else if index != end {
-                    return Err(format!("entry {index} comes after entry {}", end - 1));
+                    return Err(Corruption::EntryOutOfOrder { index, previous: end - 1 });
                 }
                 let number =
-                    |place: usize| u32::try_from(place).map_err(|_| format!("entry {index} is too far behind"));
+                    |place: usize| u32::try_from(place).map_err(|_| Corruption::OffsetOverflow(index));
                 let at = number(place.start)?;
                 let length = number(place.len())?;
                 self.entries.push_back(Place { file, at, length });
@@ -75,12 +76,12 @@ impl Contents {
     }
 
     /// Checks that the entries follow the purged ones without a gap.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), Corruption> {
         let expected = self.purged.map_or(0, |purged| purged.index + 1);
         match self.entries.is_empty() || self.first <= expected.max(1) {
             true => Ok(()),
             false => {
-                Err(format!("its entries begin with {}, though only those before {expected} were purged", self.first))
+                Err(Corruption::MissingEntries { first: self.first, expected })
             }
         }
     }
@@ -105,7 +106,7 @@ impl Contents {
         self.entries.back().and_then(|place| self.find(place))
     }
 
-    /// Returns the entries of `range`, up to `bytes` in total but at least one, and true if none had to be left out.
+    /// Returns the entries of `range`, up to `bytes` in total but at least one, and true if none had to be omitted.
     pub(super) fn range(&self, range: &Range<u64>, bytes: usize) -> (Vec<EntryLocation>, bool) {
         let skip = usize::try_from(range.start.saturating_sub(self.first)).unwrap_or(usize::MAX);
         let count = usize::try_from(range.end.saturating_sub(self.first.max(range.start))).unwrap_or(usize::MAX);

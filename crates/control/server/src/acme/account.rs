@@ -1,4 +1,4 @@
-//! The cluster's accounts at CAs.
+//! The cluster's ACME accounts.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -16,10 +16,10 @@ use super::{AcmeError, load, store};
 use crate::http::App;
 use crate::monitoring::ExternalError;
 
-/// The largest answer of a CA, in bytes. A chain of certificates has about 4 KiB.
-const MAX_ANSWER: usize = 16 << 10;
+/// The largest response of a CA, in bytes. A chain of certificates has about 4 KiB.
+const MAX_RESPONSE_BYTES: usize = 16 << 10;
 
-/// Returns the account for a CA and an address, and opens it if there is none.
+/// Returns the account for a CA and a contact address, and registers one if there is none.
 pub(super) async fn of(app: &Arc<App>, acme: &Acme) -> Result<Account, AcmeError> {
     let name = Name::new(Acme::SECRET).map_err(|_| AcmeError::Cluster)?;
     let mut accounts: BTreeMap<String, serde_json::Value> = load(app, &name).await?;
@@ -36,7 +36,7 @@ pub(super) async fn of(app: &Arc<App>, acme: &Acme) -> Result<Account, AcmeError
     Ok(account)
 }
 
-/// The server's client for the outside, with its limits of time and size, in the form that the library wants.
+/// Adapts the server's external HTTP client, with its timeouts and size limits, to the ACME library.
 struct Transport(Arc<App>);
 
 impl HttpClient for Transport {
@@ -53,9 +53,9 @@ async fn send(app: &App, request: Request<BodyWrapper<Bytes>>) -> Result<BytesRe
     let (head, body) = request.into_parts();
     let body = body.collect().await.map_err(ExternalError::other)?.to_bytes();
     let request = app.monitoring.outside.request(head.method, &head.uri.to_string()).await?;
-    let answer = send_untrusted(request.header(USER_AGENT, "icefield").headers(head.headers).body(body)).await?;
+    let response = send_untrusted(request.header(USER_AGENT, "icefield").headers(head.headers).body(body)).await?;
     let (mut parts, ()) = hyper::Response::new(()).into_parts();
-    parts.status = answer.status();
-    parts.headers = answer.headers().clone();
-    Ok(BytesResponse { parts, body: Box::new(read_body(answer, MAX_ANSWER).await?) })
+    parts.status = response.status();
+    parts.headers = response.headers().clone();
+    Ok(BytesResponse { parts, body: Box::new(read_body(response, MAX_RESPONSE_BYTES).await?) })
 }

@@ -1,4 +1,4 @@
-//! The leader's orders and renewals of the certificates of gateways (RFC 8555).
+//! Issuance and renewal of gateway certificates through ACME (RFC 8555), run by the leader.
 //!
 //! Everything that must outlive a leader is a secret: the accounts, and for each gateway its certificates with the open challenges. So
 //! they are sealed, are in backups, and reach the gateway's nodes like any secret. An order that an election interrupts is made again.
@@ -23,11 +23,10 @@ use self::order::HostOrder;
 use crate::http::{ApiError, App, set_own_secret};
 use crate::monitoring::{ExternalError, add_event, secret, set_findings};
 
-/// The pause after the first failure for a host name. Each further one is four times as long, which stays within the five failures an
-/// hour that Let's Encrypt allows.
-const FIRST_PAUSE: Duration = Duration::from_secs(60);
-const LONGEST_PAUSE: Duration = Duration::from_secs(4 * 3_600);
-/// The most host names that are ordered together.
+/// The initial backoff for a host name. It quadruples with each failure, which stays within Let's Encrypt's limit of five failures an hour.
+const MIN_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_BACKOFF: Duration = Duration::from_secs(4 * 3_600);
+/// The maximum number of host names that are ordered together.
 const BATCH: usize = 10;
 
 /// The reason why a certificate was not issued.
@@ -36,12 +35,12 @@ enum AcmeError {
     #[error("{0}")]
     Protocol(#[from] instant_acme::Error),
     #[error("{0}")]
-    Outside(#[from] ExternalError),
-    #[error("the authority says: {0}")]
-    Refused(String),
-    #[error("the authority {0}")]
+    External(#[from] ExternalError),
+    #[error("the ACME server returned an error: {0}")]
+    Rejected(String),
+    #[error("the ACME server {0}")]
     Unexpected(&'static str),
-    #[error("the servers could not store or read it")]
+    #[error("cannot read or write ACME data in the cluster state")]
     Cluster,
 }
 
@@ -56,7 +55,7 @@ struct Backoff {
     /// The settings that have failed. Others are tried at once.
     acme: Acme,
     error: String,
-    pause: Duration,
+    delay: Duration,
     until: Instant,
 }
 
@@ -69,20 +68,21 @@ struct Round<'a> {
     failures: &'a mut BTreeMap<String, Backoff>,
 }
 
-/// Does the work whenever this server leads, for as long as the future is awaited.
+/// Manages certificates whenever this server is the leader, until cancelled.
+#[tracing::instrument(name = "acme", skip_all)]
 pub(crate) async fn run(app: Arc<App>) {
     let mut leader = app.group.leader();
     while let Ok(term) = leader.wait_for(|leader| matches!(leader, Leader::Me(_))).await.map(|term| term.clone()) {
         tokio::select! {
             _ = leader.wait_for(|leader| *leader != term) => {}
-            () = lead(&app) => {}
+            () = run_as_leader(&app) => {}
         }
     }
-    // The server takes the first task that ends for the one that serves requests.
+    // Never return: at shutdown, the server assumes that the first task to finish is the HTTP listener.
     std::future::pending::<()>().await;
 }
 
-async fn lead(app: &Arc<App>) {
+async fn run_as_leader(app: &Arc<App>) {
     let mut failures: BTreeMap<ServiceName, BTreeMap<String, Backoff>> = BTreeMap::new();
     loop {
         sleep(Duration::from_secs(2)).await;
@@ -99,7 +99,7 @@ async fn lead(app: &Arc<App>) {
 /// Returns the condition of a gateway whose last order for a host name has failed.
 fn condition((gateway, failures): (&ServiceName, &BTreeMap<String, Backoff>)) -> Option<Condition> {
     let (host, Backoff { error, .. }) = failures.first_key_value()?;
-    let message = format!("the gateway {gateway} gets no certificate for {host}: {error}");
+    let message = format!("gateway {gateway} cannot obtain a certificate for {host}: {error}");
     Some(Condition::new(ConditionKind::CertificateInvalid, Severity::Ticket, format!("service/{gateway}"), message))
 }
 
@@ -160,7 +160,7 @@ impl Round<'_> {
                     issued.certificates.insert(host.into(), certificate);
                     store(self.app, &self.secret, issued).await?;
                     self.failures.remove(host);
-                    self.tell(format!("a certificate for {host} was issued")).await;
+                    self.record_event(format!("a certificate for {host} was issued")).await;
                 }
                 Err(error) => self.fail(host, &error).await,
             }
@@ -169,7 +169,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// True if a replica can answer challenges, and all that run have their node's newest plan. CAs limit failed attempts.
+    /// True if a replica can serve challenges, and all running ones have their node's latest config. CAs rate-limit failed validations.
     async fn is_ready(&self) -> bool {
         if matches!(self.acme.challenge, AcmeChallenge::Dns(_)) {
             return true;
@@ -191,21 +191,21 @@ impl Round<'_> {
             }
             sleep(Duration::from_secs(1)).await;
         }
-        // An agent fetches the secret after the plan, and collects changes for a moment before it writes them.
+        // An agent fetches the secret after the node config, and debounces changes before it writes them.
         sleep(Duration::from_secs(3)).await;
     }
 
     async fn fail(&mut self, host: &str, error: &AcmeError) {
-        let pause = self.failures.get(host).map_or(FIRST_PAUSE, |failure| (failure.pause * 4).min(LONGEST_PAUSE));
+        let delay = self.failures.get(host).map_or(MIN_BACKOFF, |failure| (failure.delay * 4).min(MAX_BACKOFF));
         self.failures.insert(
             host.into(),
-            Backoff { acme: self.acme.clone(), error: error.to_string(), pause, until: Instant::now() + pause },
+            Backoff { acme: self.acme.clone(), error: error.to_string(), delay, until: Instant::now() + delay },
         );
-        self.tell(format!("no certificate for {host}; the next attempt is in {} min: {error}", pause.as_secs() / 60))
+        self.record_event(format!("cannot obtain a certificate for {host}, retrying in {} min: {error}", delay.as_secs() / 60))
             .await;
     }
 
-    async fn tell(&self, message: String) {
+    async fn record_event(&self, message: String) {
         add_event(self.app, EventKind::Trust, format!("service {}", self.name), message).await;
     }
 }

@@ -18,10 +18,10 @@ use super::body;
 use super::error::ApiError;
 use super::response::Streaming;
 
-/// The client for a node's agent, which is asked on behalf of people.
+/// A client that calls a node's agent on behalf of users.
 ///
-/// A node may be compromised. So only the requested content of its responses is passed on: a log as plain text, or a
-/// value of the expected type. The status, the headers and the redirects of its responses are not.
+/// A node may be compromised. So only the requested content of its responses is forwarded: a log as plain text, or a value of the expected
+/// type. The status, the headers and the redirects of its responses are not.
 pub(crate) struct AgentClient {
     node: Name,
     url: AgentUrl,
@@ -30,8 +30,8 @@ pub(crate) struct AgentClient {
 
 /// The maximum size of an error response, in bytes.
 const MAX_ERROR: usize = 16 << 10;
-/// The longest pause within a response, unless a log is followed.
-const PAUSE: Duration = Duration::from_secs(30);
+/// The idle timeout within a response, unless a log is followed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl AgentClient {
     /// Finds the agent of `node`.
@@ -40,31 +40,31 @@ impl AgentClient {
     /// The agent has not been seen yet, or has not registered a URL at which it can be asked.
     pub(crate) fn of(app: &App, state: &State, node: &Name) -> Result<Self, ApiError> {
         let Some(record) = state.nodes.get(node) else {
-            return Err(ApiError::not_found(format!("there is no node {node}, or its agent has not been seen yet")));
+            return Err(ApiError::not_found(format!("node {node} not found, or its agent has not registered yet")));
         };
         let url = record.api.parse::<AgentUrl>().ok().filter(|url| url.is_secure() == app.keyring.is_some());
         let url = url.ok_or_else(|| {
             let message = format!(
-                "the agent of node {node} has no URL at which this server can reach it; `icefield node list` says more"
+                "the agent on node {node} has no URL that this server can reach; see `icefield node list`"
             );
             ApiError::new(ErrorCode::Conflict, message)
         })?;
         Ok(Self { node: node.clone(), url, http: app.agent(node) })
     }
 
-    /// Returns a replica's log. The agent must start to answer within `patience`. After that, it may only make long
-    /// pauses if the log is followed.
-    pub(crate) async fn log(&self, path: &str, patience: Duration, follow: bool) -> Result<Response, ApiError> {
-        let answer = self.get(path, patience).await?;
+    /// Returns a replica's log. The response must start within `time_limit`. After that, an idle timeout applies unless the log is
+    /// followed.
+    pub(crate) async fn log(&self, path: &str, time_limit: Duration, follow: bool) -> Result<Response, ApiError> {
+        let answer = self.get(path, time_limit).await?;
         let has_times = answer.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == TIMED_LOG);
         let kind = if has_times { TIMED_LOG } else { "text/plain; charset=utf-8" };
         let body = unfold(Some(answer), move |answer| async move {
             let mut answer = answer?;
             let chunk = match follow {
                 true => answer.chunk().await.map_err(io::Error::other),
-                false => match tokio::time::timeout(PAUSE, answer.chunk()).await {
+                false => match tokio::time::timeout(IDLE_TIMEOUT, answer.chunk()).await {
                     Ok(chunk) => chunk.map_err(io::Error::other),
-                    Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the agent does not go on")),
+                    Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading from the agent")),
                 },
             };
             match chunk {
@@ -80,30 +80,30 @@ impl AgentClient {
         Ok(response)
     }
 
-    /// Returns another value that the agent knows. The response must start within `patience`, be complete after the same
-    /// time again, and have at most `most` bytes.
-    pub(crate) async fn json<T>(&self, path: &str, patience: Duration, most: usize) -> Result<T, ApiError>
+    /// Fetches JSON from the agent. The headers and the body must each arrive within `time_limit`, and the body may have at most `max`
+    /// bytes.
+    pub(crate) async fn json<T>(&self, path: &str, time_limit: Duration, max: usize) -> Result<T, ApiError>
     where
         T: DeserializeOwned + Send + 'static,
     {
-        body::json(self.bytes(path, patience, most).await?).await.map_err(|_| self.unreadable())
+        body::json(self.bytes(path, time_limit, max).await?).await.map_err(|_| self.unreadable())
     }
 
     /// Does the same for a response that is not JSON.
-    pub(crate) async fn bytes(&self, path: &str, patience: Duration, most: usize) -> Result<Bytes, ApiError> {
-        read(self.get(path, patience).await?, most, patience).await.ok_or_else(|| self.unreadable())
+    pub(crate) async fn bytes(&self, path: &str, time_limit: Duration, max: usize) -> Result<Bytes, ApiError> {
+        read(self.get(path, time_limit).await?, max, time_limit).await.ok_or_else(|| self.unreadable())
     }
 
     fn unreadable(&self) -> ApiError {
         ApiError::new(
             ErrorCode::Conflict,
-            format!("the agent of node {} gave no answer that this server understands", self.node),
+            format!("invalid response from the agent on node {}", self.node),
         )
     }
 
-    /// Makes the agent remove something. `patience` is the timeout.
-    pub(crate) async fn delete(&self, path: &str, patience: Duration) -> Result<(), ApiError> {
-        self.ask(Method::DELETE, path, patience).await.map(drop)
+    /// Makes the agent remove something. `time_limit` is the timeout.
+    pub(crate) async fn delete(&self, path: &str, time_limit: Duration) -> Result<(), ApiError> {
+        self.call(Method::DELETE, path, time_limit).await.map(drop)
     }
 
     /// Opens a session with a replica. `body` goes on as long as the response does.
@@ -111,21 +111,21 @@ impl AgentClient {
         &self,
         path: &str,
         body: reqwest::Body,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Response, ApiError> {
-        let answer = self.send(Method::POST, path, body, patience).await?;
+        let answer = self.send(Method::POST, path, body, time_limit).await?;
         let kind = [(CONTENT_TYPE, "application/octet-stream"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
         let mut response = (kind, Body::from_stream(answer.bytes_stream())).into_response();
         response.extensions_mut().insert(Streaming);
         Ok(response)
     }
 
-    async fn get(&self, path: &str, patience: Duration) -> Result<reqwest::Response, ApiError> {
-        self.ask(Method::GET, path, patience).await
+    async fn get(&self, path: &str, time_limit: Duration) -> Result<reqwest::Response, ApiError> {
+        self.call(Method::GET, path, time_limit).await
     }
 
-    async fn ask(&self, method: Method, path: &str, patience: Duration) -> Result<reqwest::Response, ApiError> {
-        self.send(method, path, reqwest::Body::default(), patience).await
+    async fn call(&self, method: Method, path: &str, time_limit: Duration) -> Result<reqwest::Response, ApiError> {
+        self.send(method, path, reqwest::Body::default(), time_limit).await
     }
 
     async fn send(
@@ -133,37 +133,37 @@ impl AgentClient {
         method: Method,
         path: &str,
         body: reqwest::Body,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<reqwest::Response, ApiError> {
         let asked = send_untrusted(self.http.request(method, format!("{}{path}", self.url)).body(body));
-        match tokio::time::timeout(patience, asked).await {
+        match tokio::time::timeout(time_limit, asked).await {
             Ok(Ok(answer)) if answer.status().is_success() => Ok(answer),
-            Ok(Ok(answer)) => Err(self.refusal(answer, patience).await),
+            Ok(Ok(answer)) => Err(self.rejection(answer, time_limit).await),
             Ok(Err(_)) | Err(_) => {
-                let message = format!("the agent of node {} does not answer", self.node);
+                let message = format!("the agent on node {} is unreachable", self.node);
                 Err(ApiError::new(ErrorCode::Conflict, message))
             }
         }
     }
 
     /// Converts the agent's error response into this server's own.
-    async fn refusal(&self, answer: reqwest::Response, patience: Duration) -> ApiError {
+    async fn rejection(&self, answer: reqwest::Response, time_limit: Duration) -> ApiError {
         let status = answer.status();
         let node = &self.node;
-        let body = read(answer, MAX_ERROR, patience).await;
+        let body = read(answer, MAX_ERROR, time_limit).await;
         match body.and_then(|body| serde_json::from_slice::<ErrorBody>(&body).ok()) {
             Some(ErrorBody { code, message, .. }) => {
                 let code = if code == ErrorCode::NotFound { code } else { ErrorCode::Conflict };
-                ApiError::new(code, format!("the agent of node {node} says: {}", Line::from(message)))
+                ApiError::new(code, format!("agent on node {node}: {}", Line::from(message)))
             }
             None => {
-                ApiError::new(ErrorCode::Conflict, format!("the agent of node {node} answers with status {status}"))
+                ApiError::new(ErrorCode::Conflict, format!("the agent on node {node} returned status {status}"))
             }
         }
     }
 }
 
-/// Reads a response up to `most` bytes. Returns `None` if it takes longer than `patience`, or breaks off.
-async fn read(answer: reqwest::Response, most: usize, patience: Duration) -> Option<Bytes> {
-    tokio::time::timeout(patience, read_body(answer, most)).await.ok()?.ok()
+/// Reads a response up to `max` bytes. Returns `None` if it takes longer than `time_limit`, or is interrupted.
+async fn read(answer: reqwest::Response, max: usize, time_limit: Duration) -> Option<Bytes> {
+    tokio::time::timeout(time_limit, read_body(answer, max)).await.ok()?.ok()
 }

@@ -25,20 +25,20 @@ use super::handlers::login::Logins;
 use super::request_clock::RequestClock;
 use super::write::Write;
 use crate::Extras;
-use crate::cataloguer::CatalogUpdater;
+use crate::catalog_updater::CatalogUpdater;
 use crate::clock::Clock;
 use crate::leader_state::LeaderState;
 use crate::monitoring::Monitoring;
 use crate::packages::PackageReplicator;
 use crate::relay::Relay;
-use crate::roster::{Members, PeerReports};
+use crate::members::{Members, PeerReports};
 use crate::secrets::SecretStore;
 
 /// The data that all request handlers share.
 pub(crate) struct App {
     pub(crate) group: Arc<Group>,
-    pub(crate) leading: Arc<LeaderState>,
-    pub(crate) cataloguer: Arc<CatalogUpdater>,
+    pub(crate) leader_state: Arc<LeaderState>,
+    pub(crate) catalog_updater: Arc<CatalogUpdater>,
     pub(crate) relay: Relay,
     pub(crate) clock: Clock,
     pub(crate) timings: Timings,
@@ -49,16 +49,16 @@ pub(crate) struct App {
     /// The token that every request must have without TLS; `None` with TLS.
     pub(crate) local: Option<LocalToken>,
     /// The list of the servers; `None` without TLS, and for a moment at the start.
-    pub(crate) roster: watch::Receiver<Option<Arc<Members>>>,
+    pub(crate) membership: watch::Receiver<Option<Arc<Members>>>,
     /// The servers that this one only knows from other servers.
     pub(crate) peer_reports: Arc<PeerReports>,
-    /// The vault, which opens secrets.
+    /// Decrypts secrets.
     pub(crate) vault: Arc<SecretStore>,
-    /// The packages of programs.
+    /// The package store.
     pub(crate) packages: Arc<PackageReplicator>,
     /// The HTTP client for the other servers.
     pub(crate) http: Http,
-    /// Limits the entries about refused requests in the audit log.
+    /// Limits the entries about rejected requests in the audit log.
     pub(crate) throttle: parking_lot::Mutex<RejectionThrottle>,
     /// Limits the entries in the Raft log that each machine causes by reporting its certificate.
     pub(crate) renewal_limits: parking_lot::Mutex<RateLimits<Identity>>,
@@ -67,34 +67,34 @@ pub(crate) struct App {
     /// Limits the checks that each node's reports about other nodes cause.
     pub(crate) unreachable_limits: parking_lot::Mutex<RateLimits<Name>>,
     /// Limits the short requests of machines that are forwarded at once. Each needs a connection to the leader.
-    pub(crate) forward_turns: tokio::sync::Semaphore,
+    pub(crate) forward_permits: tokio::sync::Semaphore,
     /// Limits the streams of heartbeats.
     pub(crate) open_streams: OpenStreams,
-    /// The names of pools that machines are joining under.
+    /// The node names reserved for pool machines that are joining.
     pub(crate) joining_names: JoiningNames,
     /// Limits the entries about secrets given to nodes in the audit log.
     pub(crate) secret_reads: parking_lot::Mutex<SecretReads>,
-    /// Gives requests their dates.
+    /// Timestamps requests, for the expiry of idempotency keys.
     pub(crate) request_clock: parking_lot::Mutex<RequestClock>,
     /// Locked while a search for a better layout is running.
     pub(crate) search_lock: Arc<Mutex<()>>,
-    /// Locked while a spec of several declarations is checked and put in force.
-    pub(crate) apply_turn: Mutex<()>,
-    /// Locked while a status is made and written.
-    pub(crate) status_turn: Arc<Mutex<()>>,
-    /// Locked by the one request that may wait for the observations in [`App::look`].
-    pub(crate) look_turn: Mutex<()>,
-    /// Locked while [`App::look_at_copy`] has a copy of the observations.
-    pub(crate) copy_turn: Arc<Mutex<()>>,
+    /// Held while a spec with several stacks is validated and applied.
+    pub(crate) apply_lock: Mutex<()>,
+    /// Held while a status is computed and serialized.
+    pub(crate) status_lock: Arc<Mutex<()>>,
+    /// Locked by the one request that may wait for the observations in [`App::inspect`].
+    pub(crate) observation_lock: Mutex<()>,
+    /// Locked while [`App::inspect_snapshot`] has a copy of the observations.
+    pub(crate) snapshot_lock: Arc<Mutex<()>>,
     /// The orders in which nodes get recently requested closures from each other.
-    pub(crate) lineups: parking_lot::Mutex<DistributionOrders>,
-    /// Decides which requests are let in.
+    pub(crate) distribution_orders: parking_lot::Mutex<DistributionOrders>,
+    /// Admission control.
     pub(crate) admission: Admission,
     /// Limits the memory for parsed request bodies.
     pub(crate) parse_memory: ParseMemory,
-    /// Keeps requests that all agents send at once from holding up Raft.
+    /// Keeps requests that all agents send at once from blocking Raft.
     pub(crate) compute_limit: ComputeLimit,
-    /// The same for reports. They have turns of their own, so that leases do not wait behind plans.
+    /// The same for reports. They have separate permits, so that lease renewals do not queue behind node configs.
     pub(crate) report_limit: ComputeLimit,
     /// The history, and the other work for metrics.
     pub(crate) monitoring: Monitoring,
@@ -103,15 +103,14 @@ pub(crate) struct App {
     /// The metadata of OpenID providers.
     pub(crate) discovery: crate::oidc::Discovery,
     /// Locked while files are evaluated.
-    pub(crate) evaluation_turn: Arc<Mutex<()>>,
+    pub(crate) evaluation_lock: Arc<Mutex<()>>,
     pub(crate) extras: Extras,
-    /// Tries out the templates of a spec.
+    /// Validates a spec's templates by rendering them.
     pub(crate) templates: TemplateWorker,
-    /// Time when this server last heard from another server that leads, in milliseconds since 1970; 0 if it has not
-    /// yet.
-    pub(crate) leader_heard: AtomicU64,
-    /// True when the server is stopping. Then no request waits any longer.
-    pub(crate) ends: watch::Receiver<bool>,
+    /// The time of the last contact with another server as leader, in Unix milliseconds; 0 for never.
+    pub(crate) last_leader_contact: AtomicU64,
+    /// True when the server is shutting down. Long polls then return immediately.
+    pub(crate) shutdown_signal: watch::Receiver<bool>,
 }
 
 impl App {
@@ -119,8 +118,7 @@ impl App {
     /// weeks.
     pub(crate) const RENEWALS: Rate = Rate { burst: 20, refill: Millis::new(300_000) };
 
-    /// Returns the current state: this server confirms that it leads, and has applied everything that was committed
-    /// before.
+    /// Returns the state for a linearizable read: this server confirms its leadership, and has applied everything committed before.
     pub(crate) async fn state(&self) -> Result<Arc<State>, ApiError> {
         Ok(self.group.current_state().await?)
     }
@@ -139,7 +137,7 @@ impl App {
 
     /// Returns true if the group has a server of this name.
     pub(crate) fn is_member(&self, name: &Name) -> bool {
-        self.group.seats().iter().any(|seat| seat.member.name == name.as_str())
+        self.group.member_infos().iter().any(|info| info.member.name == name.as_str())
     }
 
     /// Writes an entry into the audit log for a request that changes nothing else in the state.
@@ -152,8 +150,7 @@ impl App {
         settle(self.offer(write, command).await?)
     }
 
-    /// Does the same for a command that `prepare` makes from the state. `prepare` is not called if the request was
-    /// carried out before.
+    /// Does the same for a command that `prepare` makes from the state. `prepare` is not called if the request was executed before.
     pub(crate) async fn prepare_change<F>(
         &self,
         write: &Write,
@@ -171,115 +168,113 @@ impl App {
 
     /// Replicates the command of a request, and returns its outcome.
     pub(crate) async fn offer(&self, write: &Write, command: Command) -> Result<Applied, ApiError> {
-        let request = write.request(self.date().await);
+        let request = write.request(self.timestamp().await);
         let mut author = write.author();
         if let Some(author) = &mut author {
             let state = self.group.state().await;
-            // The state checks this again, because it may change in between. The check here refuses the command before
-            // it is replicated. A request that was carried out before gets its first response. Looking for that is
-            // expensive, so it comes last.
-            if let Err(refusal) = state.check_author(&command, author)
+            // The state checks this again, because it may change in between. The check here rejects the command before it is replicated. A
+            // request that was executed before gets its first response. Looking for that is expensive, so it comes last.
+            if let Err(rejection) = state.check_author(&command, author)
                 && state.requests.outcome(&request).is_none()
             {
-                return Err(Rejection::from(refusal).into());
+                return Err(Rejection::from(rejection).into());
             }
             if let Some(subject) = command.subject() {
                 author.subject = subject;
             }
         }
         match self.group.try_propose(Proposal { command, request: Some(request), author, clock_error: None }).await {
-            Err(ProposeError::Unknown) => Err(ApiError::unknown(&self.troubled_servers().await)),
+            Err(ProposeError::Unknown) => Err(ApiError::unknown(&self.server_conditions().await)),
             applied => Ok(applied?),
         }
     }
 
-    /// Returns the troubles of servers; none if this one does not lead.
-    pub(crate) async fn troubled_servers(&self) -> Vec<NodeCondition> {
+    /// Returns the conditions of servers; none if this one is not the leader.
+    pub(crate) async fn server_conditions(&self) -> Vec<NodeCondition> {
         let of_servers = |seen: &Observations| {
-            let troubles = seen.troubles().all().iter();
-            troubles.filter(|trouble| matches!(trouble.machine, Identity::Server(_))).cloned().collect()
+            let conditions = seen.node_conditions().all().iter();
+            conditions.filter(|condition| matches!(condition.machine, Identity::Server(_))).cloned().collect()
         };
-        self.leading.look(of_servers).await.unwrap_or_default()
+        self.leader_state.inspect(of_servers).await.unwrap_or_default()
     }
 
-    /// Returns the date for a request that arrives now.
-    async fn date(&self) -> Timestamp {
+    /// Returns the timestamp for a request that arrives now.
+    async fn timestamp(&self) -> Timestamp {
         let now = self.clock.now();
-        // If this server does not lead, the command is refused anyway.
+        // If this server is not the leader, the command is rejected anyway.
         let Leader::Me(term) = *self.group.leader().borrow() else { return now };
-        let dates = || self.request_clock.lock();
-        let date = dates().date(term, now);
-        match date {
-            Some(date) => date,
+        let timestamps = || self.request_clock.lock();
+        let timestamp = timestamps().timestamp(term, now);
+        match timestamp {
+            Some(timestamp) => timestamp,
             None => {
                 let newest = self.group.state().await.requests.newest();
-                dates().begin(term, newest, now)
+                timestamps().begin(term, newest, now)
             }
         }
     }
 
-    /// Returns the outcome of a request if it was carried out before.
+    /// Returns the outcome of a request if it was executed before.
     pub(crate) fn previous_outcome(&self, write: &Write, state: &State) -> Option<Applied> {
         state.requests.outcome(&write.request(self.clock.now()))
     }
 
-    /// Returns the age of a response that this server makes from its own `state`.
+    /// Returns the freshness of a stale read from `state`.
     pub(crate) fn stale(&self, state: &State) -> Stale {
-        let leading = self.group.since_quorum_ack().map(|ago| self.clock.now() - Millis::from(ago));
-        let heard = || Some(self.leader_heard.load(Ordering::Relaxed)).filter(|heard| *heard > 0);
-        Stale { version: state.version, leader_heard: leading.or_else(|| heard().map(Timestamp::from_millis)) }
+        let leader_state = self.group.since_quorum_ack().map(|ago| self.clock.now() - Millis::from(ago));
+        let heard = || Some(self.last_leader_contact.load(Ordering::Relaxed)).filter(|heard| *heard > 0);
+        Stale { version: state.version, last_leader_contact: leader_state.or_else(|| heard().map(Timestamp::from_millis)) }
     }
 
     /// Returns the list of the servers for responses.
     pub(crate) fn servers(&self) -> view::Group {
         let leader = match &*self.group.leader().borrow() {
-            Leader::Nobody => None,
+            Leader::Unknown => None,
             Leader::Other(member) => Some(member.name.clone()),
             Leader::Me(_) => Some(self.group.name().to_owned()),
         };
-        let status = |seat: MemberInfo| ServerStatus {
-            leader: leader.as_ref() == Some(&seat.member.name),
-            voter: seat.votes,
-            name: seat.member.name,
-            api: seat.member.api,
+        let status = |info: MemberInfo| ServerStatus {
+            leader: leader.as_ref() == Some(&info.member.name),
+            voter: info.votes,
+            name: info.member.name,
+            api: info.member.api,
         };
-        let servers = self.group.seats().into_iter().map(status).collect();
+        let servers = self.group.member_infos().into_iter().map(status).collect();
         view::Group { api: self.api.clone(), leader, servers }
     }
 
     /// Returns the status of the cluster. Only the leader can.
     pub(crate) async fn status(&self, state: Arc<State>) -> Result<Status, ApiError> {
         let servers = self.servers();
-        self.look_at_copy(state, move |state, seen| Some(view::status(state, seen?, servers)))
+        self.inspect_snapshot(state, move |state, seen| Some(view::status(state, seen?, servers)))
             .await?
             .ok_or_else(ApiError::not_leader)
     }
 
-    /// Computes something from the state and the observations of the nodes, which are `None` if this server does not
-    /// lead.
-    pub(crate) async fn look<T: Send + 'static>(
+    /// Computes something from the state and the observations of the nodes, which are `None` if this server is not the leader.
+    pub(crate) async fn inspect<T: Send + 'static>(
         &self,
         state: Arc<State>,
-        look: impl FnOnce(&State, Option<&Observations>) -> T + Send + 'static,
+        inspect: impl FnOnce(&State, Option<&Observations>) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
         // Heartbeats need the same lock, and get it in the order of arrival. They must not wait behind hundreds of readers.
-        let _turn = self.look_turn.lock().await;
-        let seen = self.leading.hold().await;
-        super::blocking::blocking(move || look(&state, seen.as_ref())).await
+        let _guard = self.observation_lock.lock().await;
+        let seen = self.leader_state.hold().await;
+        super::blocking::blocking(move || inspect(&state, seen.as_ref())).await
     }
 
     /// Does the same with a copy of the observations, for work that takes time for each replica. Heartbeats and decisions go on
     /// meanwhile.
-    pub(crate) async fn look_at_copy<T: Send + 'static>(
+    pub(crate) async fn inspect_snapshot<T: Send + 'static>(
         &self,
         state: Arc<State>,
-        look: impl FnOnce(&State, Option<&Observations>) -> T + Send + 'static,
+        inspect: impl FnOnce(&State, Option<&Observations>) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
-        let turn = Arc::clone(&self.copy_turn).lock_owned().await;
-        let seen = self.look(Arc::clone(&state), |_, seen| seen.cloned()).await?;
+        let turn = Arc::clone(&self.snapshot_lock).lock_owned().await;
+        let seen = self.inspect(Arc::clone(&state), |_, seen| seen.cloned()).await?;
         super::blocking::blocking(move || {
-            let _turn = turn;
-            look(&state, seen.as_ref())
+            let _guard = turn;
+            inspect(&state, seen.as_ref())
         })
         .await
     }
@@ -289,19 +284,19 @@ impl App {
 pub(crate) fn settle(applied: Applied) -> Result<StateVersion, ApiError> {
     match applied {
         Applied::Done(version) | Applied::Unchanged(version) => Ok(version),
-        Applied::Refused(refusal) => Err(refusal.into()),
-        Applied::Outdated(Outdated::Spec(details)) => Err(outdated("another spec was put in force", details)),
+        Applied::Rejected(rejection) => Err(rejection.into()),
+        Applied::Outdated(Outdated::Spec(details)) => Err(outdated("another spec was applied", details)),
         Applied::Outdated(Outdated::Basis) => Err(outdated("the nodes or the placement have changed", Vec::new())),
         Applied::KeyReused => Err(ApiError::new(
             ErrorCode::KeyReused,
-            "this idempotency key was another request's; give each request a key of its own",
+            "this idempotency key was already used for a different request; use a unique key per request",
         )),
     }
 }
 
-/// Refuses a plan that no longer matches what would happen.
+/// Rejects a plan that no longer matches what would happen.
 pub(crate) fn outdated(what: &str, details: Vec<String>) -> ApiError {
-    let message = format!("the plan is out of date: {what} since it was made; nothing was changed, plan again");
+    let message = format!("the plan is out of date: {what} since it was created; nothing was changed, plan again");
     ErrorBody { code: ErrorCode::PlanOutdated, message, details }.into()
 }
 

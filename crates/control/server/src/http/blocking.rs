@@ -7,18 +7,18 @@ use tokio::task::block_in_place;
 
 use super::error::ApiError;
 
-/// Runs a long computation on a thread where it does not hold up other tasks.
+/// Runs a long computation on a thread where it does not block other tasks.
 pub(crate) async fn blocking<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 'static) -> Result<T, ApiError> {
     icefield_raft::blocking(compute).await.map_err(|error| {
-        tracing::error!(%error, "an answer could not be computed; this is a mistake in icefield");
-        ApiError::new(ErrorCode::Internal, "this server made a mistake; its log says more")
+        tracing::error!(%error, "cannot compute a response; this is a bug in Icefield");
+        ApiError::new(ErrorCode::Internal, "internal server error; see the server log")
     })
 }
 
 /// Runs a future that may compute for a long time between its waits. The other tasks move to another thread meanwhile.
 ///
-/// Unlike [`blocking`], this leaves no work behind when it is dropped. So a client that hangs up does not get its place
-/// back while the server still computes for it.
+/// Unlike [`blocking`], this leaves no work running when it is dropped. So a client that disconnects does not get its slot back while the
+/// server still computes for it.
 pub(super) async fn may_block<F: Future>(future: F) -> F::Output {
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         return future.await;

@@ -11,36 +11,35 @@ use tokio::time::Instant;
 use super::blocking::blocking;
 use super::error::ApiError;
 use super::fairness::compute_limit::ComputeLimit;
-use super::limits::{BODY_PAUSE, BODY_TIME};
+use super::limits::{BODY_IDLE_TIMEOUT, BODY_TIMEOUT};
 
-/// The size in bytes above which a body is parsed on another thread, because that would hold up other tasks.
+/// The size in bytes above which a body is parsed on another thread, because that would block other tasks.
 const LARGE: usize = 256 << 10;
 
-/// Reads a request's whole body. Whenever more of it arrives, `hold` gets the number of bytes so far, and may refuse
-/// them.
+/// Reads a request's whole body. Whenever more of it arrives, `hold` gets the number of bytes so far, and may reject them.
 pub(crate) async fn read(
     body: Body,
     limit: usize,
     mut hold: impl FnMut(usize) -> Result<(), ApiError>,
 ) -> Result<Bytes, ApiError> {
-    let too_large = || ApiError::new(ErrorCode::TooLarge, format!("the body is larger than {}", size(limit)));
+    let too_large = || ApiError::new(ErrorCode::TooLarge, format!("the request body is larger than {}", size(limit)));
     if usize::try_from(least(&body)).map_or(true, |size| size > limit) {
         return Err(too_large());
     }
     let mut chunks = body.into_data_stream();
     let mut whole = BytesMut::new();
-    let end = Instant::now() + BODY_TIME;
+    let end = Instant::now() + BODY_TIMEOUT;
     loop {
-        let pause = Instant::now() + BODY_PAUSE;
-        let chunk = match tokio::time::timeout_at(pause.min(end), chunks.next()).await {
+        let delay = Instant::now() + BODY_IDLE_TIMEOUT;
+        let chunk = match tokio::time::timeout_at(delay.min(end), chunks.next()).await {
             Ok(Some(Ok(chunk))) => chunk,
-            Ok(Some(Err(error))) => return Err(ApiError::invalid(format!("the body ended early: {error}"))),
+            Ok(Some(Err(error))) => return Err(ApiError::invalid(format!("the request body is truncated: {error}"))),
             Ok(None) => return Ok(whole.freeze()),
-            Err(_) if pause < end => {
-                return Err(ApiError::invalid(format!("the body did not go on for {} seconds", BODY_PAUSE.as_secs())));
+            Err(_) if delay < end => {
+                return Err(ApiError::invalid(format!("the request body stalled for {} seconds", BODY_IDLE_TIMEOUT.as_secs())));
             }
             Err(_) => {
-                return Err(ApiError::invalid(format!("the body was not there after {} seconds", BODY_TIME.as_secs())));
+                return Err(ApiError::invalid(format!("timed out after {} seconds reading the request body", BODY_TIMEOUT.as_secs())));
             }
         };
         if whole.len() + chunk.len() > limit {
@@ -83,9 +82,8 @@ impl<T: DeserializeOwned + Send + 'static> JsonBody<T> {
         json(self.content).await
     }
 
-    /// Parses a body that all nodes may send at once. Large bodies need no turn, because they are parsed on other
-    /// threads.
-    pub(crate) async fn parse_in_turn(self, compute_limit: &ComputeLimit) -> Result<T, ApiError> {
+    /// Parses a body that all nodes may send concurrently. Large bodies need no permit, because they are parsed on other threads.
+    pub(crate) async fn parse_throttled(self, compute_limit: &ComputeLimit) -> Result<T, ApiError> {
         let content = self.content;
         if content.len() > LARGE { json(content).await } else { compute_limit.run(|| parse(&content)).await }
     }
@@ -106,10 +104,10 @@ pub(crate) async fn json<T: DeserializeOwned + Send + 'static>(body: Bytes) -> R
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
-    // The library would take a list for the fields of an object, in their order, and an empty one for all their defaults.
+    // Serde would read an array as a struct's fields in order, and an empty one as all defaults.
     if body.trim_ascii_start().starts_with(b"[") {
-        return Err(ApiError::invalid("the body is a list, and no operation takes one"));
+        return Err(ApiError::invalid("invalid request body: must not be a JSON array"));
     }
     serde_json::from_slice(body)
-        .map_err(|error| ApiError::invalid(format!("the body is not what this operation takes: {error}")))
+        .map_err(|error| ApiError::invalid(format!("invalid request body: {error}")))
 }

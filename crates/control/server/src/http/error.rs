@@ -8,14 +8,13 @@ use icefield_raft::ProposeError;
 
 use super::limits;
 
-/// Marks the response of a server that could not complete a request because it does not lead, or no longer led when the
-/// request was done. The request may be sent again, because its idempotency key ensures that it is carried out only
-/// once. The header's value says if it may have been carried out already.
-const RETRY: HeaderName = HeaderName::from_static("icefield-again");
-const NOT_DONE: HeaderValue = HeaderValue::from_static("not-done");
-const MAYBE_DONE: HeaderValue = HeaderValue::from_static("perhaps-done");
+/// Marks a response as retryable: the server was not the leader, or lost leadership during the request. The idempotency key makes a retry
+/// safe. The value says whether the request may have been applied already.
+const RETRY: HeaderName = HeaderName::from_static("icefield-retry");
+const NOT_APPLIED: HeaderValue = HeaderValue::from_static("not-applied");
+const MAYBE_APPLIED: HeaderValue = HeaderValue::from_static("maybe-applied");
 
-/// The reason why a request failed, as its sender gets it.
+/// An error response.
 #[derive(Debug)]
 pub(crate) struct ApiError {
     body: ErrorBody,
@@ -36,7 +35,7 @@ impl ApiError {
         self.body
     }
 
-    /// Refuses a request that is itself wrong.
+    /// Rejects a malformed request.
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Invalid, message)
     }
@@ -46,57 +45,56 @@ impl ApiError {
         Self::new(ErrorCode::NotFound, message)
     }
 
-    /// Refuses a request because this server has too much to do; `why` says with what.
+    /// Sheds a request because this server is overloaded; `why` names the exhausted resource.
     pub(crate) fn overloaded(why: impl std::fmt::Display) -> Self {
-        Self::new(ErrorCode::Overloaded, format!("this server has enough to do: {why}; try again in a moment"))
+        Self::new(ErrorCode::Overloaded, format!("server overloaded: {why}; try again in a moment"))
     }
 
-    /// Refuses a request because this server is stopping. Another one may be asked.
-    pub(crate) fn ending() -> Self {
-        Self::new(ErrorCode::Unavailable, "this server is ending; ask another one")
+    /// Rejects a request because this server is shutting down. The client may try another.
+    pub(crate) fn shutting_down() -> Self {
+        Self::new(ErrorCode::Unavailable, "this server is shutting down; try another one")
     }
 
-    /// Refuses a request because this server does not lead. Another one may be asked.
+    /// Rejects a request because this server is not the leader. The client may try another.
     pub(crate) fn not_leader() -> Self {
-        let body = ErrorBody::new(ErrorCode::Unavailable, "the servers have no leader at the moment; try again");
-        Self { body, retry: Some(NOT_DONE) }
+        let body = ErrorBody::new(ErrorCode::Unavailable, "the cluster currently has no leader; try again");
+        Self { body, retry: Some(NOT_APPLIED) }
     }
 
-    /// Refuses a request because there has been no leader for a while. `silent` are the servers that did not answer
-    /// this one.
-    pub(crate) fn leaderless(silent: &[String]) -> Self {
+    /// Rejects a request because there has been no leader for a while. `unreachable` are the servers that are unreachable.
+    pub(crate) fn leaderless(unreachable: &[String]) -> Self {
         let mut failure = Self::not_leader();
-        if !silent.is_empty() {
-            let names = silent.join(", ");
-            let verb = if silent.len() == 1 { "does" } else { "do" };
+        if !unreachable.is_empty() {
+            let names = unreachable.join(", ");
+            let verb = if unreachable.len() == 1 { "does" } else { "do" };
             failure.body.message = format!(
-                "the servers have no leader: {names} {verb} not answer, and more than half of the servers must"
+                "the cluster has no leader: {names} {verb} not respond, and a quorum needs more than half of the servers"
             );
         }
         failure
     }
 
-    /// Reports that the request may or may not have been carried out. `troubles` are the known problems of servers.
-    pub(crate) fn unknown(troubles: &[NodeCondition]) -> Self {
-        let why = match troubles {
-            [] => "most of them may be down".to_owned(),
-            troubles => troubles.iter().filter_map(reason).collect::<Vec<_>>().join(", "),
+    /// Reports that the request may or may not have been executed. `conditions` are the known problems of servers.
+    pub(crate) fn unknown(conditions: &[NodeCondition]) -> Self {
+        let why = match conditions {
+            [] => "quorum may be lost".to_owned(),
+            conditions => conditions.iter().filter_map(reason).collect::<Vec<_>>().join(", "),
         };
         let message = format!(
-            "the servers could not agree in time: {why}; the change may be done or not. Look at the status before you repeat \
-             it (a program can repeat it safely with the same idempotency key)"
+            "timed out waiting for the change to commit: {why}; it may or may not have been applied. Check the status before you \
+             retry (API clients can retry safely with the same idempotency key)"
         );
-        Self { body: ErrorBody::new(ErrorCode::Unavailable, message), retry: Some(MAYBE_DONE) }
+        Self { body: ErrorBody::new(ErrorCode::Unavailable, message), retry: Some(MAYBE_APPLIED) }
     }
 }
 
-/// Describes how a server's trouble keeps the servers from agreeing. Returns `None` if it does not.
-fn reason(trouble: &NodeCondition) -> Option<String> {
-    let server = trouble.machine.name();
-    match &trouble.kind {
-        NodeConditionKind::Silent => Some(format!("server {server} does not answer")),
+/// Describes how a server's condition prevents a commit. Returns `None` if it does not.
+fn reason(condition: &NodeCondition) -> Option<String> {
+    let server = condition.machine.name();
+    match &condition.kind {
+        NodeConditionKind::Unreachable => Some(format!("server {server} is unreachable")),
         NodeConditionKind::FullDisk(disk) => Some(format!("the disk of server {server} is nearly full ({disk})")),
-        NodeConditionKind::OldCertificate { .. } | NodeConditionKind::RunawayClock { .. } => None,
+        NodeConditionKind::CertificateExpiring { .. } | NodeConditionKind::RunawayClock { .. } => None,
     }
 }
 
@@ -105,9 +103,9 @@ pub(crate) fn is_retryable(headers: &HeaderMap) -> bool {
     headers.contains_key(RETRY)
 }
 
-/// Returns true if the request may be sent again, but may have been carried out already.
-pub(crate) fn is_maybe_done(headers: &HeaderMap) -> bool {
-    headers.get(RETRY) == Some(&MAYBE_DONE)
+/// Returns true if the request may be sent again, but may have been executed already.
+pub(crate) fn is_maybe_applied(headers: &HeaderMap) -> bool {
+    headers.get(RETRY) == Some(&MAYBE_APPLIED)
 }
 
 impl From<ErrorBody> for ApiError {
@@ -117,8 +115,8 @@ impl From<ErrorBody> for ApiError {
 }
 
 impl From<Rejection> for ApiError {
-    fn from(refusal: Rejection) -> Self {
-        Self::new(refusal.code(), refusal.to_string())
+    fn from(rejection: Rejection) -> Self {
+        Self::new(rejection.code(), rejection.to_string())
     }
 }
 
@@ -128,23 +126,22 @@ impl From<ProposeError> for ApiError {
             ProposeError::NotLeader => Self::not_leader(),
             ProposeError::Unknown => Self::unknown(&[]),
             ProposeError::Overloaded => {
-                Self::new(ErrorCode::Overloaded, "the leading server has enough changes waiting; try again in a moment")
+                Self::new(ErrorCode::Overloaded, "the leader has too many pending writes; try again in a moment")
             }
             ProposeError::Unconfirmed => Self::new(
                 ErrorCode::Unavailable,
-                "most of the servers do not answer, so what is true cannot be known for sure; see whether they run and \
-                 reach each other",
+                "cannot serve a consistent read without a quorum; check that the servers are running and can reach each other",
             ),
             ProposeError::Full(full) => Self::new(ErrorCode::ReadOnly, full.to_string()),
-            ProposeError::Stopped(reason) => Self::new(ErrorCode::Unavailable, format!("this server stops: {reason}")),
+            ProposeError::Stopped(reason) => Self::new(ErrorCode::Unavailable, format!("this server is stopping: {reason}")),
         }
     }
 }
 
-/// Copies the mark from the headers of another server's response to those of `answer`, which passes it on.
-pub(crate) fn repeat_mark(from: &HeaderMap, answer: &mut HeaderMap) {
+/// Copies the retry header from another server's response to the forwarded `response`.
+pub(crate) fn retry_marker(from: &HeaderMap, response: &mut HeaderMap) {
     if let Some(mark) = from.get(RETRY) {
-        answer.insert(RETRY, mark.clone());
+        response.insert(RETRY, mark.clone());
     }
 }
 

@@ -1,5 +1,5 @@
-//! The limits on the work that a server accepts at once, and its timeouts for slow clients. A request beyond the limits
-//! is refused at once, so that those in progress remain fast.
+//! A server's concurrency limits, and its timeouts for slow clients. Excess requests are shed immediately, so that those in flight stay
+//! fast.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use icefield_api::{BodySize, FilePart, RequestKind};
 /// some more.
 pub(crate) const CONNECTIONS: usize = 65_536;
 
-/// The timeout for a client to prove who it is: by its certificate, or by a request with a token.
-pub(crate) const PROOF: Duration = Duration::from_secs(10);
+/// The time within which a client must authenticate, by certificate or by a request with a token.
+pub(crate) const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for a client to send the head of a request. It is also the timeout for an idle connection.
-pub(crate) const HEAD: Duration = Duration::from_secs(30);
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum size of a request's head, in bytes. A connection buffers no more than that of the data that it has
 /// received.
@@ -22,18 +22,18 @@ pub(crate) const HEAD_BYTES: usize = 32 << 10;
 /// The maximum number of header lines.
 pub(crate) const HEADERS: usize = 64;
 
-/// The longest pause that a sender may make within a body.
-pub(crate) const BODY_PAUSE: Duration = Duration::from_secs(10);
+/// The idle timeout within a request body.
+pub(crate) const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for a whole body.
-pub(crate) const BODY_TIME: Duration = Duration::from_secs(120);
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns the maximum size of a body of this class, in bytes.
 pub(crate) const fn body_limit(size: BodySize) -> usize {
     match size {
         BodySize::Small => 64 << 10,
         BodySize::Heartbeat => 8 << 20,
-        BodySize::Part => FilePart::LARGEST,
+        BodySize::Part => FilePart::MAX_BYTES,
         BodySize::Large => 64 << 20,
     }
 }
@@ -41,32 +41,30 @@ pub(crate) const fn body_limit(size: BodySize) -> usize {
 /// The maximum size of a message between servers, in bytes: it may be a snapshot of the largest state.
 pub(crate) const PEER_BODY: usize = 4 << 30;
 
-/// The timeout for a client that does not take the next part of a response.
-pub(crate) const ANSWER_PAUSE: Duration = Duration::from_secs(30);
+/// The timeout for a client that stops reading a response.
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The memory for responses that wait for their clients, in bytes. When it gets full, the clients with most of them get
-/// no more.
-pub(crate) const ANSWERS: usize = 512 << 20;
+/// The memory for unread responses, in bytes. As it fills, the clients that hold the most are rejected first.
+pub(crate) const RESPONSE_MEMORY: usize = 512 << 20;
 
-/// The size of the waiting answers that each client may have in any case, in bytes.
-pub(crate) const OWN_ANSWERS: usize = 8 << 20;
+/// The memory for unread responses that each client is guaranteed, in bytes.
+pub(crate) const RESPONSE_MEMORY_PER_CLIENT: usize = 8 << 20;
 
-/// The minimum that a waiting answer is charged with, in bytes.
-pub(crate) const LEAST_ANSWER: usize = 4 << 10;
+/// The minimum charge for an unread response, in bytes.
+pub(crate) const MIN_RESPONSE_CHARGE: usize = 4 << 10;
 
-/// The maximum size of a response, in bytes, that is read from another server to its end before it is passed on, so that
-/// the connection to that server is free again.
-pub(crate) const BUFFERED_ANSWER: u64 = 256 << 10;
+/// The maximum size of a response, in bytes, that is read from another server to its end before it is forwarded, so that the connection to
+/// that server is free again.
+pub(crate) const MAX_BUFFERED_RESPONSE: u64 = 256 << 10;
 
-/// The time after which a client may repeat a refused request, in seconds.
+/// The time after which a client may repeat a rejected request, in seconds.
 pub(crate) const RETRY_AFTER: u32 = 1;
 
 /// The limit on the requests of one kind that are in progress at once.
 pub(crate) struct RequestLimit {
     /// The maximum number of these requests.
     pub(crate) total: usize,
-    /// The number of parts into which the free places are divided, of which one requester may take one. A node needs
-    /// only a few places, and there are thousands of nodes.
+    /// One requester may take this fraction (1/N) of the free slots. A node needs only a few, and there are thousands of nodes.
     pub(crate) divisor: usize,
     /// A noun for these requests, for messages.
     pub(crate) noun: &'static str,
@@ -76,7 +74,7 @@ pub(crate) struct RequestLimit {
 pub(crate) const fn request_limit(kind: RequestKind) -> RequestLimit {
     let (total, divisor, noun) = match kind {
         RequestKind::Heartbeat => (65_536, 256, "heartbeats"),
-        RequestKind::NodePlan => (163_840, 640, "agents that wait"),
+        RequestKind::NodeConfig => (163_840, 640, "agent long polls"),
         RequestKind::Watch => (1_024, 4, "watches"),
         RequestKind::Read => (256, 4, "reads"),
         RequestKind::Write => (4_096, 4, "changes"),

@@ -9,8 +9,8 @@ use icefield_spec::{Name, NotFound, ServiceName, ServiceRef};
 use super::auth::sender::Sender;
 use super::error::ApiError;
 
-/// Returns the service or job that a path names: `shop.web`, `shop%2Fweb` or just `web`. Someone who may change only
-/// `namespaces` means those first. A name that nothing has is returned as it is, for the response to name it.
+/// Resolves the service or job in a path: `shop.web`, `shop%2Fweb` or just `web`. For a caller limited to `namespaces`, those take
+/// precedence. An unknown name is returned unchanged, so that the error can quote it.
 ///
 /// # Errors
 /// The text is not a name, or several namespaces have it.
@@ -23,7 +23,7 @@ pub(super) fn named(state: &State, text: &str, namespaces: &BTreeSet<Name>) -> R
         Ok(found) => Ok(found),
         Err(NotFound::Unknown) => Ok(written.literal().clone()),
         Err(several) => {
-            let message = format!("{written} can be any of {}; say which", several.candidates());
+            let message = format!("{written} is ambiguous; specify one of {}", several.candidates());
             Err(ApiError::new(ErrorCode::Conflict, message))
         }
     }
@@ -40,6 +40,6 @@ pub(super) fn readable(state: &State, text: &str, sender: &Sender) -> Result<Ser
     } else if state.services.contains_key(&name) || state.jobs.contains_key(&name) {
         Err(ApiError::new(ErrorCode::Forbidden, format!("{name} is outside the namespaces of {}", sender.caller)))
     } else {
-        Err(ApiError::not_found(format!("there is no service or job {name}")))
+        Err(ApiError::not_found(format!("service or job {name} not found")))
     }
 }

@@ -1,36 +1,34 @@
 use icefield_spec::Timestamp;
 
-/// Gives requests their dates, by which the state decides how long to remember them. A leader continues from the date
-/// of the newest remembered request, and adds the time that has passed since. So a leader whose clock is ahead of the
-/// previous leader's forgets nothing early.
+/// Timestamps requests, which determines when their idempotency keys expire. A leader continues from the newest recorded timestamp and adds
+/// elapsed time, so a leader whose clock is ahead of its predecessor's expires nothing early.
 #[derive(Debug, Default)]
 pub(crate) struct RequestClock {
     begin: Option<TermStart>,
 }
 
-/// The first date of a term.
+/// The first timestamp of a term.
 #[derive(Debug, Clone, Copy)]
 struct TermStart {
     term: u64,
-    date: Timestamp,
-    /// Time when `date` was given, by this server's clock.
+    timestamp: Timestamp,
+    /// Time when `timestamp` was given, by this server's clock.
     at: Timestamp,
 }
 
 impl RequestClock {
-    /// Returns the date at the time `now`, or `None` if no date was given in this term yet.
-    pub(crate) fn date(&self, term: u64, now: Timestamp) -> Option<Timestamp> {
+    /// Returns the timestamp for `now`, or `None` if none was issued in this term yet.
+    pub(crate) fn timestamp(&self, term: u64, now: Timestamp) -> Option<Timestamp> {
         let begin = self.begin.filter(|begin| begin.term == term)?;
-        Some(begin.date + (now - begin.at))
+        Some(begin.timestamp + (now - begin.at))
     }
 
-    /// Does the same, but if no date was given in this term yet, it begins with the date `newest`, or with `now` if no
-    /// request is remembered.
+    /// Like [`Self::timestamp`], but starts a new term at `newest`, or at `now` if no request is recorded.
     pub(crate) fn begin(&mut self, term: u64, newest: Option<Timestamp>, now: Timestamp) -> Timestamp {
-        self.date(term, now).unwrap_or_else(|| {
-            let date = newest.unwrap_or(now);
-            self.begin = Some(TermStart { term, date, at: now });
-            date
+        self.timestamp(term, now).unwrap_or_else(|| {
+            let timestamp = newest.unwrap_or(now);
+            self.begin = Some(TermStart { term, timestamp, at: now });
+            timestamp
         })
     }
 }
@@ -40,19 +38,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_go_on_by_the_time_that_passes_and_not_by_what_clocks_say() {
+    fn request_times_follow_the_monotonic_clock() {
         let mut first = RequestClock::default();
         let mut ahead = RequestClock::default();
         let at = Timestamp::from_millis;
         assert_eq!(first.begin(1, None, at(5_000)), at(5_000));
-        assert_eq!(first.date(1, at(7_000)), Some(at(7_000)));
+        assert_eq!(first.timestamp(1, at(7_000)), Some(at(7_000)));
         // The next leader's clock is an hour ahead, and it leads twice.
-        assert_eq!(ahead.date(2, at(3_607_000)), None);
+        assert_eq!(ahead.timestamp(2, at(3_607_000)), None);
         assert_eq!(ahead.begin(2, Some(at(7_000)), at(3_607_000)), at(7_000));
-        assert_eq!(ahead.date(2, at(3_608_000)), Some(at(8_000)));
+        assert_eq!(ahead.timestamp(2, at(3_608_000)), Some(at(8_000)));
         assert_eq!(ahead.begin(2, Some(at(0)), at(3_609_000)), at(9_000), "the term has begun");
         assert_eq!(first.begin(3, Some(at(9_000)), at(1_000)), at(9_000), "a clock that is behind");
-        assert_eq!(ahead.date(4, at(9_999_999)), None);
+        assert_eq!(ahead.timestamp(4, at(9_999_999)), None);
         assert_eq!(ahead.begin(4, Some(at(9_500)), at(9_999_999)), at(9_500));
     }
 }

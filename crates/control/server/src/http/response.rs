@@ -83,21 +83,21 @@ mod tests {
     use crate::http::fairness::shares::Shares;
 
     #[tokio::test]
-    async fn an_answer_comes_whole_in_pieces() {
+    async fn a_chunked_response_arrives_complete() {
         let shares = Shares::new(1, 1, 1);
         let whole: Vec<u8> = (0..MAX_CHUNK * 2 + 7).map(|at| at as u8).collect();
         let share = shares.take(&Arc::new(Requester::Trusted), 1).unwrap();
         let mut body = ChargedBody::body(Body::from(whole.clone()), share);
         let mut came = Vec::new();
-        let mut pieces = 0;
+        let mut chunks = 0;
         while !body.is_end_stream() {
             assert_eq!(body.size_hint().exact(), Some((whole.len() - came.len()) as u64));
             assert!(shares.check(&Requester::Trusted, 1).is_err(), "it is charged for");
             let frame = std::future::poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
             came.extend_from_slice(&frame.unwrap().unwrap().into_data().unwrap());
-            pieces += 1;
+            chunks += 1;
         }
-        assert!(came == whole && pieces == 3, "{pieces}");
+        assert!(came == whole && chunks == 3, "{chunks}");
         drop(body);
         assert!(shares.check(&Requester::Trusted, 1).is_ok());
     }

@@ -13,7 +13,7 @@ use super::auth::guard::front;
 use super::error::ApiError;
 use super::handler::{Route, route};
 use super::handlers::{
-    autoscale, bases, closure_cache, closures, cluster, declarations, endpoints, enroll, git, heartbeats, jobs, live,
+    autoscale, bases, closure_cache, closures, cluster, stacks, endpoints, enroll, git, heartbeats, jobs, live,
     login, mesh, metrics, nodes, packages, reachability, rebalance, rollouts, scale, secrets, series, servers,
     services, sessions, specs, trust, usage, volume_moves, volumes,
 };
@@ -32,14 +32,14 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(GetSpec, specs::spec),
         route(Plan, specs::plan),
         route(Apply, specs::apply),
-        route(ProposeRebalance, rebalance::look),
+        route(ProposeRebalance, rebalance::propose),
         route(GetRebalanceProblem, rebalance::problem),
         route(ProposeLayout, rebalance::layout),
         route(StartRebalance, rebalance::start),
         route(StopRebalance, rebalance::stop),
         route(GetHistory, specs::history),
         route(GetPastSpec, specs::past_spec),
-        route(GetReleases, declarations::releases),
+        route(GetReleases, stacks::releases),
         route(ListEvents, cluster::events),
         route(AddNote, cluster::note),
         route(ListJobs, jobs::list),
@@ -48,12 +48,12 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(CancelJob, jobs::cancel),
         route(ExplainService, services::explain),
         route(ListRollouts, rollouts::history),
-        route(SteerRollout, rollouts::steer),
+        route(ControlRollout, rollouts::control),
         route(ScaleService, scale::scale),
         route(GetEndpoints, endpoints::of_service),
         route(GetAllEndpoints, endpoints::all),
         route(GetLogs, services::logs),
-        route(ListEndedLogs, services::ended_logs),
+        route(ListArchivedLogs, services::archived_logs),
         route(OpenSession, sessions::open),
         route(GetUsage, usage::usage),
         route(ListServers, servers::list),
@@ -61,13 +61,13 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(MoveServer, servers::relocate),
         route(RemoveServer, servers::remove),
         route(GetBackup, servers::backup),
-        route(SteerNode, nodes::node),
+        route(ControlNode, nodes::node),
         route(GetDrainReport, nodes::drain),
         route(GetNodeHistory, nodes::history),
         route(GetNodeGeneration, nodes::generation),
         route(ListBaseRollouts, bases::history),
-        route(SteerBaseRollout, bases::steer),
-        route(GetNodePlan, nodes::plan),
+        route(ControlBaseRollout, bases::control),
+        route(GetNodeConfig, nodes::plan),
         route(SendHeartbeat, heartbeats::report),
         route(ListVolumes, volumes::list),
         route(ReleaseVolumes, volumes::release),
@@ -79,7 +79,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(MoveVolumes, volume_moves::begin),
         route(CancelVolumeMove, volume_moves::cancel),
         route(GetTrust, trust::trust),
-        route(Enrol, enroll::enrol),
+        route(Enroll, enroll::enroll),
         route(RenewCertificate, enroll::renew),
         route(GetCa, trust::ca),
         route(RotateCa, trust::rotate),
@@ -109,22 +109,22 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(GetClosure, closure_cache::manifest),
         route(GetPackageInfo, packages::info),
         route(GetPackage, packages::files),
-        route(ConfirmHeartbeat, heartbeats::alive),
+        route(SendKeepalive, heartbeats::alive),
         route(ListRepositories, git::repositories),
         route(GetRepository, git::repository),
         route(ChangeRepository, git::change),
         route(IdentifyGitUser, git::identify),
         route(GetHostKeySeed, git::host_key),
-        route(ListFollows, git::follows),
-        route(SetFollow, git::set_follow),
-        route(StepRound, git::step_round),
+        route(ListGitopsSources, git::sources),
+        route(SetGitopsSource, git::set_gitops_source),
+        route(StepSync, git::step_sync),
         route(GetMetrics, metrics::of_server),
         route(GetNodeMetrics, metrics::of_node),
         route(GetReplicaMetrics, metrics::of_replica),
         route(ListScrapeTargets, metrics::targets),
         route(SendSample, series::sample),
         route(GetSeries, series::series),
-        route(GetKpis, series::kpis),
+        route(GetSlos, series::slos),
         route(GetForecast, autoscale::forecast),
         route(GetReplay, autoscale::replay),
         route(ListBlocks, series::blocks),
@@ -159,7 +159,7 @@ pub(crate) fn router(app: Arc<App>) -> Router {
         };
         router = router.route(route.operation.path, checked);
     }
-    // This server answers these two itself. They need no leader, and are open to everyone.
+    // This server handles these two itself. They need no leader, and are open to everyone.
     router =
         router.route("/v1/openapi.json", get(|| async { Json(&*OPENAPI) })).route("/healthz", get(|| async { "ok" }));
     for rpc in Rpc::ALL {
@@ -171,11 +171,11 @@ pub(crate) fn router(app: Arc<App>) -> Router {
 }
 
 async fn unknown(uri: Uri) -> ApiError {
-    ApiError::not_found(format!("there is nothing at {}; /v1/openapi.json describes what there is", uri.path()))
+    ApiError::not_found(format!("path {} not found; see /v1/openapi.json", uri.path()))
 }
 
 async fn wrong_method(method: Method, uri: Uri) -> ApiError {
-    let message = format!("{} does not take {method}; /v1/openapi.json describes what it takes", uri.path());
+    let message = format!("{} does not allow {method}; see /v1/openapi.json", uri.path());
     ApiError::new(ErrorCode::MethodNotAllowed, message)
 }
 

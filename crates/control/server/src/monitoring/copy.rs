@@ -1,4 +1,4 @@
-//! Copies from the other servers what this one's history lacks.
+//! Anti-entropy for the metrics history: fetches missing blocks from the other servers.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,13 +11,14 @@ use super::now;
 use crate::http::App;
 
 /// The number of rounds after which all blocks are compared, and not only the recent ones.
-const WHOLE: u32 = 30;
+const FULL_SYNC_ROUNDS: u32 = 30;
 
-/// Compacts and copies, for as long as the future is awaited.
+/// Compacts and copies until cancelled.
+#[tracing::instrument(name = "history_replication", skip_all)]
 pub(super) async fn run(app: &App) {
-    let mut until_whole = 0;
+    let mut until_full_sync = 0;
     loop {
-        let every = app.group.state().await.spec.as_ref().map(|spec| spec.telemetry().every.duration());
+        let every = app.group.state().await.spec.as_ref().map(|spec| spec.telemetry().interval.duration());
         let step = Duration::from_secs(app.monitoring.step.load(Ordering::Relaxed).into());
         tokio::time::sleep(every.unwrap_or(step).min(Duration::from_secs(5))).await;
         // Raft needs what is left of the disk.
@@ -26,18 +27,18 @@ pub(super) async fn run(app: &App) {
         }
         let time = now(app);
         if app.monitoring.history.with(move |history| history.compact(time)).await.is_none() {
-            until_whole = 0;
+            until_full_sync = 0;
             continue;
         }
         let mut is_complete = true;
-        for seat in app.group.seats().into_iter().filter(|seat| seat.member.name != app.group.name()) {
-            let other = Client::over(app.http.clone(), [seat.member.api]).retry_for(Duration::ZERO);
-            is_complete &= copy_from(app, &other, until_whole > 0).await.is_some();
+        for info in app.group.member_infos().into_iter().filter(|info| info.member.name != app.group.name()) {
+            let other = Client::over(app.http.clone(), [info.member.api]).retry_for(Duration::ZERO);
+            is_complete &= copy_from(app, &other, until_full_sync > 0).await.is_some();
         }
-        until_whole = match until_whole {
-            0 if is_complete => WHOLE,
+        until_full_sync = match until_full_sync {
+            0 if is_complete => FULL_SYNC_ROUNDS,
             // A server that is back may have what nobody else has.
-            0 => WHOLE / 6,
+            0 => FULL_SYNC_ROUNDS / 6,
             rounds => rounds - 1,
         };
     }
@@ -45,7 +46,7 @@ pub(super) async fn run(app: &App) {
 
 async fn copy_from(app: &App, other: &Client, only_recent: bool) -> Option<()> {
     let mut blocks = other.blocks(only_recent).await.ok()?.blocks;
-    // The newest steps come first, because people look at them; then the fine blocks, which also give coarse points.
+    // The newest steps come first, because users look at them; then the fine blocks, which also give coarse points.
     blocks.sort_by_key(|(key, _)| (key >> 32, std::cmp::Reverse(*key)));
     let history = &app.monitoring.history;
     let lacking = history.with(move |history| {

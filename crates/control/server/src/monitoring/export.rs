@@ -22,30 +22,31 @@ use super::{ServerMetrics, add_event, node_metrics, replica_metrics};
 use crate::http::App;
 
 /// The number of nodes and replicas that are read at the same time.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT: usize = 8;
 
 /// Exports during one term, whenever a collector is declared. A round that fails is not repeated: the next one has newer values.
+#[tracing::instrument(name = "otlp_export", skip_all)]
 pub(super) async fn run(app: &App) {
     let mut has_failed = false;
     loop {
         let start = Instant::now();
         let state = app.group.state().await;
-        let mut pause = Duration::from_secs(1);
+        let mut delay = Duration::from_secs(1);
         if let Some((spec, collector)) =
             state.spec.as_deref().and_then(|spec| Some((spec, spec.telemetry.as_ref()?.export.as_ref()?)))
         {
             let exported = Export { app, state: &state, spec, collector }.all().await;
             if std::mem::replace(&mut has_failed, exported.is_err()) != has_failed {
                 let message = exported.map_or_else(
-                    |error| format!("metrics do not reach the collector: {error}"),
-                    |()| "metrics reach the collector again".into(),
+                    |error| format!("cannot export metrics to the collector: {error}"),
+                    |()| "metrics export to the collector has recovered".into(),
                 );
                 add_event(app, EventKind::Leader, "telemetry".into(), message).await;
             }
-            pause = Duration::from_secs(app.monitoring.step.load(Ordering::Relaxed).into());
+            delay = Duration::from_secs(app.monitoring.step.load(Ordering::Relaxed).into());
         }
         drop(state);
-        tokio::time::sleep_until(start + pause).await;
+        tokio::time::sleep_until(start + delay).await;
     }
 }
 
@@ -71,10 +72,10 @@ impl Export<'_> {
             );
         }
         sources.retain(|(node, _)| is_there(node));
-        iter(sources).map(Ok).try_for_each_concurrent(AT_ONCE, |(node, replica)| self.one(node, replica)).await
+        iter(sources).map(Ok).try_for_each_concurrent(MAX_CONCURRENT, |(node, replica)| self.one(node, replica)).await
     }
 
-    /// Exports the metrics of a node, or those of one of its replicas. One that does not answer is left out.
+    /// Exports the metrics of a node, or those of one of its replicas. One that does not respond is omitted.
     async fn one(&self, node: Name, replica: Option<ReplicaId>) -> Result<(), ExternalError> {
         let id = replica.as_ref().map_or_else(|| node.to_string(), ToString::to_string);
         let mut resource = vec![("service.instance.id", id.as_str()), ("host.name", node.as_str())];
@@ -88,26 +89,26 @@ impl Export<'_> {
                     ("service.name", replica.service.name()),
                     ("service.namespace", namespace_of(&replica.service)),
                 ]);
-                (replica_metrics(self.app, self.state, replica).await, TextReader::SERIES_OF_REPLICA)
+                (replica_metrics(self.app, self.state, replica).await, TextReader::MAX_REPLICA_SERIES)
             }
         };
         let Ok(text) = text else { return Ok(()) };
         match self.send(&resource, most, move |out| fmt::Write::write_str(out, &String::from_utf8_lossy(&text))).await {
-            // Metrics that the collector refuses must not keep it from getting those of other services.
+            // Metrics that the collector rejects must not keep it from getting those of other services.
             Err(ExternalError::Status(status)) if replica.is_some() && status.is_client_error() => Ok(()),
             sent => sent,
         }
     }
 
     /// Sends the text that `write` gives on another thread, in batches.
-    async fn send<F>(&self, resource: &[(&str, &str)], most_series: usize, write: F) -> Result<(), ExternalError>
+    async fn send<F>(&self, resource: &[(&str, &str)], max_series: usize, write: F) -> Result<(), ExternalError>
     where
         F: FnOnce(&mut Batches) -> fmt::Result + Send + 'static,
     {
         let resource = [resource, &[("icefield.cluster", self.spec.cluster.as_str())]].concat();
         let (bodies, mut ready) = mpsc::channel(1);
         let mut batches = Batches {
-            text: TextReader::new(most_series),
+            text: TextReader::new(max_series),
             batch: MetricBatch::new(&resource, self.app.clock.now()),
             bodies,
         };
@@ -137,7 +138,7 @@ struct Batches {
 }
 
 impl fmt::Write for Batches {
-    fn write_str(&mut self, piece: &str) -> fmt::Result {
+    fn write_str(&mut self, chunk: &str) -> fmt::Result {
         let Self { text, batch, bodies } = self;
         let mut add = |reading: &Reading<'_>| {
             if let Some(body) = batch.is_full_before(reading).then(|| batch.take()).flatten() {
@@ -146,6 +147,6 @@ impl fmt::Write for Batches {
             }
             batch.add(reading);
         };
-        text.feed(piece.as_bytes(), &mut add).ok().filter(|()| !bodies.is_closed()).ok_or(fmt::Error)
+        text.feed(chunk.as_bytes(), &mut add).ok().filter(|()| !bodies.is_closed()).ok_or(fmt::Error)
     }
 }

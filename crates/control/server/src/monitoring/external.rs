@@ -1,4 +1,4 @@
-//! Requests to servers outside the cluster: collectors, Prometheus, webhooks, providers of logins.
+//! Requests to external services: collectors, Prometheus, webhooks and identity providers.
 
 use std::error::Error as _;
 use std::path::{Path, PathBuf};
@@ -19,17 +19,16 @@ use crate::http::App;
 /// The time for a whole request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The reason why a request has failed. It has nothing of the response's body, which may repeat a secret, or come from a port that
-/// only this machine should reach.
+/// An error from an external request. It omits the response body, which may echo a secret or come from an internal port (SSRF).
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExternalError {
-    #[error("the answer has the status {0}")]
+    #[error("unexpected HTTP status {0}")]
     Status(StatusCode),
-    #[error("no answer has come in time")]
+    #[error("request timed out")]
     Slow,
-    #[error("the answer is not what was expected")]
+    #[error("unexpected response")]
     Unexpected,
-    #[error("the secret {0} cannot be used; `icefield secret set {0}` sets it")]
+    #[error("secret {0} is missing or invalid; set it with `icefield secret set {0}`")]
     Secret(Name),
     #[error("{0}")]
     Other(String),
@@ -69,7 +68,7 @@ impl ExternalClients {
         let is_secure = url.starts_with("https:");
         let http = self.clients[usize::from(is_secure)].get_or_try_init(async || {
             let failed = |error: String| {
-                ExternalError::Other(format!("no authority is known ({}: {error})", self.authorities.display()))
+                ExternalError::Other(format!("cannot load CA certificates ({}: {error})", self.authorities.display()))
             };
             let mut tls = None;
             if is_secure {
@@ -113,21 +112,21 @@ impl ExternalClients {
         json: Vec<u8>,
     ) -> Result<(), ExternalError> {
         let request = self.request_to(app, endpoint, Method::POST, url).await?;
-        let answer = send_untrusted(request.header(CONTENT_TYPE, "application/json").body(json)).await?;
-        let status = answer.status();
+        let response = send_untrusted(request.header(CONTENT_TYPE, "application/json").body(json)).await?;
+        let status = response.status();
         // With its body read, the connection can be used again.
-        let _ = read_body(answer, 4 << 10).await;
+        let _ = read_body(response, 4 << 10).await;
         if status.is_success() { Ok(()) } else { Err(ExternalError::Status(status)) }
     }
 }
 
 /// Sends a request, and reads a response of at most a megabyte.
 pub(crate) async fn read_json<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, ExternalError> {
-    let answer = send_untrusted(request).await?;
-    if !answer.status().is_success() {
-        return Err(ExternalError::Status(answer.status()));
+    let response = send_untrusted(request).await?;
+    if !response.status().is_success() {
+        return Err(ExternalError::Status(response.status()));
     }
-    serde_json::from_slice(&read_body(answer, 1 << 20).await?).map_err(|_| ExternalError::Unexpected)
+    serde_json::from_slice(&read_body(response, 1 << 20).await?).map_err(|_| ExternalError::Unexpected)
 }
 
 /// Returns the newest value of a secret without a namespace.

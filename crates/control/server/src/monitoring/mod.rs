@@ -2,7 +2,7 @@
 //! (`record`), finds conditions (`objectives`, `symptoms`, `probes`), sends them as alerts (`alerts`),
 //! chooses numbers of replicas (`autoscale`), and exports metrics (`export`) and the traces of applies (`traces`).
 //!
-//! None of it is needed to run the cluster. So no failure here ends the server, and all that takes time runs on other threads.
+//! None of it is needed to run the cluster. So no failure here stops the server, and slow work runs on other threads.
 
 mod alerts;
 pub(crate) mod autoscale;
@@ -35,7 +35,7 @@ use icefield_spec::{Name, ServiceName, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
-pub(crate) use self::alerts::run_program;
+pub(crate) use self::alerts::run_command;
 pub(crate) use self::external::{ExternalClients, ExternalError, read_json, secret};
 pub(crate) use self::own_metrics::{ServerMetrics, node_metrics, replica_metrics};
 pub(crate) use self::prometheus::read_charts;
@@ -57,23 +57,23 @@ pub(crate) struct Monitoring {
     /// Limits the scrapes of this server at a time. Each holds a status and a thread.
     pub(crate) scrapes: Arc<Semaphore>,
     recorder: Mutex<Recorder>,
-    /// The services whose number of replicas this leader chooses.
+    /// The autoscaler of each service with `auto()`.
     autoscalers: Mutex<BTreeMap<ServiceName, autoscale::Autoscaler>>,
-    /// The use of the services' replicas, as this leader has last read it from the history.
-    uses: Mutex<BTreeMap<ServiceName, sizes::MeasuredUse>>,
+    /// The usage of the services' replicas, as this leader has last read it from the history.
+    uses: Mutex<BTreeMap<ServiceName, sizes::MeasuredUsage>>,
     risks: Mutex<risks::RiskWatch>,
     hardware: Mutex<risks::HardwareReports>,
     traffic: Mutex<icefield_cluster::observe::TrafficAverages>,
     /// The nodes whose last samples had a wrong time.
     clock_skews: Mutex<BTreeMap<Name, Condition>>,
-    latest: Mutex<Arc<Latest>>,
+    latest: Mutex<Arc<LatestMeasurements>>,
 }
 
 /// The results of the last step.
 #[derive(Debug, Default)]
-pub(crate) struct Latest {
+pub(crate) struct LatestMeasurements {
     pub(crate) loads: BTreeMap<Name, NodeLoad>,
-    /// The services whose own metrics could not be read.
+    /// The services whose application metrics could not be read.
     pub(crate) problems: BTreeMap<ServiceName, Line>,
     /// The requests and the errors of each service in the steps of the last two minutes.
     pub(crate) requests: BTreeMap<ServiceName, Vec<[f32; 2]>>,
@@ -82,7 +82,7 @@ pub(crate) struct Latest {
 }
 
 impl Monitoring {
-    /// Locks the reports of the nodes' hardware in the step that is under way.
+    /// Locks the reports of the nodes' hardware in the step in progress.
     pub(crate) fn hardware(&self) -> MutexGuard<'_, risks::HardwareReports> {
         self.hardware.lock()
     }
@@ -114,18 +114,18 @@ impl Monitoring {
         }
     }
 
-    /// Locks the samples of the step that is under way.
+    /// Locks the samples of the step in progress.
     pub(crate) fn recorder(&self) -> MutexGuard<'_, Recorder> {
         self.recorder.lock()
     }
 
     /// Returns the results of the last step.
-    pub(crate) fn latest(&self) -> Arc<Latest> {
+    pub(crate) fn latest(&self) -> Arc<LatestMeasurements> {
         Arc::clone(&self.latest.lock())
     }
 }
 
-/// Does the work for as long as the future is awaited.
+/// Runs all monitoring tasks until cancelled.
 pub(crate) async fn run(app: Arc<App>) {
     let lead = async {
         let mut leader = app.group.leader();
@@ -146,19 +146,22 @@ pub(crate) async fn run(app: Arc<App>) {
                 () = probes::watch_secrets(&app) => {}
                 () = rebalance::run(&app) => {}
             }
-            (*app.monitoring.recorder(), *app.monitoring.latest.lock()) = Default::default();
+            *app.monitoring.recorder() = Default::default();
+            *app.monitoring.latest.lock() = Default::default();
             app.monitoring.autoscalers.lock().clear();
             app.monitoring.clock_skews.lock().clear();
-            (*app.monitoring.risks.lock(), *app.monitoring.hardware()) = Default::default();
-            (*app.monitoring.uses.lock(), *app.monitoring.traffic.lock()) = Default::default();
+            *app.monitoring.risks.lock() = Default::default();
+            *app.monitoring.hardware() = Default::default();
+            *app.monitoring.uses.lock() = Default::default();
+            *app.monitoring.traffic.lock() = Default::default();
         }
     };
     tokio::join!(lead, copy::run(&app), alerts::watch_quorum(&app));
-    // The server takes the first task that ends for the one that serves requests.
+    // Never return: at shutdown, the server assumes that the first task to finish is the HTTP listener.
     std::future::pending::<()>().await;
 }
 
-/// Returns the time in seconds since 1970.
+/// Returns the time in Unix seconds.
 pub(crate) fn now(app: &App) -> u32 {
     u32::try_from(app.clock.now().millis() / 1_000).unwrap_or(u32::MAX)
 }
@@ -166,10 +169,10 @@ pub(crate) fn now(app: &App) -> u32 {
 /// Replaces the conditions that one part of the leader has found.
 pub(crate) async fn set_findings(app: &App, source: FindingSource, conditions: Vec<Condition>) {
     // This fails only at the end of the term, or at its very start; every source reports again.
-    let _ = app.leading.observe(|seen, now| seen.set_findings(source, conditions, now)).await;
+    let _ = app.leader_state.observe(|seen, now| seen.set_findings(source, conditions, now)).await;
 }
 
-/// Adds an event. Returns false if the servers have not agreed on it.
+/// Adds an event. Returns false if it was not committed.
 pub(crate) async fn add_event(app: &App, kind: EventKind, subject: String, message: String) -> bool {
     let notes = vec![(kind, subject, Line::from(message).into())];
     app.group.propose(Command::Note { at: app.clock.now(), notes }).await.is_ok()

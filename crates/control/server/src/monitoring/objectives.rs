@@ -1,4 +1,4 @@
-//! Judges the objectives of services.
+//! Evaluates the SLOs of services.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use icefield_spec::{Millis, Name, ServiceName, Spec};
 use super::{add_event, now};
 use crate::http::App;
 
-/// The severity of each objective at its last judgement in this term; `None` if its budget does not burn too fast.
+/// The severity of each SLO at its last evaluation in this term; `None` if its burn rate is acceptable.
 #[derive(Default)]
 pub(super) struct Objectives(BTreeMap<(ServiceName, Name), Option<Severity>>);
 
@@ -27,8 +27,8 @@ impl Objectives {
         }
     }
 
-    /// Judges all objectives, and adds an event for each change. Returns the conditions of those whose budget burns too fast.
-    pub(super) async fn judge(&mut self, app: &App, spec: Arc<Spec>) -> Vec<Condition> {
+    /// Evaluates all SLOs, and adds an event for each change. Returns the conditions of those whose burn rate is too high.
+    pub(super) async fn evaluate(&mut self, app: &App, spec: Arc<Spec>) -> Vec<Condition> {
         let time = now(app);
         let judged = app.monitoring.history.with(move |history| {
             let mut judged = Vec::new();
@@ -37,7 +37,7 @@ impl Objectives {
                 let each = service
                     .objectives
                     .iter()
-                    .map(|(own, objective)| (name.clone(), past.judge(own, objective), past.last_alert(own)));
+                    .map(|(own, objective)| (name.clone(), past.evaluate(own, objective), past.last_alert(own)));
                 judged.extend(each);
             }
             Ok(judged)
@@ -54,37 +54,37 @@ impl Objectives {
             if let Some(severity) = status.alert {
                 let subject = format!("objective/{service}/{}", status.name);
                 let condition = Condition::new(ConditionKind::ErrorBudgetBurn, severity, subject, message);
-                conditions.push(condition.hint(format!("see `icefield kpi {service}`")));
+                conditions.push(condition.hint(format!("see `icefield service slo {service}`")));
             }
             self.0.insert(key, status.alert);
         }
         conditions
     }
 
-    /// Returns the highest severity of each service's objectives.
+    /// Returns the highest severity of each service's SLOs.
     pub(super) fn by_service(&self) -> BTreeMap<ServiceName, Severity> {
         let mut highest = BTreeMap::new();
         for ((service, _), severity) in self.0.iter().filter_map(|(key, severity)| Some((key, (*severity)?))) {
-            highest.entry(service.clone()).and_modify(|most| *most = severity.max(*most)).or_insert(severity);
+            highest.entry(service.clone()).and_modify(|max| *max = severity.max(*max)).or_insert(severity);
         }
         highest
     }
 }
 
 fn describe(service: &ServiceName, status: &ObjectiveStatus) -> String {
-    let ObjectiveStatus { name, declared, budget_left, burn_rate, lasts, alert, .. } = status;
-    let goal = format!("its objective {name} ({})", declared.objective);
+    let ObjectiveStatus { name, declared, budget_left, burn_rate, exhausted_in, alert, .. } = status;
+    let goal = format!("its SLO {name} ({})", declared.objective);
     let left = match *budget_left > 0.0 {
         true => format!("{:.0}% of its error budget is left", budget_left * 100.0),
-        false => "its error budget is used up".to_owned(),
+        false => "its error budget is exhausted".to_owned(),
     };
-    match (alert, lasts) {
-        (None, _) => format!("{service} is back on course for {goal}; {left}"),
-        (Some(_), Some(lasts)) => format!(
-            "{service} is about to miss {goal}; {left}, and lasts {} at {burn_rate:.1} times the allowed pace",
-            roughly(*lasts)
+    match (alert, exhausted_in) {
+        (None, _) => format!("{service} is back on track for {goal}; {left}"),
+        (Some(_), Some(exhausted_in)) => format!(
+            "{service} is about to miss {goal}; {left}, which lasts {} at a burn rate of {burn_rate:.1}",
+            roughly(*exhausted_in)
         ),
-        (Some(_), None) => format!("{service} misses {goal}, at {burn_rate:.1} times the allowed pace; {left}"),
+        (Some(_), None) => format!("{service} misses {goal}, with a burn rate of {burn_rate:.1}; {left}"),
     }
 }
 

@@ -22,7 +22,7 @@ const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Everything that the metrics of a server are computed from.
 pub(crate) struct ServerMetrics {
     state: Arc<State>,
-    /// The status of the cluster, if this server leads.
+    /// The status of the cluster, if this server is the leader.
     status: Option<Status>,
     /// The term, and the numbers of stored and of applied log entries.
     progress: [u64; 3],
@@ -34,19 +34,19 @@ pub(crate) struct ServerMetrics {
 impl ServerMetrics {
     pub(crate) async fn read(app: &App) -> Self {
         let state = app.group.state().await;
-        // A server that only believes that it leads must not report the cluster beside the one that does.
+        // A deposed leader must not export cluster metrics alongside the real one.
         let status = match tokio::time::timeout(Duration::from_secs(2), app.state()).await {
             Ok(Ok(state)) => app.status(state).await.ok(),
             _ => None,
         };
         let progress = app.group.progress();
-        let servers = app.group.seats().len();
+        let servers = app.group.member_infos().len();
         Self {
             state,
             status,
             progress,
             servers,
-            decisions: app.leading.decision_times(),
+            decisions: app.leader_state.decision_times(),
             history_bytes: app.monitoring.history.size(),
         }
     }
@@ -62,21 +62,21 @@ impl ServerMetrics {
         out.gauge("icefield_build_info", "The version of this server.")?
             .add(&[("version", env!("CARGO_PKG_VERSION"))], 1)?;
         out.process(own_process())?;
-        out.gauge("icefield_raft_leader", "1 if this server leads.")?.add(&[], u8::from(self.status.is_some()))?;
-        out.gauge("icefield_raft_term", "The term, which rises with each election.")?.add(&[], term)?;
-        out.gauge("icefield_raft_servers", "The servers of the group.")?.add(&[], self.servers as f64)?;
+        out.gauge("icefield_raft_leader", "1 if this server is the leader.")?.add(&[], u8::from(self.status.is_some()))?;
+        out.gauge("icefield_raft_term", "The current Raft term.")?.add(&[], term)?;
+        out.gauge("icefield_raft_servers", "Number of servers in the Raft group.")?.add(&[], self.servers as f64)?;
         out.gauge("icefield_raft_last_index", "The index of the last log entry that this server has.")?
             .add(&[], stored)?;
         out.counter("icefield_raft_applied_entries", "The log entries that this server has applied.")?
             .add(&[], applied)?;
         out.histogram(
             "icefield_decision_seconds",
-            "The time for placement and the next steps of rollouts.",
+            "Duration of a reconcile pass: placement and rollout steps.",
             &self.decisions,
         )?;
-        out.gauge("icefield_cache_packages", "The packages that the servers keep.")?
+        out.gauge("icefield_cache_packages", "Packages stored on the servers.")?
             .add(&[], self.state.packages().len() as f64)?;
-        out.gauge("icefield_history_bytes", "The size of this server's history.")?
+        out.gauge("icefield_history_bytes", "Size of this server's metrics history.")?
             .add(&[], self.history_bytes as f64)?;
         let Some((status, spec)) = self.status.as_ref().zip(self.state.spec.as_ref()) else { return Ok(()) };
         let secrets: Vec<_> =
@@ -86,7 +86,7 @@ impl ServerMetrics {
     }
 }
 
-/// Returns the metrics of a node as OpenMetrics. The text is written here, so that a node can speak only for its own replicas.
+/// Returns a node's metrics as OpenMetrics. They are rendered here, so that a node can report only its own replicas.
 pub(crate) async fn node_metrics(app: &App, state: &State, node: &Name) -> Result<Bytes, ApiError> {
     let mut counters: NodeCounters =
         AgentClient::of(app, state, node)?.json("/v1/counters", SCRAPE_TIMEOUT, 8 << 20).await?;
@@ -105,20 +105,20 @@ pub(crate) async fn node_metrics(app: &App, state: &State, node: &Name) -> Resul
     .await
 }
 
-/// Returns the own metrics of a replica, as it serves them.
+/// Returns the application metrics of a replica, as it serves them.
 pub(crate) async fn replica_metrics(app: &App, state: &State, replica: &ReplicaId) -> Result<Bytes, ApiError> {
     let ReplicaId { service, index } = replica;
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service));
     let endpoint = declared.and_then(|service| service.metrics.as_ref());
     let endpoint =
-        endpoint.ok_or_else(|| ApiError::not_found(format!("there is no service {service} that declares metrics")))?;
+        endpoint.ok_or_else(|| ApiError::not_found(format!("service {service} not found, or it declares no metrics")))?;
     let placed =
-        state.placed.get(replica).ok_or_else(|| ApiError::not_found(format!("replica {replica} is on no node")))?;
+        state.placed.get(replica).ok_or_else(|| ApiError::not_found(format!("replica {replica} is not placed on any node")))?;
     let path = format!(
         "/v1/replicas/{}/{index}/metrics?port={}&path={}",
         service.file_name(),
         endpoint.port,
         percent_encode(&endpoint.path)
     );
-    AgentClient::of(app, state, &placed.node)?.bytes(&path, SCRAPE_TIMEOUT, TextReader::BYTES_OF_REPLICA).await
+    AgentClient::of(app, state, &placed.node)?.bytes(&path, SCRAPE_TIMEOUT, TextReader::MAX_REPLICA_BYTES).await
 }

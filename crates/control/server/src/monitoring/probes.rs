@@ -22,14 +22,15 @@ use crate::http::App;
 /// The time between two rounds of handshakes, and the timeout of one.
 const ROUND: Duration = Duration::from_secs(4);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The nodes that take their turn in each round, and the most failing ones that are tried again besides.
+/// The number of nodes probed per round, and the maximum number of failing ones retried in addition.
 const NODES_PER_ROUND: usize = 64;
 /// The failed handshakes in a row after which a node counts as unreachable.
 const FAILURES: u32 = 3;
-/// The longest time between two checks of the secrets. A change of them is checked at once.
+/// The maximum time between two checks of the secrets. A change of them is checked at once.
 const SECRETS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Tries TCP handshakes with the nodes in turn, during one term. Heartbeats go the other way, and pass through NAT and firewalls.
+#[tracing::instrument(name = "node_probes", skip_all)]
 pub(super) async fn watch_nodes(app: &App) {
     let mut failures: BTreeMap<Name, u32> = BTreeMap::new();
     let mut last: Option<Name> = None;
@@ -49,7 +50,7 @@ pub(super) async fn watch_nodes(app: &App) {
         let targets: BTreeMap<Name, String> = nodes.filter_map(|node| Some((node.clone(), address(node)?))).collect();
         let outcomes = join_all(targets.values().map(|address| reach(address, HANDSHAKE_TIMEOUT))).await;
         for (node, outcome) in targets.into_keys().zip(outcomes) {
-            if outcome == Reach::Answers {
+            if outcome == Reach::Reachable {
                 failures.remove(&node);
             } else {
                 *failures.entry(node).or_default() += 1;
@@ -68,6 +69,7 @@ fn unreachable_node(node: &Name, address: &str) -> Condition {
 }
 
 /// Checks the cluster key and the gateways' certificates during one term.
+#[tracing::instrument(name = "secret_checks", skip_all)]
 pub(super) async fn watch_secrets(app: &App) {
     let mut changes = app.group.changes();
     // The observations of a term begin a moment after it.

@@ -1,4 +1,4 @@
-//! The leader's watch for signs that nodes are about to fail. It judges them after each step.
+//! Tracks signals that nodes are about to fail. The leader scores them after each step.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ impl RiskWatch {
         now: u32,
     ) -> BTreeMap<Name, Option<Risk>> {
         let risks = if state.risk_policy().is_some() {
-            self.judge(state, nodes, reports, late, now)
+            self.evaluate(state, nodes, reports, late, now)
         } else {
             *self = Self::default();
             BTreeMap::new()
@@ -60,7 +60,7 @@ impl RiskWatch {
         changed.map(|node| (node.clone(), risks.get(node).copied())).collect()
     }
 
-    fn judge(
+    fn evaluate(
         &mut self,
         state: &State,
         nodes: &[NodeStatus],
@@ -75,7 +75,7 @@ impl RiskWatch {
         let mut offsets: Vec<i64> = reports.values().map(|(_, ahead)| *ahead).chain([0]).collect();
         offsets.sort_unstable();
         let usual = offsets[offsets.len() / 2];
-        let mut signs = Vec::new();
+        let mut signals = Vec::new();
         for (at, node) in nodes.iter().enumerate() {
             let report = reports.get(&node.name);
             let before = before.get(&node.name);
@@ -95,7 +95,7 @@ impl RiskWatch {
                 ),
                 (FailureSignal::Restarts, seen.started != before.started),
                 (FailureSignal::BadClock, report.is_some_and(|(_, ahead)| ahead.abs_diff(usual) > CLOCK_TOLERANCE)),
-                // A node that was emptied has been switched off on purpose.
+                // A drained node was switched off on purpose.
                 (
                     FailureSignal::Lost,
                     seen.is_lost
@@ -103,19 +103,19 @@ impl RiskWatch {
                         && state.nodes.get(&node.name).is_some_and(|record| !record.draining),
                 ),
             ];
-            signs.extend(found.into_iter().filter(|(_, is_seen)| *is_seen).map(|(sign, _)| (at, sign)));
+            signals.extend(found.into_iter().filter(|(_, is_seen)| *is_seen).map(|(signal, _)| (at, signal)));
         }
         let fleet: Vec<Member<'_>> = nodes.iter().map(|node| member(node)).collect();
         let risks = self.risks.get_or_insert_with(|| Risks::resume(&state.risks, now));
-        risks.note(&fleet, &signs, now);
-        // A lost node must have its risk when it returns, and must not use up the places of those that can still be left.
+        risks.note(&fleet, &signals, now);
+        // A lost node must keep its risk for when it returns, but must not count against the limit on nodes that can still be avoided.
         let (lost, present): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.state == NodeState::Lost);
-        let mut judged = risks.judge(
+        let mut judged = risks.evaluate(
             &present.into_iter().map(|node: &&NodeStatus| member(node)).collect::<Vec<_>>(),
             &state.risks,
             now,
         );
-        judged.extend(lost.into_iter().flat_map(|node| risks.judge(&[member(node)], &state.risks, now)));
+        judged.extend(lost.into_iter().flat_map(|node| risks.evaluate(&[member(node)], &state.risks, now)));
         judged
     }
 }

@@ -9,8 +9,8 @@ use tokio::sync::Semaphore;
 
 use crate::http::ApiError;
 
-/// The history in a server's directory. It is opened when it is needed, and opened again after a failure. A damaged one is removed,
-/// and so comes back from the other servers.
+/// The history in a server's directory. It is opened when it is needed, and opened again after a failure. A corrupt one is removed, and so
+/// comes back from the other servers.
 pub(crate) struct HistoryStore {
     path: PathBuf,
     open: Arc<Mutex<Option<Arc<History>>>>,
@@ -28,8 +28,8 @@ impl HistoryStore {
         &self,
         work: impl FnOnce(&History) -> Result<T, HistoryError> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let _turn = self.readers.acquire().await;
-        let failure = || ApiError::new(ErrorCode::Unavailable, "this server cannot read its history; its log says why");
+        let _guard = self.readers.acquire().await;
+        let failure = || ApiError::new(ErrorCode::Unavailable, "cannot read the metrics history; see the server log");
         self.with(work).await.ok_or_else(failure)
     }
 
@@ -51,9 +51,9 @@ impl HistoryStore {
             Ok(Ok(result)) => return Some(result),
             Ok(Err(error)) => {
                 tracing::warn!("{error}");
-                error.is_damage()
+                error.is_corruption()
             }
-            // The database trusts its pages, and panics over those that a disk has changed.
+            // The database trusts its pages, and panics on corrupt ones.
             Err(_) => true,
         };
         let open = Arc::clone(&self.open);
@@ -61,7 +61,7 @@ impl HistoryStore {
         let closed = blocking(move || {
             let mut open = open.lock();
             if is_damaged && std::fs::remove_file(&path).is_ok() {
-                tracing::warn!(path = %path.display(), "the history was damaged, and is copied anew from the other servers");
+                tracing::warn!(path = %path.display(), "the metrics history was corrupt; restoring it from the other servers");
             }
             *open = None;
         });

@@ -1,12 +1,12 @@
-//! Finds the services whose clients get many errors from gateways, and the nodes whose clocks are wrong.
+//! Detects high gateway error rates of services, and clock skew of nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use icefield_api::{Condition, ConditionKind, Severity};
 use icefield_spec::{Millis, Name, RoutedRequests, ServiceName, Timestamp};
 
-/// The share of failed requests from which a step is bad.
-const BAD_SHARE: f64 = 0.05;
+/// The fraction of failed requests from which a step is bad.
+const ERROR_RATIO_THRESHOLD: f64 = 0.05;
 /// The seconds in which half of the steps must be bad. There are at least four steps, so one failover is not enough.
 const WINDOW: u32 = 40;
 /// The offset from which a clock is wrong.
@@ -28,7 +28,7 @@ impl ErrorRates {
             recent.truncate(steps);
             recent.iter().any(|step| step.errors > 0)
         });
-        let is_bad = |step: &&RoutedRequests| step.errors > 0 && step.errors as f64 >= step.requests as f64 * BAD_SHARE;
+        let is_bad = |step: &&RoutedRequests| step.errors > 0 && step.errors as f64 >= step.requests as f64 * ERROR_RATIO_THRESHOLD;
         let failing = self.0.iter().filter(|(_, recent)| recent.iter().filter(is_bad).count() >= steps / 2);
         let condition = |(service, recent): (&ServiceName, &VecDeque<RoutedRequests>)| {
             let RoutedRequests { requests, errors } =
@@ -36,7 +36,7 @@ impl ErrorRates {
             let message =
                 format!("gateways responded with 5xx to {errors} of the last {requests} requests for {service}");
             Condition::new(ConditionKind::HighErrorRate, Severity::Page, format!("service/{service}"), message)
-                .hint(format!("`icefield logs {service}` may say why"))
+                .hint(format!("check `icefield logs {service}`"))
         };
         failing.map(condition).collect()
     }

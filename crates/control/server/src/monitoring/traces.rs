@@ -17,13 +17,13 @@ use tokio::time::Instant;
 use super::external::collector_url;
 use crate::http::App;
 
-/// The most traces at a time, and the most replicas of a node that get a span with one plan.
+/// The maximum number of concurrent traces, and of replica spans sent with one node config.
 const TRACES: usize = 32;
 const SPANS_OF_NODE: usize = 64;
-/// The longest time that a rollout is followed.
-const LONGEST: Millis = Millis::new(30 * 60_000);
+/// The maximum time that a rollout is followed.
+const MAX_TRACE_DURATION: Millis = Millis::new(30 * 60_000);
 
-/// The traces that are under way.
+/// The traces in progress.
 #[derive(Default)]
 pub(crate) struct Traces(Mutex<Vec<Weak<Trace>>>);
 
@@ -40,8 +40,8 @@ pub(crate) struct Trace {
 }
 
 impl Traces {
-    /// Begins the trace of an apply of `spec`, if that declares a collector. Nodes get their plans as soon as the apply is agreed on,
-    /// so this comes before.
+    /// Starts the trace of an apply of `spec`, if that declares a collector. Nodes get their configs as soon as the apply is committed, so
+    /// this must come first.
     pub(crate) fn begin(
         &self,
         (state, spec): (&State, &Spec),
@@ -72,7 +72,7 @@ impl Traces {
         Some(trace)
     }
 
-    /// Returns the value of the header [`TraceParent::OF_REPLICAS`] for a node's plan, if it has replicas that are traced.
+    /// Returns the value of the header [`TraceParent::OF_REPLICAS`] for a node's config, if it has replicas that are traced.
     pub(crate) fn of_node(&self, state: &State, node: &Name) -> Option<String> {
         let traces: Vec<Arc<Trace>> = self.0.lock().iter().rev().filter_map(Weak::upgrade).collect();
         traces.first()?;
@@ -87,14 +87,14 @@ impl Traces {
 }
 
 /// The progress of one service's rollout.
-struct Followed {
+struct TracedService {
     revision: Revision,
     /// The time when each new replica was placed; `None` once its span has ended.
     replicas: BTreeMap<ReplicaId, Option<Timestamp>>,
 }
 
 impl Trace {
-    /// Goes on with the trace of an apply that is in force. Returns the trace's id.
+    /// Continues the trace after the apply is committed. Returns the trace ID.
     pub(crate) fn start(self: Arc<Self>, app: &Arc<App>, revision: Revision, by: Option<String>) -> String {
         let attributes =
             [("icefield.revision", revision.short().to_string())].into_iter().chain(by.map(|by| ("enduser.id", by)));
@@ -110,20 +110,20 @@ impl Trace {
         }
     }
 
-    /// Follows the rollouts of an apply that is in force, and sends the spans. `attributes` are those of the apply's own span.
+    /// Tracks the rollouts of a committed apply, and exports the spans. `attributes` are those of the root span.
     async fn follow(self: Arc<Self>, app: Arc<App>, attributes: Vec<(&'static str, String)>) {
-        let mut open: BTreeMap<ServiceName, Option<Followed>> =
+        let mut open: BTreeMap<ServiceName, Option<TracedService>> =
             self.services.iter().map(|name| (name.clone(), None)).collect();
         let mut spans = Vec::new();
         let mut error = None;
         let mut sent = Instant::now();
-        while !open.is_empty() && !*app.ends.borrow() {
+        while !open.is_empty() && !*app.shutdown_signal.borrow() {
             let start = Instant::now();
             let names = open.keys().cloned().collect::<Vec<_>>();
             let looked =
-                app.look(app.group.state().await, move |state, seen| Some(view::services(state, seen?, &names)));
+                app.inspect(app.group.state().await, move |state, seen| Some(view::services(state, seen?, &names)));
             let Ok(Some(services)) = looked.await else {
-                error = Some("another server leads now, and goes on without this trace".into());
+                error = Some("the leader changed; the rollout continues without this trace".into());
                 break;
             };
             let now = app.clock.now();
@@ -131,7 +131,7 @@ impl Trace {
             for service in services {
                 let followed = before.remove(&service.name).flatten();
                 let mut followed =
-                    followed.unwrap_or(Followed { revision: service.revision, replicas: BTreeMap::new() });
+                    followed.unwrap_or(TracedService { revision: service.revision, replicas: BTreeMap::new() });
                 match self.advance(&service, &mut followed, now, &mut spans) {
                     Some(outcome) => error = error.or(outcome.err()),
                     None => drop(open.insert(service.name, Some(followed))),
@@ -153,7 +153,7 @@ impl Trace {
     fn advance(
         &self,
         service: &ServiceStatus,
-        followed: &mut Followed,
+        followed: &mut TracedService,
         now: Timestamp,
         spans: &mut Vec<FinishedSpan>,
     ) -> Option<Result<(), String>> {
@@ -161,8 +161,8 @@ impl Trace {
             Some((RolloutState::Failed | RolloutState::RollingBack | RolloutState::RolledBack, message)) => {
                 Some(Err(message.clone()))
             }
-            _ if service.revision != followed.revision => Some(Err("another revision has replaced it".into())),
-            _ if now > self.began + LONGEST => Some(Err(format!("it is not done after {LONGEST}"))),
+            _ if service.revision != followed.revision => Some(Err("superseded by another revision".into())),
+            _ if now > self.began + MAX_TRACE_DURATION => Some(Err(format!("not finished after {MAX_TRACE_DURATION}"))),
             Some((RolloutState::Progressing, _)) => None,
             _ => (service.healthy >= service.desired).then_some(Ok(())),
         };
@@ -181,7 +181,7 @@ impl Trace {
                 let attributes =
                     vec![("host.name", replica.node.as_ref().map(ToString::to_string).unwrap_or_default())];
                 let error = (!is_healthy)
-                    .then(|| replica.message.clone().unwrap_or_else(|| "it has not become healthy".into()));
+                    .then(|| replica.message.clone().unwrap_or_else(|| "the replica did not become healthy".into()));
                 let span = self.span_of(&id);
                 let name = format!("start {id}");
                 spans.push(FinishedSpan {
@@ -215,7 +215,7 @@ impl Trace {
             if let Err(error) =
                 app.monitoring.outside.post(app, &self.collector, &url, encode_spans(&resource, spans)).await
             {
-                return tracing::warn!(%error, "spans do not reach the collector");
+                return tracing::warn!(%error, "cannot export spans to the collector");
             }
         }
     }

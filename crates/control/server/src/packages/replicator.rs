@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::uploads::Uploads;
 
-/// Keeps the packages that the state names on this server's disk, and removes others.
+/// Replicates the packages that the state references to this server's disk, and garbage-collects the rest.
 pub(crate) struct PackageReplicator {
     packages: Packages,
     uploads: Mutex<Uploads>,
@@ -29,13 +29,13 @@ pub(crate) struct PackageReplicator {
 }
 
 impl PackageReplicator {
-    /// The shortest time between two looks at the state.
-    const APART: Duration = Duration::from_millis(500);
+    /// The minimum time between checks of the state.
+    const MIN_INTERVAL: Duration = Duration::from_millis(500);
     /// The time after which a package that no server has is looked for again.
     const RETRY: Duration = Duration::from_secs(10);
-    /// The interval between two removals of packages that nothing needs.
-    const REMOVAL: Duration = Duration::from_secs(600);
-    /// The time for which a package is kept that no spec names. An apply sends the packages first, and then the spec.
+    /// The garbage collection interval.
+    const GC_INTERVAL: Duration = Duration::from_secs(600);
+    /// The grace period for unreferenced packages. An apply uploads the packages before the spec.
     const GRACE: Duration = Duration::from_secs(3600);
     /// The time for which a request waits until this server and others have a package.
     const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -63,11 +63,12 @@ impl PackageReplicator {
         self.uploads.lock()
     }
 
-    /// Fetches missing packages and removes old ones, for as long as the future is awaited.
+    /// Fetches missing packages and removes old ones until cancelled.
+    #[tracing::instrument(name = "package_replication", skip_all)]
     pub(crate) async fn run(&self) {
         let mut changes = self.group.changes();
         let mut requests = self.requested.subscribe();
-        let mut removal = Instant::now() + Self::REMOVAL;
+        let mut removal = Instant::now() + Self::GC_INTERVAL;
         // The manifests of the closures that are here in full.
         let mut complete = BTreeSet::new();
         loop {
@@ -79,7 +80,7 @@ impl PackageReplicator {
                 failed |= !self.ensure(hash).await;
                 self.requested.send_if_modified(|requested| {
                     requested.remove(&hash);
-                    // Nobody waits for a request to go.
+                    // Removing a request needs no notification.
                     false
                 });
             }
@@ -95,19 +96,19 @@ impl PackageReplicator {
             }
             if Instant::now() >= removal {
                 match self.parts(&manifests).await {
-                    Ok(parts) => self.remove_others(needed.into_iter().chain(parts).collect()).await,
-                    Err(error) => tracing::warn!(%error, "a manifest cannot be read, so no package is removed"),
+                    Ok(parts) => self.collect_garbage(needed.into_iter().chain(parts).collect()).await,
+                    Err(error) => tracing::warn!(%error, "cannot read a manifest; skipping package garbage collection"),
                 }
-                removal = Instant::now() + Self::REMOVAL;
+                removal = Instant::now() + Self::GC_INTERVAL;
             }
-            let pause = if failed { Self::RETRY } else { removal.saturating_duration_since(Instant::now()) };
+            let delay = if failed { Self::RETRY } else { removal.saturating_duration_since(Instant::now()) };
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
                 _ = requests.changed() => continue,
-                () = sleep(pause) => {}
+                () = sleep(delay) => {}
             }
-            // Requests do not wait, because somebody waits for them.
-            let _ = timeout(Self::APART, requests.changed()).await;
+            // Explicit requests skip the delay, because a client is waiting.
+            let _ = timeout(Self::MIN_INTERVAL, requests.changed()).await;
         }
     }
 
@@ -154,11 +155,11 @@ impl PackageReplicator {
         if self.packages.has(hash) {
             return true;
         }
-        let url = |seat: MemberInfo| format!("{}/v1/packages", seat.member.api);
-        let sources = self.others().map(|seat| Source::new(url(seat), self.http.clone()).with_query("stale=true"));
+        let url = |info: MemberInfo| format!("{}/v1/packages", info.member.api);
+        let sources = self.others().map(|info| Source::new(url(info), self.http.clone()).with_query("stale=true"));
         match self.packages.fetch(hash, sources.collect()).await {
             Ok(true) => {
-                tracing::info!(%hash, "got a package from another server");
+                tracing::info!(%hash, "fetched a package from another server");
                 self.arrived.send_replace(());
                 true
             }
@@ -167,24 +168,24 @@ impl PackageReplicator {
                 false
             }
             Err(error) => {
-                tracing::warn!(%hash, "a package cannot be got from another server: {error}");
+                tracing::warn!(%hash, "cannot fetch a package from another server: {error}");
                 false
             }
         }
     }
 
-    async fn remove_others(&self, needed: Vec<StorePath>) {
+    async fn collect_garbage(&self, needed: Vec<StorePath>) {
         let packages = self.packages.clone();
         match blocking(move || packages.remove_others(needed, Self::GRACE)).await {
             Ok(Ok(0)) => {}
-            Ok(Ok(removed)) => tracing::info!(removed, "removed packages that no spec needs any more"),
-            Ok(Err(error)) => tracing::warn!(%error, "packages that no spec needs stay on the disk"),
-            Err(error) => tracing::error!(%error, "packages cannot be removed; this is a mistake in icefield"),
+            Ok(Ok(removed)) => tracing::info!(removed, "removed unreferenced packages"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot remove unreferenced packages"),
+            Err(error) => tracing::error!(%error, "package garbage collection failed; this is a bug in Icefield"),
         }
     }
 
     fn others(&self) -> impl Iterator<Item = MemberInfo> {
-        self.group.seats().into_iter().filter(|seat| seat.member.name != self.group.name())
+        self.group.member_infos().into_iter().filter(|info| info.member.name != self.group.name())
     }
 
     /// Waits for a moment until this server has a package, which it gets from the others if necessary. The package then stays for an
@@ -203,17 +204,17 @@ impl PackageReplicator {
         self.packages.has(hash)
     }
 
-    /// Returns true if a majority of the servers has a package. Those that lack it begin to fetch it.
+    /// Returns true if a quorum of servers has a package. Those that lack it begin to fetch it.
     pub(crate) async fn is_stored(&self, hash: PathHash) -> bool {
         if !self.obtain(hash).await {
             return false;
         }
-        let voters = self.group.seats().into_iter().filter(|seat| seat.votes).count();
-        let asked = self.others().filter(|seat| seat.votes).map(|seat| self.ask(seat, hash));
-        let mut answers: FuturesUnordered<_> = asked.collect();
+        let voters = self.group.member_infos().into_iter().filter(|info| info.votes).count();
+        let asked = self.others().filter(|info| info.votes).map(|info| self.replicate_to(info, hash));
+        let mut responses: FuturesUnordered<_> = asked.collect();
         let mut having = 1;
         while having <= voters / 2 {
-            match answers.next().await {
+            match responses.next().await {
                 Some(has_it) => having += usize::from(has_it),
                 None => return false,
             }
@@ -222,9 +223,9 @@ impl PackageReplicator {
     }
 
     /// Asks another server to get a package, and returns true if it has it.
-    async fn ask(&self, seat: MemberInfo, hash: PathHash) -> bool {
-        let url = format!("{}/v1/packages/{hash}.narinfo?stale=true&fetch=true", seat.member.api);
-        let answer = self.http.client().get(url).timeout(Self::REPLICATION_TIMEOUT * 2).send().await;
-        answer.is_ok_and(|answer| answer.status().is_success())
+    async fn replicate_to(&self, info: MemberInfo, hash: PathHash) -> bool {
+        let url = format!("{}/v1/packages/{hash}.narinfo?stale=true&fetch=true", info.member.api);
+        let response = self.http.client().get(url).timeout(Self::REPLICATION_TIMEOUT * 2).send().await;
+        response.is_ok_and(|response| response.status().is_success())
     }
 }

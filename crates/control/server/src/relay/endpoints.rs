@@ -15,12 +15,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::waiters::Waiters;
-use crate::http::{ApiError, App, LONGEST_OF_AGENTS};
+use crate::http::{ApiError, App, MAX_AGENT_WAIT};
 
 /// The table, and the requests that wait for its changes.
 #[derive(Default)]
 pub(crate) struct EndpointFeed {
-    /// `None` until somebody has asked for it, and the leader has answered.
+    /// `None` until somebody has asked for it, and the leader has responded.
     table: watch::Sender<Option<EndpointTable>>,
     /// The services that were asked for, each with the time of the last request.
     wanted: Mutex<HashMap<ServiceName, Instant>>,
@@ -30,32 +30,32 @@ pub(crate) struct EndpointFeed {
 }
 
 /// The time for which the services of a request are kept after it began.
-const KEPT: Duration = LONGEST_OF_AGENTS.saturating_add(Duration::from_secs(60));
-/// The most answers a second that changes may cause. The more agents they concern, the less often they are sent.
-const ANSWERS: f64 = 1_000.0;
-/// The shortest time between two updates. Changes within it are sent together.
-const APART: Duration = Duration::from_millis(10);
+const SUBSCRIPTION_TTL: Duration = MAX_AGENT_WAIT.saturating_add(Duration::from_secs(60));
+/// The maximum number of responses a second that changes may cause. The more agents they concern, the less often they are sent.
+const MAX_RESPONSES_PER_SECOND: f64 = 1_000.0;
+/// The minimum time between two updates. Changes within it are sent together.
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 impl EndpointFeed {
-    /// Waits until the table has news for `watch`, but no longer than that says.
+    /// Waits until the table has changes for `watch`, or its timeout expires.
     pub(crate) async fn watch(&self, app: &App, mut watch: EndpointWatch) -> Result<EncodedEndpointUpdate, ApiError> {
-        self.want(&*app.group.state().await, &mut watch);
+        self.subscribe(&*app.group.state().await, &mut watch);
         let watch = Arc::new(watch);
         let own = Arc::clone(&watch);
-        let mut waiter = self.waiters.add((), move |table| table.has_news(&own));
-        if !self.table.borrow().as_ref().is_some_and(|table| table.has_news(&watch)) {
-            let mut ends = app.ends.clone();
+        let mut waiter = self.waiters.add((), move |table| table.has_changed(&own));
+        if !self.table.borrow().as_ref().is_some_and(|table| table.has_changed(&watch)) {
+            let mut shutdown_signal = app.shutdown_signal.clone();
             tokio::select! {
-                _ = timeout(watch.wait.duration().min(LONGEST_OF_AGENTS), waiter.woken()) => {}
-                () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(ApiError::ending()),
+                _ = timeout(watch.wait.duration().min(MAX_AGENT_WAIT), waiter.woken()) => {}
+                () = async { drop(shutdown_signal.wait_for(|shutdown_signal| *shutdown_signal).await) } => return Err(ApiError::shutting_down()),
             }
         }
-        let table = self.table.borrow().clone().ok_or_else(|| ApiError::leaderless(&app.peer_reports.silent()))?;
+        let table = self.table.borrow().clone().ok_or_else(|| ApiError::leaderless(&app.peer_reports.unreachable()))?;
         Ok(app.compute_limit.run(|| table.news(&watch)).await)
     }
 
-    /// Has the table keep the services of `watch`. Names that a client has made up are dropped.
-    fn want(&self, state: &State, watch: &mut EndpointWatch) {
+    /// Subscribes the table to the services of `watch`. Unknown names are dropped.
+    fn subscribe(&self, state: &State, watch: &mut EndpointWatch) {
         let table = self.table.borrow();
         let is_listed = |service: &ServiceName| table.as_ref().is_some_and(|table| table.names().contains(service));
         watch.services.retain(|service, _| state.services.contains_key(service) || is_listed(service));
@@ -70,10 +70,10 @@ impl EndpointFeed {
         }
     }
 
-    /// Returns the services that requests have asked for lately, and drops the others from `table`.
-    fn still_wanted(&self, table: &mut EndpointTable) -> BTreeSet<ServiceName> {
+    /// Returns the services that requests have asked for recently, and drops the others from `table`.
+    fn active_subscriptions(&self, table: &mut EndpointTable) -> BTreeSet<ServiceName> {
         let mut wanted = self.wanted.lock();
-        wanted.retain(|_, asked| asked.elapsed() < KEPT);
+        wanted.retain(|_, asked| asked.elapsed() < SUBSCRIPTION_TTL);
         if !table.is_on_demand() {
             return table.names().clone();
         }
@@ -85,40 +85,41 @@ impl EndpointFeed {
         if self.table.borrow().as_ref().is_some_and(|before| table.is_copy_of(before)) {
             return;
         }
-        let began = Instant::now();
+        let started = Instant::now();
         self.table.send_replace(Some(table.clone()));
         let woken = self.waiters.wake(&(), table);
-        tokio::join!(rest_after(began.elapsed()), sleep(Duration::from_secs_f64(woken as f64 / ANSWERS)));
+        tokio::join!(throttle(started.elapsed()), sleep(Duration::from_secs_f64(woken as f64 / MAX_RESPONSES_PER_SECOND)));
     }
 }
 
 /// Keeps the table up to date from the first request on; never returns.
-pub(super) async fn keep(app: Arc<App>) {
+#[tracing::instrument(name = "endpoint_cache", skip_all)]
+pub(super) async fn maintain(app: Arc<App>) {
     app.relay.endpoints.lacking.notified().await;
     let mut leaders = app.group.leader();
     loop {
         let leader = leaders.borrow_and_update().clone();
         let table = app.relay.endpoints.table.borrow().clone().unwrap_or_default();
-        let keep = async {
+        let maintain = async {
             match &leader {
                 Leader::Me(_) => compute(&app, table).await,
                 Leader::Other(member) => copy(&app, member, table).await,
-                Leader::Nobody => std::future::pending().await,
+                Leader::Unknown => std::future::pending().await,
             }
         };
         tokio::select! {
-            () = keep => sleep(APART).await,
+            () = maintain => sleep(MIN_INTERVAL).await,
             changed = async { leaders.wait_for(|now| *now != leader).await.is_ok() } => if !changed { return },
         }
     }
 }
 
-/// Follows the leader's table.
+/// Mirrors the leader's table.
 async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
     let feed = &app.relay.endpoints;
     let client = Client::over(app.http.clone(), [leader.api.clone()]);
     loop {
-        let wanted = feed.still_wanted(&mut table);
+        let wanted = feed.active_subscriptions(&mut table);
         let watch = EndpointWatch { wait: Millis::new(30_000), ..table.watch(wanted) };
         tokio::select! {
             news = client.call(WatchEndpoints, [], &watch) => match news {
@@ -127,30 +128,30 @@ async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
                     feed.publish(&table).await;
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "the leader sends no endpoints");
+                    tracing::debug!(%error, "cannot fetch endpoints from the leader");
                     sleep(Duration::from_millis(200)).await;
                 }
             },
             // The pause gathers the services of many agents into one request.
-            () = async { feed.lacking.notified().await; sleep(APART * 2).await } => {}
+            () = async { feed.lacking.notified().await; sleep(MIN_INTERVAL * 2).await } => {}
         }
     }
 }
 
-/// Computes the table while this server leads. Returns if it no longer does.
+/// Computes the table until this server loses leadership.
 async fn compute(app: &Arc<App>, mut table: EndpointTable) {
     let feed = &app.relay.endpoints;
-    app.cataloguer.hear().await;
+    app.catalog_updater.record_keepalive().await;
     let mut changes = app.group.changes();
-    let mut observation_changes = app.leading.observation_changes();
+    let mut observation_changes = app.leader_state.observation_changes();
     let mut before: Option<Arc<State>> = None;
     loop {
         changes.borrow_and_update();
         observation_changes.borrow_and_update();
         let state = app.group.state().await;
-        let began = Instant::now();
+        let started = Instant::now();
         let changed =
-            app.leading.observe(|seen, _| seen.take_changed_services(before.as_ref().unwrap_or(&state), &state));
+            app.leader_state.observe(|seen, _| seen.take_changed_services(before.as_ref().unwrap_or(&state), &state));
         let Ok(changed) = changed.await else { return };
         let changed = if before.is_some() { changed } else { None };
         if before.as_ref().is_none_or(|before| before.basis != state.basis) {
@@ -159,12 +160,12 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
         let is_due = |table: &EndpointTable, service: &ServiceName| {
             table.get(service).is_none() || changed.as_ref().is_none_or(|changed| changed.contains(service))
         };
-        let due: Vec<_> = feed.still_wanted(&mut table).into_iter().filter(|service| is_due(&table, service)).collect();
-        // The observations are locked for a few services at a time, so that heartbeats get their turn.
+        let due: Vec<_> = feed.active_subscriptions(&mut table).into_iter().filter(|service| is_due(&table, service)).collect();
+        // The observations are locked for a few services at a time, so that heartbeats are not starved.
         for some in due.chunks(16) {
             let some = some.to_vec();
             let state = Arc::clone(&state);
-            let seen = app.leading.hold().await;
+            let seen = app.leader_state.hold().await;
             let lists = move || {
                 let seen = seen.as_ref()?;
                 Some(
@@ -177,9 +178,9 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
             lists.into_iter().for_each(|(endpoints, service)| table.set(service, endpoints));
         }
         before = Some(state);
-        let took = began.elapsed();
+        let took = started.elapsed();
         feed.publish(&table).await;
-        sleep(took.clamp(APART, Duration::from_secs(1))).await;
+        sleep(took.clamp(MIN_INTERVAL, Duration::from_secs(1))).await;
         tokio::select! {
             _ = changes.changed() => {}
             _ = observation_changes.changed() => {}
@@ -188,8 +189,8 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
     }
 }
 
-/// Waits so long that work which takes `took` uses a fifth of the time. Changes within the pause are handled together.
-async fn rest_after(took: Duration) {
+/// Sleeps to limit work that takes `took` to a fifth of the time. Changes in the meantime are coalesced.
+async fn throttle(took: Duration) {
     if took > Duration::from_micros(500) {
         sleep(took * 4).await;
     }

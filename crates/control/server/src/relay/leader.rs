@@ -19,55 +19,55 @@ use crate::leader_state::LeaseTerms;
 /// The largest batch that is handled without another thread.
 const SMALL: usize = 8;
 
-/// Answers a batch. It needs the observations only once, so it waits for at most one decision of the leader. Its registrations share
-/// an entry of the log, and its promises a confirmation.
+/// Handles a batch. It locks the observations only once, so it waits for at most one reconcile pass. Its registrations share one log entry,
+/// and its fencing leases one leadership confirmation.
 ///
 /// # Errors
-/// This server does not lead.
+/// This server is not the leader.
 pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayResponse, ApiError> {
-    let RelayBatch { vouching, messages } = batch;
-    let mut seen = app.leading.hold().await;
-    let intake = BatchContext::new(app, vouching.as_ref().map(|vouching| vouching.session)).await;
+    let RelayBatch { liveness, messages } = batch;
+    let mut seen = app.leader_state.hold().await;
+    let intake = BatchContext::new(app, liveness.as_ref().map(|liveness| liveness.session)).await;
     let is_small = messages.len() <= SMALL;
-    let leading = Arc::clone(&app.leading);
+    let leader_state = Arc::clone(&app.leader_state);
     let take = move || {
         let seen = seen.as_mut()?;
-        let continues = vouching.is_some_and(|vouching| seen.renew_session(&vouching, intake.now));
+        let continues = liveness.is_some_and(|liveness| seen.renew_session(&liveness, intake.now));
         let taken: Vec<_> =
             messages.into_iter().map(|(node, message)| (intake.take(seen, &node, message), node)).collect();
-        leading.publish(seen);
+        leader_state.publish(seen);
         Some((continues, taken))
     };
     let (continues, taken) = if is_small { take() } else { blocking(take).await? }.ok_or_else(ApiError::not_leader)?;
-    let answers = taken.into_iter().map(|(taken, node)| async move {
+    let responses = taken.into_iter().map(|(taken, node)| async move {
         let answer = async { complete(app, &node, taken?).await };
-        answer.await.unwrap_or_else(|failure| NodeResponse::Refused(failure.into_body()))
+        answer.await.unwrap_or_else(|failure| NodeResponse::Rejected(failure.into_body()))
     });
-    Ok(RelayResponse { answers: join_all(answers).await, continues })
+    Ok(RelayResponse { responses: join_all(responses).await, continues })
 }
 
-/// Answers a confirmation without a batch, if this server leads a small fleet and has to wait for nothing.
+/// Handles a keepalive without batching, if this server is the leader of a small fleet and would not block.
 ///
 /// It does not queue for the observations: the leader's loop would then wait behind the threads that serve everybody.
-pub(crate) async fn leaders_reply(app: &App, node: &Name, alive: Alive) -> Option<HeartbeatReply> {
+pub(crate) async fn leader_reply(app: &App, node: &Name, alive: Alive) -> Option<HeartbeatReply> {
     if !matches!(*app.group.leader().borrow(), Leader::Me(_)) {
         return None;
     }
-    let mut seen = app.leading.try_hold()?;
+    let mut seen = app.leader_state.try_lock_observations()?;
     let seen = seen.as_mut()?;
     let intake = BatchContext::new(app, None).await;
     if every(seen, &intake.config) > intake.config.heartbeat || intake.state.has_singletons(node.as_str()) {
         return None;
     }
     let taken = intake.take(seen, node, NodeMessage::Alive(alive));
-    app.leading.publish(seen);
+    app.leader_state.publish(seen);
     match taken {
-        Ok(Remainder::Nothing(NodeResponse::Heard(reply))) => Some(*reply),
+        Ok(Remainder::Nothing(NodeResponse::Accepted(reply))) => Some(*reply),
         _ => None,
     }
 }
 
-/// The facts that all messages of a batch are judged by.
+/// The context shared by all messages of a batch.
 struct BatchContext {
     state: Arc<State>,
     config: Config,
@@ -79,7 +79,7 @@ struct BatchContext {
 /// The work that is left for a message once the observations have it.
 enum Remainder {
     Nothing(NodeResponse),
-    /// A heartbeat whose node has to be registered, or needs a promise for its singletons.
+    /// A heartbeat whose node must be registered, or needs a fencing lease for its singletons.
     Agreement(Box<HeartbeatReply>, Option<Box<Command>>),
     Sample(Box<NodeSample>),
 }
@@ -87,8 +87,8 @@ enum Remainder {
 impl BatchContext {
     async fn new(app: &App, session: Option<u64>) -> Self {
         let state = app.group.state().await;
-        let servers = app.roster.borrow().as_ref().map(|roster| roster.revision);
-        Self { config: app.leading.config(&state), state, session, servers, now: app.clock.now() }
+        let servers = app.membership.borrow().as_ref().map(|membership| membership.revision);
+        Self { config: app.leader_state.config(&state), state, session, servers, now: app.clock.now() }
     }
 
     fn take(&self, seen: &mut Observations, node: &Name, message: NodeMessage) -> Result<Remainder, ApiError> {
@@ -108,7 +108,7 @@ impl BatchContext {
         let known = if is_known { seen.known_endpoints(node).unwrap_or_default() } else { Default::default() };
         let reply = Box::new(HeartbeatReply {
             generation: record.map_or(GenerationNumber::NONE, |record| record.generation),
-            every: every(seen, config),
+            interval: every(seen, config),
             lease: lease(seen, config, node.as_str(), *now),
             fence: None,
             unknown: !is_known,
@@ -122,25 +122,25 @@ impl BatchContext {
         if registration.is_some() || state.has_singletons(node.as_str()) {
             return Ok(Remainder::Agreement(reply, registration.map(Box::new)));
         }
-        // The leases of a small fleet are too short for the detour.
-        let is_large = reply.every > config.heartbeat;
+        // The leases of a small fleet are too short for delegation.
+        let is_large = reply.interval > config.heartbeat;
         let is_calm = is_known && is_quiet && reply.endpoints.is_empty() && record.is_some_and(|record| !record.lost);
         Ok(Remainder::Nothing(match self.session {
             Some(session) if is_large && is_calm && seen.is_settled(node) => {
-                seen.vouch(node, session);
-                NodeResponse::Vouched(reply)
+                seen.record_liveness(node, session);
+                NodeResponse::Delegated(reply)
             }
-            _ => NodeResponse::Heard(reply),
+            _ => NodeResponse::Accepted(reply),
         }))
     }
 
-    /// Refuses the agent of a removed node, and one that another has replaced.
+    /// Rejects the agent of a removed node, and one that another has replaced.
     fn admit(&self, seen: &mut Observations, node: &Name, started: Timestamp) -> Result<(), ApiError> {
         let message = if is_removed(&self.state, node, started) {
-            format!("node {node} was removed; start its agent anew to have it join again")
+            format!("node {node} was removed; restart its agent to join again")
         } else if seen.is_replaced(node, started, self.now) {
             format!(
-                "another agent, which came later, runs as node {node}; end one of them, and let its machine join under a name of its own"
+                "a newer agent is running as node {node}; stop one of them, and join its machine under a different name"
             )
         } else {
             return Ok(());
@@ -159,10 +159,10 @@ async fn complete(app: &App, node: &Name, remainder: Remainder) -> Result<NodeRe
         settle(app.group.propose(*command).await?)?;
     }
     if app.group.state().await.has_singletons(node.as_str()) {
-        LeaseTerms { every: reply.every, lease: reply.lease, fence: reply.fence } = app.leading.promise(node).await?;
+        LeaseTerms { interval: reply.interval, lease: reply.lease, fence: reply.fence } = app.leader_state.promise(node).await?;
     }
-    // A promise counts only for the generation that is the newest after it.
+    // A fencing lease is valid only with the generation that is newest after it was granted.
     reply.generation =
         app.group.state().await.nodes.get(node).map_or(GenerationNumber::NONE, |record| record.generation);
-    Ok(NodeResponse::Heard(reply))
+    Ok(NodeResponse::Accepted(reply))
 }

@@ -1,21 +1,21 @@
-//! A server's part between its agents and the leader.
+//! The relay between a server's agents and the leader.
 //!
-//! An agent keeps one connection to any server. That server answers what it can by itself: plans from its copy of the state,
-//! endpoints from its copy of the leader's table (`endpoints`), and in a large fleet the heartbeats that bring no news (`vouched`).
-//! The rest goes to the leader in batches (`queue`), which `leader` answers. The leader's own agents take the same way.
-//! In a small fleet, followers send their agents to the leader (`http::heartbeats`), which answers confirmations at once if it can.
+//! An agent keeps one connection to any server. That server serves what it can locally: node configs from its copy of the state, endpoints
+//! from its copy of the leader's table (`endpoints`), and in a large fleet keepalives (`delegated`). The rest goes to the leader in batches
+//! (`queue`), which `leader` handles. The leader's own agents take the same path. In a small fleet, followers redirect their agents to the
+//! leader (`http::heartbeats`), which handles keepalives immediately if it can.
 
 mod endpoints;
 mod leader;
 mod queue;
-mod vouched;
+mod delegated;
 mod waiters;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::runtimes::Runtimes;
-use icefield_api::operations::Relay as PassOn;
+use icefield_api::operations::Relay as RelayOperation;
 use icefield_api::{Alive, HeartbeatReply, NodeMessage, NodeResponse, RelayBatch, RelayResponse};
 use icefield_client::{Client, Http};
 use icefield_cluster::{State, changed_keys};
@@ -26,44 +26,44 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::endpoints::EndpointFeed;
-pub(crate) use self::leader::{answer, leaders_reply};
+pub(crate) use self::leader::{answer, leader_reply};
 use self::queue::{MessageQueue, Pending};
-use self::vouched::DelegatedNodes;
+use self::delegated::DelegatedNodes;
 use self::waiters::Waiters;
 use crate::http::{ApiError, App};
 
 /// The requests of this server's agents that wait for the leader or for a change.
 #[derive(Default)]
 pub(crate) struct Relay {
-    /// The confirmations of reports. They have batches of their own, so that leases never wait behind registrations.
+    /// The keepalives. They are batched separately, so that lease renewals never wait behind registrations.
     leases: MessageQueue,
     /// The reports and the samples.
     reports: MessageQueue,
-    vouched: Mutex<DelegatedNodes>,
-    /// The requests for plans, by node.
+    delegated: Mutex<DelegatedNodes>,
+    /// The long polls for node configs, by node.
     pub(crate) plans: Waiters<Name, State>,
     pub(crate) endpoints: EndpointFeed,
 }
 
-/// The time between two batches while this server vouches for nodes.
-const VOUCH_EVERY: Duration = Duration::from_millis(100);
-/// The pause after a batch with at least `BUSY` messages, in which the next one gathers. Each batch has a fixed cost.
-const GATHER: Duration = Duration::from_millis(40);
-const BUSY: usize = 6;
-/// The pause after a batch has failed.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The batch interval while this server has delegated nodes.
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(100);
+/// The delay after a batch with at least `BUSY_BATCH_SIZE` messages, in which the next one gathers. Each batch has a fixed cost.
+const BATCH_DELAY: Duration = Duration::from_millis(40);
+const BUSY_BATCH_SIZE: usize = 6;
+/// The delay after a batch has failed.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl Relay {
-    /// Starts the tasks. The batches go to the leader by `http`. Work that grows with the fleet runs with the crowd.
+    /// Starts the tasks. Batches go to the leader through `http`. Work that scales with the fleet runs on the bulk runtime.
     pub(crate) fn start(app: &Arc<App>, http: Http, tasks: &mut JoinSet<()>, runtimes: &Runtimes) {
-        tasks.spawn_on(pass_on_leases(Arc::clone(app), http.clone()), &runtimes.control);
-        tasks.spawn_on(pass_on_reports(Arc::clone(app), http), &runtimes.control);
-        tasks.spawn_on(announce_plans(Arc::clone(app)), &runtimes.crowd);
-        tasks.spawn_on(endpoints::keep(Arc::clone(app)), &runtimes.crowd);
+        tasks.spawn_on(forward_leases(Arc::clone(app), http.clone()), &runtimes.control);
+        tasks.spawn_on(forward_reports(Arc::clone(app), http), &runtimes.control);
+        tasks.spawn_on(announce_configs(Arc::clone(app)), &runtimes.bulk);
+        tasks.spawn_on(endpoints::maintain(Arc::clone(app)), &runtimes.bulk);
     }
 
     /// Returns the leader's response to a message of `bytes` bytes.
-    pub(crate) async fn pass_on(
+    pub(crate) async fn forward_message(
         &self,
         app: &App,
         node: Name,
@@ -71,30 +71,30 @@ impl Relay {
         bytes: usize,
     ) -> Result<NodeResponse, ApiError> {
         let queue = if matches!(message, NodeMessage::Alive(_)) { &self.leases } else { &self.reports };
-        let answer = queue.push(node, message, bytes)?;
-        // An agent without a response takes its server for dead and connects to another one, which only adds to the load.
-        let answer = match longest_wait(app).await {
-            Some(longest) => timeout(longest, answer).await.map_err(|_| match *app.group.leader().borrow() {
-                Leader::Nobody => ApiError::leaderless(&app.peer_reports.silent()),
+        let response = queue.push(node, message, bytes)?;
+        // An agent that gets no response fails over to another server, which only adds to the load.
+        let response = match max_wait(app).await {
+            Some(longest) => timeout(longest, response).await.map_err(|_| match *app.group.leader().borrow() {
+                Leader::Unknown => ApiError::leaderless(&app.peer_reports.unreachable()),
                 Leader::Me(_) | Leader::Other(_) => ApiError::overloaded("the leader is busy".to_owned()),
             })?,
-            None => answer.await,
+            None => response.await,
         };
-        match answer.map_err(|_| ApiError::ending())?? {
-            NodeResponse::Refused(refusal) => Err(refusal.into()),
-            answer => Ok(answer),
+        match response.map_err(|_| ApiError::shutting_down())?? {
+            NodeResponse::Rejected(rejection) => Err(rejection.into()),
+            response => Ok(response),
         }
     }
 
-    /// Answers a heartbeat without the leader, if this server vouches for the node and nothing has changed.
-    pub(crate) async fn own_reply(&self, app: &App, node: &Name, alive: &Alive) -> Option<HeartbeatReply> {
+    /// Handles a keepalive locally, if the node is delegated to this server and nothing has changed.
+    pub(crate) async fn local_reply(&self, app: &App, node: &Name, alive: &Alive) -> Option<HeartbeatReply> {
         let state = app.group.state().await;
         let record = state.nodes.get(node).filter(|record| record.started == alive.started && !record.lost)?;
         if !alive.quiet || state.unreachable.contains_key(node) || state.has_singletons(node.as_str()) {
             return None;
         }
-        let reply = self.vouched.lock().hear(node, alive, &app.group.leader().borrow(), Instant::now())?;
-        let servers = app.roster.borrow().as_ref().map(|roster| roster.revision);
+        let reply = self.delegated.lock().record_keepalive(node, alive, &app.group.leader().borrow(), Instant::now())?;
+        let servers = app.membership.borrow().as_ref().map(|membership| membership.revision);
         Some(HeartbeatReply {
             generation: reply.generation.max(record.generation),
             trust: state.trust.mark,
@@ -106,45 +106,47 @@ impl Relay {
 
 /// Returns the time within which the agents of a large fleet need a response; `None` in a small one. They wait for a quarter of
 /// their lease, and new ones for three seconds.
-async fn longest_wait(app: &App) -> Option<Duration> {
+async fn max_wait(app: &App) -> Option<Duration> {
     let state = app.group.state().await;
-    let config = app.leading.config(&state);
+    let config = app.leader_state.config(&state);
     let every = config.pace(&state);
     (every > config.heartbeat * 2).then(|| (every.duration() / 2).min(Duration::from_millis(2_500)))
 }
 
-async fn pass_on_leases(app: Arc<App>, http: Http) {
-    let Relay { leases, vouched, .. } = &app.relay;
+#[tracing::instrument(name = "lease_relay", skip_all)]
+async fn forward_leases(app: Arc<App>, http: Http) {
+    let Relay { leases, delegated, .. } = &app.relay;
     loop {
-        if vouched.lock().is_empty() {
+        if delegated.lock().is_empty() {
             leases.filled().await;
         } else {
-            // A batch without messages is due too, because it renews the leases of the vouched nodes.
-            let _ = timeout(VOUCH_EVERY, leases.filled()).await;
+            // An empty batch is sent too, because it renews the leases of the delegated nodes.
+            let _ = timeout(LIVENESS_INTERVAL, leases.filled()).await;
         }
         let leader = app.group.leader().borrow().clone();
         let (messages, pending) = leases.take();
         let confirmed: Vec<_> =
             messages.iter().zip(&pending).map(|(message, pending)| (message.clone(), pending.since)).collect();
-        let mut batch = RelayBatch { vouching: Some(vouched.lock().statement(Instant::now())), messages };
-        let answer = send(&app, &http, &leader, &mut batch).await;
-        match &answer {
-            Ok(answer) => vouched.lock().accept(leader, confirmed, answer, Instant::now()),
-            Err(_) => *vouched.lock() = DelegatedNodes::default(),
+        let mut batch = RelayBatch { liveness: Some(delegated.lock().liveness_report(Instant::now())), messages };
+        let response = send(&app, &http, &leader, &mut batch).await;
+        match &response {
+            Ok(response) => delegated.lock().accept(leader, confirmed, response, Instant::now()),
+            Err(_) => *delegated.lock() = DelegatedNodes::default(),
         }
-        finish(&app, leases, batch, pending, answer).await;
+        finish(&app, leases, batch, pending, response).await;
     }
 }
 
-async fn pass_on_reports(app: Arc<App>, http: Http) {
+#[tracing::instrument(name = "report_relay", skip_all)]
+async fn forward_reports(app: Arc<App>, http: Http) {
     let reports = &app.relay.reports;
     loop {
         reports.filled().await;
         let leader = app.group.leader().borrow().clone();
         let (messages, pending) = reports.take();
-        let mut batch = RelayBatch { vouching: None, messages };
-        let answer = send(&app, &http, &leader, &mut batch).await;
-        finish(&app, reports, batch, pending, answer).await;
+        let mut batch = RelayBatch { liveness: None, messages };
+        let response = send(&app, &http, &leader, &mut batch).await;
+        finish(&app, reports, batch, pending, response).await;
     }
 }
 
@@ -157,22 +159,22 @@ async fn finish(
     answer: Result<RelayResponse, ApiError>,
 ) {
     match answer {
-        Ok(RelayResponse { answers, .. }) => {
-            let is_busy = pending.len() >= BUSY;
-            pending.into_iter().zip(answers).for_each(|(one, answer)| one.answer(Ok(answer)));
-            if is_busy && !queue.has_whole_batch() {
-                sleep(GATHER).await;
+        Ok(RelayResponse { responses, .. }) => {
+            let is_busy = pending.len() >= BUSY_BATCH_SIZE;
+            pending.into_iter().zip(responses).for_each(|(one, answer)| one.respond(Ok(answer)));
+            if is_busy && !queue.has_full_batch() {
+                sleep(BATCH_DELAY).await;
             }
         }
         Err(_) => {
-            let failure = || ApiError::leaderless(&app.peer_reports.silent());
-            queue.put_back(batch.messages, pending, app.timings.leader_timeout, failure);
-            sleep(PAUSE).await;
+            let failure = || ApiError::leaderless(&app.peer_reports.unreachable());
+            queue.requeue(batch.messages, pending, app.timings.leader_timeout, failure);
+            sleep(RETRY_DELAY).await;
         }
     }
 }
 
-/// Has the leader answer a batch. If that is this server, the messages are taken out of the batch.
+/// Sends a batch to the leader. If that is this server, the messages are moved out of the batch.
 async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBatch) -> Result<RelayResponse, ApiError> {
     let mut leaders = app.group.leader();
     let answer = async {
@@ -180,12 +182,12 @@ async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBat
             Leader::Me(_) => answer(app, std::mem::take(batch)).await,
             Leader::Other(member) => {
                 let client = Client::over(http.clone(), [member.api.clone()]);
-                client.call(PassOn, [], batch).await.map_err(|error| {
-                    tracing::debug!(%error, "the leader has not taken the messages of agents");
+                client.call(RelayOperation, [], batch).await.map_err(|error| {
+                    tracing::debug!(%error, "cannot forward agent messages to the leader");
                     ApiError::not_leader()
                 })
             }
-            Leader::Nobody => Err(ApiError::not_leader()),
+            Leader::Unknown => Err(ApiError::not_leader()),
         }
     };
     tokio::select! {
@@ -195,8 +197,8 @@ async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBat
     }
 }
 
-/// Wakes the requests whose plans have changed.
-async fn announce_plans(app: Arc<App>) {
+/// Wakes the long polls whose node configs have changed.
+async fn announce_configs(app: Arc<App>) {
     let mut changes = app.group.changes();
     let mut nodes = Default::default();
     let mut unreachable = Vec::new();

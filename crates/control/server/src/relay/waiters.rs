@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Requests that wait until a value of type `T` has news for them. A key of type `K` names the part that each waits for.
+/// Long polls that wait for a change in a value of type `T`. A key of type `K` identifies the part that each one watches.
 ///
 /// One task checks them after a change. Waking tens of thousands of tasks to check for themselves would cost far more.
 pub(crate) struct Waiters<K, T>(Mutex<WaiterList<K, T>>);
@@ -15,7 +15,7 @@ struct WaiterList<K, T> {
 
 type Condition<T> = Box<dyn Fn(&T) -> bool + Send>;
 
-/// A place in the list. Dropping it gives the place up.
+/// A registered waiter, removed on drop.
 pub(crate) struct Waiter<'a, K: Ord, T> {
     list: &'a Waiters<K, T>,
     id: (K, u64),
@@ -29,26 +29,26 @@ impl<K, T> Default for Waiters<K, T> {
 }
 
 impl<K: Ord + Clone, T> Waiters<K, T> {
-    /// Adds a waiter. The caller must check the present value afterwards, because only later ones wake it.
-    pub(crate) fn add(&self, key: K, has_news: impl Fn(&T) -> bool + Send + 'static) -> Waiter<'_, K, T> {
+    /// Adds a waiter. The caller must check the current value afterwards, because only later ones wake it.
+    pub(crate) fn add(&self, key: K, has_changed: impl Fn(&T) -> bool + Send + 'static) -> Waiter<'_, K, T> {
         let (wake, woken) = oneshot::channel();
         let mut list = self.0.lock();
         list.next += 1;
         let id = (key, list.next);
-        list.all.insert(id.clone(), (Box::new(has_news), wake));
+        list.all.insert(id.clone(), (Box::new(has_changed), wake));
         Waiter { list: self, id, woken }
     }
 
-    /// Wakes the waiters of `key` for which `value` has news, and returns their number.
+    /// Wakes the waiters of `key` for which `value` has changed, and returns their number.
     pub(super) fn wake(&self, key: &K, value: &T) -> usize {
         let own = (key.clone(), 0)..=(key.clone(), u64::MAX);
-        let due: Vec<_> = self.0.lock().all.extract_if(own, |_, (has_news, _)| has_news(value)).collect();
+        let due: Vec<_> = self.0.lock().all.extract_if(own, |_, (has_changed, _)| has_changed(value)).collect();
         due.into_iter().filter_map(|(_, (_, wake))| wake.send(()).ok()).count()
     }
 }
 
 impl<K: Ord, T> Waiter<'_, K, T> {
-    /// Waits for the news.
+    /// Waits for the change.
     pub(crate) async fn woken(&mut self) {
         let _ = (&mut self.woken).await;
     }

@@ -23,8 +23,8 @@ impl KeyFile {
         &self.0
     }
 
-    /// Reads the key, and repairs the file if one of its copies is damaged. Creates a key if there is none, or if both copies are
-    /// damaged: the other servers then grant the cluster key again.
+    /// Reads the key, and repairs the file if one of its copies is corrupt. Creates a key if there is none, or if both copies are corrupt:
+    /// the other servers then grant the cluster key again.
     ///
     /// # Errors
     /// The file cannot be read or written.
@@ -32,7 +32,7 @@ impl KeyFile {
         let known = match self.read() {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 let damaged = self.0.with_added_extension("damaged");
-                tracing::error!("{error}; it is kept as {}, and this server gets a new key", damaged.display());
+                tracing::error!("{error}; moved it to {} and generating a new server key", damaged.display());
                 fs::rename(&self.0, damaged)?;
                 None
             }
@@ -43,7 +43,7 @@ impl KeyFile {
             return self.write(&key).map(|()| key);
         };
         if *Zeroizing::new(fs::read(&self.0)?) != encode(&key).as_bytes() {
-            tracing::warn!("{} was damaged, and is repaired", self.0.display());
+            tracing::warn!("repaired corrupt key file {}", self.0.display());
             self.write(&key)?;
         }
         Ok(key)
@@ -62,7 +62,7 @@ impl KeyFile {
         // The damage may have hit the line break between the copies.
         let (first, second) = bytes.split_at(bytes.len() / 2);
         let key = bytes.split(|byte| *byte == b'\n').chain([first, second]).find_map(decode);
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{} holds no key", self.0.display()));
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{} contains no valid key", self.0.display()));
         key.map(Some).ok_or_else(damaged)
     }
 
@@ -97,8 +97,8 @@ mod tests {
 
     #[test]
     fn the_key_stays_in_its_directory_for_its_owner_alone() {
-        let home = tempfile::tempdir().unwrap();
-        let file = KeyFile::of(home.path());
+        let data_dir = tempfile::tempdir().unwrap();
+        let file = KeyFile::of(data_dir.path());
         let key = file.open().unwrap();
         assert_eq!(file.open().unwrap().public(), key.public());
         let mode = fs::metadata(file.path()).unwrap().permissions().mode();
@@ -107,8 +107,8 @@ mod tests {
 
     #[test]
     fn any_wrong_byte_is_repaired() {
-        let home = tempfile::tempdir().unwrap();
-        let file = KeyFile::of(home.path());
+        let data_dir = tempfile::tempdir().unwrap();
+        let file = KeyFile::of(data_dir.path());
         let key = file.open().unwrap();
         let intact = fs::read(file.path()).unwrap();
         for position in 0..intact.len() {
@@ -122,12 +122,12 @@ mod tests {
 
     #[test]
     fn a_file_beyond_repair_is_kept_and_replaced() {
-        let home = tempfile::tempdir().unwrap();
-        let file = KeyFile::of(home.path());
+        let data_dir = tempfile::tempdir().unwrap();
+        let file = KeyFile::of(data_dir.path());
         fs::write(file.path(), "junk").unwrap();
-        assert!(file.read().unwrap_err().to_string().contains("holds no key"));
+        assert!(file.read().unwrap_err().to_string().contains("contains no valid key"));
         let key = file.open().unwrap();
         assert_eq!(file.read().unwrap().unwrap().public(), key.public());
-        assert_eq!(fs::read_to_string(home.path().join("secrets.key.damaged")).unwrap(), "junk");
+        assert_eq!(fs::read_to_string(data_dir.path().join("secrets.key.damaged")).unwrap(), "junk");
     }
 }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::ServerKeyRequest;
-use icefield_client::{Client, Http};
+use icefield_client::{Client, ClientError, Http};
 use icefield_cluster::state::{Grant, KeyRecord, SecretStep};
 use icefield_cluster::{Command, State};
-use icefield_raft::{Group, Leader};
+use icefield_raft::{Group, Leader, ProposeError};
 use icefield_secrets::{ClusterKey, PublicKey, Sealed, ServerKey, VaultError};
 use icefield_spec::SecretVersion;
 
 use super::KeyFile;
-use super::authority::rewrap_authorities;
+use super::authority::rewrap_cas;
 use crate::clock::Clock;
 
 /// This server's access to the cluster key, and by that to the secrets.
@@ -28,7 +28,7 @@ pub(crate) struct SecretStore {
 enum KeyTask {
     /// Grant the key to this server.
     Grant(String),
-    /// Replace the key, because a server that has it is gone, or has another private key now.
+    /// Rotate the key, because a server that has it was removed or has a new private key.
     Change,
 }
 
@@ -49,10 +49,10 @@ impl SecretStore {
     }
 
     /// Returns the step that gives `state` its first cluster key, granted to this server only; `None` if there is a
-    /// usable one. If no server of `seats` has the current key any more, it returns such a step, too: then all secrets
+    /// usable one. If no server of `member_names` has the current key any more, it returns such a step, too: then all secrets
     /// are lost, and the step removes them.
-    pub(crate) fn first_key(&self, state: &State, seats: &BTreeSet<String>) -> Result<Option<SecretStep>, VaultError> {
-        let lost = |record: &KeyRecord| !record.granted.keys().any(|server| seats.contains(server));
+    pub(crate) fn first_key(&self, state: &State, member_names: &BTreeSet<String>) -> Result<Option<SecretStep>, VaultError> {
+        let lost = |record: &KeyRecord| !record.granted.keys().any(|server| member_names.contains(server));
         if state.secrets.key.as_ref().is_some_and(|record| !lost(record)) {
             return Ok(None);
         }
@@ -82,7 +82,7 @@ impl SecretStore {
     }
 
     /// Returns the step that does what is `due`.
-    fn step(&self, state: &State, seats: &BTreeSet<String>, due: KeyTask) -> Result<Option<SecretStep>, VaultError> {
+    fn step(&self, state: &State, member_names: &BTreeSet<String>, due: KeyTask) -> Result<Option<SecretStep>, VaultError> {
         let Some(key) = self.cluster_key(state)? else { return Ok(None) };
         let secrets = &state.secrets;
         match due {
@@ -93,7 +93,7 @@ impl SecretStore {
             }
             KeyTask::Change => {
                 let next = ClusterKey::generate()?;
-                let members = secrets.servers.iter().filter(|(server, _)| seats.contains(*server));
+                let members = secrets.servers.iter().filter(|(server, _)| member_names.contains(*server));
                 let record = self.record(&next, members.map(|(server, public)| (server.clone(), public.clone())))?;
                 let mut sealed: BTreeMap<SecretVersion, Sealed> = BTreeMap::new();
                 for (id, record) in &secrets.records {
@@ -102,50 +102,62 @@ impl SecretStore {
                     }
                 }
                 let before = Some(key.id().clone());
-                let authorities = rewrap_authorities(&key, state, &next)?;
+                let authorities = rewrap_cas(&key, state, &next)?;
                 Ok(Some(SecretStep::Key { before, last: secrets.last, record, sealed, authorities }))
             }
         }
     }
 }
 
-/// Returns the leader's next task for the cluster key, if there is one. `seats` are the names of the group's servers.
-fn due(state: &State, seats: &BTreeSet<String>) -> Option<KeyTask> {
+/// Returns the leader's next task for the cluster key, if there is one. `member_names` are the names of the group's servers.
+fn due(state: &State, member_names: &BTreeSet<String>) -> Option<KeyTask> {
     let record = state.secrets.key.as_ref()?;
     let servers = &state.secrets.servers;
     let is_good = |(server, grant): (&String, &Grant)| {
-        seats.contains(server) && servers.get(server).is_none_or(|public| *public == grant.public)
+        member_names.contains(server) && servers.get(server).is_none_or(|public| *public == grant.public)
     };
     if !record.granted.iter().all(is_good) {
         return Some(KeyTask::Change);
     }
-    let waits = servers.keys().find(|server| seats.contains(*server) && !record.granted.contains_key(*server));
+    let waits = servers.keys().find(|server| member_names.contains(*server) && !record.granted.contains_key(*server));
     waits.map(|server| KeyTask::Grant(server.clone()))
 }
 
-/// Ensures, for as long as the future is awaited, that this server has the cluster key. While this server leads, it
-/// also ensures that every other server of the group has the key and nobody else does.
-pub(crate) async fn keep(group: Arc<Group>, vault: Arc<SecretStore>, http: Http, clock: Clock) {
-    /// The pause after each round: changes within it are handled together.
-    const APART: Duration = Duration::from_millis(200);
+/// Ensures, until cancelled, that this server has the cluster key. While this server is the leader, it also ensures that every other server
+/// of the group has the key and nobody else does.
+#[tracing::instrument(name = "cluster_key", skip_all)]
+pub(crate) async fn maintain(group: Arc<Group>, vault: Arc<SecretStore>, http: Http, clock: Clock) {
+    /// The delay after each round: changes within it are handled together.
+    const MIN_INTERVAL: Duration = Duration::from_millis(200);
     let mut changes = group.changes();
     loop {
         changes.borrow_and_update();
-        let acted = act(&group, &vault, &http, clock).await;
+        let acted = reconcile(&group, &vault, &http, clock).await;
         if let Err(error) = &acted {
-            tracing::debug!(error, "the cluster key is not up to date yet");
+            tracing::debug!(%error, "the cluster key is not up to date yet");
         }
-        tokio::time::sleep(APART).await;
+        tokio::time::sleep(MIN_INTERVAL).await;
         // The group's members can change without a change of the state, so it also looks at them at intervals.
-        let pause = if acted == Ok(true) { Duration::ZERO } else { APART * 5 };
-        if let Ok(Err(_)) = tokio::time::timeout(pause, changes.changed()).await {
+        let delay = if matches!(acted, Ok(true)) { Duration::ZERO } else { MIN_INTERVAL * 5 };
+        if let Ok(Err(_)) = tokio::time::timeout(delay, changes.changed()).await {
             return;
         }
     }
 }
 
+/// An error from distributing or rotating the cluster key.
+#[derive(Debug, thiserror::Error)]
+enum KeySyncError {
+    #[error(transparent)]
+    Vault(#[from] VaultError),
+    #[error(transparent)]
+    Register(Box<ClientError>),
+    #[error(transparent)]
+    Propose(ProposeError),
+}
+
 /// Does what is due now. Returns true if it did anything.
-async fn act(group: &Group, vault: &SecretStore, http: &Http, clock: Clock) -> Result<bool, String> {
+async fn reconcile(group: &Group, vault: &SecretStore, http: &Http, clock: Clock) -> Result<bool, KeySyncError> {
     let leader = group.leader().borrow().clone();
     let (step, public) = {
         let state = group.state().await;
@@ -154,9 +166,9 @@ async fn act(group: &Group, vault: &SecretStore, http: &Http, clock: Clock) -> R
         }
         let known = state.secrets.servers.get(&vault.server) == Some(&vault.key.public());
         let public = (!known).then(|| vault.key.public());
-        let seats = seats(group);
-        let due = if matches!(leader, Leader::Me(_)) && public.is_none() { due(&state, &seats) } else { None };
-        let step = due.map(|due| vault.step(&state, &seats, due)).transpose().map_err(|error| error.to_string())?;
+        let member_names = member_names(group);
+        let due = if matches!(leader, Leader::Me(_)) && public.is_none() { due(&state, &member_names) } else { None };
+        let step = due.map(|due| vault.step(&state, &member_names, due)).transpose()?;
         (step.flatten(), public)
     };
     match (public, step, leader) {
@@ -167,28 +179,28 @@ async fn act(group: &Group, vault: &SecretStore, http: &Http, clock: Clock) -> R
         (Some(public), _, Leader::Other(leader)) => {
             let client = Client::over(http.clone(), [leader.api]);
             let registered = client.server_key(&vault.server, &ServerKeyRequest { public: public.to_string() }).await;
-            registered.map(|_| true).map_err(|error| error.to_string())
+            registered.map(|_| true).map_err(|error| KeySyncError::Register(Box::new(error)))
         }
         (None, Some(step), _) => propose(group, clock, step).await,
-        (Some(_), _, Leader::Nobody) | (None, None, _) => Ok(false),
+        (Some(_), _, Leader::Unknown) | (None, None, _) => Ok(false),
     }
 }
 
-async fn propose(group: &Group, clock: Clock, step: SecretStep) -> Result<bool, String> {
+async fn propose(group: &Group, clock: Clock, step: SecretStep) -> Result<bool, KeySyncError> {
     let applied = group.propose(Command::Secret { at: clock.now(), step }).await;
-    applied.map(|_| true).map_err(|error| error.to_string())
+    applied.map(|_| true).map_err(KeySyncError::Propose)
 }
 
 /// Returns the names of the group's servers.
-pub(crate) fn seats(group: &Group) -> BTreeSet<String> {
-    group.seats().into_iter().map(|seat| seat.member.name).collect()
+pub(crate) fn member_names(group: &Group) -> BTreeSet<String> {
+    group.member_infos().into_iter().map(|info| info.member.name).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use icefield_api::{StateVersion, TrustRevisions};
     use icefield_cluster::state::{SecretId, Trust};
-    use icefield_pki::Authority;
+    use icefield_pki::CertificateAuthority;
     use icefield_spec::{Revision, Timestamp};
 
     use super::*;
@@ -208,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn who_joins_is_granted_the_key_and_who_leaves_changes_it() {
+    fn a_join_grants_the_key_and_a_removal_rotates_it() {
         let one = vault("s1");
         let two = vault("s2");
         let mut state = State::default();
@@ -286,10 +298,10 @@ mod tests {
         let mut state = State::default();
         let both = names(&["s1", "s2"]);
         let name = icefield_spec::Name::new("s1").unwrap();
-        let authority = Authority::create(&name, Timestamp::from_millis(1_800_000_000_000)).unwrap();
+        let authority = CertificateAuthority::create(&name, Timestamp::from_millis(1_800_000_000_000)).unwrap();
         let first = one.first_key(&state, &both).unwrap().unwrap();
         done(&mut state, first);
-        let record = one.cluster_key(&state).unwrap().unwrap().seal_authority(&authority).unwrap();
+        let record = one.cluster_key(&state).unwrap().unwrap().seal_ca(&authority).unwrap();
         let mark = TrustRevisions { bundle: Revision::of(""), signer: authority.fingerprint(), revoked: None };
         state.trust = Arc::new(Trust { authorities: vec![record], mark: Some(mark), ..Trust::default() });
         done(&mut state, SecretStep::Public { server: "s2".into(), public: two.key.public() });
@@ -302,11 +314,11 @@ mod tests {
         let change = two.step(&state, &names(&["s2"]), KeyTask::Change).unwrap().unwrap();
         let SecretStep::Key { before, last, record, sealed, .. } = change.clone() else { panic!() };
         let without = SecretStep::Key { before, last, record, sealed, authorities: BTreeMap::new() };
-        let refused =
+        let rejected =
             state.apply(StateVersion::new(99), Command::Secret { at: Timestamp::from_millis(1), step: without });
         assert!(
-            matches!(refused, icefield_cluster::Applied::Refused(_)),
-            "the authority's key would be lost: {refused:?}"
+            matches!(rejected, icefield_cluster::Applied::Rejected(_)),
+            "the authority's key would be lost: {rejected:?}"
         );
         done(&mut state, change);
         assert_eq!(two.signer(&state).unwrap(), Some(authority));

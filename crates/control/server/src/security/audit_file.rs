@@ -9,11 +9,12 @@ use icefield_api::AuditEntry;
 use icefield_raft::Group;
 use tokio::sync::watch;
 
-/// The shortest time between two writes: entries that arrive within it are written together.
-const APART: Duration = Duration::from_millis(200);
+/// The minimum time between two writes: entries that arrive within it are written together.
+const MIN_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Appends the new entries of the state's audit log to the file `path`, one a line, for as long as the future is
-/// awaited. `progress` receives the number of the last entry in the file.
+/// Appends the new entries of the state's audit log to the file `path`, one a line until cancelled. `progress` receives the number of the
+/// last entry in the file.
+#[tracing::instrument(name = "audit_file", skip_all)]
 pub(crate) async fn write_audit(group: Arc<Group>, path: PathBuf, progress: watch::Sender<u64>) {
     let mut written = last_number(&path);
     let mut changes = group.changes();
@@ -32,11 +33,11 @@ pub(crate) async fn write_audit(group: Arc<Group>, path: PathBuf, progress: watc
                     written = last;
                     progress.send_replace(last);
                 }
-                Ok(Err(error)) => tracing::warn!(%error, "{} is not up to date; it is tried again", path.display()),
-                Err(error) => tracing::error!(%error, "the audit log cannot be written; this is a mistake in icefield"),
+                Ok(Err(error)) => tracing::warn!(%error, "cannot append to {}; retrying", path.display()),
+                Err(error) => tracing::error!(%error, "cannot write the audit log; this is a bug in Icefield"),
             }
         }
-        tokio::time::sleep(APART).await;
+        tokio::time::sleep(MIN_INTERVAL).await;
         if changes.changed().await.is_err() {
             return;
         }
@@ -52,7 +53,7 @@ fn last_number(path: &Path) -> u64 {
     {
         drop(file.set_len(whole as u64));
     }
-    // A damaged line is skipped: its entry is written again, and those before it are not.
+    // A corrupt line is skipped: its entry is written again, and those before it are not.
     let mut entries = content[..whole].rsplit(|byte| *byte == b'\n').map(serde_json::from_slice::<AuditEntry>);
     entries.find_map(Result::ok).map_or(0, |entry| entry.number)
 }
@@ -84,8 +85,8 @@ mod tests {
 
     #[test]
     fn goes_on_behind_the_last_whole_entry() {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("audit.jsonl");
+        let data_dir = tempfile::tempdir().unwrap();
+        let path = data_dir.path().join("audit.jsonl");
         assert_eq!(last_number(&path), 0);
         let facts = AuditFacts {
             at: Timestamp::from_millis(1),

@@ -12,13 +12,36 @@ pub enum AuditSink {
     /// The syslog of this machine, by its socket; `None` stands for the usual one, such as `/dev/log`. Entries are
     /// notices of the facility `authpriv`, each a JSON object.
     Syslog(Option<PathBuf>),
-    /// A URL that entries are posted to, one JSON object a line. They count as delivered when it answers with a success status.
+    /// A URL that entries are posted to, one JSON object a line. They count as delivered when it responds with a success status.
     Http {
         /// The URL. It may contain a name and a password, so it is never shown.
         url: String,
         /// The HTTP client to use.
         http: Http,
     },
+}
+
+/// An error from exporting a batch of audit entries to a sink.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AuditExportError {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error(transparent)]
+    Syslog(#[from] syslog::Error),
+    #[error("unexpected HTTP status {0}")]
+    Status(reqwest::StatusCode),
+    #[error("{}", with_cause(.0))]
+    Request(reqwest::Error),
+}
+
+/// Formats a request error with its cause, which reqwest's own message omits.
+fn with_cause(error: &reqwest::Error) -> String {
+    match std::error::Error::source(error) {
+        Some(cause) => format!("{error}: {cause}"),
+        None => error.to_string(),
+    }
 }
 
 impl AuditSink {
@@ -29,24 +52,21 @@ impl AuditSink {
     ///
     /// # Errors
     /// Sending failed. Some of the entries may have arrived, and all must be sent again.
-    pub(super) async fn send(&self, lines: String) -> Result<(), String> {
+    pub(super) async fn send(&self, lines: String) -> Result<(), AuditExportError> {
         match self {
             Self::Syslog(socket) => {
                 let socket = socket.clone();
                 let sent = tokio::task::spawn_blocking(move || to_syslog(socket.as_deref(), &lines));
-                sent.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+                Ok(sent.await??)
             }
             Self::Http { url, http } => {
                 let request = http.client().post(url).header("content-type", "application/x-ndjson").body(lines);
-                let answer =
+                let response =
                     request.timeout(Self::SEND_TIMEOUT).send().await.and_then(reqwest::Response::error_for_status);
-                match answer.map_err(|error| error.without_url()) {
-                    Ok(answer) if answer.status().is_success() => Ok(()),
-                    Ok(answer) => Err(format!("it answers with status {}", answer.status())),
-                    Err(error) => Err(match std::error::Error::source(&error) {
-                        Some(cause) => format!("{error}: {cause}"),
-                        None => error.to_string(),
-                    }),
+                match response.map_err(|error| error.without_url()) {
+                    Ok(response) if response.status().is_success() => Ok(()),
+                    Ok(response) => Err(AuditExportError::Status(response.status())),
+                    Err(error) => Err(AuditExportError::Request(error)),
                 }
             }
         }
@@ -55,7 +75,7 @@ impl AuditSink {
 
 fn to_syslog(socket: Option<&Path>, lines: &str) -> syslog::Result<()> {
     /// The timeout for a syslog daemon that does not read.
-    const STALL: Duration = Duration::from_secs(5);
+    const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
     let formatter = Formatter3164 {
         facility: Facility::LOG_AUTHPRIV,
         hostname: None,
@@ -67,8 +87,8 @@ fn to_syslog(socket: Option<&Path>, lines: &str) -> syslog::Result<()> {
         None => syslog::unix(formatter)?,
     };
     match &mut logger.backend {
-        LoggerBackend::Unix(socket) => socket.set_write_timeout(Some(STALL))?,
-        LoggerBackend::UnixStream(stream) => stream.get_ref().set_write_timeout(Some(STALL))?,
+        LoggerBackend::Unix(socket) => socket.set_write_timeout(Some(WRITE_TIMEOUT))?,
+        LoggerBackend::UnixStream(stream) => stream.get_ref().set_write_timeout(Some(WRITE_TIMEOUT))?,
         _ => {}
     }
     for line in lines.lines() {

@@ -3,10 +3,10 @@
 mod audit_feed;
 mod audit_file;
 mod audit_sink;
-mod founding;
-mod own_authority;
+mod bootstrap;
+mod local_ca;
 mod prepare;
-mod show_key;
+mod pin_key;
 
 use std::io;
 use std::path::PathBuf;
@@ -22,10 +22,10 @@ use tokio::sync::watch;
 pub(crate) use self::audit_feed::AuditFeed;
 pub(crate) use self::audit_file::write_audit;
 pub use self::audit_sink::AuditSink;
-pub(crate) use self::founding::{Bootstrap, PendingIdentity, write_down};
+pub(crate) use self::bootstrap::{Bootstrap, PendingIdentity, commit_identity};
 pub(crate) use self::prepare::{PreparedIdentity, prepare};
-pub(crate) use self::show_key::show_key;
-use crate::secrets::seats;
+pub(crate) use self::pin_key::pin_key;
+use crate::secrets::member_names;
 
 /// A server's kind of transport security.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub enum SecurityError {
     #[error(transparent)]
     Pki(#[from] PkiError),
     /// A file cannot be read or written.
-    #[error("{path} cannot be used: {source}")]
+    #[error("cannot access {path}: {source}")]
     Io {
         /// The file.
         path: PathBuf,
@@ -60,27 +60,27 @@ pub enum SecurityError {
         source: io::Error,
     },
     /// The server's name is not valid in a certificate.
-    #[error("{0:?} cannot be a server's name; take lower-case letters, digits and dashes")]
+    #[error("invalid server name {0:?}: use lower-case letters, digits and dashes")]
     Name(String),
     /// The join token is malformed.
-    #[error("{0}; `icefield join-token create --as-server` makes one")]
+    #[error("{0}; create one with `icefield auth join-token create --as-server`")]
     Token(#[from] InvalidToken),
     /// A server is to join without a join token.
     #[error(
-        "a server joins with a token, and none was given; create one with `icefield join-token create --as-server` on the cluster, \
-         and pass it with --token"
+        "a join token is required; create one with `icefield auth join-token create --as-server` on the cluster, and pass it with \
+         --token"
     )]
     NoToken,
     /// The server has no identity and no way to get one.
     #[error(
-        "there is no identity in {0}, and no certificate authority to issue one: the directory is that of a cluster without \
-         certificates, or its server was never started"
+        "no identity found in {0}, and no CA to issue one: the directory belongs to a cluster without TLS, or its server was never \
+         started"
     )]
     NoIdentity(PathBuf),
     /// The server's identity is gone, and the other servers accept no other.
     #[error(
-        "there is no identity in {data}, and the other servers admit only the key that was in it; remove this server \
-         (`icefield member remove {name}`), move the directory away, and join it again"
+        "no identity found in {data}, and the other servers have pinned the lost key; remove this server (`icefield cluster member \
+         remove {name}`), move the directory aside, and join it again"
     )]
     LostIdentity {
         /// The directory.
@@ -90,8 +90,8 @@ pub enum SecurityError {
     },
     /// The sealed private key of the certificate authority cannot be opened.
     #[error(
-        "{data} has the certificate authority's private key sealed, and it cannot be opened ({source}); if other servers run, \
-         remove this one (`icefield member remove`), move the directory away, and join it again"
+        "cannot decrypt the CA private key in {data} ({source}); if other servers are running, remove this one (`icefield cluster \
+         member remove`), move the directory aside, and join it again"
     )]
     Sealed {
         /// The directory.
@@ -101,13 +101,13 @@ pub enum SecurityError {
         source: VaultError,
     },
     /// Several servers were told to form a new cluster together.
-    #[error("a cluster is formed by one server (--new-cluster), and the others join it")]
-    ManyFounders,
-    /// The cluster has refused the server.
+    #[error("bootstrap the cluster on one server (--new-cluster), then join the others to it")]
+    MultipleInitialMembers,
+    /// The cluster has rejected the server.
     #[error(transparent)]
     Join(#[from] JoinError),
     /// The certificate in the directory names another machine.
-    #[error("{path} belongs to {found}, and this is server {name}; correct --name or --data")]
+    #[error("{path} belongs to {found}, but this is server {name}; check --name and --data")]
     Other {
         /// The directory.
         path: PathBuf,
@@ -118,16 +118,16 @@ pub enum SecurityError {
     },
 }
 
-/// Follows the state's trust settings for this server: sends changes of the trusted CAs to `mark`, for the
-/// keeper of its identity, and updates the policy of `keyring`, so that it connects only to servers whose keys the
-/// state has. Returns when the group has ended.
-pub(crate) async fn follow_trust(group: Arc<Group>, keyring: Keyring, mark: watch::Sender<Option<TrustRevisions>>) {
+/// Syncs this server with the state's trust settings: sends CA changes to `mark` for the certificate renewer, and updates the policy of
+/// `keyring`, so that it connects only to servers with pinned keys. Returns when Raft shuts down.
+#[tracing::instrument(name = "trust_sync", skip_all)]
+pub(crate) async fn sync_trust(group: Arc<Group>, keyring: Keyring, mark: watch::Sender<Option<TrustRevisions>>) {
     let mut changes = group.changes();
     loop {
         changes.borrow_and_update();
         let (now, policy) = {
             let state = group.state().await;
-            (state.trust.mark, state.trust.policy_of_servers(&seats(&group)))
+            (state.trust.mark, state.trust.policy_of_servers(&member_names(&group)))
         };
         mark.send_if_modified(|before| std::mem::replace(before, now) != now);
         keyring.set_policy(policy);

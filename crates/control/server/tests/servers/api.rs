@@ -22,11 +22,11 @@ async fn send(url: String, method: &str, body: Option<Vec<u8>>) -> (u16, String)
     if let Some(body) = body {
         request = request.body(body);
     }
-    let answer = request.timeout(Duration::from_secs(120)).send().await.unwrap();
-    let status = answer.status().as_u16();
+    let response = request.timeout(Duration::from_secs(120)).send().await.unwrap();
+    let status = response.status().as_u16();
     // A stream of events has no end.
-    let is_stream = answer.headers().get("content-type").is_some_and(|kind| kind == "text/event-stream");
-    (status, if is_stream { String::new() } else { answer.text().await.unwrap() })
+    let is_stream = response.headers().get("content-type").is_some_and(|kind| kind == "text/event-stream");
+    (status, if is_stream { String::new() } else { response.text().await.unwrap() })
 }
 
 #[test]
@@ -45,28 +45,28 @@ fn bad_requests_are_told_what_is_wrong() {
         Some(serde_json::json!({"basis": basis, "solver": solver, "layout": [node]}).to_string().into_bytes())
     };
     let cases = [
-        ("POST", "/v1/apply", None, ErrorCode::Invalid, "not what this operation takes: EOF"),
+        ("POST", "/v1/apply", None, ErrorCode::Invalid, "invalid request body: EOF"),
         ("POST", "/v1/apply", Some(b"{".to_vec()), ErrorCode::Invalid, "line 1 column 1"),
         ("POST", "/v1/apply", Some(vec![0xff; 100]), ErrorCode::Invalid, "line 1 column 1"),
         ("POST", "/v1/apply", Some(b"{\"spec\": {}}".to_vec()), ErrorCode::Invalid, "missing field"),
         ("POST", "/v1/apply", Some(b"{\"spec\": {}, \"x\": 1}".to_vec()), ErrorCode::Invalid, "column"),
         ("POST", "/v1/apply", deep(), ErrorCode::Invalid, "column"),
-        ("POST", "/v1/apply", apply(&broken), ErrorCode::InvalidSpec, "the spec has a problem"),
-        ("POST", "/v1/plan", apply(&broken), ErrorCode::InvalidSpec, "the spec has a problem"),
+        ("POST", "/v1/apply", apply(&broken), ErrorCode::InvalidSpec, "the spec has 1 error"),
+        ("POST", "/v1/plan", apply(&broken), ErrorCode::InvalidSpec, "the spec has 1 error"),
         ("POST", "/v1/apply", apply(&large), ErrorCode::Unplaced, "web/80 to web/4999: cpu excludes 2 nodes"),
         ("POST", "/v1/nodes/n1", Some(b"\"explode\"".to_vec()), ErrorCode::Invalid, "explode"),
-        ("POST", "/v1/nodes/n1", Some(b"\"drain\"".to_vec()), ErrorCode::NotFound, "no node n1"),
-        ("POST", "/v1/nodes/N_1", Some(b"\"drain\"".to_vec()), ErrorCode::Invalid, "is not a name"),
-        ("POST", "/v1/nodes/n1/heartbeat", Some(b"[]".to_vec()), ErrorCode::Invalid, "the body is a list"),
-        ("POST", "/v1/ca", Some(b" []".to_vec()), ErrorCode::Invalid, "the body is a list"),
-        ("GET", "/v1/nodes/n1/plan?after=x", None, ErrorCode::Invalid, "after"),
+        ("POST", "/v1/nodes/n1", Some(b"\"drain\"".to_vec()), ErrorCode::NotFound, "node n1 not found"),
+        ("POST", "/v1/nodes/N_1", Some(b"\"drain\"".to_vec()), ErrorCode::Invalid, "invalid name"),
+        ("POST", "/v1/nodes/n1/heartbeat", Some(b"[]".to_vec()), ErrorCode::Invalid, "must not be a JSON array"),
+        ("POST", "/v1/ca", Some(b" []".to_vec()), ErrorCode::Invalid, "must not be a JSON array"),
+        ("GET", "/v1/nodes/n1/config?after=x", None, ErrorCode::Invalid, "after"),
         ("GET", "/v1/status?afer=1", None, ErrorCode::Invalid, "afer"),
-        ("GET", "/v1/services/web/explain", None, ErrorCode::NotFound, "no service web"),
+        ("GET", "/v1/services/web/explain", None, ErrorCode::NotFound, "service web not found"),
         ("GET", "/v1/services/web/replicas/0/logs", None, ErrorCode::NotFound, "web/0"),
         ("GET", "/v1/services/web/replicas/-1/logs", None, ErrorCode::Invalid, "-1"),
         ("POST", "/v1/rebalance", Some(b"{}".to_vec()), ErrorCode::Conflict, "no spec has been applied yet"),
-        ("POST", "/v1/rebalance", Some(b"{\"seconds\": 0}".to_vec()), ErrorCode::Invalid, "it may be from 1 to 60"),
-        ("POST", "/v1/rebalance", Some(b"{\"seconds\": 61}".to_vec()), ErrorCode::Invalid, "it may be from 1 to 60"),
+        ("POST", "/v1/rebalance", Some(b"{\"seconds\": 0}".to_vec()), ErrorCode::Invalid, "must be from 1 to 60"),
+        ("POST", "/v1/rebalance", Some(b"{\"seconds\": 61}".to_vec()), ErrorCode::Invalid, "must be from 1 to 60"),
         ("POST", "/v1/rebalance", Some(b"{\"moves\": -1}".to_vec()), ErrorCode::Invalid, "column"),
         ("POST", "/v1/rebalance/problem", Some(b"{}".to_vec()), ErrorCode::Conflict, "no spec has been applied yet"),
         ("POST", "/v1/rebalance/problem", Some(b"{\"ahead\": \"25h\"}".to_vec()), ErrorCode::Invalid, "at most"),
@@ -74,8 +74,8 @@ fn bad_requests_are_told_what_is_wrong() {
         ("POST", "/v1/rebalance/layout", layout("mine", -1), ErrorCode::Invalid, "column"),
         ("POST", "/v1/rebalance/layout", layout("My Own", 0), ErrorCode::Invalid, "column"),
         ("POST", "/v1/rebalance/start", Some(b"{}".to_vec()), ErrorCode::Invalid, "missing field"),
-        ("DELETE", "/v1/spec", None, ErrorCode::MethodNotAllowed, "/v1/spec does not take DELETE"),
-        ("GET", "/v2/status", None, ErrorCode::NotFound, "nothing at /v2/status"),
+        ("DELETE", "/v1/spec", None, ErrorCode::MethodNotAllowed, "/v1/spec does not allow DELETE"),
+        ("GET", "/v2/status", None, ErrorCode::NotFound, "path /v2/status not found"),
     ];
     for (method, path, body, code, words) in cases {
         for at in [leader, (leader + 1) % 3] {
@@ -99,7 +99,7 @@ fn every_operation_is_served() {
         let body = operation.request.map(|_| b"{}".to_vec());
         let (status, text) = group.block_on(send(format!("{}{path}", group.url(0)), operation.method.as_str(), body));
         assert_ne!(status, 405, "{} {path}", operation.method);
-        assert!(!text.contains("there is nothing at"), "{} {path}: {text}", operation.method);
+        assert!(!text.contains("not found; see /v1/openapi.json"), "{} {path}: {text}", operation.method);
     }
     let (status, text) = group.block_on(send(format!("{}/v1/openapi.json", group.url(0)), "GET", None));
     assert_eq!(status, 200);
@@ -111,7 +111,7 @@ fn every_operation_is_served() {
 fn without_the_token_nothing_is_answered() {
     let group = Group::start(1);
     let url = group.url(0);
-    let stranger = icefield_client::Http::new(Default::default(), None).client();
+    let outsider = icefield_client::Http::new(Default::default(), None).client();
     let paths = OPERATIONS.iter().map(|operation| (operation.method.as_str(), operation.path)).chain([
         ("GET", "/healthz"),
         ("GET", "/v1/openapi.json"),
@@ -122,7 +122,7 @@ fn without_the_token_nothing_is_answered() {
     ]);
     for (method, path) in paths {
         let request = |headers: &[(&str, &str)]| {
-            let request = stranger.request(method.parse().unwrap(), format!("{url}{path}"));
+            let request = outsider.request(method.parse().unwrap(), format!("{url}{path}"));
             headers.iter().fold(request, |request, (name, value)| request.header(*name, *value)).send()
         };
         let bearer = format!("Bearer {}", token().reveal());
@@ -160,17 +160,17 @@ fn what_is_too_large_or_never_ends_harms_nobody() {
         .collect();
     let mut stream = connect();
     stream.write_all(format!("{post}Content-Length: 99999999999\r\n\r\n").as_bytes()).unwrap();
-    let mut answer = [0; 4_096];
-    let length = stream.read(&mut answer).unwrap();
-    let answer = String::from_utf8_lossy(&answer[..length]);
-    assert!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
-    assert!(answer.contains("the body is larger than 64 MiB"), "{answer}");
+    let mut response = [0; 4_096];
+    let length = stream.read(&mut response).unwrap();
+    let response = String::from_utf8_lossy(&response[..length]);
+    assert!(response.starts_with("HTTP/1.1 413 "), "{response}");
+    assert!(response.contains("the request body is larger than 64 MiB"), "{response}");
     // Without a Content-Length, the server notices only when it has read too much.
     let chunks = futures_util::stream::iter((0..66).map(|_| Ok::<_, std::io::Error>(vec![b' '; 1 << 20])));
     let endless = http().post(format!("{}/v1/apply", group.url(0)));
-    let answer = group.block_on(endless.body(reqwest::Body::wrap_stream(chunks)).send());
+    let response = group.block_on(endless.body(reqwest::Body::wrap_stream(chunks)).send());
     // The server may close the connection before all is sent.
-    assert!(answer.is_err() || answer.is_ok_and(|answer| answer.status() == 413));
+    assert!(response.is_err() || response.is_ok_and(|response| response.status() == 413));
     group.block_on(group.client().apply(&request(1))).unwrap();
     drop(open);
 }
@@ -182,11 +182,11 @@ fn a_watch_waits_for_what_is_new_and_no_longer_than_asked() {
     group.block_on(async {
         let client = group.client_of((leader + 1) % 3);
         let first = client.status(None, Duration::ZERO).await.unwrap();
-        let begin = Instant::now();
+        let started = Instant::now();
         let events = client.events(Some(1_000_000), Duration::from_millis(300)).await.unwrap();
         assert!(events.events.is_empty());
         // Had the server waited for its own limit, the request would have timed out.
-        assert!(begin.elapsed() >= Duration::from_millis(300), "{:?}", begin.elapsed());
+        assert!(started.elapsed() >= Duration::from_millis(300), "{:?}", started.elapsed());
         let other = client.clone();
         let index = first.index;
         let waiting = tokio::spawn(async move { other.status(Some(index), Duration::from_secs(30)).await });
@@ -215,10 +215,10 @@ fn nodes_join_get_their_plans_and_are_lost() {
         let client = group.client();
         let n1 = name("n1");
         let n2 = name("n2");
-        assert_eq!(client.node_plan(&n1, None, Duration::ZERO).await.unwrap(), None);
-        client.apply(&ApplyRequest::whatever_is_there(crate::harness::spec(2))).await.unwrap();
+        assert_eq!(client.node_config(&n1, None, Duration::ZERO).await.unwrap(), None);
+        client.apply(&ApplyRequest::unconditional(crate::harness::spec(2))).await.unwrap();
         let reply = client.heartbeat(&n1, &heartbeat()).await.unwrap();
-        assert!(reply.every < reply.lease);
+        assert!(reply.interval < reply.lease);
         client.heartbeat(&n2, &heartbeat()).await.unwrap();
         // From now on only n1 sends heartbeats.
         let beats = tokio::spawn({
@@ -240,9 +240,9 @@ fn nodes_join_get_their_plans_and_are_lost() {
         // Now both replicas move to n1.
         let mut number = None;
         loop {
-            let plan = client.node_plan(&n1, number, Duration::from_secs(10)).await.unwrap().expect("n1 has a plan");
+            let plan = client.node_config(&n1, number, Duration::from_secs(10)).await.unwrap().expect("n1 has a plan");
             assert!(Some(plan.number) > number, "waited in vain for both replicas");
-            if plan.plan.replicas.len() == 2 {
+            if plan.config.replicas.len() == 2 {
                 break;
             }
             number = Some(plan.number);
@@ -265,7 +265,7 @@ fn a_better_layout_is_started_by_its_version_and_stopped() {
         let client = group.client_of((leader + 1) % 3);
         // No replica ever runs, so the first rollout never ends.
         let asked = client.rebalance(&RebalanceRequest::default()).await.unwrap_err().to_string();
-        assert_eq!(asked, "a rollout of web is under way; try again when it is done");
+        assert_eq!(asked, "a rollout of web is in progress; try again when it is done");
         let replica = &status.services[0].replicas[0];
         let from = replica.node.clone().unwrap();
         let to: icefield_spec::Name = if from == "n1" { name("n2") } else { name("n1") };
@@ -282,12 +282,12 @@ fn a_better_layout_is_started_by_its_version_and_stopped() {
         let started = client.rebalance_start(&start(u64::MAX)).await.unwrap().rebalance.unwrap();
         assert_eq!((started.moves, started.left), (1, 1));
         let second = client.rebalance_start(&start(u64::MAX)).await.unwrap_err().to_string();
-        assert!(second.contains("a rebalancing is under way"), "{second}");
+        assert!(second.contains("a rebalance is already in progress"), "{second}");
         assert_eq!(client.status(None, Duration::ZERO).await.unwrap().rebalance, Some(started));
         assert_eq!(client.rebalance_stop().await.unwrap().rebalance, None);
         assert_eq!(client.rebalance_stop().await.unwrap().rebalance, None, "also when there is none");
         let events = client.events(None, Duration::ZERO).await.unwrap().events;
-        assert!(events.iter().any(|event| event.message == "ended with 1 of 1 moves undone: stopped"), "{events:?}");
+        assert!(events.iter().any(|event| event.message == "aborted with 1 of 1 moves remaining: stopped"), "{events:?}");
         let mut wrong = start(u64::MAX);
         wrong.changes.push(change);
         assert!(client.rebalance_start(&wrong).await.is_err(), "one replica twice");

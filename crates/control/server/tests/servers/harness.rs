@@ -1,4 +1,4 @@
-//! Servers in this process, each with its own runtime, so that one can be killed and the others notice only its silence.
+//! In-process servers, each with its own runtime, so that one can be killed without notifying the others.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -12,13 +12,13 @@ use icefield_cluster::reconcile::Config;
 use icefield_lab::reserve_port;
 use icefield_pki::LocalToken;
 use icefield_raft::Timings;
-use icefield_server::{Begin, Security, Server, ServerConfig, StartError};
+use icefield_server::{StartMode, Security, Server, ServerConfig, StartError};
 use icefield_spec::{Bytes, Cpu, Millis, Spec, Timestamp};
 use icefield_worker::TemplateWorker;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-/// The longest wait for something that must happen.
+/// The maximum wait for something that must happen.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until `condition` is true.
@@ -72,13 +72,13 @@ impl Group {
 
     /// Starts a group after `adjust` has been called with each server's index and default configuration.
     pub(crate) fn start_adjusted(count: usize, adjust: impl Fn(usize, &mut ServerConfig)) -> Self {
-        let home = tempfile::tempdir().unwrap();
+        let data_dir = tempfile::tempdir().unwrap();
         let config = |at: usize| ServerConfig {
             name: format!("s{at}"),
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             security: Security::Plain(token()),
-            begin: Begin::Form(Vec::new()),
-            data: home.path().join(format!("s{at}")),
+            start_mode: StartMode::Form(Vec::new()),
+            data: data_dir.path().join(format!("s{at}")),
             audit_to: Vec::new(),
             timings: Timings::default(),
             cluster: Config::default(),
@@ -87,7 +87,7 @@ impl Group {
         };
         let configs: Vec<ServerConfig> = (0..count).map(config).collect();
         let running = (0..count).map(|_| None).collect();
-        let mut group = Self { configs, running, runtime: runtime(), _home: home };
+        let mut group = Self { configs, running, runtime: runtime(), _home: data_dir };
         group.take_new_ports();
         for at in 0..count {
             adjust(at, &mut group.configs[at]);
@@ -110,7 +110,7 @@ impl Group {
         }
         let peer = |config: &ServerConfig| (config.name.clone(), format!("http://{}", config.listen));
         let peers: Vec<(String, String)> = self.configs.iter().map(peer).collect();
-        self.configs.iter_mut().for_each(|config| config.begin = Begin::Form(peers.clone()));
+        self.configs.iter_mut().for_each(|config| config.start_mode = StartMode::Form(peers.clone()));
     }
 
     /// Blocks all threads of a running server until the result is dropped.
@@ -165,7 +165,7 @@ impl Group {
         }
     }
 
-    /// Shuts a server down in order.
+    /// Shuts a server down gracefully.
     pub(crate) fn end(&mut self, at: usize) {
         if let Some(Running { runtime, server }) = self.running[at].take() {
             runtime.block_on(server.end());
@@ -241,7 +241,7 @@ pub(crate) fn spec(replicas: u32) -> Spec {
 }
 
 pub(crate) fn request(replicas: u32) -> ApplyRequest {
-    ApplyRequest::whatever_is_there(spec(replicas))
+    ApplyRequest::unconditional(spec(replicas))
 }
 
 /// Returns the heartbeat of an agent without replicas.
@@ -284,22 +284,22 @@ pub(crate) fn credentials() -> String {
 }
 
 /// A server's response.
-pub(crate) struct Answered {
+pub(crate) struct RawResponse {
     pub(crate) status: u16,
     pub(crate) head: reqwest::header::HeaderMap,
     pub(crate) text: String,
 }
 
 /// Sends a request with these headers.
-pub(crate) async fn send_with(url: String, method: &str, body: &str, headers: &[(&str, &str)]) -> Answered {
+pub(crate) async fn send_with(url: String, method: &str, body: &str, headers: &[(&str, &str)]) -> RawResponse {
     let mut request = http().request(method.parse().unwrap(), url).body(body.to_owned());
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    let answer = request.send().await.unwrap();
-    let status = answer.status().as_u16();
-    let head = answer.headers().clone();
-    Answered { status, head, text: answer.text().await.unwrap() }
+    let response = request.send().await.unwrap();
+    let status = response.status().as_u16();
+    let head = response.headers().clone();
+    RawResponse { status, head, text: response.text().await.unwrap() }
 }
 
 /// Parses the body of an error response.

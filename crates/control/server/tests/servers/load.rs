@@ -1,4 +1,4 @@
-//! Overload: a server refuses excess requests at once, and finishes what it has begun.
+//! Overload: a server rejects excess requests at once, and finishes what it has begun.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ use icefield_spec::Name;
 
 use crate::harness::{Group, credentials, error_body, heartbeat, request};
 
-/// The most watches that a server has under way.
+/// The maximum number of watches that a server has in progress.
 const WATCHES: usize = 1_024;
 
 fn connect(group: &Group) -> TcpStream {
@@ -44,18 +44,18 @@ fn too_many_watches_are_refused_at_once_and_keep_nothing_else_from_being_done() 
     loop {
         let mut stream = ask();
         stream.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
-        let mut answer = String::new();
-        if stream.read_to_string(&mut answer).is_err() {
+        let mut response = String::new();
+        if stream.read_to_string(&mut response).is_err() {
             // This request was accepted before some of the others, and waits.
             assert!(Instant::now() < until, "no watch is refused");
             held.push(stream);
             continue;
         }
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
         assert!(head.starts_with("HTTP/1.1 429 ") && head.contains("retry-after: 1"), "{head}");
         let error = error_body(body);
         assert_eq!(error.code, ErrorCode::Overloaded);
-        assert!(error.message.contains("1024 watches are under way"), "{}", error.message);
+        assert!(error.message.contains("1024 watches are in flight"), "{}", error.message);
         break;
     }
     group.block_on(async {
@@ -74,7 +74,7 @@ fn too_many_watches_are_refused_at_once_and_keep_nothing_else_from_being_done() 
 }
 
 #[test]
-fn bodies_that_do_not_come_hold_nobodys_place() {
+fn stalled_bodies_hold_no_request_slots() {
     let group = Group::start(1);
     group.leader();
     let credentials = credentials();
@@ -103,7 +103,7 @@ fn many_agents_wait_for_their_plans_and_hold_up_no_write() {
             let client = client.clone();
             let node = Name::new(&format!("m{number}")).unwrap();
             waiting.spawn(async move {
-                client.node_plan(&node, Some(GenerationNumber::NONE), Duration::from_secs(300)).await.unwrap()
+                client.node_config(&node, Some(GenerationNumber::NONE), Duration::from_secs(300)).await.unwrap()
             });
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -112,7 +112,7 @@ fn many_agents_wait_for_their_plans_and_hold_up_no_write() {
         }
         assert!(waiting.try_join_next().is_none(), "they all still wait");
         let node = Name::new("impatient").unwrap();
-        let plan = client.node_plan(&node, Some(GenerationNumber::NONE), Duration::from_millis(100)).await;
+        let plan = client.node_config(&node, Some(GenerationNumber::NONE), Duration::from_millis(100)).await;
         assert_eq!(plan.unwrap(), None);
     });
 }
@@ -129,10 +129,10 @@ fn a_head_that_is_too_large_is_refused() {
         stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
         // The server may have closed the connection before everything is written.
         let _ = stream.write_all(head.as_bytes());
-        let mut answer = [0; 64];
-        if let Ok(length @ 1..) = stream.read(&mut answer) {
-            let answer = String::from_utf8_lossy(&answer[..length]);
-            assert!(answer.starts_with("HTTP/1.1 431 "), "{answer}");
+        let mut response = [0; 64];
+        if let Ok(length @ 1..) = stream.read(&mut response) {
+            let response = String::from_utf8_lossy(&response[..length]);
+            assert!(response.starts_with("HTTP/1.1 431 "), "{response}");
         }
     }
     group.block_on(group.client().note("still here")).unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use icefield_server::{Begin, ServerConfig};
+use icefield_server::{StartMode, ServerConfig};
 
 use crate::harness::{Group, heartbeat, request};
 
@@ -11,9 +11,9 @@ impl Group {
     fn join(&mut self, replaces: Option<usize>) -> usize {
         let at = self.configs.len();
         let data = self.data(0).with_file_name(format!("s{at}"));
-        let begin =
-            Begin::Join { servers: vec![self.url(self.leader())], replaces: replaces.map(|at| format!("s{at}")) };
-        self.add(ServerConfig { name: format!("s{at}"), begin, data, ..self.configs[0].clone() });
+        let start_mode =
+            StartMode::Join { servers: vec![self.url(self.leader())], replaces: replaces.map(|at| format!("s{at}")) };
+        self.add(ServerConfig { name: format!("s{at}"), start_mode, data, ..self.configs[0].clone() });
         at
     }
 
@@ -52,14 +52,14 @@ fn a_group_grows_from_one_and_survives_the_loss_of_the_first() {
         group.kill(at);
     }
     for at in 0..3 {
-        group.configs[at].begin = Begin::Resume;
+        group.configs[at].start_mode = StartMode::Resume;
         group.restart(at);
     }
     group.wait_for(|status| status.revision == Some(last.revision));
 }
 
 #[test]
-fn a_server_is_filled_by_a_snapshot_before_it_votes() {
+fn a_server_catches_up_from_a_snapshot_before_it_votes() {
     let timings = icefield_raft::Timings { snapshot_every: 20, keep_entries: 2, ..Default::default() };
     let mut group = Group::start_with(1, timings);
     for replicas in 0..60 {
@@ -98,9 +98,9 @@ fn a_server_is_removed_only_if_the_others_can_decide_without_it() {
     group.kill(dead);
     let client = group.client_of(leader);
     let error = group.block_on(client.remove_server(&format!("s{other}"), false)).unwrap_err().to_string();
-    assert!(error.contains("only 1 of 2 needed answer") && error.contains("--force"), "{error}");
+    assert!(error.contains("only 1 of the 2 needed respond") && error.contains("--force"), "{error}");
     let error = group.block_on(client.remove_server("s9", false)).unwrap_err().to_string();
-    assert!(error.contains("no server \"s9\"") && error.contains("s0, s1, s2"), "{error}");
+    assert!(error.contains("server \"s9\" not found") && error.contains("s0, s1, s2"), "{error}");
     group.block_on(client.remove_server(&format!("s{dead}"), false)).unwrap();
     let mut left = vec![leader, other];
     left.sort_unstable();
@@ -108,9 +108,9 @@ fn a_server_is_removed_only_if_the_others_can_decide_without_it() {
     group.block_on(client.remove_server(&format!("s{other}"), false)).unwrap();
     group.wait_for_voters(&[leader]);
     let error = group.block_on(client.remove_server(&format!("s{leader}"), true)).unwrap_err().to_string();
-    assert!(error.contains("only server with a vote"), "{error}");
+    assert!(error.contains("only voter"), "{error}");
     let events = group.block_on(client.events(None, std::time::Duration::ZERO)).unwrap().events;
-    assert_eq!(events.iter().filter(|event| event.message.starts_with("is removed")).count(), 2, "{events:#?}");
+    assert_eq!(events.iter().filter(|event| event.message.starts_with("removed from the cluster")).count(), 2, "{events:#?}");
 }
 
 #[test]
@@ -123,10 +123,10 @@ fn a_name_that_is_taken_and_an_eighth_server_are_refused() {
     let servers = vec![group.url(0)];
     let data = group.data(0).with_file_name("more");
     let refusal = |group: &Group, name: &str| {
-        let begin = Begin::Join { servers: servers.clone(), replaces: None };
+        let start_mode = StartMode::Join { servers: servers.clone(), replaces: None };
         let config = ServerConfig {
             name: name.into(),
-            begin,
+            start_mode,
             data: data.clone(),
             listen: "127.0.0.1:0".parse().unwrap(),
             ..group.configs[0].clone()
@@ -134,9 +134,9 @@ fn a_name_that_is_taken_and_an_eighth_server_are_refused() {
         let error = group.block_on(icefield_server::Server::start(config)).err().unwrap();
         std::error::Error::source(&error).unwrap().to_string()
     };
-    assert!(refusal(&group, "s3").contains("there is a server s3 at http://127.0.0.1:"));
+    assert!(refusal(&group, "s3").contains("server s3 already exists at http://127.0.0.1:"));
     assert!(refusal(&group, "s7").contains("has 7 servers"));
-    assert!(refusal(&group, "No Name").contains("cannot be a server's name"));
+    assert!(refusal(&group, "No Name").contains("invalid server name"));
 }
 
 #[test]
@@ -150,8 +150,8 @@ fn a_backup_becomes_a_cluster_that_agents_believe() {
     let before = group.block_on(async {
         let client = group.client();
         loop {
-            let generation = client.node_plan(&node, None, Duration::ZERO).await.unwrap().unwrap();
-            if generation.plan.replicas.len() == 2 {
+            let generation = client.node_config(&node, None, Duration::ZERO).await.unwrap().unwrap();
+            if generation.config.replicas.len() == 2 {
                 return generation;
             }
         }
@@ -163,24 +163,24 @@ fn a_backup_becomes_a_cluster_that_agents_believe() {
     let data = group.data(0).with_file_name("restored");
     let disk: std::sync::Arc<dyn Disk> = std::sync::Arc::new(DirectoryDisk::open(data.clone()).unwrap());
     for damage in [&backup[..backup.len() / 2], b"junk"] {
-        let refused =
+        let rejected =
             icefield_server::restore(&disk, Member::new("s0", ""), "g".into(), damage, RestoreSecrets::Required);
-        assert!(matches!(refused, Err(RestoreError::Damaged(_))), "{refused:?}");
+        assert!(matches!(rejected, Err(RestoreError::Damaged(_))), "{rejected:?}");
     }
     icefield_server::restore(&disk, Member::new("s0", ""), "g".into(), &backup, RestoreSecrets::Required).unwrap();
     let again = icefield_server::restore(&disk, Member::new("s0", ""), "g".into(), &backup, RestoreSecrets::Required);
     assert!(matches!(again, Err(RestoreError::NotEmpty { .. })), "{again:?}");
-    group.configs[0] = ServerConfig { begin: Begin::Resume, data, ..group.configs[0].clone() };
+    group.configs[0] = ServerConfig { start_mode: StartMode::Resume, data, ..group.configs[0].clone() };
     group.restart(0);
     group.wait_for(|status| status.revision == Some(applied.revision) && status.servers.len() == 1);
-    let after = group.block_on(group.client().node_plan(&node, None, Duration::ZERO)).unwrap().unwrap();
+    let after = group.block_on(group.client().node_config(&node, None, Duration::ZERO)).unwrap().unwrap();
     assert!(after.number.get() > before.number.get() + 100_000, "{} → {}", before.number, after.number);
-    assert_eq!(after.plan.replicas, before.plan.replicas);
-    assert!(after.plan.recovering, "the node has not reported its volumes");
+    assert_eq!(after.config.replicas, before.config.replicas);
+    assert!(after.config.recovering, "the node has not reported its volumes");
     // Other servers can join the restored cluster.
-    let begin = Begin::Join { servers: vec![group.url(0)], replaces: None };
+    let start_mode = StartMode::Join { servers: vec![group.url(0)], replaces: None };
     let data = group.data(0).with_file_name("second");
-    group.configs[1] = ServerConfig { begin, data, ..group.configs[1].clone() };
+    group.configs[1] = ServerConfig { start_mode, data, ..group.configs[1].clone() };
     group.restart(1);
     group.wait_for_voters(&[0, 1]);
 }
@@ -218,7 +218,7 @@ fn one_server_that_is_left_of_three_recovers_what_it_knows() {
     });
     assert_eq!(recovered.version, known.version);
     assert!(aside.size("log-00000001").unwrap().is_some());
-    group.configs[left].begin = Begin::Resume;
+    group.configs[left].start_mode = StartMode::Resume;
     group.restart(left);
     group.wait_for(|status| status.revision == Some(applied.revision) && status.servers.len() == 1);
     // A server of the old group that comes back is ignored.

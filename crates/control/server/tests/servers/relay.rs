@@ -12,8 +12,8 @@ use crate::harness::{Group, TIMEOUT, heartbeat, request, two_replicas_placed};
 
 /// Returns a client that keeps to a follower, once all servers answer agents themselves.
 fn follower(group: &Group) -> Client {
-    let client = group.client_of((group.leader() + 1) % 3).staying();
-    let began = Instant::now();
+    let client = group.client_of((group.leader() + 1) % 3).sticky();
+    let started = Instant::now();
     while group
         .block_on(client.call(
             WatchEndpoints,
@@ -22,7 +22,7 @@ fn follower(group: &Group) -> Client {
         ))
         .is_err()
     {
-        assert!(began.elapsed() < Duration::from_secs(20), "the follower has no endpoints");
+        assert!(started.elapsed() < Duration::from_secs(20), "the follower has no endpoints");
         std::thread::sleep(Duration::from_millis(50));
     }
     client
@@ -36,10 +36,10 @@ fn a_follower_sends_a_plan_without_the_units_that_the_agent_has() {
     group.block_on(async {
         two_replicas_placed(&group).await;
         let plan = async |after, known, wait| client.traced_plan(&node, (after, known), wait).await.unwrap();
-        let whole = group.client().node_plan(&node, None, Duration::ZERO).await.unwrap().unwrap();
+        let whole = group.client().node_config(&node, None, Duration::ZERO).await.unwrap().unwrap();
         let before = GenerationNumber::new(whole.number.get() - 1);
         let (short, _) = plan(before, whole.known_units(), TIMEOUT).await.unwrap();
-        assert!(short.plan.units.is_empty() && !whole.plan.units.is_empty());
+        assert!(short.config.units.is_empty() && !whole.config.units.is_empty());
         assert_eq!(short.completed(&whole).as_ref(), Some(&whole));
         assert_eq!(plan(whole.number, String::new(), Duration::from_millis(300)).await, None);
     });
@@ -63,7 +63,7 @@ fn a_follower_keeps_the_lease_of_a_quiet_node_in_a_large_fleet_and_says_when_it_
         client.heartbeat(&node, &report).await.unwrap();
         for _ in 0..6 {
             let reply = client.alive(&node, &alive).await.unwrap();
-            assert_eq!((reply.every, reply.unknown), (Millis::new(1_000), false));
+            assert_eq!((reply.interval, reply.unknown), (Millis::new(1_000), false));
             tokio::time::sleep(Duration::from_millis(800)).await;
         }
         let events = group.client().events(None, Duration::ZERO).await.unwrap().events;

@@ -1,21 +1,30 @@
 //! Images in files: the OCI image layout, and the older archives of `docker save`.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::fs;
+use std::fs::File;
+use std::io;
+use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Component, Path};
+use std::path::Component;
+use std::path::Path;
+use icefield_command::CommandError;
+use icefield_cache::Hash;
+use icefield_spec::ImageFiles;
+use icefield_spec::StoredImage;
+use serde::Deserialize;
+use super::store::ImageStore;
+use super::manifest::Blobs;
+use super::manifest::Descriptor;
+use super::manifest::MAX_DOCUMENT_SIZE;
+use super::manifest::digest_of;
+use super::manifest::store_image;
+use super::manifest::suits;
 
-use icefield_command::{CommandError};
-use icefield_cache::{Hash};
-use icefield_spec::{ImageFiles, StoredImage};
-use serde::{Deserialize};
 
-use super::manifest::{Blobs, Descriptor, LARGEST_DOCUMENT, digest_of, store_image, suits};
-use super::store::{ImageStore};
 
-/// The most bytes in an archive when it is decompressed.
-const LARGEST_ARCHIVE: u64 = 16 << 30;
+/// The maximum number of bytes in an archive when it is decompressed.
+const MAX_ARCHIVE_SIZE: u64 = 16 << 30;
 
 /// An image in the `manifest.json` of `docker save`.
 #[derive(Deserialize)]
@@ -30,15 +39,15 @@ pub(super) fn read_archive(store: &ImageStore<'_>, archive: &Path) -> Result<Sto
     let read = || {
         let found = fs::metadata(archive)?;
         if !found.is_file() {
-            return Err(io::Error::other("it is no file"));
+            return Err(io::Error::other("not a regular file"));
         }
         store.image(&(archive, found.ino(), found.len(), found.ctime(), found.ctime_nsec()), || {
             let directory = store.scratch()?;
-            icefield_archive::extract_files(File::open(archive)?, directory.path(), LARGEST_ARCHIVE)?;
+            icefield_archive::extract_files(File::open(archive)?, directory.path(), MAX_ARCHIVE_SIZE)?;
             match (directory.path().join("index.json").exists(), directory.path().join("manifest.json").exists()) {
                 (true, _) => read_layout(store, directory.path()),
                 (false, true) => read_docker(store, directory.path()),
-                (false, false) => Err(io::Error::other("it has no image; `podman save` or `docker save` writes one")),
+                (false, false) => Err(io::Error::other("the archive contains no image; create one with `podman save` or `docker save`")),
             }
         })
     };
@@ -59,14 +68,14 @@ fn named_by_content(image: StoredImage) -> StoredImage {
 
 fn read_docker(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
     let images: Vec<DockerImage> = serde_json::from_slice(&read_document(&directory.join("manifest.json"))?)?;
-    let image = images.first().filter(|image| image.layers.len() <= ImageFiles::MOST_LAYERS);
-    let image = image.ok_or_else(|| io::Error::other("it has no image, or one with too many layers"))?;
+    let image = images.first().filter(|image| image.layers.len() <= ImageFiles::MAX_LAYERS);
+    let image = image.ok_or_else(|| io::Error::other("the archive contains no image, or one with too many layers"))?;
     let file = |name: &str| match Path::new(name)
         .components()
         .all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
     {
         true => Ok(directory.join(name)),
-        false => Err(io::Error::other(format!("it names {name:?}, which is outside of it"))),
+        false => Err(io::Error::other(format!("the path {name:?} points outside the archive"))),
     };
     let pack = |name: &String| store.blob(None, |to| fs::hard_link(file(name)?, to));
     let mut systems = BTreeMap::new();
@@ -82,13 +91,13 @@ fn read_docker(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredIma
 /// Reads a manifest or a configuration.
 pub(super) fn read_document(file: &Path) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
-    open(file)?.take(LARGEST_DOCUMENT).read_to_end(&mut text)?;
+    open(file)?.take(MAX_DOCUMENT_SIZE).read_to_end(&mut text)?;
     Ok(text)
 }
 
 fn open(file: &Path) -> io::Result<File> {
     let name = file.file_name().unwrap_or_default().display();
-    File::open(file).map_err(|error| io::Error::other(format!("cannot read its part {name}: {error}")))
+    File::open(file).map_err(|error| io::Error::other(format!("cannot read the entry {name}: {error}")))
 }
 
 struct LayoutDirectory<'a>(&'a Path);

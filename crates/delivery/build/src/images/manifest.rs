@@ -1,21 +1,24 @@
-//! The documents of the OCI image specification, which Docker's formats share, and the way from them to the layers.
+//! Resolves OCI and Docker image indexes and manifests to their layers.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-
-use icefield_cache::{Hash, LARGEST_PACKAGE};
-use icefield_spec::{ImageFiles, ImageReference, StoredImage};
+use icefield_cache::Hash;
+use icefield_cache::MAX_PACKAGE_SIZE;
+use icefield_spec::ImageFiles;
+use icefield_spec::ImageReference;
+use icefield_spec::StoredImage;
 use serde::Deserialize;
-
 use super::store::ImageStore;
 
-/// The largest manifest or configuration, in bytes.
-pub(super) const LARGEST_DOCUMENT: u64 = 4 << 20;
-/// The deepest nesting of indexes.
-const DEEPEST: u32 = 3;
 
-/// A registry or a directory that has the parts of an image. Nothing that it gives is trusted.
+
+/// The largest manifest or configuration, in bytes.
+pub(super) const MAX_DOCUMENT_SIZE: u64 = 4 << 20;
+/// The deepest nesting of indexes.
+const MAX_INDEX_DEPTH: u32 = 3;
+
+/// An untrusted source of image blobs: a registry or a directory.
 pub(super) trait Blobs {
     /// Returns the manifest or the index with this digest.
     fn manifest(&mut self, digest: &str) -> io::Result<Vec<u8>>;
@@ -23,7 +26,7 @@ pub(super) trait Blobs {
     fn copy(&mut self, blob: &Descriptor, to: &Path) -> io::Result<()>;
 }
 
-/// A reference to a part of an image.
+/// An OCI content descriptor.
 #[derive(Debug, Deserialize)]
 pub(super) struct Descriptor {
     pub(super) digest: String,
@@ -52,7 +55,7 @@ impl ImagePlatform {
     }
 }
 
-/// Returns the name that images have for the CPU of a system type such as `x86_64-linux`.
+/// Returns the OCI architecture of a Nix system such as `x86_64-linux`.
 pub(super) fn architecture(system: &str) -> &str {
     match system.trim_end_matches("-linux") {
         "x86_64" => "amd64",
@@ -88,23 +91,23 @@ fn store_for(
 ) -> io::Result<Option<ImageFiles>> {
     let document = serde_json::from_slice(document);
     match document
-        .map_err(|_| io::Error::other("its manifest has neither the format of OCI nor Docker's second one"))?
+        .map_err(|_| io::Error::other("unsupported manifest format: expected OCI or Docker schema 2"))?
     {
-        Document::Index { .. } if depth >= DEEPEST => Err(io::Error::other("its indexes nest too deeply")),
+        Document::Index { .. } if depth >= MAX_INDEX_DEPTH => Err(io::Error::other("image indexes are nested too deeply")),
         Document::Index { manifests } => {
             let suits = |one: &&Descriptor| one.platform.as_ref().is_none_or(|platform| platform.suits(system));
             let Some(chosen) = manifests.iter().find(suits) else { return Ok(None) };
-            check(chosen, LARGEST_DOCUMENT)?;
+            check(chosen, MAX_DOCUMENT_SIZE)?;
             let inner = blobs.manifest(&chosen.digest)?;
             verify(&chosen.digest, Hash::of(&inner))?;
             store_for(store, blobs, &inner, system, depth + 1)
         }
-        Document::Manifest { layers, .. } if layers.len() > ImageFiles::MOST_LAYERS => {
-            Err(io::Error::other(format!("it has more than {} layers", ImageFiles::MOST_LAYERS)))
+        Document::Manifest { layers, .. } if layers.len() > ImageFiles::MAX_LAYERS => {
+            Err(io::Error::other(format!("the image has more than {} layers", ImageFiles::MAX_LAYERS)))
         }
         Document::Manifest { config, layers } => {
-            check(&config, LARGEST_DOCUMENT)?;
-            layers.iter().try_for_each(|layer| check(layer, LARGEST_PACKAGE - 4_096))?;
+            check(&config, MAX_DOCUMENT_SIZE)?;
+            layers.iter().try_for_each(|layer| check(layer, MAX_PACKAGE_SIZE - 4_096))?;
             let file = store.scratch()?;
             let text = file.path().join("config");
             blobs.copy(&config, &text)?;
@@ -122,18 +125,18 @@ fn store_for(
 pub(super) fn suits(config: &Path, system: &str) -> io::Result<bool> {
     let text = super::layout::read_document(config)?;
     let platform = serde_json::from_slice::<ImagePlatform>(&text);
-    Ok(platform.map_err(|_| io::Error::other("it is no image of a container"))?.suits(system))
+    Ok(platform.map_err(|_| io::Error::other("not a container image"))?.suits(system))
 }
 
 /// Checks that a digest can be a part of a path, and that the size is at most `largest`.
 fn check(descriptor: &Descriptor, largest: u64) -> io::Result<()> {
     if !ImageReference::is_digest(&descriptor.digest) {
-        return Err(io::Error::other("its manifest has a digest that is not one of SHA-256"));
+        return Err(io::Error::other("the manifest has a digest that is not SHA-256"));
     }
     match descriptor.size <= largest {
         true => Ok(()),
         false => Err(io::Error::other(format!(
-            "its part {} has {} MiB, and the most is {} MiB",
+            "blob {} is {} MiB, which exceeds the limit of {} MiB",
             descriptor.digest,
             descriptor.size >> 20,
             largest >> 20
@@ -141,10 +144,10 @@ fn check(descriptor: &Descriptor, largest: u64) -> io::Result<()> {
     }
 }
 
-/// Checks that something with the hash `found` is what `digest` stands for.
+/// Checks that the hash `found` matches `digest`.
 pub(super) fn verify(digest: &str, found: Hash) -> io::Result<()> {
     match digest_of(found) {
         found if found == digest => Ok(()),
-        found => Err(io::Error::other(format!("what was sent as {digest} has the digest {found}"))),
+        found => Err(io::Error::other(format!("digest mismatch: expected {digest}, got {found}"))),
     }
 }

@@ -11,29 +11,38 @@ mod registry;
 mod store;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
-
-use icefield_command::{CommandError};
-use icefield_command::client::{Connector};
-use icefield_api::{RegistryLogin, RegistryLoginRequest};
-use icefield_spec::{Container, Image, ImageReference, Name, Run, Spec, StoredImage};
-
-use self::store::{ImageStore};
+use icefield_command::CommandError;
+use icefield_command::client::Connector;
+use icefield_api::RegistryLogin;
+use icefield_api::RegistryLoginRequest;
+use icefield_spec::Container;
+use icefield_spec::Image;
+use icefield_spec::ImageReference;
+use icefield_spec::Name;
+use icefield_spec::Run;
+use icefield_spec::Spec;
+use icefield_spec::StoredImage;
+use self::store::ImageStore;
 pub(crate) use self::store::recently_used;
-use crate::{BuildFailure, BuildListener};
+use crate::BuildFailure;
+use crate::BuildListener;
+
+
 
 /// The settings for getting images.
 pub(crate) struct ImageSources<'a> {
     /// The directory of the source file.
     pub(crate) directory: &'a Path,
-    /// The URL of a registry that is asked instead of all others.
+    /// The URL of a mirror for all registries.
     pub(crate) mirror: Option<&'a str>,
-    /// The cluster that has the secrets with logins, if there is one yet.
+    /// The cluster to fetch registry credentials from, if any.
     pub(crate) cluster: Option<&'a dyn Connector>,
-    /// The logins that were fetched from the cluster beforehand.
+    /// Prefetched registry credentials.
     pub(crate) logins: &'a [(RegistryLoginRequest, RegistryLogin)],
-    /// The longest time for one build.
+    /// The timeout for one build.
     pub(crate) timeout: Duration,
     pub(crate) listener: &'a dyn BuildListener,
 }

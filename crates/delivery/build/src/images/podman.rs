@@ -1,27 +1,36 @@
 //! Images from this user's own Podman: those that it builds, and those named `localhost/…`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::fs;
-use std::io::{self, BufRead as _, BufReader, Read as _};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::io;
+use std::io::BufRead as _;
+use std::io::BufReader;
+use std::io::Read as _;
+use std::path::Path;
+use std::path::PathBuf;
+use std::process::Command;
+use std::process::Stdio;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::sync::mpsc;
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::Duration;
+use std::time::Instant;
+use icefield_command::CommandError;
+use icefield_spec::Dockerfile;
+use icefield_spec::StoredImage;
+use super::ImageSources;
+use super::layout::read_layout;
+use super::manifest::architecture;
+use super::store::ImageStore;
+use crate::packages::within;
 
-use icefield_command::{CommandError};
-use icefield_spec::{Dockerfile, StoredImage};
 
-use super::{ImageSources};
-use super::layout::{read_layout};
-use super::manifest::{architecture};
-use super::store::{ImageStore};
-use crate::packages::{within};
 
 /// The number of Podman's last lines that an error shows.
-const SHOWN: usize = 12;
-/// The most files of a build that `icefield dev` watches.
-const WATCHED: usize = 5_000;
+const MAX_ERROR_LINES: usize = 12;
+/// The maximum number of files of a build that `icefield dev` watches.
+const MAX_WATCHED_FILES: usize = 5_000;
 
 /// Builds an image for each system of the cluster. Podman's cache makes that quick if nothing has changed.
 pub(super) fn build(
@@ -33,7 +42,7 @@ pub(super) fn build(
     watched.push(sources.directory.join(&dockerfile.context));
     let context = within(sources.directory, &dockerfile.context)?;
     let file = dockerfile.file.as_ref().map(|file| within(sources.directory, file)).transpose()?;
-    watched.extend(files_below(&context).into_iter().chain(file.clone()));
+    watched.extend(files_under(&context).into_iter().chain(file.clone()));
     let build_for = |system: &String| {
         let id = store.scratch()?;
         let id = id.path().join("id");
@@ -65,14 +74,14 @@ pub(super) fn take_local(
     let id =
         run(Command::new("podman").args(["--log-level=error", "image", "inspect", "--format={{.Id}}", name]), sources);
     id.and_then(|id| export(store, &id, sources))
-        .map_err(|error| failure(format!("cannot take {name} from Podman"), &error))
+        .map_err(|error| failure(format!("cannot export {name} from Podman"), &error))
 }
 
 fn failure(message: String, error: &io::Error) -> CommandError {
     let text = error.to_string();
     let failure = text.lines().fold(CommandError::new(message), |failure, line| failure.cause(line.to_owned()));
     match text.contains("short-name") {
-        true => failure.hint("write whole names after FROM, such as docker.io/library/python:3"),
+        true => failure.hint("use fully qualified image names in FROM, such as docker.io/library/python:3"),
         false => failure,
     }
 }
@@ -90,7 +99,7 @@ fn export(store: &ImageStore<'_>, id: &str, sources: &ImageSources<'_>) -> io::R
 fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> {
     let (output, input) = io::pipe()?;
     let spawned = command.stdin(Stdio::null()).stdout(input.try_clone()?).stderr(input).spawn();
-    // The pipe ends only when the command has given up its ends, too.
+    // The pipe only reaches EOF once `command` has dropped its write ends too.
     command.stdout(Stdio::null()).stderr(Stdio::null());
     let mut child = spawned
         .map_err(|error| io::Error::other(format!("cannot start podman (Debian: apt install podman): {error}")))?;
@@ -111,14 +120,14 @@ fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> 
             Ok(line) => {
                 sources.listener.on_output(&line);
                 last.push_back(line);
-                last.drain(..last.len().saturating_sub(SHOWN));
+                last.drain(..last.len().saturating_sub(MAX_ERROR_LINES));
             }
             Err(RecvTimeoutError::Timeout) if child.try_wait()?.is_none() => {}
             Err(_) => break,
         }
         if started.elapsed() > sources.timeout || sources.listener.stop().load(Ordering::Relaxed) {
             let _ = child.kill();
-            last.push_back("it was ended; --build-timeout gives it more time".into());
+            last.push_back("the build was terminated; raise --build-timeout if it needs more time".into());
             break;
         }
     }
@@ -129,11 +138,11 @@ fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> 
 }
 
 /// Returns the files and directories below `top`, outer ones first, without hidden ones.
-fn files_below(top: &Path) -> Vec<PathBuf> {
+fn files_under(top: &Path) -> Vec<PathBuf> {
     let mut found = vec![top.to_owned()];
     let mut at = 0;
     while let Some(path) = found.get(at)
-        && found.len() < WATCHED
+        && found.len() < MAX_WATCHED_FILES
     {
         let entries = if path.is_symlink() { None } else { fs::read_dir(path).ok() };
         let entries = entries.into_iter().flatten().flatten();
@@ -141,7 +150,7 @@ fn files_below(top: &Path) -> Vec<PathBuf> {
             entries
                 .filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."))
                 .map(|entry| entry.path())
-                .take(WATCHED),
+                .take(MAX_WATCHED_FILES),
         );
         at += 1;
     }

@@ -2,17 +2,26 @@
 
 use std::io;
 use std::path::Path;
-
 use icefield_cache::Hash;
 use icefield_command::CommandError;
-use icefield_command::environment::{authorities_file, own_binary};
-use icefield_registry::{Endpoint, RegistryError, Repository};
-use icefield_spec::{ImageReference, StoredImage};
-
+use icefield_command::environment::ca_bundle_path;
+use icefield_command::environment::own_binary;
+use icefield_registry::Endpoint;
+use icefield_registry::RegistryError;
+use icefield_registry::Repository;
+use icefield_spec::ImageReference;
+use icefield_spec::StoredImage;
 use super::ImageSources;
-use super::login::{self, LoginSecret};
-use super::manifest::{Blobs, Descriptor, LARGEST_DOCUMENT, store_image, verify};
+use super::login;
+use super::login::LoginSecret;
+use super::manifest::Blobs;
+use super::manifest::Descriptor;
+use super::manifest::MAX_DOCUMENT_SIZE;
+use super::manifest::store_image;
+use super::manifest::verify;
 use super::store::ImageStore;
+
+
 
 /// Pulls an image, unless the store has the digest that its name resolves to.
 pub(super) fn pull(
@@ -30,7 +39,7 @@ pub(super) fn pull(
         endpoint: mirror.unwrap_or_else(|| Endpoint::of_registry(&host)),
         name: reference.repository.clone(),
         login: login::find(&host, secret, sources)?,
-        ca_bundle: authorities_file(),
+        ca_bundle: ca_bundle_path(),
         worker: own_binary(),
     };
     let digest = match &reference.digest {
@@ -57,7 +66,7 @@ pub(super) fn pull(
 
 impl Blobs for Repository {
     fn manifest(&mut self, digest: &str) -> io::Result<Vec<u8>> {
-        Repository::manifest(self, digest, LARGEST_DOCUMENT).map_err(io::Error::other)
+        Repository::manifest(self, digest, MAX_DOCUMENT_SIZE).map_err(io::Error::other)
     }
 
     fn copy(&mut self, blob: &Descriptor, to: &Path) -> io::Result<()> {

@@ -1,20 +1,29 @@
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::fs;
+use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::path::Path;
+use std::path::PathBuf;
+use std::time::Duration;
+use std::time::SystemTime;
+use icefield_command::environment::home;
+use icefield_command::CommandError;
+use icefield_cache::Hash;
+use icefield_cache::Packages;
+use icefield_cache::StoreDir;
+use icefield_spec::ImageFiles;
+use icefield_spec::Revision;
+use icefield_spec::StorePath;
+use icefield_spec::StoredImage;
+use serde::Serialize;
+use tempfile::TempDir;
+use super::manifest::verify;
 
-use icefield_command::environment::{home};
-use icefield_command::{CommandError};
-use icefield_cache::{Hash, Packages, StoreDir};
-use icefield_spec::{ImageFiles, Revision, StorePath, StoredImage};
-use serde::{Serialize};
-use tempfile::{TempDir};
 
-use super::manifest::{verify};
 
 /// The time for which an image is kept on this machine after its last use.
-const KEEP: Duration = Duration::from_secs(14 * 24 * 3600);
+const RETENTION: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// The images and layers that this user's commands have packed, so that none is pulled twice.
 pub(super) struct ImageStore<'a> {
@@ -29,12 +38,12 @@ fn records() -> Result<PathBuf, CommandError> {
     Ok(home()?.join("packages/images"))
 }
 
-/// Returns the packages of the images that were used lately, and forgets all others.
+/// Returns the packages of the images that were used recently, and forgets all others.
 pub(crate) fn recently_used() -> Vec<icefield_cache::StorePath> {
     let mut used = Vec::new();
     for entry in records().into_iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten().flatten() {
         let age = entry.metadata().and_then(|record| record.modified()).ok().and_then(|at| at.elapsed().ok());
-        if age.is_some_and(|age| age > KEEP) {
+        if age.is_some_and(|age| age > RETENTION) {
             let _ = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));
         } else if let Some(image) = read_record::<StoredImage>(&entry.path()) {
             let paths = image.systems.values().flat_map(ImageFiles::paths);
@@ -56,7 +65,7 @@ impl<'a> ImageStore<'a> {
         Ok(Self { packages, records, systems })
     }
 
-    /// Returns a directory for files on their way, on the disk that they end on.
+    /// Returns a temporary directory on the store's file system.
     pub(super) fn scratch(&self) -> io::Result<TempDir> {
         tempfile::tempdir_in(&self.records)
     }
@@ -75,7 +84,7 @@ impl<'a> ImageStore<'a> {
             return Ok(image);
         }
         let image = get()?;
-        // The record only saves work.
+        // The record is only a cache.
         let _ = fs::write(record, serde_json::to_vec(&image)?);
         Ok(image)
     }
@@ -108,7 +117,7 @@ impl<'a> ImageStore<'a> {
     pub(super) fn whole(&self, digest: String, systems: BTreeMap<String, ImageFiles>) -> io::Result<StoredImage> {
         if systems.is_empty() && !self.systems.is_empty() {
             let wanted: Vec<&str> = self.systems.iter().map(String::as_str).collect();
-            return Err(io::Error::other(format!("it is not made for the nodes, which are {}", wanted.join(" and "))));
+            return Err(io::Error::other(format!("the image is not available for the nodes' platform: {}", wanted.join(" and "))));
         }
         Ok(StoredImage { digest, systems })
     }

@@ -1,19 +1,27 @@
-//! Nix closures on their way into the cluster's cache.
+//! Uploads Nix closures to the cluster's cache.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use icefield_command::CommandError;
+use icefield_command::format::size;
+use icefield_command::format::count;
+use futures_util::TryStreamExt as _;
+use futures_util::stream;
+use icefield_api::operations::PublishClosure;
+use icefield_api::ClosureManifest;
+use icefield_api::ManifestPath;
+use icefield_client::Client;
+use icefield_cache::MAX_PACKAGE_SIZE;
+use icefield_cache::Packages;
+use icefield_nix::Nix;
+use icefield_nix::NixError;
+use icefield_nix::boot_settings;
+use icefield_spec::Spec;
+use icefield_spec::StorePath;
+use super::path_in_cluster;
+use super::send_from;
 
-use icefield_command::{CommandError};
-use icefield_command::format::{size, count};
-use futures_util::{TryStreamExt as _, stream};
-use icefield_api::operations::{PublishClosure};
-use icefield_api::{ClosureManifest, ManifestPath};
-use icefield_cache::{LARGEST_PACKAGE, Packages};
-use icefield_client::{Client};
-use icefield_nix::{Nix, NixError, boot_settings};
-use icefield_spec::{Spec, StorePath};
 
-use super::{path_in_cluster, send_from};
 
 /// Most store paths are small, so round trips dominate.
 const CONCURRENT_UPLOADS: usize = 4;
@@ -54,7 +62,7 @@ pub async fn publish(
     report: &dyn Fn(&str),
 ) -> Result<(), CommandError> {
     for root in closures_of(spec) {
-        let failed = |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot send {root}"), error);
+        let failed = |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot upload {root}"), error);
         let is_system = spec.bases.values().any(|base| base.system.as_ref() == Some(root));
         let Some(manifest) = local_manifest(nix, root, is_system).map_err(|error| failed(&error))? else { continue };
         let mut missing = client.call(PublishClosure, [], &manifest).await?.missing;
@@ -62,7 +70,7 @@ pub async fn publish(
         if missing.is_empty() {
             continue;
         }
-        for (path, _) in manifest.paths.iter().filter(|(_, own)| own.nar_size > LARGEST_PACKAGE) {
+        for (path, _) in manifest.paths.iter().filter(|(_, own)| own.nar_size > MAX_PACKAGE_SIZE) {
             report(&format!(
                 "{path} is too large for the cluster's cache; nodes must find it in their own substituters"
             ));
@@ -80,8 +88,8 @@ pub async fn publish(
         };
         stream::iter(missing.iter().map(Ok)).try_for_each_concurrent(CONCURRENT_UPLOADS, |path| send(path)).await?;
         if let Some(path) = client.call(PublishClosure, [], &manifest).await?.missing.first() {
-            return Err(CommandError::new(format!("{path} was sent, but the cluster still lacks it"))
-                .hint("apply again; `nix store verify` shows whether the path is damaged here"));
+            return Err(CommandError::new(format!("{path} was uploaded, but is still missing from the cluster"))
+                .hint("apply again; `nix store verify` shows whether the local path is corrupt"));
         }
     }
     Ok(())

@@ -1,14 +1,17 @@
 use std::ffi::OsStr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
+use icefield_command::CommandError;
+use glob::MatchOptions;
+use glob::Pattern;
+use icefield_cache::Packages;
+use icefield_cache::StorePath;
 
-use icefield_command::{CommandError};
-use glob::{MatchOptions, Pattern};
-use icefield_cache::{Packages, StorePath};
 
 
-/// The names that are left out of each package: the history of the files, what Python and macOS add to directories, and the declarations
-/// themselves, so that a change of a declaration alone does not make a new revision.
-const LEFT_OUT: [&str; 7] = [".git", ".hg", ".jj", ".svn", "__pycache__", ".DS_Store", "*.star"];
+/// The names excluded from every package: VCS metadata, Python and macOS clutter, and the config files, so that editing the config alone
+/// does not create a new revision.
+const DEFAULT_EXCLUDES: [&str; 7] = [".git", ".hg", ".jj", ".svn", "__pycache__", ".DS_Store", "*.star"];
 
 /// Packs the directory `path` below `base`, without what `exclude` names. `watched` receives everything that was packed.
 pub(super) fn pack(
@@ -21,10 +24,10 @@ pub(super) fn pack(
     let directory = base.join(path);
     watched.push(directory.clone());
     let failed = |error: &dyn std::error::Error| {
-        CommandError::caused_by(format!("the files in {} cannot be packed", directory.display()), error)
+        CommandError::caused_by(format!("cannot pack the files in {}", directory.display()), error)
     };
     let selection = FileSelection::new(exclude)?;
-    // Links further down are packed as links.
+    // Nested symlinks are packed as symlinks.
     let top = within(base, path)?;
     let mut is_wanted = |entry: &Path| {
         let wanted = entry.strip_prefix(&top).is_ok_and(|below| selection.has(below));
@@ -35,7 +38,7 @@ pub(super) fn pack(
     };
     packages
         .pack(&top, &mut is_wanted)
-        .map_err(|error| failed(&error).hint("exclude = [\"NAME\"] leaves something out"))
+        .map_err(|error| failed(&error).hint("skip files with exclude = [\"NAME\"]"))
 }
 
 /// Packs the single file `path` below `base`.
@@ -48,15 +51,16 @@ pub(super) fn pack_file(
     watched.push(base.join(path));
     let file = within(base, path)?;
     if !file.is_file() {
-        return Err(CommandError::new(format!("{} is no file", file.display()))
-            .hint(format!("for a directory, write directory({path:?})")));
+        return Err(CommandError::new(format!("{} is not a file", file.display()))
+            .hint(format!("for a directory, use directory({path:?})")));
     }
     let directory = file.parent().unwrap_or(&file);
     let packed = packages.pack(directory, &mut |entry| entry == file);
-    packed.map_err(|error| CommandError::caused_by(format!("{} cannot be packed", file.display()), &error))
+    packed.map_err(|error| CommandError::caused_by(format!("cannot pack {}", file.display()), &error))
 }
 
-/// Returns the real path of `path` below `base`. The project may be a stranger's, whose link would ship this user's own files.
+/// Canonicalizes `path` and checks that it stays under `base`. A symlink in an untrusted project could otherwise exfiltrate this user's
+/// files.
 pub fn within(base: &Path, path: &str) -> Result<PathBuf, CommandError> {
     let real = |path: PathBuf| {
         std::fs::canonicalize(&path)
@@ -65,7 +69,7 @@ pub fn within(base: &Path, path: &str) -> Result<PathBuf, CommandError> {
     let project = real(base.join("."))?;
     let found = real(base.join(path))?;
     if !found.starts_with(&project) {
-        let message = format!("a symbolic link leads from {path} out of the directory {}", project.display());
+        let message = format!("{path} resolves through a symlink to outside the directory {}", project.display());
         return Err(CommandError::new(message).hint("copy the files into that directory"));
     }
     Ok(found)
@@ -73,9 +77,9 @@ pub fn within(base: &Path, path: &str) -> Result<PathBuf, CommandError> {
 
 /// The files of a directory that are packed.
 struct FileSelection {
-    /// The names that are left out at any depth.
+    /// The names excluded at any depth.
     names: Vec<Pattern>,
-    /// The paths that are left out.
+    /// The excluded paths.
     paths: Vec<Pattern>,
 }
 
@@ -83,11 +87,11 @@ impl FileSelection {
     fn new(exclude: &[String]) -> Result<Self, CommandError> {
         let mut names = Vec::new();
         let mut paths = Vec::new();
-        for text in LEFT_OUT.into_iter().chain(exclude.iter().map(String::as_str)) {
+        for text in DEFAULT_EXCLUDES.into_iter().chain(exclude.iter().map(String::as_str)) {
             let whole = text.trim_end_matches('/');
             let pattern = Pattern::new(whole.trim_start_matches('/')).map_err(|error| {
-                CommandError::caused_by(format!("{text:?} is not a pattern of files to leave out"), &error)
-                    .hint("write a name or a path; * and ? stand for other characters")
+                CommandError::caused_by(format!("invalid exclude pattern {text:?}"), &error)
+                    .hint("expected a name or a path, with * and ? as wildcards")
             })?;
             if whole.contains('/') { paths.push(pattern) } else { names.push(pattern) }
         }
@@ -108,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_may_not_lead_out_of_the_project() {
+    fn symlink_cannot_escape_the_project() {
         let home = tempfile::tempdir().unwrap();
         let project = home.path().join("project");
         for directory in ["project/app", "private/keys"] {
@@ -123,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_left_out_at_any_depth_and_paths_in_one_place() {
+    fn names_are_excluded_at_any_depth_and_paths_are_anchored() {
         let exclude = [".venv", "*.log", "docs/*.pdf", "/build/"].map(str::to_owned);
         let selection = FileSelection::new(&exclude).unwrap();
         for (path, wanted) in [

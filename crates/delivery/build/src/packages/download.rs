@@ -1,27 +1,35 @@
-use std::fs::{self, File, Permissions};
-use std::io::{self, Write};
+use std::fs;
+use std::fs::File;
+use std::fs::Permissions;
+use std::io;
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
+use icefield_command::environment::home;
+use icefield_command::environment::runtime;
+use icefield_command::CommandError;
+use icefield_command::client::public_http;
+use icefield_archive::extract;
+use icefield_cache::Hash;
+use icefield_cache::MAX_PACKAGE_SIZE;
+use icefield_cache::Packages;
+use icefield_cache::StorePath;
+use icefield_client::Http;
+use icefield_client::HttpOptions;
+use tokio::time::timeout;
 
-use icefield_command::environment::{home, runtime};
-use icefield_command::{CommandError};
-use icefield_command::client::{public_http};
-use icefield_archive::{extract};
-use icefield_cache::{Hash, LARGEST_PACKAGE, Packages, StorePath};
-use icefield_client::{Http, HttpOptions};
-use tokio::time::{timeout};
 
 
-/// The longest pause of a server while it sends a file, and the longest time for the whole file.
-const PAUSE: Duration = Duration::from_secs(30);
-const LONGEST: Duration = Duration::from_secs(1800);
+/// The idle timeout of a download.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Packs the files of the archive or the program at `url`, whose hash must be `sha256`. It is downloaded only if no earlier command
 /// has packed it.
 pub(super) fn pack(packages: &Packages, url: &str, sha256: Option<&str>) -> Result<StorePath, CommandError> {
     let failed =
-        |error: &dyn std::error::Error| CommandError::caused_by(format!("the files of {url} cannot be packed"), error);
+        |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot pack the files from {url}"), error);
     let declared = sha256.map(parse).transpose()?;
     // The record of a hash names the package that was made of the file.
     let records = home()?.join("packages/downloads");
@@ -41,9 +49,9 @@ pub(super) fn pack(packages: &Packages, url: &str, sha256: Option<&str>) -> Resu
     match declared {
         Some(declared) if declared == hash => {}
         Some(declared) => {
-            return Err(CommandError::new(format!("{url} is another file than declared"))
-                .cause(format!("declared: sha256 = \"{}\"", declared.hex()))
-                .cause(format!("it has:   sha256 = \"{}\"", hash.hex()))
+            return Err(CommandError::new(format!("hash mismatch for {url}"))
+                .cause(format!("expected: sha256 = \"{}\"", declared.hex()))
+                .cause(format!("got:      sha256 = \"{}\"", hash.hex()))
                 .hint("find out why it has changed before you declare the new hash"));
         }
         None => {
@@ -53,7 +61,7 @@ pub(super) fn pack(packages: &Packages, url: &str, sha256: Option<&str>) -> Resu
     }
     let files = home.path().join("files");
     fs::create_dir(&files)?;
-    if !extract(File::open(&file)?, &files, LARGEST_PACKAGE).map_err(|error| failed(&error))? {
+    if !extract(File::open(&file)?, &files, MAX_PACKAGE_SIZE).map_err(|error| failed(&error))? {
         let program = files.join(program_name(url));
         fs::rename(&file, &program)?;
         fs::set_permissions(&program, Permissions::from_mode(0o755))?;
@@ -73,33 +81,33 @@ fn parse(text: &str) -> Result<Hash, CommandError> {
 
 async fn download(url: &str, to: &Path) -> Result<(), CommandError> {
     let failed = |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot download {url}"), error);
-    let options = HttpOptions { redirects: true, connect: PAUSE, ..HttpOptions::default() };
+    let options = HttpOptions { redirects: true, connect: READ_TIMEOUT, ..HttpOptions::default() };
     let http = if url.starts_with("http://") { Http::new(options, None) } else { public_http(options)? };
     let load = async {
-        let late = || CommandError::new(format!("{url} sends nothing for {} seconds", PAUSE.as_secs()));
-        let answer = timeout(PAUSE, http.client().get(url).send()).await.map_err(|_| late())?;
-        let mut answer =
-            answer.and_then(|answer| answer.error_for_status()).map_err(|error| failed(&error.without_url()))?;
+        let late = || CommandError::new(format!("download of {url} stalled for {} seconds", READ_TIMEOUT.as_secs()));
+        let response = timeout(READ_TIMEOUT, http.client().get(url).send()).await.map_err(|_| late())?;
+        let mut response =
+            response.and_then(|response| response.error_for_status()).map_err(|error| failed(&error.without_url()))?;
         let mut file = io::BufWriter::new(File::create_new(to)?);
         let mut size = 0;
         while let Some(piece) =
-            timeout(PAUSE, answer.chunk()).await.map_err(|_| late())?.map_err(|error| failed(&error.without_url()))?
+            timeout(READ_TIMEOUT, response.chunk()).await.map_err(|_| late())?.map_err(|error| failed(&error.without_url()))?
         {
             size += piece.len() as u64;
-            if size > LARGEST_PACKAGE {
-                let most = LARGEST_PACKAGE >> 20;
-                return Err(CommandError::new(format!("{url} has more than {most} MiB, the most for a package")));
+            if size > MAX_PACKAGE_SIZE {
+                let most = MAX_PACKAGE_SIZE >> 20;
+                return Err(CommandError::new(format!("{url} exceeds the package size limit of {most} MiB")));
             }
             file.write_all(&piece)?;
         }
         file.flush()?;
         Ok(())
     };
-    let late = || CommandError::new(format!("{url} is not here after {} minutes", LONGEST.as_secs() / 60));
-    timeout(LONGEST, load).await.unwrap_or_else(|_| Err(late()))
+    let late = || CommandError::new(format!("download of {url} timed out after {} minutes", DOWNLOAD_TIMEOUT.as_secs() / 60));
+    timeout(DOWNLOAD_TIMEOUT, load).await.unwrap_or_else(|_| Err(late()))
 }
 
-/// Returns the name for a single program: the last part of its address.
+/// Returns the name for a single executable: the last segment of its URL.
 fn program_name(url: &str) -> String {
     let path = url.split(['?', '#']).next().unwrap_or_default();
     let path = path.split_once("://").map_or(path, |(_, rest)| rest);
@@ -107,8 +115,8 @@ fn program_name(url: &str) -> String {
     if matches!(name, "" | "." | "..") { "program".to_owned() } else { name.to_owned() }
 }
 
-/// Returns the directory that contains all files, if there is one. Most archives are made so that they fill no directory with their files.
-/// Only `bin` stays, because programs are looked for there.
+/// Returns the archive's single top-level directory, if any, so that it can be stripped. `bin` is kept, because executables are looked up
+/// there.
 fn only_directory(files: &Path) -> io::Result<Option<std::path::PathBuf>> {
     let entries: Vec<_> = fs::read_dir(files)?.collect::<Result<_, _>>()?;
     match &entries[..] {

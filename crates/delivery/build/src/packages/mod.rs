@@ -1,31 +1,39 @@
-//! The files that programs come with: packed from directories and downloads, and sent to the cluster.
+//! Packages: the files of services and jobs, packed from directories and downloads, and uploaded to the cluster.
 
 mod closures;
 mod directory;
 mod download;
 mod send;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
-
-use icefield_command::environment::{home};
-use icefield_command::{CommandError};
-use icefield_cache::{Packages, StoreDir};
-use icefield_spec::{Package, Spec, StorePath, Unit};
-
-pub use self::closures::{closures_of, local_manifest, publish};
+use icefield_command::environment::home;
+use icefield_command::CommandError;
+use icefield_cache::Packages;
+use icefield_cache::StoreDir;
+use icefield_spec::Package;
+use icefield_spec::Spec;
+use icefield_spec::StorePath;
+use icefield_spec::Unit;
+pub use self::closures::closures_of;
+pub use self::closures::local_manifest;
+pub use self::closures::publish;
 pub use self::directory::within;
 pub use self::send::send_from;
-pub use self::send::{SendError, send};
-use crate::{BuildFailure};
+pub use self::send::SendError;
+pub use self::send::send;
+use crate::BuildFailure;
+
+
 
 /// The time for which packed files are kept after their last use.
-const KEEP: Duration = Duration::from_secs(3600);
+const RETENTION: Duration = Duration::from_secs(3600);
 
 /// Opens the packages that this user's commands have packed.
 pub fn open() -> Result<Packages, CommandError> {
     let directory = home()?.join("packages");
-    Packages::open(directory).map_err(|error| CommandError::caused_by("the files of programs cannot be packed", &error))
+    Packages::open(directory).map_err(|error| CommandError::caused_by("cannot open the local package store", &error))
 }
 
 /// Packs the directories and downloads that `spec` names, and replaces them by the paths of their contents. `directory` is that of the
@@ -56,7 +64,7 @@ pub fn pack(spec: &mut Spec, directory: &Path) -> Result<Vec<PathBuf>, BuildFail
                 };
                 let path = packed.and_then(|path| path_in_cluster(&path));
                 let path = path.map_err(|error| {
-                    let error = error.cause(format!("{name} comes with these files"));
+                    let error = error.cause(format!("required by {name}"));
                     BuildFailure { error, watched: watched.clone() }
                 })?;
                 known.push(((*package).clone(), path.clone()));
@@ -82,15 +90,15 @@ pub fn pack_directory(directory: &Path) -> Result<Package, CommandError> {
 
 fn path_in_cluster(path: &icefield_cache::StorePath) -> Result<StorePath, CommandError> {
     let path = StoreDir::packages().join(path).parse::<StorePath>();
-    path.map_err(|error| CommandError::caused_by("the files cannot be named", &error))
+    path.map_err(|error| CommandError::caused_by("cannot compute the package's store path", &error))
 }
 
-/// Deletes the packages that have not been used lately. What stays is deleted another time.
+/// Deletes packages that were not used recently. Failures are retried on a later run.
 pub fn delete_old() {
     if home().is_ok_and(|home| home.join("packages").exists())
         && let Ok(packages) = open()
     {
-        let _ = packages.remove_others(crate::images::recently_used(), KEEP);
+        let _ = packages.remove_others(crate::images::recently_used(), RETENTION);
     }
 }
 

@@ -1,29 +1,32 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use std::time::Instant;
+use icefield_command::CommandError;
+use bytes::Bytes;
+use icefield_api::FilePart;
+use icefield_cache::Packages;
+use icefield_client::Client;
+use icefield_client::ClientError;
+use icefield_cluster::state::packages_of;
+use icefield_spec::Spec;
+use icefield_spec::StorePath;
+use super::open;
 
-use icefield_command::{CommandError};
-use bytes::{Bytes};
-use icefield_api::{FilePart};
-use icefield_cache::{Packages};
-use icefield_client::{Client, ClientError};
-use icefield_cluster::state::{packages_of};
-use icefield_spec::{Spec, StorePath};
 
-use super::{open};
 
-/// The longest time for a majority of the servers to get a package after it was sent.
-const SPREADING: Duration = Duration::from_secs(300);
-/// The pause before the cluster is asked again.
-const PAUSE: Duration = Duration::from_millis(200);
+/// The timeout for replicating an uploaded package to a quorum of servers.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(300);
+/// The poll interval for replication.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The reason why a package could not be sent.
 #[derive(Debug)]
 pub enum SendError {
     /// The cluster did not accept it.
     Client(ClientError),
-    /// It cannot be read here, or is not on most servers in time.
+    /// The package is unreadable, or did not reach a quorum in time.
     Other(CommandError),
 }
 
@@ -55,7 +58,7 @@ pub async fn send_from(
     for path in paths {
         let name = path.base_name();
         let unreadable = |error: io::Error| {
-            SendError::Other(CommandError::caused_by(format!("the package {} cannot be read", path.short()), &error))
+            SendError::Other(CommandError::caused_by(format!("cannot read package {}", path.short()), &error))
         };
         let parsed = name.parse().map_err(|error| unreadable(io::Error::other(error)))?;
         // Without it, the package was sent before, maybe by somebody else. If not, the servers say so.
@@ -88,19 +91,19 @@ async fn send_one(
             part = read(file, at, size).map_err(|error| SendError::Other(error.into()))?;
             continue;
         }
-        if complete.get_or_insert_with(Instant::now).elapsed() > SPREADING {
-            let message = format!("the package {} was sent, but most servers do not get it", path.short());
-            let error = CommandError::new(message).hint("`icefield member list` shows which servers answer");
+        if complete.get_or_insert_with(Instant::now).elapsed() > REPLICATION_TIMEOUT {
+            let message = format!("package {} was uploaded, but not replicated to a quorum of servers", path.short());
+            let error = CommandError::new(message).hint("`icefield cluster member list` shows which servers are reachable");
             return Err(SendError::Other(error));
         }
         part = Bytes::new();
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Reads the next part of a package.
 fn read(file: &File, at: u64, size: u64) -> io::Result<Bytes> {
-    let length = usize::try_from(size.saturating_sub(at)).unwrap_or(usize::MAX).min(FilePart::LARGEST);
+    let length = usize::try_from(size.saturating_sub(at)).unwrap_or(usize::MAX).min(FilePart::MAX_BYTES);
     let mut part = vec![0; length];
     file.read_exact_at(&mut part, at)?;
     Ok(part.into())

@@ -2,15 +2,15 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `nix-cache-info` | the cache's description of itself |
+//! | `nix-cache-info` | the cache metadata |
 //! | `HASH.narinfo`, `HASH.ls` | a path's metadata, and the listing of its files |
 //! | `nar/NAME` | a NAR |
 //! | `log/`, `realisations/`, … | other files that Nix uploads to a cache |
 //! | `.incoming/` | uploads that are not complete yet, or wait for their narinfo |
-//! | `.quarantine/` | files that were found to be damaged |
+//! | `.quarantine/` | files that were found to be corrupt |
 //! | `.lock` | a lock: shared by all that publish paths, exclusive for removing paths |
 
-mod draft;
+mod temp_file;
 mod gc;
 mod stamp;
 #[cfg(test)]
@@ -30,29 +30,29 @@ use hyper::header::HeaderValue;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FlockOperation, flock};
 
-pub(crate) use self::draft::Draft;
+pub(crate) use self::temp_file::TempFile;
 pub use self::gc::{GcOptions, GcReport};
-pub(crate) use self::stamp::Stamp;
+pub(crate) use self::stamp::FileStamp;
 pub(crate) use self::verify::check_file;
-pub use self::verify::{DamagedFile, Verification};
+pub use self::verify::{CorruptFile, Verification};
 use crate::cache_info::CacheInfo;
-use crate::narinfo::{LARGEST_NARINFO, NarInfo, is_file_name};
+use crate::narinfo::{MAX_NARINFO_SIZE, NarInfo, is_file_name};
 use crate::store_path::{PathHash, StoreDir, StorePath};
 
 /// The number of narinfos that are kept in memory.
-const REMEMBERED: usize = 20_000;
-/// The time for which an upload may wait for its narinfo.
-const UPLOAD_WAITS: Duration = Duration::from_secs(24 * 3600);
+const NARINFO_CACHE_SIZE: usize = 20_000;
+/// The time for which an uploaded NAR is kept without a narinfo.
+const PENDING_UPLOAD_TTL: Duration = Duration::from_secs(24 * 3600);
 
-/// A cache on the disk. Its functions block while they access the disk.
+/// An on-disk binary cache. Its methods do blocking I/O.
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
     info: CacheInfo,
-    remembered: Mutex<HashMap<PathHash, Arc<CachedNarInfo>>>,
+    narinfo_cache: Mutex<HashMap<PathHash, Arc<CachedNarInfo>>>,
     /// The files whose hash was verified, with their state at that time.
-    verified: Mutex<HashMap<String, Stamp>>,
-    drafts: AtomicU64,
+    verified: Mutex<HashMap<String, FileStamp>>,
+    temp_counter: AtomicU64,
     /// Locked while a path is published.
     publishing: Mutex<()>,
 }
@@ -61,12 +61,12 @@ pub struct Directory {
 #[derive(Debug)]
 pub(crate) struct CachedNarInfo {
     pub(crate) info: Arc<NarInfo>,
-    stamp: Stamp,
-    /// The text that clients get, created at the first request.
+    stamp: FileStamp,
+    /// The response body, rendered on first request.
     pub(crate) response: OnceLock<NarInfoResponse>,
 }
 
-/// The text of a narinfo as clients get it.
+/// A rendered narinfo response.
 #[derive(Debug, Clone)]
 pub(crate) struct NarInfoResponse {
     pub(crate) text: Bytes,
@@ -78,25 +78,25 @@ pub(crate) struct NarInfoResponse {
 pub(crate) struct NarFile {
     pub(crate) file: File,
     pub(crate) size: u64,
-    pub(crate) stamp: Stamp,
+    pub(crate) stamp: FileStamp,
 }
 
 /// Something that a path needs before it can be published.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MissingDependency {
     /// A path that it refers to.
-    #[error("it refers to {0}, which is not here; send that first")]
+    #[error("reference {0} is not in the cache; upload it first")]
     Reference(StorePath),
     /// Its NAR, which may have been removed since it was uploaded.
-    #[error("{0} is not here any more; send it again")]
+    #[error("{0} is no longer in the cache; upload it again")]
     Nar(String),
 }
 
-/// The reasons why a directory cannot be used as a cache.
+/// An error opening a cache directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
     /// It cannot be read or written.
-    #[error("{path} cannot be used: {source}")]
+    #[error("cannot access {path}: {source}")]
     Io {
         /// The file or directory.
         path: PathBuf,
@@ -105,7 +105,7 @@ pub enum DirectoryError {
         source: io::Error,
     },
     /// It is a cache of another store.
-    #[error("{path} is a cache of the store {is}, not of {wanted}; use another directory, or give the other store")]
+    #[error("{path} is a cache for store {is}, not {wanted}; use another directory, or specify that store")]
     OtherStore {
         /// The directory.
         path: PathBuf,
@@ -115,7 +115,7 @@ pub enum DirectoryError {
         wanted: StoreDir,
     },
     /// Its `nix-cache-info` cannot be read.
-    #[error("{path} cannot be read: {source}")]
+    #[error("cannot read {path}: {source}")]
     Info {
         /// The file.
         path: PathBuf,
@@ -157,9 +157,9 @@ impl Directory {
         let directory = Self {
             path,
             info,
-            remembered: Mutex::default(),
+            narinfo_cache: Mutex::default(),
             verified: Mutex::default(),
-            drafts: AtomicU64::default(),
+            temp_counter: AtomicU64::default(),
             publishing: Mutex::default(),
         };
         if new {
@@ -168,13 +168,13 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Returns the cache's description of itself.
+    /// Returns the cache metadata.
     pub fn info(&self) -> &CacheInfo {
         &self.info
     }
 
-    /// Removes the remains of uploads that were cut off or abandoned. Only the process that serves the directory may do
-    /// this. It holds a lock until the returned file is closed.
+    /// Cleans up interrupted and abandoned uploads. Only the process that serves the directory may call this; the returned file holds the
+    /// lock that enforces it.
     ///
     /// # Errors
     /// Another process serves the directory, or it cannot be read.
@@ -183,7 +183,7 @@ impl Directory {
         let lock = File::options().write(true).create(true).truncate(false).open(incoming.join(".serving"))?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
             rustix::io::Errno::WOULDBLOCK => {
-                io::Error::new(io::ErrorKind::ResourceBusy, "another process takes uploads into it")
+                io::Error::new(io::ErrorKind::ResourceBusy, "the cache directory is locked by another process that accepts uploads")
             }
             error => error.into(),
         })?;
@@ -191,17 +191,17 @@ impl Directory {
             let entry = entry?;
             let name = entry.file_name();
             let Some(name) = name.to_str() else { continue };
-            let old = || entry.metadata().and_then(|file| file.modified()).is_ok_and(|at| is_older(at, UPLOAD_WAITS));
-            let left = if name.ends_with(draft::ENDING) { !is_anothers(name) } else { name != ".serving" && old() };
+            let old = || entry.metadata().and_then(|file| file.modified()).is_ok_and(|at| is_older(at, PENDING_UPLOAD_TTL));
+            let left = if name.ends_with(temp_file::SUFFIX) { !is_owned_by_other_process(name) } else { name != ".serving" && old() };
             if left {
-                tracing::info!(name, "removing what is left of an upload");
+                tracing::info!(name, "removing incomplete upload");
                 fs::remove_file(entry.path())?;
             }
         }
         Ok(lock)
     }
 
-    /// Returns the narinfo of a path, or `None` if the path is not here.
+    /// Returns the narinfo of a path, or `None` if the path is not in the cache.
     pub(crate) fn narinfo(&self, hash: PathHash) -> io::Result<Option<Arc<CachedNarInfo>>> {
         let path = self.path.join(format!("{hash}.narinfo"));
         let metadata = match fs::metadata(&path) {
@@ -209,32 +209,32 @@ impl Directory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        let stamp = Stamp::from(&metadata);
-        let known = self.remembered.lock().get(&hash).cloned();
+        let stamp = FileStamp::from(&metadata);
+        let known = self.narinfo_cache.lock().get(&hash).cloned();
         if let Some(known) = known.filter(|known| known.stamp == stamp) {
             return Ok(Some(known));
         }
         let mut text = String::new();
         let mut file = File::open(&path)?;
-        let stamp = Stamp::from(&file.metadata()?);
-        Read::by_ref(&mut file).take(LARGEST_NARINFO as u64).read_to_string(&mut text)?;
-        let damaged = |problem: String| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged: {problem}", path.display()))
+        let stamp = FileStamp::from(&file.metadata()?);
+        Read::by_ref(&mut file).take(MAX_NARINFO_SIZE as u64).read_to_string(&mut text)?;
+        let corrupt = |problem: String| {
+            io::Error::new(io::ErrorKind::InvalidData, format!("{} is corrupt: {problem}", path.display()))
         };
-        let info: NarInfo = text.parse().map_err(|error| damaged(format!("{error}")))?;
+        let info: NarInfo = text.parse().map_err(|error| corrupt(format!("{error}")))?;
         if info.path.hash() != hash || info.store_dir != self.info.store_dir {
-            return Err(damaged(format!("it is of {}", info.store_dir.join(&info.path))));
+            return Err(corrupt(format!("it describes a different path, {}", info.store_dir.join(&info.path))));
         }
         let kept = Arc::new(CachedNarInfo { info: Arc::new(info), stamp, response: OnceLock::new() });
-        let mut remembered = self.remembered.lock();
-        if remembered.len() >= REMEMBERED {
-            remembered.clear();
+        let mut narinfo_cache = self.narinfo_cache.lock();
+        if narinfo_cache.len() >= NARINFO_CACHE_SIZE {
+            narinfo_cache.clear();
         }
-        remembered.insert(hash, Arc::clone(&kept));
+        narinfo_cache.insert(hash, Arc::clone(&kept));
         Ok(Some(kept))
     }
 
-    /// True if a path is here.
+    /// True if the path is in the cache.
     pub(crate) fn has(&self, hash: PathHash) -> bool {
         self.path.join(format!("{hash}.narinfo")).exists()
     }
@@ -261,19 +261,19 @@ impl Directory {
             Err(error) => return Err(error),
         };
         let metadata = file.metadata()?;
-        let stamp = Stamp::from(&metadata);
+        let stamp = FileStamp::from(&metadata);
         Ok(Some(NarFile { size: metadata.len(), stamp, file }))
     }
 
     /// True if a file's hash was verified and the file has not changed since.
-    pub(crate) fn is_verified(&self, name: &str, stamp: Stamp) -> bool {
+    pub(crate) fn is_verified(&self, name: &str, stamp: FileStamp) -> bool {
         self.verified.lock().get(name) == Some(&stamp)
     }
 
     /// Records that a file's hash was verified.
-    pub(crate) fn note_verified(&self, name: &str, stamp: Stamp) {
+    pub(crate) fn mark_verified(&self, name: &str, stamp: FileStamp) {
         let mut verified = self.verified.lock();
-        if verified.len() >= REMEMBERED {
+        if verified.len() >= NARINFO_CACHE_SIZE {
             verified.clear();
         }
         verified.insert(name.to_owned(), stamp);
@@ -288,20 +288,20 @@ impl Directory {
         }
     }
 
-    /// Creates a file to write, with a temporary name.
-    pub(crate) fn draft(&self) -> io::Result<Draft> {
+    /// Creates a temporary file.
+    pub(crate) fn temp_file(&self) -> io::Result<TempFile> {
         loop {
-            let number = self.drafts.fetch_add(1, Ordering::Relaxed);
-            let name = format!("{}-{number}{}", std::process::id(), draft::ENDING);
-            match Draft::create(self.path.join(".incoming").join(name)) {
-                // An earlier process with the same id has left this file.
+            let number = self.temp_counter.fetch_add(1, Ordering::Relaxed);
+            let name = format!("{}-{number}{}", std::process::id(), temp_file::SUFFIX);
+            match TempFile::create(self.path.join(".incoming").join(name)) {
+                // Left over from an earlier process with the same PID.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 created => return created,
             }
         }
     }
 
-    /// Returns the path at which an upload waits for its narinfo.
+    /// Returns the staging path of an upload whose narinfo has not arrived yet.
     pub(crate) fn incoming(&self, name: &str) -> PathBuf {
         self.path.join(".incoming").join(name)
     }
@@ -317,19 +317,19 @@ impl Directory {
         Ok(disk.f_bavail * disk.f_frsize)
     }
 
-    /// Writes a file completely or not at all, and returns once it is on the disk.
+    /// Writes a file atomically and durably.
     pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let path = self.path.join(name);
         let parent = path.parent().unwrap_or(&self.path);
         fs::create_dir_all(parent)?;
-        let mut draft = self.draft()?;
-        draft.write_all(bytes)?;
-        draft.place(&path)?;
+        let mut temp_file = self.temp_file()?;
+        temp_file.write_all(bytes)?;
+        temp_file.persist(&path)?;
         sync(parent)
     }
 
-    /// True if the file `name` records the result of a build and `bytes` has another result for the same build. Such a
-    /// record must not be replaced, because clients that trust the cache use it without a check.
+    /// True if `name` is an existing realisation and `bytes` maps the same build to a different output. Realisations must not be
+    /// overwritten, because clients that trust the cache do not verify them.
     pub(crate) fn conflicts_with_record(&self, name: &str, bytes: &[u8]) -> io::Result<bool> {
         if !name.starts_with("realisations/") && !name.starts_with("build-trace-v2/") {
             return Ok(false);
@@ -345,14 +345,13 @@ impl Directory {
         }
     }
 
-    /// Keeps other threads from publishing paths until the returned guard is dropped.
+    /// Returns a guard that serializes publishing.
     pub(crate) fn publishing(&self) -> MutexGuard<'_, ()> {
         self.publishing.lock()
     }
 
-    /// Publishes a path: moves its NAR from `nar` to its place, if `nar` is given, and then writes its narinfo. All
-    /// paths that it refers to must be here, or be known to `elsewhere`. If something is missing, this is returned and
-    /// the path does not become visible.
+    /// Publishes a path: moves `nar` into place, if given, then writes the narinfo. Every reference must be in this cache or known to
+    /// `elsewhere`; otherwise the missing dependency is returned and the path stays invisible.
     pub(crate) fn publish(
         &self,
         info: &NarInfo,
@@ -372,16 +371,16 @@ impl Directory {
         }
         let Some(name) = info.file_name() else { return Ok(Err(MissingDependency::Nar(info.url.clone()))) };
         if let Some(nar) = nar {
-            rename_if_there(&nar, &self.nar_path(name))?;
+            rename_if_exists(&nar, &self.nar_path(name))?;
         }
-        // Also if the NAR was moved there before: after a power cut there must be no narinfo without its NAR.
+        // Sync even if the NAR was already in place: after a power failure, no narinfo may exist without its NAR.
         sync(&self.path.join("nar"))?;
         if !self.nar_path(name).try_exists()? {
             return Ok(Err(MissingDependency::Nar(info.url.clone())));
         }
         let hash = info.path.hash();
         if let Some(listing) = listing {
-            rename_if_there(&listing, &self.path.join(format!("{hash}.ls")))?;
+            rename_if_exists(&listing, &self.path.join(format!("{hash}.ls")))?;
         }
         self.write(&format!("{hash}.narinfo"), info.to_string().as_bytes())?;
         Ok(Ok(()))
@@ -395,20 +394,20 @@ impl Directory {
 }
 
 /// Renames a file. It may be gone, if another upload of the same NAR was faster.
-fn rename_if_there(from: &Path, to: &Path) -> io::Result<()> {
+fn rename_if_exists(from: &Path, to: &Path) -> io::Result<()> {
     match fs::rename(from, to) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-/// True if a draft belongs to another running process, which pushes into the same directory.
-fn is_anothers(draft: &str) -> bool {
-    let process = draft.split('-').next().unwrap_or_default();
+/// True if a temporary file belongs to another live process that is pushing into the same directory.
+fn is_owned_by_other_process(temp_file: &str) -> bool {
+    let process = temp_file.split('-').next().unwrap_or_default();
     process != std::process::id().to_string() && Path::new("/proc").join(process).exists()
 }
 
-/// Writes a directory's entries to the disk.
+/// Fsyncs a directory.
 fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }

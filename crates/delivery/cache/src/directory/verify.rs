@@ -6,13 +6,13 @@ use rustix::fs::FlockOperation;
 use serde::Serialize;
 
 use super::Directory;
-use crate::checker::{Checker, FileHashes};
+use crate::verifier::{NarVerifier, FileHashes};
 use crate::compression::Compression;
 use crate::signature::PublicKey;
 use crate::store_path::PathHash;
 
-/// The number of bytes that are read at a time.
-const PIECE: usize = 256 << 10;
+/// The read buffer size, in bytes.
+const CHUNK_SIZE: usize = 256 << 10;
 
 /// The result of verifying a directory.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -21,13 +21,13 @@ pub struct Verification {
     pub paths: usize,
     /// The size of their files, in bytes.
     pub bytes: u64,
-    /// The damaged files.
-    pub bad: Vec<DamagedFile>,
+    /// The corrupt files.
+    pub bad: Vec<CorruptFile>,
 }
 
-/// A file with a problem.
+/// A file that failed verification.
 #[derive(Debug, Clone, Serialize)]
-pub struct DamagedFile {
+pub struct CorruptFile {
     /// The file's path within the directory.
     pub file: String,
     /// The problem.
@@ -50,7 +50,7 @@ impl Directory {
             verification.paths += 1;
             for (file, problem) in self.problems(*hash, keys, &mut verification.bytes)? {
                 bad_paths.insert(*hash);
-                verification.bad.push(DamagedFile { file, problem, quarantined: false });
+                verification.bad.push(CorruptFile { file, problem, quarantined: false });
             }
         }
         if repair && !bad_paths.is_empty() {
@@ -80,18 +80,18 @@ impl Directory {
         let info = &kept.info;
         let mut problems = Vec::new();
         if !keys.is_empty() && !info.is_signed_by(keys) {
-            problems.push((own.clone(), "no key that is trusted has signed it".to_owned()));
+            problems.push((own.clone(), "not signed by a trusted key".to_owned()));
         }
         for reference in info.references.iter().filter(|reference| !self.has(reference.hash())) {
-            problems.push((own.clone(), format!("it refers to {reference}, which is not here")));
+            problems.push((own.clone(), format!("reference {reference} is not in the cache")));
         }
         let Some(name) = info.file_name() else {
-            problems.push((own, format!("its NAR is at {:?}, not in nar/", info.url)));
+            problems.push((own, format!("NAR URL {:?} is outside nar/", info.url)));
             return Ok(problems);
         };
         let file = format!("nar/{name}");
         match self.nar(name)? {
-            None => problems.push((own, format!("{file} is not there"))),
+            None => problems.push((own, format!("{file} is missing"))),
             Some(nar) => {
                 *bytes += nar.size;
                 match check_file(&nar.file, &info.compression, u64::MAX) {
@@ -107,19 +107,19 @@ impl Directory {
     pub(crate) fn quarantine(&self, name: &str) -> io::Result<()> {
         let to = self.path.join(".quarantine");
         fs::create_dir_all(&to)?;
-        super::rename_if_there(&self.path.join(name), &to.join(name.replace('/', "-")))
+        super::rename_if_exists(&self.path.join(name), &to.join(name.replace('/', "-")))
     }
 }
 
-/// Reads a NAR's file from its beginning, and returns its hashes and sizes.
-pub(crate) fn check_file(mut file: &fs::File, compression: &Compression, largest: u64) -> io::Result<FileHashes> {
+/// Reads a NAR file from its beginning, and returns its hashes and sizes.
+pub(crate) fn check_file(mut file: &fs::File, compression: &Compression, max_size: u64) -> io::Result<FileHashes> {
     io::Seek::rewind(&mut file)?;
-    let mut checker = Checker::new(compression, largest)?;
-    let mut piece = vec![0; PIECE];
+    let mut verifier = NarVerifier::new(compression, max_size)?;
+    let mut chunk = vec![0; CHUNK_SIZE];
     loop {
-        match file.read(&mut piece) {
-            Ok(0) => return checker.finish(),
-            Ok(read) => checker.update(&piece[..read])?,
+        match file.read(&mut chunk) {
+            Ok(0) => return verifier.finish(),
+            Ok(read) => verifier.update(&chunk[..read])?,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }

@@ -1,8 +1,8 @@
-//! Fetches paths from other caches, nearest first. Each path is verified by signature and hash while it arrives, and
-//! then kept.
+//! A pull-through cache: fetches paths from other caches, nearest first, verifies their signature and hash while streaming, and stores
+//! them.
 //!
-//! A path that several clients want at the same time is downloaded once. The nodes of a cluster fetch each path from
-//! each other along a tree ([`Peers`]), so that each node sends it only a few times, however many nodes there are.
+//! Concurrent requests for a path share one download. Nodes distribute each path peer to peer along a tree ([`Peers`]), so each node
+//! uploads it only a few times regardless of cluster size.
 
 mod download;
 mod peers;
@@ -26,26 +26,26 @@ pub use self::source::Source;
 pub(crate) use self::source::with_causes;
 use crate::directory::Directory;
 use crate::narinfo::NarInfo;
-use crate::packages::LARGEST_PACKAGE;
+use crate::packages::MAX_PACKAGE_SIZE;
 use crate::signature::PublicKey;
 use crate::store_path::{PathHash, StoreDir, StorePath};
 
-/// The header with the names of the peers that a request has passed.
+/// The header that lists the peers that have forwarded a request, for loop detection.
 pub(crate) const VIA: &str = "icefield-via";
 /// The header with the closure that a requested path belongs to.
 pub(crate) const CLOSURE: &str = "icefield-closure";
-/// The longest time that a peer waits for the first bytes of a NAR. Then it is told to ask again.
+/// The timeout for the first bytes of a NAR, after which the requesting peer is told to retry.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(4);
-/// The largest number of complaints about sources that are remembered.
-const COMPLAINTS: usize = 16;
-/// The largest number of peers that a request may pass.
+/// The maximum number of source errors that are retained.
+const MAX_SOURCE_ERRORS: usize = 16;
+/// The maximum number of peers that may forward a request.
 const MAX_HOPS: usize = 16;
-/// The time for which a path that no source has is not looked for again.
+/// The TTL of a cached lookup miss.
 const NEGATIVE_TTL: Duration = Duration::from_secs(1);
-/// The time for which a source's narinfo is reused.
+/// The TTL of a cached narinfo.
 const POSITIVE_TTL: Duration = Duration::from_secs(600);
-/// The number of paths whose narinfos are remembered.
-const REMEMBERED: usize = 20_000;
+/// The capacity of the narinfo cache.
+const NARINFO_CACHE_SIZE: usize = 20_000;
 
 /// Fetches paths from other caches and keeps them in a directory.
 pub struct Fetcher {
@@ -60,21 +60,21 @@ pub struct Fetcher {
     downloads: Mutex<HashMap<PathHash, Arc<Download>>>,
     unpack: bool,
     packages: bool,
-    /// Limits the number of downloads at a time.
-    downloads_at_once: Semaphore,
+    /// Limits concurrent downloads.
+    download_permits: Semaphore,
     reserve: u64,
-    complaints: Mutex<Vec<String>>,
+    source_errors: Mutex<Vec<String>>,
 }
 
 /// Options for downloads.
 #[derive(Debug, Clone, Copy)]
 pub struct FetchOptions {
-    /// True if NARs are stored and served without compression, as they are in a store. Every node then has the same
-    /// file, so a download that was cut off can continue with another node.
+    /// True to store and serve NARs uncompressed. Every node then has identical bytes, so an interrupted download can resume from another
+    /// node.
     pub unpack: bool,
-    /// True if the paths are packages. The hash of its contents proves a package, so it needs no signature.
+    /// True if the paths are packages, which are content-addressed and need no signature.
     pub packages: bool,
-    /// The largest number of downloads at a time. Further ones wait.
+    /// The maximum number of concurrent downloads. The rest are queued.
     pub at_once: usize,
     /// The free space in bytes that downloads must leave on the disk.
     pub reserve: u64,
@@ -98,11 +98,11 @@ struct LocatedPath {
 /// The reasons why a path cannot be fetched.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum FetchError {
-    /// No source could be asked, or the last one failed.
+    /// No source was reachable, or the last one failed.
     #[error("{0}")]
     Sources(String),
     /// Every source has sent wrong data.
-    #[error("{path} cannot be got: {problem}")]
+    #[error("cannot fetch {path}: {problem}")]
     BadData {
         /// The path.
         path: String,
@@ -110,7 +110,7 @@ pub enum FetchError {
         problem: String,
     },
     /// This machine cannot store the path, whichever source sends it.
-    #[error("{path} cannot be kept: {source}")]
+    #[error("cannot store {path}: {source}")]
     Store {
         /// The path.
         path: String,
@@ -118,14 +118,14 @@ pub enum FetchError {
         #[source]
         source: Arc<io::Error>,
     },
-    /// Too many other downloads come first.
-    #[error("too many other downloads come first; ask again in a second")]
+    /// Too many downloads are queued.
+    #[error("too many downloads are queued; retry in a second")]
     Busy,
 }
 
 impl Fetcher {
-    /// Creates a fetcher that asks the peers first, if there are any, and then the upstreams in this order. It keeps
-    /// paths in `directory`, and accepts only paths that one of the trusted keys has signed.
+    /// Creates a fetcher that tries the peers first, if any, then the upstreams in order. It stores paths in `directory`, and accepts only
+    /// those signed by a trusted key.
     pub fn new(
         directory: Arc<Directory>,
         peers: Option<Peers>,
@@ -146,9 +146,9 @@ impl Fetcher {
         Arc::new(Self {
             unpack: options.unpack,
             packages: options.packages,
-            downloads_at_once: Semaphore::new(options.at_once.max(1)),
+            download_permits: Semaphore::new(options.at_once.max(1)),
             reserve: options.reserve,
-            complaints: Mutex::default(),
+            source_errors: Mutex::default(),
             directory,
             peers,
             upstreams: upstreams.into_iter().map(Arc::new).collect(),
@@ -160,7 +160,7 @@ impl Fetcher {
         })
     }
 
-    /// Sets the narinfos of paths, which the caller vouches for. Sources then only supply NARs with these hashes.
+    /// Pins narinfos that the caller trusts. Sources then supply only the NARs, which must match the pinned hashes.
     pub fn pin(&self, narinfos: impl IntoIterator<Item = NarInfo>) {
         let by_hash = narinfos.into_iter().map(|info| (info.path.hash(), Arc::new(info)));
         self.pinned.lock().extend(by_hash);
@@ -171,18 +171,18 @@ impl Fetcher {
         &self.directory
     }
 
-    /// Returns the misbehaviour of sources that was noticed since the last call.
-    pub fn complaints(&self) -> Vec<String> {
-        std::mem::take(&mut self.complaints.lock())
+    /// Drains the reports of sources that sent bad data since the last call.
+    pub fn source_errors(&self) -> Vec<String> {
+        std::mem::take(&mut self.source_errors.lock())
     }
 
-    /// Records that a source has sent something wrong. If it is a peer, it is not asked for a while.
-    fn complain(&self, source: &Source, path: &str, problem: &str) {
+    /// Records that a source sent bad data, and backs off from it if it is a peer.
+    fn report_bad_source(&self, source: &Source, path: &str, problem: &str) {
         tracing::warn!(source = source.url(), path, "{problem}");
         source.back_off();
-        let mut complaints = self.complaints.lock();
-        if complaints.len() < COMPLAINTS {
-            complaints.push(format!("{}: {path}: {problem}", source.url()));
+        let mut source_errors = self.source_errors.lock();
+        if source_errors.len() < MAX_SOURCE_ERRORS {
+            source_errors.push(format!("{}: {path}: {problem}", source.url()));
         }
     }
 
@@ -222,7 +222,7 @@ impl Fetcher {
 
     async fn find(self: &Arc<Self>, hash: PathHash, via: Option<&str>) -> Result<Option<LocatedPath>, FetchError> {
         if self.is_loop(via) {
-            return self.ask(hash, self.upstreams.clone(), None).await;
+            return self.query_sources(hash, self.upstreams.clone(), None).await;
         }
         if let Some((at, found)) = self.known.lock().get(&hash)
             && at.elapsed() < if found.is_some() { POSITIVE_TTL } else { NEGATIVE_TTL }
@@ -231,38 +231,38 @@ impl Fetcher {
         }
         let lookup = {
             let mut lookups = self.lookups.lock();
-            let ask = || {
+            let query_sources = || {
                 let this = Arc::clone(self);
                 let via = self.extended_via(via);
-                let ask = async move {
-                    let found = this.ask(hash, this.sources(hash), via).await;
+                let query_sources = async move {
+                    let found = this.query_sources(hash, this.sources(hash), via).await;
                     this.lookups.lock().remove(&hash);
                     if let Ok(found) = &found {
-                        this.remember(hash, found.clone());
+                        this.cache_lookup(hash, found.clone());
                     }
                     found
                 };
-                // A separate task continues even if the client that asked first has gone.
-                let task = tokio::spawn(ask);
-                async move { task.await.unwrap_or_else(|_| Err(FetchError::Sources("the question was ended".into()))) }
+                // Spawn a task, so that the lookup survives if the first client disconnects.
+                let task = tokio::spawn(query_sources);
+                async move { task.await.unwrap_or_else(|_| Err(FetchError::Sources("lookup was cancelled".into()))) }
                     .boxed()
                     .shared()
             };
-            lookups.entry(hash).or_insert_with(ask).clone()
+            lookups.entry(hash).or_insert_with(query_sources).clone()
         };
         lookup.await
     }
 
-    fn remember(&self, hash: PathHash, found: Option<LocatedPath>) {
+    fn cache_lookup(&self, hash: PathHash, found: Option<LocatedPath>) {
         let mut known = self.known.lock();
-        if known.len() >= REMEMBERED {
+        if known.len() >= NARINFO_CACHE_SIZE {
             known.clear();
         }
         known.insert(hash, (Instant::now(), found));
     }
 
-    /// Asks the sources in order until one has the path with a trusted signature.
-    async fn ask(
+    /// Queries the sources in order until one has the path with a trusted signature.
+    async fn query_sources(
         &self,
         hash: PathHash,
         sources: Vec<Arc<Source>>,
@@ -273,16 +273,16 @@ impl Fetcher {
             match source.narinfo(hash, via.as_deref()).await {
                 Ok(None) => {}
                 // Another source may have it with a supported compression.
-                Ok(Some(info)) if !info.compression.is_read() => {
-                    tracing::debug!(source = source.url(), %hash, "passed over: it has it by {}", info.compression);
+                Ok(Some(info)) if !info.compression.is_supported() => {
+                    tracing::debug!(source = source.url(), %hash, "skipping source: unsupported compression {}", info.compression);
                 }
-                Ok(Some(info)) => match self.distrust(hash, &info) {
+                Ok(Some(info)) => match self.rejection_reason(hash, &info) {
                     None => {
                         let info = Arc::new(if self.unpack { info.unpacked() } else { info });
                         return Ok(Some(LocatedPath { info, source }));
                     }
                     Some(problem) => {
-                        self.complain(&source, info.path.as_str(), &problem);
+                        self.report_bad_source(&source, info.path.as_str(), &problem);
                         failed = Some(format!("{}: {problem}", source.url()));
                     }
                 },
@@ -307,39 +307,39 @@ impl Fetcher {
     }
 
     /// Returns the reason to reject a source's narinfo, if there is one.
-    fn distrust(&self, hash: PathHash, info: &NarInfo) -> Option<String> {
+    fn rejection_reason(&self, hash: PathHash, info: &NarInfo) -> Option<String> {
         if info.path.hash() != hash {
-            return Some("it answers with another path".into());
+            return Some("narinfo describes a different path".into());
         }
         if info.store_dir != *self.store_dir() {
-            return Some(format!("it is of the store {}, not of {}", info.store_dir, self.store_dir()));
+            return Some(format!("narinfo is for store {}, expected {}", info.store_dir, self.store_dir()));
         }
         if self.packages {
-            if info.nar_size > LARGEST_PACKAGE {
-                return Some(format!("a package has at most {} MiB", LARGEST_PACKAGE >> 20));
+            if info.nar_size > MAX_PACKAGE_SIZE {
+                return Some(format!("package exceeds the limit of {} MiB", MAX_PACKAGE_SIZE >> 20));
             }
             if info.path != StorePath::of_package(info.nar_hash) || !info.references.is_empty() {
-                return Some("its contents are not those that its name stands for".into());
+                return Some("content hash does not match the package name".into());
             }
         } else if !info.is_signed_by(&self.trusted) {
             let keys: Vec<&str> = self.trusted.iter().map(PublicKey::name).collect();
-            return Some(format!("no key that is trusted here has signed it ({})", keys.join(", ")));
+            return Some(format!("not signed by a trusted key ({})", keys.join(", ")));
         }
-        info.file_name().is_none().then(|| format!("its NAR is at {:?}, not in nar/", info.url))
+        info.file_name().is_none().then(|| format!("NAR URL {:?} is outside nar/", info.url))
     }
 
-    /// Starts to download the NAR of a path, or joins a download that is under way. Returns a reader for it.
+    /// Starts downloading the NAR of a path, or joins an in-flight download. Returns a reader for it.
     pub(crate) async fn nar(self: &Arc<Self>, info: &Arc<NarInfo>, via: Option<&str>) -> Result<Reader, FetchError> {
         let hash = info.path.hash();
         if self.is_loop(via) {
-            return Err(FetchError::Sources("the peers ask each other for it".into()));
+            return Err(FetchError::Sources("request loop between peers".into()));
         }
         let known = self.known.lock().get(&hash).and_then(|one| one.1.clone());
         let download = {
             let mut downloads = self.downloads.lock();
             let begin = || {
                 let mut sources = self.sources(hash);
-                // The source whose narinfo was accepted is asked first.
+                // The source whose narinfo was accepted is queried first.
                 if let Some(known) = &known {
                     sources.retain(|source| !Arc::ptr_eq(source, &known.source));
                     sources.insert(0, Arc::clone(&known.source));
@@ -368,7 +368,7 @@ impl Fetcher {
         peers.chain(self.upstreams.iter().cloned()).collect()
     }
 
-    /// True if a request has passed this node before, or has passed too many peers.
+    /// True if this node has already forwarded the request, or the hop limit is exceeded.
     fn is_loop(&self, via: Option<&str>) -> bool {
         let (Some(peers), Some(via)) = (&self.peers, via) else { return false };
         via.split(',').any(|name| name == peers.own_name()) || via.split(',').count() >= MAX_HOPS

@@ -6,21 +6,20 @@ use reqwest::header::{CONTENT_RANGE, RANGE, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 
 use super::{CLOSURE, VIA};
-use crate::narinfo::{LARGEST_NARINFO, NarInfo};
+use crate::narinfo::{InvalidNarInfo, MAX_NARINFO_SIZE, NarInfo};
 use crate::store_path::PathHash;
 
-/// The longest time that a source may take to answer with a narinfo.
+/// The timeout of a narinfo request.
 const NARINFO_TIMEOUT: Duration = Duration::from_secs(20);
-/// The longest pause of a source while it sends a NAR.
-const PAUSE: Duration = Duration::from_secs(30);
-/// The time for which a source that could not be reached is not asked again.
-const DOWN: Duration = Duration::from_secs(5);
-/// The same time for a peer that did not answer in time or has sent something wrong. It is longer, because other peers
-/// can replace it.
-const BACK_OFF: Duration = Duration::from_secs(120);
-/// The timeout of a peer, for each further peer that it may be waiting for.
+/// The idle timeout while a source sends a NAR.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The backoff after a connection failure.
+const CONNECT_BACKOFF: Duration = Duration::from_secs(5);
+/// The backoff after a peer timed out or sent bad data. It is longer, because other peers can take over.
+const PEER_BACKOFF: Duration = Duration::from_secs(120);
+/// The timeout of a peer, per remaining hop that it may be waiting on.
 const PEER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The largest number of peers that may wait for each other.
+/// The maximum length of a chain of waiting peers.
 const MAX_WAITING: usize = 6;
 
 /// A cache to fetch paths from.
@@ -31,20 +30,43 @@ pub struct Source {
     peer: bool,
     /// The closure that all requested paths belong to.
     closure: Option<PathHash>,
-    /// True if it has store paths as packages, and so knows them by their contents.
+    /// True if the source holds store paths as packages, keyed by content hash.
     by_content: bool,
-    /// The query that each request has, besides its own.
+    /// A query string appended to every request.
     query: &'static str,
-    /// The end of the time in which it is not asked.
-    avoided_until: Mutex<Option<Instant>>,
+    /// The end of the current backoff.
+    backoff_until: Mutex<Option<Instant>>,
 }
 
-/// The reason why a source does not send a NAR.
-pub(super) enum Refused {
-    /// The source is busy and must be asked again after this time.
+/// An error from a request to a source.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SourceError {
+    #[error("backing off after a recent failure")]
+    BackingOff,
+    #[error("{}", with_causes(.0))]
+    Request(reqwest::Error),
+    #[error("request timed out")]
+    TimedOut,
+    #[error("unexpected status {0}")]
+    Status(StatusCode),
+    #[error("unexpected status {status} for {url}")]
+    NarStatus { status: StatusCode, url: String },
+    #[error("Content-Range does not match the requested range")]
+    WrongRange,
+    #[error("narinfo is too large")]
+    NarInfoTooLarge,
+    #[error("narinfo is not valid UTF-8")]
+    NarInfoNotUtf8,
+    #[error("invalid narinfo: {0}")]
+    InvalidNarInfo(InvalidNarInfo),
+}
+
+/// The reason why a NAR download did not start.
+pub(super) enum NarUnavailable {
+    /// The source is busy; retry after this delay.
     Busy(Duration),
-    /// Any other reason.
-    Other(String),
+    /// The request failed.
+    Other(SourceError),
 }
 
 impl Source {
@@ -52,7 +74,7 @@ impl Source {
     pub fn new(url: impl Into<String>, http: Http) -> Self {
         let url: String = url.into();
         let url = url.trim_end_matches('/').to_owned();
-        Self { url, http, peer: false, closure: None, by_content: false, query: "", avoided_until: Mutex::default() }
+        Self { url, http, peer: false, closure: None, by_content: false, query: "", backoff_until: Mutex::default() }
     }
 
     /// Adds this query to each request.
@@ -70,8 +92,8 @@ impl Source {
         if self.by_content { info.package().hash() } else { info.path.hash() }
     }
 
-    /// Creates a source for another node, which is asked for paths of `closure`. That node fetches them itself if it
-    /// must have the closure. It is not asked for a while if it does not answer or sends something wrong.
+    /// Creates a source for a peer that serves paths of `closure`. The peer fetches them on demand if it needs the closure itself. Timeouts
+    /// and bad data trigger a backoff.
     pub fn peer(url: impl Into<String>, http: Http, closure: PathHash) -> Self {
         Self { peer: true, closure: Some(closure), ..Self::new(url, http) }
     }
@@ -82,7 +104,7 @@ impl Source {
 
     /// Returns the timeout of a request. A peer's timeout is shorter the more peers wait for its response, since it must
     /// give up before they do.
-    fn patience(&self, usual: Duration, via: Option<&str>) -> Duration {
+    fn request_timeout(&self, usual: Duration, via: Option<&str>) -> Duration {
         if !self.peer {
             return usual;
         }
@@ -91,25 +113,25 @@ impl Source {
         PEER_TIMEOUT * u32::try_from(MAX_WAITING + 1 - waiting).unwrap_or(1)
     }
 
-    /// Stops asking a peer for a while after it has failed. Other sources stay in use.
+    /// Backs off from a failed peer. Does nothing for upstreams.
     pub(super) fn back_off(&self) {
         if self.peer {
-            self.avoid_for(BACK_OFF);
+            self.back_off_for(PEER_BACKOFF);
         }
     }
 
-    fn avoid_for(&self, time: Duration) {
-        *self.avoided_until.lock() = Some(Instant::now() + time);
+    fn back_off_for(&self, time: Duration) {
+        *self.backoff_until.lock() = Some(Instant::now() + time);
     }
 
     pub(super) fn url(&self) -> &str {
         &self.url
     }
 
-    async fn get(&self, path: &str, via: Option<&str>, from: u64) -> Result<Response, String> {
-        let down = *self.avoided_until.lock();
+    async fn get(&self, path: &str, via: Option<&str>, from: u64) -> Result<Response, SourceError> {
+        let down = *self.backoff_until.lock();
         if down.is_some_and(|until| Instant::now() < until) {
-            return Err("it has failed a moment ago".into());
+            return Err(SourceError::BackingOff);
         }
         let mut url = format!("{}/{path}", self.url);
         if !self.query.is_empty() {
@@ -126,70 +148,70 @@ impl Source {
         if from > 0 {
             request = request.header(RANGE, format!("bytes={from}-"));
         }
-        let answer = if self.peer { send_untrusted(request).await } else { request.send().await };
-        if answer.as_ref().is_err_and(reqwest::Error::is_connect) {
-            self.avoid_for(DOWN);
+        let response = if self.peer { send_untrusted(request).await } else { request.send().await };
+        if response.as_ref().is_err_and(reqwest::Error::is_connect) {
+            self.back_off_for(CONNECT_BACKOFF);
         }
-        answer.map_err(|error| with_causes(&error))
+        response.map_err(SourceError::Request)
     }
 
     /// Returns the source's narinfo of a path, or `None` if it does not have the path.
-    pub(super) async fn narinfo(&self, hash: PathHash, via: Option<&str>) -> Result<Option<NarInfo>, String> {
-        let ask = async {
-            let mut answer = self.get(&format!("{hash}.narinfo"), via, 0).await?;
-            match answer.status() {
+    pub(super) async fn narinfo(&self, hash: PathHash, via: Option<&str>) -> Result<Option<NarInfo>, SourceError> {
+        let pending = async {
+            let mut response = self.get(&format!("{hash}.narinfo"), via, 0).await?;
+            match response.status() {
                 StatusCode::OK => {}
-                // Object stores may answer 403 for a file that they do not have.
+                // Object stores may respond with 403 for a file that they do not have.
                 StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => return Ok(None),
-                status => return Err(format!("it answers {status}")),
+                status => return Err(SourceError::Status(status)),
             }
             let mut text = Vec::new();
-            while let Some(more) = answer.chunk().await.map_err(|error| with_causes(&error))? {
+            while let Some(more) = response.chunk().await.map_err(SourceError::Request)? {
                 text.extend_from_slice(&more);
-                if text.len() > LARGEST_NARINFO {
-                    return Err("its narinfo is too large".into());
+                if text.len() > MAX_NARINFO_SIZE {
+                    return Err(SourceError::NarInfoTooLarge);
                 }
             }
-            let text = String::from_utf8(text).map_err(|_| "its narinfo is no text".to_owned())?;
-            text.parse().map(Some).map_err(|error| format!("its narinfo cannot be read: {error}"))
+            let text = String::from_utf8(text).map_err(|_| SourceError::NarInfoNotUtf8)?;
+            text.parse().map(Some).map_err(SourceError::InvalidNarInfo)
         };
-        tokio::time::timeout(self.patience(NARINFO_TIMEOUT, via), ask)
+        tokio::time::timeout(self.request_timeout(NARINFO_TIMEOUT, via), pending)
             .await
-            .unwrap_or_else(|_| Err(self.not_answering()))
+            .unwrap_or_else(|_| Err(self.on_timeout()))
     }
 
-    fn not_answering(&self) -> String {
+    fn on_timeout(&self) -> SourceError {
         self.back_off();
-        "it does not answer".into()
+        SourceError::TimedOut
     }
 
     /// Starts to download a NAR from the byte `from` on. Returns the response, and the position of its first byte: 0 if
     /// the source does not support ranges.
-    pub(super) async fn nar(&self, url: &str, via: Option<&str>, from: u64) -> Result<(Response, u64), Refused> {
-        let ask = tokio::time::timeout(self.patience(PAUSE, via), self.get(url, via, from));
-        let answer = ask.await.unwrap_or_else(|_| Err(self.not_answering())).map_err(Refused::Other)?;
-        match answer.status() {
-            StatusCode::OK => Ok((answer, 0)),
+    pub(super) async fn nar(&self, url: &str, via: Option<&str>, from: u64) -> Result<(Response, u64), NarUnavailable> {
+        let pending = tokio::time::timeout(self.request_timeout(STALL_TIMEOUT, via), self.get(url, via, from));
+        let response = pending.await.unwrap_or_else(|_| Err(self.on_timeout())).map_err(NarUnavailable::Other)?;
+        match response.status() {
+            StatusCode::OK => Ok((response, 0)),
             StatusCode::SERVICE_UNAVAILABLE if self.peer => {
-                let after = answer.headers().get(RETRY_AFTER).and_then(|after| after.to_str().ok()?.parse().ok());
-                Err(Refused::Busy(Duration::from_secs(after.unwrap_or(1)).min(NARINFO_TIMEOUT)))
+                let after = response.headers().get(RETRY_AFTER).and_then(|after| after.to_str().ok()?.parse().ok());
+                Err(NarUnavailable::Busy(Duration::from_secs(after.unwrap_or(1)).min(NARINFO_TIMEOUT)))
             }
             StatusCode::PARTIAL_CONTENT => {
-                let range = answer.headers().get(CONTENT_RANGE).and_then(|range| range.to_str().ok());
+                let range = response.headers().get(CONTENT_RANGE).and_then(|range| range.to_str().ok());
                 let begins = range.and_then(|range| range.strip_prefix("bytes ")?.split_once('-')?.0.parse().ok());
                 if begins == Some(from) {
-                    Ok((answer, from))
+                    Ok((response, from))
                 } else {
-                    Err(Refused::Other("it sends another part".into()))
+                    Err(NarUnavailable::Other(SourceError::WrongRange))
                 }
             }
-            status => Err(Refused::Other(format!("it answers {status} for {url}"))),
+            status => Err(NarUnavailable::Other(SourceError::NarStatus { status, url: url.to_owned() })),
         }
     }
 
-    /// Returns the longest pause that it may make while it sends a NAR.
-    pub(super) fn pause(&self, via: Option<&str>) -> Duration {
-        self.patience(PAUSE, via)
+    /// Returns the idle timeout of a NAR transfer.
+    pub(super) fn stall_timeout(&self, via: Option<&str>) -> Duration {
+        self.request_timeout(STALL_TIMEOUT, via)
     }
 }
 

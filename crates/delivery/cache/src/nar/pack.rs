@@ -4,8 +4,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// The number of bytes that are read from a file at a time.
-const PIECE: usize = 256 << 10;
+/// The read buffer size, in bytes.
+const CHUNK_SIZE: usize = 256 << 10;
 
 /// A receiver of a NAR.
 pub trait Sink {
@@ -30,7 +30,7 @@ pub trait Sink {
     }
 }
 
-/// Writes the NAR of the file, directory or link at `path`.
+/// Writes the NAR of the file, directory or symlink at `path`.
 ///
 /// # Errors
 /// Something cannot be read, is neither a file nor a directory nor a link, or changes meanwhile; or the sink fails.
@@ -38,21 +38,21 @@ pub fn pack(path: &Path, sink: &mut impl Sink) -> io::Result<()> {
     pack_selected(path, sink, &mut |_| true)
 }
 
-/// Like [`pack`], but takes only those entries of directories for whose paths `is_wanted` returns true.
+/// Like [`pack`], but only with the directory entries for which `include` returns true.
 pub(crate) fn pack_selected(
     path: &Path,
     sink: &mut impl Sink,
-    is_wanted: &mut dyn FnMut(&Path) -> bool,
+    include: &mut dyn FnMut(&Path) -> bool,
 ) -> io::Result<()> {
-    let mut packer = Packer { sink, is_wanted, piece: Vec::new() };
+    let mut packer = Packer { sink, include, chunk: Vec::new() };
     packer.text(b"nix-archive-1")?;
     packer.node(path)
 }
 
 struct Packer<'a, S> {
     sink: &'a mut S,
-    is_wanted: &'a mut dyn FnMut(&Path) -> bool,
-    piece: Vec<u8>,
+    include: &'a mut dyn FnMut(&Path) -> bool,
+    chunk: Vec<u8>,
 }
 
 impl<S: Sink> Packer<'_, S> {
@@ -81,7 +81,7 @@ impl<S: Sink> Packer<'_, S> {
         } else if kind.is_dir() {
             self.directory(path)?;
         } else {
-            return Err(io::Error::other(format!("{} is neither a file nor a directory nor a link", path.display())));
+            return Err(io::Error::other(format!("{} is not a regular file, directory or symlink", path.display())));
         }
         self.text(b")")
     }
@@ -94,7 +94,7 @@ impl<S: Sink> Packer<'_, S> {
         names.sort_unstable();
         for name in names {
             let entry = path.join(std::ffi::OsStr::from_bytes(&name));
-            if !(self.is_wanted)(&entry) {
+            if !(self.include)(&entry) {
                 continue;
             }
             self.texts(&[b"entry", b"(", b"name", &name, b"node"])?;
@@ -106,7 +106,7 @@ impl<S: Sink> Packer<'_, S> {
 
     fn regular(&mut self, path: &Path, metadata: &Metadata) -> io::Result<()> {
         self.text(b"regular")?;
-        // Like Nix, looks only at the owner's permission.
+        // Like Nix, check only the owner's execute bit.
         if metadata.permissions().mode() & 0o100 != 0 {
             self.texts(&[b"executable", b""])?;
         }
@@ -124,13 +124,13 @@ impl<S: Sink> Packer<'_, S> {
         let file = File::open(path).map_err(|error| of(path, &error))?;
         let Some(file) = self.sink.file(file, length)? else { return Ok(()) };
         let mut file = file.take(length);
-        self.piece.resize(PIECE, 0);
+        self.chunk.resize(CHUNK_SIZE, 0);
         let mut left = length;
         while left > 0 {
-            match file.read(&mut self.piece) {
-                Ok(0) => return Err(io::Error::other(format!("{} has become shorter", path.display()))),
+            match file.read(&mut self.chunk) {
+                Ok(0) => return Err(io::Error::other(format!("{} was truncated while being read", path.display()))),
                 Ok(read) => {
-                    self.sink.write(&self.piece[..read])?;
+                    self.sink.write(&self.chunk[..read])?;
                     left -= read as u64;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -142,5 +142,5 @@ impl<S: Sink> Packer<'_, S> {
 }
 
 fn of(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{} cannot be read: {error}", path.display()))
+    io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display()))
 }

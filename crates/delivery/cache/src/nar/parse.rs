@@ -9,7 +9,7 @@ pub enum Event<'a> {
     Entry(&'a [u8]),
     /// The open directory ends.
     Leave,
-    /// A symbolic link to this target.
+    /// A symlink to this target.
     Symlink(&'a [u8]),
     /// A file. Its contents follow.
     Regular {
@@ -26,7 +26,7 @@ pub enum Event<'a> {
 
 /// The error for bytes that are not a NAR.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("this is no NAR: at byte {offset}, {problem}")]
+#[error("invalid NAR at byte {offset}: {problem}")]
 pub struct InvalidNar {
     /// The position of the error, in bytes.
     pub offset: u64,
@@ -40,22 +40,21 @@ impl From<InvalidNar> for io::Error {
     }
 }
 
-/// The largest depth of nested directories.
-const DEEPEST: usize = 512;
-/// The longest name of an entry, in bytes.
-const LONGEST_NAME: u64 = 255;
-/// The longest target of a link, in bytes.
-const LONGEST_TARGET: u64 = 4095;
-/// The longest keyword of the format, in bytes.
-const LONGEST_WORD: u64 = 16;
+/// The maximum depth of nested directories.
+const MAX_DEPTH: usize = 512;
+/// The maximum name length of an entry, in bytes.
+const MAX_NAME_LEN: u64 = 255;
+/// The maximum target length of a link, in bytes.
+const MAX_TARGET_LEN: u64 = 4095;
+/// The maximum keyword length of the format, in bytes.
+const MAX_KEYWORD_LEN: u64 = 16;
 
-/// Parses a NAR piece by piece, and rejects everything that Nix would not have written. It needs memory only for one
-/// name in each open directory.
+/// A streaming NAR parser that rejects any non-canonical input. It buffers only one name per open directory.
 #[derive(Debug)]
 pub struct Parser {
     expects: NextToken,
     part: TokenPart,
-    /// The received part of a length or of a text.
+    /// The partially received length or token.
     text: Vec<u8>,
     /// The last name in each open directory.
     open: Vec<Vec<u8>>,
@@ -63,7 +62,7 @@ pub struct Parser {
     offset: u64,
 }
 
-/// The kind of the next text.
+/// The token that the parser expects next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NextToken {
     Magic,
@@ -86,7 +85,7 @@ enum NextToken {
     Nothing,
 }
 
-/// The part of a text that comes next, with the number of bytes that are left of it.
+/// The part of a token that comes next, with its remaining byte count.
 #[derive(Debug, Clone, Copy)]
 enum TokenPart {
     Length,
@@ -110,7 +109,7 @@ impl Default for Parser {
 
 impl Parser {
     /// True if the NAR is complete.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.expects == NextToken::Nothing && matches!(self.part, TokenPart::Length)
     }
 
@@ -120,8 +119,8 @@ impl Parser {
     /// The bytes are not part of a valid NAR, or `on_event` fails.
     pub fn read(&mut self, mut bytes: &[u8], on_event: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<()> {
         while !bytes.is_empty() {
-            if self.is_whole() {
-                return Err(self.invalid("something follows its end"));
+            if self.is_complete() {
+                return Err(self.invalid("trailing data"));
             }
             let wanted = match self.part {
                 TokenPart::Length => 8 - self.text.len() as u64,
@@ -167,7 +166,7 @@ impl Parser {
                 *left -= taken;
                 let left = *left;
                 if now.iter().any(|byte| *byte != 0) {
-                    return Err(self.invalid("what fills up to eight bytes is not zero"));
+                    return Err(self.invalid("non-zero padding"));
                 }
                 if left == 0 {
                     self.part = TokenPart::Length;
@@ -177,7 +176,7 @@ impl Parser {
         Ok(())
     }
 
-    /// Handles the length of a text or of a file's contents.
+    /// Handles the length prefix of a token or of file contents.
     fn begin(
         &mut self,
         length: u64,
@@ -195,12 +194,12 @@ impl Parser {
             return Ok(());
         }
         let longest = match self.expects {
-            NextToken::Name => LONGEST_NAME,
-            NextToken::Target => LONGEST_TARGET,
-            _ => LONGEST_WORD,
+            NextToken::Name => MAX_NAME_LEN,
+            NextToken::Target => MAX_TARGET_LEN,
+            _ => MAX_KEYWORD_LEN,
         };
         if length > longest {
-            return Err(self.invalid("a text is too long"));
+            return Err(self.invalid("string is too long"));
         }
         self.part = TokenPart::Text { left: length, padding };
         if length == 0 { self.end_text(0, on_event) } else { Ok(()) }
@@ -219,11 +218,11 @@ impl Parser {
         self.part = if padding > 0 { TokenPart::Padding { left: padding } } else { TokenPart::Length };
     }
 
-    /// Handles a complete text, and returns the kind of the next one.
+    /// Handles a complete token, and returns the next expected one.
     fn accept(&mut self, text: &[u8], on_event: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<NextToken> {
         Ok(match (self.expects, text) {
             (NextToken::Magic, b"nix-archive-1") => NextToken::Open,
-            (NextToken::Magic, _) => return Err(self.invalid("it does not begin as one")),
+            (NextToken::Magic, _) => return Err(self.invalid("bad magic")),
             (NextToken::Open, b"(") => NextToken::TypeWord,
             (NextToken::TypeWord, b"type") => NextToken::Type,
             (NextToken::Type, b"regular") => {
@@ -232,8 +231,8 @@ impl Parser {
             }
             (NextToken::Type, b"symlink") => NextToken::TargetWord,
             (NextToken::Type, b"directory") => {
-                if self.open.len() == DEEPEST {
-                    return Err(self.invalid("its directories are too deep"));
+                if self.open.len() == MAX_DEPTH {
+                    return Err(self.invalid("directory nesting is too deep"));
                 }
                 self.open.push(Vec::new());
                 on_event(Event::Directory)?;
@@ -248,7 +247,7 @@ impl Parser {
             (NextToken::TargetWord, b"target") => NextToken::Target,
             (NextToken::Target, target) => {
                 if target.is_empty() || target.contains(&0) {
-                    return Err(self.invalid("a link leads nowhere"));
+                    return Err(self.invalid("invalid symlink target"));
                 }
                 on_event(Event::Symlink(target))?;
                 NextToken::Close
@@ -269,7 +268,7 @@ impl Parser {
             }
             (NextToken::NodeWord, b"node") => NextToken::Open,
             (NextToken::EntryClose, b")") => NextToken::Entry,
-            _ => return Err(self.invalid("another word should stand there")),
+            _ => return Err(self.invalid("unexpected token")),
         })
     }
 
@@ -280,11 +279,11 @@ impl Parser {
 
     fn check_name(&mut self, name: &[u8]) -> io::Result<()> {
         if matches!(name, b"" | b"." | b"..") || name.iter().any(|byte| matches!(byte, b'/' | 0)) {
-            return Err(self.invalid("an entry has a name that no file can have"));
+            return Err(self.invalid("invalid file name"));
         }
         match self.open.last_mut() {
             Some(last) if name > last.as_slice() => *last = name.to_vec(),
-            _ => return Err(self.invalid("the entries of a directory are not sorted")),
+            _ => return Err(self.invalid("directory entries are not sorted")),
         }
         Ok(())
     }

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use icefield_api::{ClosureManifest, ManifestPath};
 
-use super::{LARGEST_PACKAGE, NarWriter, Packages};
-use crate::checker::Checker;
+use super::{MAX_PACKAGE_SIZE, NarWriter, Packages};
+use crate::verifier::NarVerifier;
 use crate::compression::Compression;
 use crate::nar::{self, Event, Parser, Sink as _};
 use crate::{NarInfo, StoreDir, StorePath};
@@ -20,7 +20,7 @@ pub fn manifest_narinfos(manifest: &ClosureManifest) -> io::Result<Vec<NarInfo>>
     let store_dir: StoreDir = store.parse().map_err(io::Error::other)?;
     let member = |path: &icefield_spec::StorePath| {
         if !manifest.paths.contains_key(path) {
-            return Err(io::Error::other(format!("the manifest lacks {path}")));
+            return Err(io::Error::other(format!("{path} is missing from the manifest")));
         }
         store_dir.path(path.as_str()).map_err(io::Error::other)
     };
@@ -31,7 +31,7 @@ pub fn manifest_narinfos(manifest: &ClosureManifest) -> io::Result<Vec<NarInfo>>
         let package = super::info_of(entry.nar_hash.parse().map_err(io::Error::other)?, entry.nar_size);
         Ok(NarInfo { store_dir: store_dir.clone(), path: member(path)?, references, ..package })
     };
-    manifest.paths.iter().filter(|(_, entry)| entry.nar_size <= LARGEST_PACKAGE).map(narinfo).collect()
+    manifest.paths.iter().filter(|(_, entry)| entry.nar_size <= MAX_PACKAGE_SIZE).map(narinfo).collect()
 }
 
 impl NarInfo {
@@ -58,7 +58,7 @@ impl Packages {
         self.write_nar(|writer| writer.write(&nar::nar_of(&serde_json::to_vec(manifest)?)))
     }
 
-    /// Reads a package that [`Self::pack_manifest`] has made; `None` if it is not here.
+    /// Reads a package that [`Self::pack_manifest`] has made; `None` if it is not in the cache.
     ///
     /// # Errors
     /// It cannot be read.
@@ -77,10 +77,10 @@ impl Packages {
     }
 
     pub(super) fn write_nar(&self, write: impl FnOnce(&mut NarWriter) -> io::Result<()>) -> io::Result<StorePath> {
-        let checker = Checker::new(&Compression::None, u64::MAX)?;
-        let mut writer = NarWriter { draft: BufWriter::new(self.directory.draft()?), checker };
+        let verifier = NarVerifier::new(&Compression::None, u64::MAX)?;
+        let mut writer = NarWriter { temp_file: BufWriter::new(self.directory.temp_file()?), verifier };
         write(&mut writer)?;
-        let hashes = writer.checker.finish()?;
-        self.place(writer.draft.into_inner().map_err(io::IntoInnerError::into_error)?, hashes)
+        let hashes = writer.verifier.finish()?;
+        self.persist(writer.temp_file.into_inner().map_err(io::IntoInnerError::into_error)?, hashes)
     }
 }

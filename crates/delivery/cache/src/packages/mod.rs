@@ -1,8 +1,8 @@
-//! Packages: the files that come with a program.
+//! Packages: the files deployed with a service.
 //!
-//! A package is the NAR of a directory. Its store path is made of the hash of that NAR, so whoever knows the path can check the
-//! contents, and no signature is needed. [`Packages`] keeps packed ones: those that a user sends, and those that servers and nodes
-//! pass on. [`UnpackedPackages`] keeps those whose programs run here.
+//! A package is the NAR of a directory. It is content-addressed: its store path is the NAR hash, so it can be verified without a signature.
+//! [`Packages`] stores the archives that users upload and that servers and nodes distribute. [`UnpackedPackages`] holds the extracted ones
+//! that run on this node.
 
 mod closures;
 mod receive;
@@ -21,22 +21,22 @@ pub use self::closures::manifest_narinfos;
 pub use self::receive::ReceiveError;
 pub(crate) use self::unpack::unpack;
 pub use self::unpacked::UnpackedPackages;
-use crate::checker::{Checker, FileHashes};
+use crate::verifier::{NarVerifier, FileHashes};
 use crate::compression::Compression;
-use crate::directory::{Directory, DirectoryError, Draft, GcOptions};
+use crate::directory::{Directory, DirectoryError, TempFile, GcOptions};
 use crate::fetch::{FetchError, FetchOptions, Fetcher, Source};
 use crate::nar::{self, Sink};
 use crate::narinfo::NarInfo;
 use crate::store_path::{PathHash, StoreDir, StorePath};
 
-/// The largest size of a package, in bytes.
-pub const LARGEST_PACKAGE: u64 = 1 << 30;
-/// The free space in bytes that a package must leave on the disk of a server. Whoever else uses the disk needs it more.
+/// The maximum size of a package, in bytes.
+pub const MAX_PACKAGE_SIZE: u64 = 1 << 30;
+/// The disk space, in bytes, that must remain free on a server after storing a package. Other users of the disk take precedence.
 const RESERVE: u64 = 256 << 20;
-/// The most files, directories and links in a package.
-const MOST_ENTRIES: usize = 250_000;
+/// The maximum number of files, directories and symlinks in a package.
+const MAX_ENTRIES: usize = 250_000;
 
-/// A directory with packed packages. Its functions block while they access the disk, except for [`fetch`](Self::fetch).
+/// An on-disk store of package archives. All methods except [`fetch`](Self::fetch) do blocking I/O.
 #[derive(Debug, Clone)]
 pub struct Packages {
     directory: Arc<Directory>,
@@ -51,7 +51,7 @@ impl Packages {
     /// It cannot be used.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, DirectoryError> {
         let directory = Directory::open(path, Some(&StoreDir::packages()))?;
-        // Processes that have ended may have left parts of files. If this fails, the next process tries it again.
+        // Earlier processes may have left partial files. If the cleanup fails, the next process retries it.
         drop(directory.sweep());
         Ok(Self::over(Arc::new(directory)))
     }
@@ -61,38 +61,38 @@ impl Packages {
         Self { directory, receiving: Arc::default() }
     }
 
-    /// Packs the files of a directory, except for the entries for whose paths `is_wanted` returns false. Equal files give the same
-    /// path on every machine: neither times nor owners matter, and of the permissions only the one to execute a file.
+    /// Packs a directory, skipping entries for which `include` returns false. The result is reproducible: timestamps, owners and all
+    /// permissions except the execute bit are ignored.
     ///
     /// # Errors
     /// Something cannot be read or written, or the directory is too large.
-    pub fn pack(&self, from: &Path, is_wanted: &mut dyn FnMut(&Path) -> bool) -> io::Result<StorePath> {
+    pub fn pack(&self, from: &Path, include: &mut dyn FnMut(&Path) -> bool) -> io::Result<StorePath> {
         if !std::fs::metadata(from)?.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
-        // The directory itself may be named by a link, which a NAR would contain as such.
+        // `from` may be a symlink, which a NAR would store instead of following.
         let from = std::fs::canonicalize(from)?;
         self.write_nar(|writer| {
             let mut entries = 0;
             nar::pack_selected(&from, writer, &mut |path| {
-                let wanted = is_wanted(path);
+                let wanted = include(path);
                 entries += usize::from(wanted);
                 wanted
             })?;
-            if entries > MOST_ENTRIES {
+            if entries > MAX_ENTRIES {
                 return Err(io::Error::other(format!(
-                    "it has {entries} files, and a package has at most {MOST_ENTRIES}"
+                    "package has {entries} files; the limit is {MAX_ENTRIES}"
                 )));
             }
             Ok(())
         })
     }
 
-    /// Moves a whole package to its place, unless it is there already.
-    fn place(&self, draft: Draft, hashes: FileHashes) -> io::Result<StorePath> {
+    /// Moves a complete package into place, unless it already exists.
+    fn persist(&self, temp_file: TempFile, hashes: FileHashes) -> io::Result<StorePath> {
         let info = info(&hashes);
         if !self.renew(info.path.hash())? {
-            draft.place(&self.directory.nar_path(&file_name(&hashes)))?;
+            temp_file.persist(&self.directory.nar_path(&file_name(&hashes)))?;
             self.directory.publish(&info, None, None, &|_| true)?.map_err(io::Error::other)?;
         }
         Ok(info.path)
@@ -108,12 +108,12 @@ impl Packages {
         Ok(fetcher.fetch(hash).await?.is_some())
     }
 
-    /// Returns true if a package is here.
+    /// Returns true if a package is in the cache.
     pub fn has(&self, hash: PathHash) -> bool {
         self.directory.has(hash)
     }
 
-    /// Makes a package as young as a new one, for [`Self::remove_others`]. Returns false if it is not here.
+    /// Resets the age of a package, to protect it from [`Self::remove_others`]. Returns false if it is not in the store.
     ///
     /// # Errors
     /// The directory cannot be written.
@@ -121,7 +121,7 @@ impl Packages {
         self.directory.renew(hash)
     }
 
-    /// Returns the narinfo of a package as text, or `None` if the package is not here.
+    /// Returns the narinfo of a package as text, or `None` if the package is not in the cache.
     ///
     /// # Errors
     /// It cannot be read.
@@ -137,7 +137,7 @@ impl Packages {
         Ok(self.directory.nar(name)?.map(|nar| (nar.file, nar.size)))
     }
 
-    /// Opens the NAR of a package. Returns it with its size in bytes, or `None` if the package is not here.
+    /// Opens the NAR of a package. Returns it with its size in bytes, or `None` if the package is not in the cache.
     ///
     /// # Errors
     /// It cannot be read.
@@ -146,22 +146,22 @@ impl Packages {
         info.and_then(|kept| self.nar(kept.info.file_name()?).transpose()).transpose()
     }
 
-    /// Removes all packages except the `needed` ones and those that are younger than `grace`, and what was left of packages that
-    /// were never sent to their ends. Returns the number of removed packages.
+    /// Garbage-collects packages that are neither `needed` nor newer than `grace`, along with abandoned uploads. Returns the number of
+    /// packages removed.
     ///
     /// # Errors
     /// The directory cannot be read or written.
     pub fn remove_others(&self, needed: impl IntoIterator<Item = StorePath>, grace: Duration) -> io::Result<usize> {
         let roots = Some(needed.into_iter().map(|path| path.hash()).collect());
         let removed = self.directory.collect(&GcOptions { roots, older_than: grace, dry_run: false })?.removed;
-        self.remove_unfinished(|file| file.modified().is_ok_and(|at| is_older(at, receive::UNFINISHED)))?;
+        self.remove_unfinished(|file| file.modified().is_ok_and(|at| is_older(at, receive::PARTIAL_UPLOAD_TTL)))?;
         Ok(removed.len())
     }
 
     fn remove_unfinished(&self, is_old: impl Fn(&Metadata) -> bool) -> io::Result<()> {
         for entry in std::fs::read_dir(self.directory.incoming(""))? {
             let entry = entry?;
-            let is_part = entry.file_name().to_str().is_some_and(|name| name.ends_with(receive::ENDING));
+            let is_part = entry.file_name().to_str().is_some_and(|name| name.ends_with(receive::SUFFIX));
             if is_part && entry.metadata().is_ok_and(|file| is_old(&file)) {
                 std::fs::remove_file(entry.path())?;
             }
@@ -172,17 +172,17 @@ impl Packages {
 
 /// Writes a NAR to a file, and computes its hash.
 struct NarWriter {
-    draft: BufWriter<Draft>,
-    checker: Checker,
+    temp_file: BufWriter<TempFile>,
+    verifier: NarVerifier,
 }
 
 impl Sink for NarWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.checker.update(bytes)?;
-        if self.checker.unpacked() > LARGEST_PACKAGE {
-            return Err(io::Error::other(format!("a package has at most {} MiB", LARGEST_PACKAGE >> 20)));
+        self.verifier.update(bytes)?;
+        if self.verifier.unpacked() > MAX_PACKAGE_SIZE {
+            return Err(io::Error::other(format!("package exceeds the limit of {} MiB", MAX_PACKAGE_SIZE >> 20)));
         }
-        self.draft.write_all(bytes)
+        self.temp_file.write_all(bytes)
     }
 }
 

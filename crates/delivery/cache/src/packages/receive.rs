@@ -5,27 +5,27 @@ use std::time::Duration;
 
 use icefield_fs::untrusted::remove_tree;
 
-use super::{LARGEST_PACKAGE, Packages, RESERVE, info};
+use super::{MAX_PACKAGE_SIZE, Packages, RESERVE, info};
 use crate::compression::Compression;
 use crate::directory::check_file;
 use crate::store_path::StorePath;
 
-/// The time for which the parts of a package that nobody completes are kept.
-pub(super) const UNFINISHED: Duration = Duration::from_secs(24 * 3600);
-/// The ending of the names of files with such parts.
-pub(super) const ENDING: &str = ".package";
+/// The time for which an incomplete upload is kept.
+pub(super) const PARTIAL_UPLOAD_TTL: Duration = Duration::from_secs(24 * 3600);
+/// The file name suffix of incomplete uploads.
+pub(super) const SUFFIX: &str = ".package";
 
-/// The reason why a part of a package is not stored.
+/// An error storing a chunk of a package upload.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// The package is larger than allowed, or than its sender has said.
+    /// The package exceeds the size limit or its announced size.
     #[error("the package has more than {0} bytes")]
     TooLarge(u64),
-    /// The package has other contents than its name stands for. Everything that has arrived is deleted.
-    #[error("the package arrived damaged ({0}); send it again")]
+    /// The content hash does not match the package name. The upload is discarded.
+    #[error("uploaded package is corrupt ({0}); upload it again")]
     Damaged(String),
-    /// The disk has no room for it.
-    #[error("a package of {size} bytes does not fit: the disk has {free} free bytes, of which {RESERVE} are reserved")]
+    /// There is not enough disk space.
+    #[error("not enough disk space for a package of {size} bytes: {free} bytes are free, of which {RESERVE} are reserved")]
     Full {
         /// The size of the package.
         size: u64,
@@ -38,11 +38,11 @@ pub enum ReceiveError {
 }
 
 impl Packages {
-    /// Stores the next part of a package with `size` bytes, if it begins where the last one ended. Returns the number of bytes that
-    /// are here. The package is complete once all are here and their hash is right.
+    /// Appends a chunk to the resumable upload of a package of `size` bytes, if `at` is the current offset. Returns the number of bytes
+    /// received so far. The package is complete once all bytes have arrived and the hash matches.
     ///
     /// # Errors
-    /// The package is too large or damaged, or cannot be stored.
+    /// The package is too large or corrupt, or cannot be stored.
     pub fn receive(&self, path: &StorePath, size: u64, at: u64, part: &[u8]) -> Result<u64, ReceiveError> {
         if self.renew(path.hash())? { Ok(size) } else { self.receive_from("", path, size, at, part) }
     }
@@ -51,7 +51,7 @@ impl Packages {
     /// `sender` becomes a part of a file name.
     ///
     /// # Errors
-    /// The package is too large or damaged, or cannot be stored.
+    /// The package is too large or corrupt, or cannot be stored.
     pub fn receive_from(
         &self,
         sender: &str,
@@ -60,11 +60,11 @@ impl Packages {
         at: u64,
         part: &[u8],
     ) -> Result<u64, ReceiveError> {
-        let _alone = self.receiving.lock();
-        if size > LARGEST_PACKAGE {
-            return Err(ReceiveError::TooLarge(LARGEST_PACKAGE));
+        let _guard = self.receiving.lock();
+        if size > MAX_PACKAGE_SIZE {
+            return Err(ReceiveError::TooLarge(MAX_PACKAGE_SIZE));
         }
-        let name = self.directory.incoming(&format!("{path}{sender}{ENDING}"));
+        let name = self.directory.incoming(&format!("{path}{sender}{SUFFIX}"));
         let here = fs::metadata(&name).map_or(0, |file| file.len());
         if here >= size {
             // These bytes were never verified, so they must not pass for the package.
@@ -85,7 +85,7 @@ impl Packages {
         }
         let mut file = File::options().create(true).read(true).append(true).open(&name)?;
         if let Err(error) = file.write_all(part) {
-            // The next part is appended, so half of this one must not stay.
+            // Roll back the partial write, because the next chunk is appended.
             file.set_len(here)?;
             return Err(error.into());
         }
@@ -100,14 +100,14 @@ impl Packages {
 
     /// Checks a package that has arrived, and moves it to its place.
     fn complete(&self, path: &StorePath, file: &File, name: &Path) -> Result<(), ReceiveError> {
-        let hashes = check_file(file, &Compression::None, LARGEST_PACKAGE);
+        let hashes = check_file(file, &Compression::None, MAX_PACKAGE_SIZE);
         let hashes = hashes.map_err(|error| match error.raw_os_error() {
             Some(_) => ReceiveError::Io(error),
             None => ReceiveError::Damaged(error.to_string()),
         })?;
         let info = info(&hashes);
         if info.path != *path {
-            return Err(ReceiveError::Damaged(format!("it is {}", info.path)));
+            return Err(ReceiveError::Damaged(format!("content hashes to {}", info.path)));
         }
         if self.renew(path.hash())? {
             return Ok(fs::remove_file(name)?);

@@ -5,30 +5,30 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use super::MOST_ENTRIES;
+use super::MAX_ENTRIES;
 use crate::nar::{Event, Parser};
 
-/// The number of bytes that are read at a time.
-const PIECE: usize = 256 << 10;
+/// The read buffer size, in bytes.
+const CHUNK_SIZE: usize = 256 << 10;
 
-/// The permissions of directories and programs, and those of other files: everybody can read them, and nobody can write.
+/// The modes of directories and executables, and of other files: world-readable and read-only.
 const EXECUTABLE: u32 = 0o555;
 const READABLE: u32 = 0o444;
 
-/// Creates the directory `to` with the files of a NAR. Nothing is written outside of it, whatever the NAR contains: the parser allows
-/// each name only once in a directory and no name that leads elsewhere, so no link of the package is ever followed.
+/// Extracts a NAR into the new directory `to`. A malicious NAR cannot escape it: the parser rejects duplicate names and path traversal, so
+/// no symlink in the package is ever followed.
 ///
 /// # Errors
 /// The NAR is not valid or not that of a directory, or a file cannot be written. The directory then has a part of the files.
 pub(crate) fn unpack(mut nar: impl Read, to: &Path) -> io::Result<()> {
     let mut unpacker = Unpacker { at: to.to_owned(), depth: 0, entries: 0, file: None };
     let mut parser = Parser::default();
-    let mut piece = vec![0; PIECE];
+    let mut chunk = vec![0; CHUNK_SIZE];
     loop {
-        match nar.read(&mut piece) {
-            Ok(0) if parser.is_whole() => return Ok(()),
+        match nar.read(&mut chunk) {
+            Ok(0) if parser.is_complete() => return Ok(()),
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(read) => parser.read(&piece[..read], &mut |event| unpacker.take(event))?,
+            Ok(read) => parser.read(&chunk[..read], &mut |event| unpacker.take(event))?,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
@@ -55,7 +55,7 @@ struct OpenFile {
 impl Unpacker {
     fn take(&mut self, event: Event<'_>) -> io::Result<()> {
         if self.depth == 0 && event != Event::Directory {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "it is no directory"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "package root is not a directory"));
         }
         match event {
             Event::Directory => {
@@ -64,8 +64,8 @@ impl Unpacker {
             }
             Event::Entry(name) => {
                 self.entries += 1;
-                if self.entries > MOST_ENTRIES {
-                    let message = format!("it has more than {MOST_ENTRIES} files");
+                if self.entries > MAX_ENTRIES {
+                    let message = format!("package has more than {MAX_ENTRIES} files");
                     return Err(io::Error::new(io::ErrorKind::InvalidData, message));
                 }
                 self.at.push(OsStr::from_bytes(name));

@@ -6,8 +6,8 @@ use icefield_fs::untrusted::remove_tree;
 
 use super::unpack::unpack;
 
-/// The ending of the names of packages whose files are to be deleted.
-const TAKEN_OUT: &str = ".old";
+/// The name suffix of packages that are pending deletion.
+const TRASH_SUFFIX: &str = ".old";
 
 /// A directory with unpacked packages, each in a read-only directory with the package's name. Only one process may change it.
 #[derive(Debug, Clone)]
@@ -36,49 +36,49 @@ impl UnpackedPackages {
         self.entries().into_iter().filter(|name| !name.starts_with('.')).collect()
     }
 
-    /// Unpacks a NAR as the package `name`. After a crash, the package is whole or not there.
+    /// Unpacks a NAR as the package `name`. This is atomic, even across a crash.
     ///
     /// # Errors
     /// The NAR is not valid, or a file cannot be written.
     pub fn add(&self, name: &str, nar: impl Read) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
-        let draft = self.draft(name);
-        delete(&draft)?;
-        let unpacked = unpack(nar, &draft).and_then(|()| {
-            // One call for all files is much faster than one for each.
-            rustix::fs::syncfs(File::open(&draft)?)?;
-            fs::rename(&draft, self.path(name))
+        let temp_file = self.temp_file(name);
+        delete(&temp_file)?;
+        let unpacked = unpack(nar, &temp_file).and_then(|()| {
+            // One `syncfs` is much faster than an `fsync` per file.
+            rustix::fs::syncfs(File::open(&temp_file)?)?;
+            fs::rename(&temp_file, self.path(name))
         });
         if unpacked.is_err() {
             // The first error matters. What is left is deleted at the next start.
-            let _ = delete(&draft);
+            let _ = delete(&temp_file);
         }
         unpacked?;
         File::open(&self.directory)?.sync_all()
     }
 
-    /// Takes a package out, which is quick. [`Self::delete_taken_out`] deletes its files, which may take long.
+    /// Moves a package to the trash, which is a quick rename. [`Self::empty_trash`] does the slow deletion.
     ///
     /// # Errors
     /// The directory cannot be written.
-    pub fn take_out(&self, name: &str) -> io::Result<()> {
+    pub fn move_to_trash(&self, name: &str) -> io::Result<()> {
         let mut number = 0;
-        // The package may be added again, and taken out again, before the files are deleted.
-        while self.taken_out(name, number).try_exists()? {
+        // The same package may be added and trashed again before the trash is emptied.
+        while self.trash_path(name, number).try_exists()? {
             number += 1;
         }
-        fs::rename(self.path(name), self.taken_out(name, number))
+        fs::rename(self.path(name), self.trash_path(name, number))
     }
 
-    /// Deletes the packages that were taken out.
+    /// Deletes the trashed packages.
     ///
     /// # Errors
     /// A file cannot be deleted.
-    pub fn delete_taken_out(&self) -> io::Result<()> {
-        self.delete_all(|name| name.ends_with(TAKEN_OUT))
+    pub fn empty_trash(&self) -> io::Result<()> {
+        self.delete_all(|name| name.ends_with(TRASH_SUFFIX))
     }
 
-    /// Deletes what a crash has left of packages that were being added or deleted. No package may be added meanwhile.
+    /// Cleans up packages that were being added or deleted during a crash. Must not run concurrently with [`Self::add`].
     ///
     /// # Errors
     /// A file cannot be deleted.
@@ -91,12 +91,12 @@ impl UnpackedPackages {
     }
 
     /// Returns the temporary path of a package that is being added.
-    fn draft(&self, name: &str) -> PathBuf {
+    fn temp_file(&self, name: &str) -> PathBuf {
         self.directory.join(format!(".{name}"))
     }
 
-    fn taken_out(&self, name: &str, number: u32) -> PathBuf {
-        self.directory.join(format!(".{name}-{number}{TAKEN_OUT}"))
+    fn trash_path(&self, name: &str, number: u32) -> PathBuf {
+        self.directory.join(format!(".{name}-{number}{TRASH_SUFFIX}"))
     }
 
     fn entries(&self) -> Vec<String> {
@@ -105,7 +105,7 @@ impl UnpackedPackages {
     }
 }
 
-/// Deletes a directory whose directories are read-only. It may be gone, or somebody else may be deleting it.
+/// Deletes a read-only directory tree. Tolerates a missing directory and concurrent deletion.
 fn delete(directory: &Path) -> io::Result<()> {
     match remove_tree(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -1,4 +1,4 @@
-//! Directories that Nix has not built, as paths of a cache. Their names stand for their inputs, so only a signature proves their content.
+//! Stores directories that Nix did not build as cache paths. They are input-addressed, so only a signature authenticates their content.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::pack::{Packed, pack};
 use super::{Destination, PushError};
-use crate::checker::Checker;
+use crate::verifier::NarVerifier;
 use crate::directory::Directory;
 use crate::fetch::{Fetcher, Source};
 use crate::narinfo::NarInfo;
@@ -15,20 +15,20 @@ use crate::packages::unpack;
 use crate::signature::{PublicKey, SecretKey};
 use crate::store_path::{StoreDir, StorePath};
 
-/// The level of Zstandard.
-const LEVEL: i32 = 3;
+/// The zstd compression level.
+const ZSTD_LEVEL: i32 = 3;
 
 impl Destination {
     /// Stores the directory `from` as `path`, signed with `key`. Returns false if the cache has the path already. It blocks while it
     /// packs the directory.
     ///
     /// # Errors
-    /// The directory cannot be read, or the cache refuses it.
+    /// The directory cannot be read, or the cache rejects it.
     pub async fn put_directory(&self, path: &StorePath, from: &Path, key: &SecretKey) -> Result<bool, PushError> {
         if self.has(path.hash()).await? {
             return Ok(false);
         }
-        let packed = pack(from, Some(LEVEL)).map_err(|source| PushError::Pack { path: path.clone(), source });
+        let packed = pack(from, Some(ZSTD_LEVEL)).map_err(|source| PushError::Pack { path: path.clone(), source });
         let Packed { file, hashes, compression } = packed?;
         let mut info = NarInfo {
             store_dir: StoreDir::default(),
@@ -81,7 +81,7 @@ impl Destination {
         let packed = info.file_name().map(|name| directory.nar(name)).transpose()?.flatten();
         let mut nar = tempfile::tempfile_in(scratch)?;
         decompress(
-            &packed.ok_or_else(|| io::Error::other(format!("the cache lacks the file {}", info.url)))?.file,
+            &packed.ok_or_else(|| io::Error::other(format!("file {} not found in the cache", info.url)))?.file,
             info,
             nar.try_clone()?,
         )?;
@@ -92,12 +92,12 @@ impl Destination {
 
 /// Writes the NAR in `packed` to `out`, and checks it against `info`.
 fn decompress(mut packed: &File, info: &NarInfo, out: File) -> io::Result<()> {
-    let mut checker = Checker::new(&info.compression, info.nar_size)?.unpacking(out);
-    let mut piece = vec![0; 256 << 10];
+    let mut verifier = NarVerifier::new(&info.compression, info.nar_size)?.unpacking(out);
+    let mut chunk = vec![0; 256 << 10];
     loop {
-        match packed.read(&mut piece)? {
-            0 => return checker.finish()?.mismatch(info).map_or(Ok(()), |problem| Err(io::Error::other(problem))),
-            read => checker.update(&piece[..read])?,
+        match packed.read(&mut chunk)? {
+            0 => return verifier.finish()?.mismatch(info).map_or(Ok(()), |problem| Err(io::Error::other(problem))),
+            read => verifier.update(&chunk[..read])?,
         }
     }
 }

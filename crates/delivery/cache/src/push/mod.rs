@@ -1,4 +1,4 @@
-//! Copies paths of a store into a cache, together with everything that they need.
+//! Pushes the closures of store paths to a cache.
 
 mod destination;
 mod foreign;
@@ -16,8 +16,8 @@ use crate::signature::SecretKey;
 use crate::store::{NixStore, QueryError};
 use crate::store_path::StorePath;
 
-/// The number of paths that are packed and sent at a time.
-const AT_ONCE: usize = 4;
+/// The number of paths that are packed and uploaded concurrently.
+const CONCURRENCY: usize = 4;
 
 /// The options for copying paths into a cache.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub enum PushError {
     #[error("{0} is not in the store")]
     NotInStore(String),
     /// A path cannot be packed.
-    #[error("{path} cannot be packed: {source}")]
+    #[error("cannot pack {path}: {source}")]
     Pack {
         /// The path.
         path: StorePath,
@@ -60,7 +60,7 @@ pub enum PushError {
         source: std::io::Error,
     },
     /// The cache rejects a file.
-    #[error("the cache does not take {path}: {problem}")]
+    #[error("the cache rejected {path}: {problem}")]
     Refused {
         /// The file.
         path: String,
@@ -70,8 +70,7 @@ pub enum PushError {
 }
 
 impl Push {
-    /// Copies these paths and everything that they need into the cache, references first. `on_pushed` is called for each
-    /// path.
+    /// Pushes the closures of `paths` to the cache, references first. Calls `on_pushed` for each path.
     ///
     /// # Errors
     /// Something cannot be read or is rejected. The cache keeps all paths that `on_pushed` was called for, so another
@@ -81,8 +80,8 @@ impl Push {
         if let Some(missing) = paths.iter().find(|path| !closure.contains_key(path)) {
             return Err(PushError::NotInStore(self.store.dir().join(missing)));
         }
-        let order = in_order(&closure);
-        let mut packed = stream::iter(order.into_iter().map(|info| self.send_nar(info))).buffered(AT_ONCE);
+        let order = topological_order(&closure);
+        let mut packed = stream::iter(order.into_iter().map(|info| self.send_nar(info))).buffered(CONCURRENCY);
         while let Some(sent) = packed.next().await {
             match sent? {
                 (info, None) => on_pushed(Pushed::AlreadyPresent(info.path.clone())),
@@ -104,11 +103,11 @@ impl Push {
         let real = self.store.real_path(info);
         let level = self.level;
         let packed = tokio::task::spawn_blocking(move || pack(&real, level)).await;
-        let packed = packed.unwrap_or_else(|_| Err(std::io::Error::other("packing was ended")));
+        let packed = packed.unwrap_or_else(|_| Err(std::io::Error::other("packing was cancelled")));
         let Packed { file, hashes, compression } = packed.map_err(|source| PushError::Pack { path, source })?;
         let mut info = info.clone();
         if let Some(problem) = hashes.mismatch(&NarInfo { file_hash: None, file_size: None, ..info.clone() }) {
-            let source = std::io::Error::other(format!("it is damaged: {problem}"));
+            let source = std::io::Error::other(format!("store path is corrupt: {problem}"));
             return Err(PushError::Pack { path: info.path, source });
         }
         info.url = format!("nar/{}.nar{}", hashes.file_hash.base32(), compression.extension());
@@ -123,8 +122,8 @@ impl Push {
     }
 }
 
-/// Returns the paths in an order in which each comes after all that it refers to.
-fn in_order(closure: &HashMap<StorePath, NarInfo>) -> Vec<&NarInfo> {
+/// Sorts the paths topologically, references first.
+fn topological_order(closure: &HashMap<StorePath, NarInfo>) -> Vec<&NarInfo> {
     let mut order = Vec::new();
     let mut seen: HashSet<&StorePath> = HashSet::new();
     let mut names: Vec<&StorePath> = closure.keys().collect();

@@ -2,12 +2,12 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-use crate::checker::FileHashes;
+use crate::verifier::FileHashes;
 use crate::compression::Compression;
 use crate::hash::Hasher;
 use crate::nar::{self, Sink};
 
-/// The file of a NAR. It is temporary and has no name.
+/// A NAR in an anonymous temporary file.
 pub(super) struct Packed {
     pub(super) file: File,
     pub(super) hashes: FileHashes,
@@ -46,7 +46,7 @@ impl<W: Write> Sink for Hashing<W> {
     }
 }
 
-/// Packs the file, directory or link at `path` into a NAR.
+/// Packs the file, directory or symlink at `path` into a NAR.
 pub(super) fn pack(path: &Path, level: Option<i32>) -> io::Result<Packed> {
     let mut out = Hashing::new(BufWriter::new(tempfile::tempfile()?));
     let (nar_hash, nar_size, compression) = match level {

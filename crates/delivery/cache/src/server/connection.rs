@@ -9,14 +9,15 @@ use icefield_client::Keyring;
 use icefield_listen::{Host, Http2, HttpService, NewClient, network};
 use icefield_pki::LocalToken;
 use tokio::net::TcpListener;
+use tracing::Instrument as _;
 
 use super::client_limits::ClientLimitTable;
-use super::limits::{AHEAD, BUFFER, FIRST_REQUEST_TIMEOUT, HEAD, HEAD_BYTES, HEADERS, PARTS, STREAMS};
+use super::limits::{STREAM_WINDOW, READ_BUFFER_SIZE, FIRST_REQUEST_TIMEOUT, HEADER_TIMEOUT, MAX_HEADER_BYTES, MAX_HEADERS, CLIENT_SHARE_DIVISOR, MAX_CONCURRENT_STREAMS};
 use super::response::Rejection;
 use super::route::Service;
 use super::{Body, Cache, Security};
 
-/// Serves connections until `end` completes. Requests that are under way then are still answered.
+/// Serves connections until `end` completes, then drains in-flight requests.
 pub(super) async fn serve(listener: TcpListener, security: Security, cache: Arc<Cache>, end: impl Future<Output = ()>) {
     let members = if let Security::Members(keyring) = &security { Some(keyring.clone()) } else { None };
     let token = if let Security::Local(token) = &security { Some(token.clone()) } else { None };
@@ -27,19 +28,19 @@ pub(super) async fn serve(listener: TcpListener, security: Security, cache: Arc<
         }
         Security::Certificate(config) => icefield_listen::Security::Certificate(config),
     };
-    let pause = cache.limits.stall_timeout;
+    let stall_timeout = cache.limits.stall_timeout;
     let limits = icefield_listen::Limits {
         connections: cache.limits.connections,
         authentication_timeout: FIRST_REQUEST_TIMEOUT,
-        head_timeout: HEAD,
-        head_bytes: HEAD_BYTES as u32,
-        headers: HEADERS,
-        buffer: BUFFER,
-        write_timeout: pause,
-        http2: Some(Http2 { streams: STREAMS, window: Some(AHEAD), ping_interval: pause, ping_timeout: pause }),
+        head_timeout: HEADER_TIMEOUT,
+        head_bytes: MAX_HEADER_BYTES as u32,
+        headers: MAX_HEADERS,
+        buffer: READ_BUFFER_SIZE,
+        write_timeout: stall_timeout,
+        http2: Some(Http2 { streams: MAX_CONCURRENT_STREAMS, window: Some(STREAM_WINDOW), ping_interval: stall_timeout, ping_timeout: stall_timeout }),
     };
     // With a local token, all nodes are on one machine and count as one client, so that client may use everything.
-    let clients = ClientLimitTable::new(&cache.limits, if token.is_some() { 1 } else { PARTS });
+    let clients = ClientLimitTable::new(&cache.limits, if token.is_some() { 1 } else { CLIENT_SHARE_DIVISOR });
     let host = Authenticator { members, token, service: Arc::new(Service::new(cache, clients)) };
     icefield_listen::serve(listener, security, limits, Arc::new(host), end).await;
 }
@@ -60,7 +61,7 @@ impl Host for Authenticator {
         let (owner, shown) = match (&self.members, chain) {
             (Some(members), shown) => {
                 let Some((member, chain)) = shown.and_then(|chain| Some((members.member(&chain)?, chain))) else {
-                    tracing::debug!(%address, "a client that is neither a node nor a server was sent away");
+                    tracing::debug!(%address, "rejected connection: client is not a node or server of this cluster");
                     return None;
                 };
                 (member.to_string(), Some((members.clone(), chain)))
@@ -74,22 +75,24 @@ impl Host for Authenticator {
         Some(service_fn(move |request: Request<Incoming>| {
             let service = Arc::clone(&service);
             let client = Arc::clone(&client);
-            let refusal = match (&token, &shown) {
+            let rejection = match (&token, &shown) {
                 (Some(token), _) => admit_local(token, request.headers()).err().map(Rejection::from),
                 // The machine may have been removed after it connected.
                 (None, Some((members, chain))) if members.member(chain).is_none() => Some(Rejection::removed()),
                 (None, _) => None,
             };
-            // A connection may stay once its client has proved itself. Anyone may read from this cache, so any accepted
-            // request is enough.
-            let kept = refusal.is_some() || slot.is_authenticated() || slot.authenticate(Some(&owner)).is_ok();
-            let refusal = refusal.or_else(|| (!kept).then(Rejection::busy));
+            // A connection stays open only once it has authenticated. Anyone may read from this cache, so any accepted request counts.
+            let kept = rejection.is_some() || slot.is_authenticated() || slot.authenticate(Some(&owner)).is_ok();
+            let rejection = rejection.or_else(|| (!kept).then(Rejection::busy));
+            // Record only the path: headers and the query string may carry credentials.
+            let span = tracing::info_span!("cache_request", client = %address, method = %request.method(), path = request.uri().path());
             async move {
-                Ok::<_, Infallible>(match refusal {
-                    Some(refusal) => refusal.answer(),
-                    None => service.answer(request, &client).await,
+                Ok::<_, Infallible>(match rejection {
+                    Some(rejection) => rejection.into_response(),
+                    None => service.handle(request, &client).await,
                 })
             }
+            .instrument(span)
         }))
     }
 

@@ -11,9 +11,9 @@ use tokio::sync::mpsc;
 
 use super::Body;
 use super::client_limits::ClientLimits;
-use super::etag::{continues, etag, is_known, quoted};
+use super::etag::{matches_if_range, etag, matches_if_none_match, quoted};
 use super::range::{RequestedRange, part};
-use super::response::{HttpResponse, Rejection, answer, text};
+use super::response::{HttpResponse, Rejection, build_response, text};
 use super::route::{Service, Target};
 use crate::blocking_permit::BlockingPermit;
 use crate::directory::{Directory, NarFile, NarInfoResponse};
@@ -25,11 +25,11 @@ use crate::store_path::PathHash;
 /// The content type of NARs. `NARINFO` is that of narinfos.
 const NAR: &str = "application/x-nix-nar";
 const NARINFO: &str = "text/x-nix-narinfo";
-/// The number of bytes that are read from a file at a time. `AHEAD` such pieces may wait to be sent.
-const PIECE: usize = 256 << 10;
-const AHEAD: usize = 2;
+/// The read size for files, in bytes. Up to `BUFFERED_CHUNKS` chunks are buffered.
+const CHUNK_SIZE: usize = 256 << 10;
+const BUFFERED_CHUNKS: usize = 2;
 /// The largest file, in bytes, that is verified completely before any of it is sent.
-const SMALL: u64 = 1 << 20;
+const EAGER_VERIFY_SIZE: u64 = 1 << 20;
 
 impl Service {
     pub(super) async fn read(
@@ -40,40 +40,40 @@ impl Service {
     ) -> Result<HttpResponse, Rejection> {
         match *target {
             Target::Home => {
-                let home = "a Nix binary cache of Icefield; `nix copy --from` this address gets paths from it\n";
+                let home = "Icefield Nix binary cache; use this URL with `nix copy --from`\n";
                 Ok(text(StatusCode::OK, home))
             }
             Target::Health => Ok(text(StatusCode::OK, "ok\n")),
-            Target::Metrics => Ok(answer(StatusCode::OK, OPENMETRICS, Body::Whole(self.counts.text().into()))),
+            Target::Metrics => Ok(build_response(StatusCode::OK, OPENMETRICS, Body::Whole(self.counts.text().into()))),
             Target::CacheInfo => {
-                Ok(answer(StatusCode::OK, "text/x-nix-cache-info", Body::Whole(self.cache.info.to_string().into())))
+                Ok(build_response(StatusCode::OK, "text/x-nix-cache-info", Body::Whole(self.cache.info.to_string().into())))
             }
             Target::NarInfo(hash) => {
                 let sent = self.narinfo(hash, headers).await?;
-                let sent = sent.ok_or_else(|| Rejection::not_found("no such path"))?;
-                let known = is_known(headers, &sent.etag);
+                let sent = sent.ok_or_else(|| Rejection::not_found("path not found"))?;
+                let known = matches_if_none_match(headers, &sent.etag);
                 let status = if known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
                 let body = if known { Bytes::new() } else { sent.text };
-                let mut answer = answer(status, NARINFO, Body::Whole(body));
-                answer.headers_mut().insert(ETAG, sent.etag);
-                Ok(answer)
+                let mut response = build_response(status, NARINFO, Body::Whole(body));
+                response.headers_mut().insert(ETAG, sent.etag);
+                Ok(response)
             }
             Target::Listing(hash) => self.listing(hash).await,
             Target::Nar(name, hash) => {
                 let permits = [&client.sending, &self.sending].map(|places| Arc::clone(places).try_acquire_owned());
                 let [Ok(own), Ok(permit)] = permits else { return Err(Rejection::busy()) };
                 let ahead = self.sending.available_permits() > self.idle_above;
-                let answer = self.nar(name, hash, headers, ahead, client).await?;
-                Ok(answer.map(|body| match body {
+                let response = self.nar(name, hash, headers, ahead, client).await?;
+                Ok(response.map(|body| match body {
                     Body::Whole(_) => body,
                     body => Body::Counted { body: Box::new(body), _permits: [own, permit] },
                 }))
             }
             Target::Extra(name) => {
                 let found = self.cache.directory.as_ref().map_or(Ok(None), |directory| directory.extra(name))?;
-                let found = found.ok_or_else(|| Rejection::not_found("no such thing"))?;
+                let found = found.ok_or_else(|| Rejection::not_found("file not found"))?;
                 let kind = if name.starts_with("log/") { "text/plain; charset=utf-8" } else { "application/json" };
-                Ok(answer(StatusCode::OK, kind, Body::Whole(found.into())))
+                Ok(build_response(StatusCode::OK, kind, Body::Whole(found.into())))
             }
         }
     }
@@ -131,12 +131,12 @@ impl Service {
             let store = Arc::clone(store);
             found = Some(blocking(move || store.listing(&path.info)).await?);
         }
-        let found = found.ok_or_else(|| Rejection::not_found("no such path, or it came without a listing"))?;
-        Ok(answer(StatusCode::OK, "application/json", Body::Whole(found.into())))
+        let found = found.ok_or_else(|| Rejection::not_found("path not found, or it has no listing"))?;
+        Ok(build_response(StatusCode::OK, "application/json", Body::Whole(found.into())))
     }
 
-    /// Sends a NAR: from the directory, else from the store, else from other caches. With `ahead`, one thread reads the
-    /// next piece while another one sends the piece before.
+    /// Sends a NAR: from the directory, else from the store, else from other caches. With `ahead`, one thread reads the next chunk while
+    /// another one sends the chunk before.
     async fn nar(
         &self,
         name: &str,
@@ -151,7 +151,7 @@ impl Service {
         {
             return self.nar_file(directory, name, nar, headers, ahead, client).await;
         }
-        let not_found = || Rejection::not_found("no such NAR");
+        let not_found = || Rejection::not_found("NAR not found");
         let hash = hash.ok_or_else(not_found)?;
         if let Some(store) = &cache.store
             && let Some(found) = store.narinfo(hash).await.map_err(unavailable)?
@@ -174,16 +174,16 @@ impl Service {
             let reader = fetcher.nar(&info, via(headers)).await.map_err(bad_gateway)?;
             return Ok(match info.file_size {
                 Some(size) => {
-                    send(name, size, headers, |from, to| Body::Pieces(reader.send(from, to), Some(to - from)))
+                    send(name, size, headers, |from, to| Body::Chunks(reader.send(from, to), Some(to - from)))
                 }
-                None => answer(StatusCode::OK, NAR, Body::Pieces(reader.send(0, u64::MAX), None)),
+                None => build_response(StatusCode::OK, NAR, Body::Chunks(reader.send(0, u64::MAX), None)),
             });
         }
         Err(not_found())
     }
 
-    /// Sends a NAR's file. If it was not verified since it was last written, this happens while it is sent, and the
-    /// last piece is held back until the hash is known to be right.
+    /// Serves a NAR file. If it changed since it was last verified, it is hashed while streaming, and the last chunk is withheld until the
+    /// hash matches.
     async fn nar_file(
         &self,
         directory: &Arc<Directory>,
@@ -202,51 +202,51 @@ impl Service {
             return Ok(send(name, nar.size, headers, |from, to| read_ahead(nar.file, from..to, permit)));
         }
         let hash = name.split_once('.').and_then(|(hash, _)| Hash::from_base32(hash));
-        let hash = hash.ok_or_else(|| Rejection::not_found("NARs that are not called by their hash are not served"))?;
+        let hash = hash.ok_or_else(|| Rejection::not_found("only NARs named by their hash are served"))?;
         let owned = name.to_owned();
         let stamp = nar.stamp;
         let size = nar.size;
-        if headers.contains_key(RANGE) || nar.size <= SMALL {
+        if headers.contains_key(RANGE) || nar.size <= EAGER_VERIFY_SIZE {
             // The hash covers the whole file, so all of it must be read before a part can be sent. Small files are read
             // first as well, because little could be sent earlier.
             let file = blocking(move || {
                 let mut hasher = Hasher::default();
-                pieces(&nar.file, 0..nar.size, |piece| {
-                    hasher.update(&piece);
+                chunks(&nar.file, 0..nar.size, |chunk| {
+                    hasher.update(&chunk);
                     Ok(())
                 })?;
                 compare(&owned, hasher.finish(), hash)?;
-                directory.note_verified(&owned, stamp);
+                directory.mark_verified(&owned, stamp);
                 Ok(nar.file)
             })
             .await?;
             return Ok(send(name, size, headers, |from, to| Body::file(file, from, to)));
         }
         let permit = self.blocking_permit(client).await?;
-        let (sender, receiver) = mpsc::channel(AHEAD);
+        let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS);
         tokio::task::spawn_blocking(move || {
             let mut hasher = Hasher::default();
             let mut last = None;
-            let sent = pieces(&nar.file, 0..nar.size, |piece| {
-                hasher.update(&piece);
-                last.replace(piece).map_or(Ok(()), |piece| permit.send(&sender, Ok(piece)))
+            let sent = chunks(&nar.file, 0..nar.size, |chunk| {
+                hasher.update(&chunk);
+                last.replace(chunk).map_or(Ok(()), |chunk| permit.send(&sender, Ok(chunk)))
             });
             let sound = sent.and_then(|()| compare(&owned, hasher.finish(), hash));
             if sound.is_ok() {
-                directory.note_verified(&owned, stamp);
+                directory.mark_verified(&owned, stamp);
             }
             match (sound, last) {
                 (Ok(()), Some(last)) => {
                     let _ = permit.send(&sender, Ok(last));
                 }
                 (Ok(()), None) => {}
-                // If the channel is full, the client learns of the error by the early end of the body.
+                // If the channel is full, the client sees a truncated body instead.
                 (Err(error), _) => {
                     let _ = sender.try_send(Err(error));
                 }
             }
         });
-        Ok(send(name, size, headers, |_, _| Body::Pieces(receiver, Some(size))))
+        Ok(send(name, size, headers, |_, _| Body::Chunks(receiver, Some(size))))
     }
 }
 
@@ -254,20 +254,20 @@ impl Service {
 fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) -> Body) -> HttpResponse {
     // The name of a NAR contains its hash, so the contents for a name never change.
     let tag = quoted(name);
-    if is_known(headers, &tag) {
-        let mut known = answer(StatusCode::NOT_MODIFIED, NAR, Body::Whole(Bytes::new()));
+    if matches_if_none_match(headers, &tag) {
+        let mut known = build_response(StatusCode::NOT_MODIFIED, NAR, Body::Whole(Bytes::new()));
         known.headers_mut().insert(ETAG, tag);
         return known;
     }
-    let range = if continues(headers, &tag) { headers.get(RANGE).and_then(|range| range.to_str().ok()) } else { None };
+    let range = if matches_if_range(headers, &tag) { headers.get(RANGE).and_then(|range| range.to_str().ok()) } else { None };
     let (mut sent, content_range) = match part(range, size) {
-        RequestedRange::Whole => (answer(StatusCode::OK, NAR, body(0, size)), None),
+        RequestedRange::Whole => (build_response(StatusCode::OK, NAR, body(0, size)), None),
         RequestedRange::Bytes(bytes) => {
             let text = format!("bytes {}-{}/{size}", bytes.start, bytes.end - 1);
-            (answer(StatusCode::PARTIAL_CONTENT, NAR, body(bytes.start, bytes.end)), Some(text))
+            (build_response(StatusCode::PARTIAL_CONTENT, NAR, body(bytes.start, bytes.end)), Some(text))
         }
         RequestedRange::Unsatisfiable => {
-            let nothing = text(StatusCode::RANGE_NOT_SATISFIABLE, "there are not so many bytes\n");
+            let nothing = text(StatusCode::RANGE_NOT_SATISFIABLE, "range not satisfiable\n");
             (nothing, Some(format!("bytes */{size}")))
         }
     };
@@ -282,30 +282,30 @@ fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) 
 
 /// Returns a part of a file that another thread reads while it is sent.
 fn read_ahead(file: File, range: Range<u64>, permit: BlockingPermit) -> Body {
-    let (sender, receiver) = mpsc::channel(AHEAD);
+    let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS);
     let length = range.end - range.start;
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = pieces(&file, range, |piece| permit.send(&sender, Ok(piece))) {
-            // If the channel is full, the client learns of the error by the early end of the body.
+        if let Err(error) = chunks(&file, range, |chunk| permit.send(&sender, Ok(chunk))) {
+            // If the channel is full, the client sees a truncated body instead.
             drop(sender.try_send(Err(error)));
         }
     });
-    Body::Pieces(receiver, Some(length))
+    Body::Chunks(receiver, Some(length))
 }
 
-/// Reads a part of a file piece by piece.
-fn pieces(file: &File, range: Range<u64>, mut take: impl FnMut(Bytes) -> io::Result<()>) -> io::Result<()> {
+/// Reads a part of a file in chunks.
+fn chunks(file: &File, range: Range<u64>, mut take: impl FnMut(Bytes) -> io::Result<()>) -> io::Result<()> {
     let mut file = file;
     let mut left = range.end - range.start;
     file.seek(SeekFrom::Start(range.start))?;
     while left > 0 {
-        let wanted = left.min(PIECE as u64);
-        let mut piece = Vec::with_capacity(PIECE);
-        if file.take(wanted).read_to_end(&mut piece)? as u64 != wanted {
+        let wanted = left.min(CHUNK_SIZE as u64);
+        let mut chunk = Vec::with_capacity(CHUNK_SIZE);
+        if file.take(wanted).read_to_end(&mut chunk)? as u64 != wanted {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         left -= wanted;
-        take(piece.into())?;
+        take(chunk.into())?;
     }
     Ok(())
 }
@@ -316,9 +316,9 @@ fn compare(name: &str, is: Hash, hash: Hash) -> io::Result<()> {
     }
     tracing::error!(
         name,
-        "a file is damaged: its hash is {is}; `icefield cache verify --repair` takes it out of the way"
+        "corrupt file with hash {is}; run `icefield cache verify --repair` to quarantine it"
     );
-    let message = format!("nar/{name} is damaged: its hash is {is}");
+    let message = format!("nar/{name} is corrupt: its hash is {is}");
     // This kind of error becomes status 500, because it is not the client's fault.
     Err(io::Error::other(message))
 }
@@ -326,7 +326,7 @@ fn compare(name: &str, is: Hash, hash: Hash) -> io::Result<()> {
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err(io::Error::other("the work was ended")))
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err(io::Error::other("task was cancelled")))
 }
 
 /// Returns the names of the peers that a request has passed.

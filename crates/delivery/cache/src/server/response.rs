@@ -9,7 +9,7 @@ use super::Body;
 
 pub(super) type HttpResponse = Response<Body>;
 
-/// The reason why a request is refused: a status, and a message for people.
+/// An error response: a status and a human-readable message.
 #[derive(Debug)]
 pub(super) struct Rejection {
     pub(super) status: StatusCode,
@@ -34,9 +34,9 @@ impl Rejection {
         Self::new(StatusCode::FORBIDDEN, "this machine was removed from the cluster")
     }
 
-    /// Too many requests of this kind are under way.
+    /// The concurrency limit for this kind of request is reached.
     pub(super) fn busy() -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "too much is being sent; come again in a second")
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "too many concurrent transfers; retry in a second")
     }
 
     /// Converts an error of an upload. Errors in the data are the client's fault.
@@ -51,16 +51,16 @@ impl Rejection {
         Self::new(status, error.to_string())
     }
 
-    pub(super) fn answer(self) -> HttpResponse {
-        let mut answer = text(self.status, format!("{}\n", self.message));
-        let headers = answer.headers_mut();
+    pub(super) fn into_response(self) -> HttpResponse {
+        let mut response = text(self.status, format!("{}\n", self.message));
+        let headers = response.headers_mut();
         if self.status == StatusCode::UNAUTHORIZED {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"uploads\", Bearer"));
         }
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
-        answer
+        response
     }
 }
 
@@ -72,7 +72,7 @@ impl From<ErrorBody> for Rejection {
     }
 }
 
-/// Any error of this server, including damaged files.
+/// Any error of this server, including corrupt files.
 impl From<io::Error> for Rejection {
     fn from(error: io::Error) -> Self {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
@@ -84,14 +84,14 @@ impl From<io::Error> for Rejection {
     }
 }
 
-/// Returns a response with a message for people.
+/// Returns a plain-text response.
 pub(super) fn text(status: StatusCode, text: impl Into<Bytes>) -> HttpResponse {
-    answer(status, "text/plain; charset=utf-8", Body::Whole(text.into()))
+    build_response(status, "text/plain; charset=utf-8", Body::Whole(text.into()))
 }
 
-pub(super) fn answer(status: StatusCode, kind: &'static str, body: Body) -> HttpResponse {
-    let mut answer = Response::new(body);
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    answer
+pub(super) fn build_response(status: StatusCode, kind: &'static str, body: Body) -> HttpResponse {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
 }

@@ -7,7 +7,7 @@ use tokio::sync::{AcquireError, Semaphore};
 use tokio::time::timeout;
 
 use super::client_limits::{ClientLimitTable, ClientLimits};
-use super::counts::RequestCounts;
+use super::metrics::RequestCounts;
 use super::limits::PERMIT_TIMEOUT;
 use super::response::{HttpResponse, Rejection, text};
 use super::{Body, Cache, Limits};
@@ -15,14 +15,14 @@ use crate::blocking_permit::BlockingPermit;
 use crate::narinfo::is_file_name;
 use crate::store_path::PathHash;
 
-/// Answers requests.
+/// The HTTP request handler.
 pub(super) struct Service {
     pub(super) cache: Arc<Cache>,
-    /// Limits the uploads that are checked at a time.
+    /// Limits concurrent uploads.
     pub(super) uploads: Semaphore,
-    /// Limits the NARs that are sent at a time.
+    /// Limits concurrent NAR transfers.
     pub(super) sending: Arc<Semaphore>,
-    /// Limits the threads that wait for clients.
+    /// Limits the threads blocked on clients.
     reading: Arc<Semaphore>,
     /// The limits of each client.
     pub(super) clients: ClientLimitTable,
@@ -31,16 +31,16 @@ pub(super) struct Service {
     pub(super) counts: RequestCounts,
 }
 
-/// The subject of a request.
+/// The resource that a request addresses.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Target<'a> {
-    /// A description of this server for people.
+    /// The landing page.
     Home,
     /// The health check.
     Health,
     /// The metrics of this server.
     Metrics,
-    /// The cache's description of itself.
+    /// The cache metadata (`nix-cache-info`).
     CacheInfo,
     /// The narinfo of a path.
     NarInfo(PathHash),
@@ -87,12 +87,12 @@ impl Service {
     pub(super) fn new(cache: Arc<Cache>, clients: ClientLimitTable) -> Self {
         let uploads = Semaphore::new(cache.limits.uploads.max(1));
         let reading = Arc::new(Semaphore::new(cache.limits.reading.max(1)));
-        let most = cache.limits.sending.clamp(1, Semaphore::MAX_PERMITS);
-        let idle_above = most.saturating_sub(std::thread::available_parallelism().map_or(1, usize::from));
+        let max = cache.limits.sending.clamp(1, Semaphore::MAX_PERMITS);
+        let idle_above = max.saturating_sub(std::thread::available_parallelism().map_or(1, usize::from));
         Self {
             cache,
             uploads,
-            sending: Arc::new(Semaphore::new(most)),
+            sending: Arc::new(Semaphore::new(max)),
             reading,
             clients,
             idle_above,
@@ -104,7 +104,7 @@ impl Service {
         &self.cache.limits
     }
 
-    /// Waits for the permission to let a thread wait for a client.
+    /// Acquires a permit to block a thread on this client.
     pub(super) async fn blocking_permit(&self, client: &ClientLimits) -> Result<BlockingPermit, Rejection> {
         let permits = async {
             let own = Arc::clone(&client.reading).acquire_owned().await?;
@@ -116,14 +116,14 @@ impl Service {
         }
     }
 
-    /// Answers a request. Errors become answers as well.
-    pub(super) async fn answer(&self, request: Request<Incoming>, client: &ClientLimits) -> HttpResponse {
+    /// Handles a request, converting errors to responses.
+    pub(super) async fn handle(&self, request: Request<Incoming>, client: &ClientLimits) -> HttpResponse {
         let (head, body) = request.into_parts();
         let target = Target::of(head.uri.path(), head.uri.query());
         let result = match &target {
-            None => Err(Rejection::not_found("there is nothing of that name in a Nix binary cache")),
-            // A client that repeats an interrupted upload learns by this which NARs it need not send again.
-            Some(Target::Nar(name, _)) if head.method == Method::HEAD && self.waits(name, &head.headers) => {
+            None => Err(Rejection::not_found("not a Nix binary cache URL")),
+            // This lets a client that retries an interrupted push skip the NARs that it has already uploaded.
+            Some(Target::Nar(name, _)) if head.method == Method::HEAD && self.is_pending_upload(name, &head.headers) => {
                 Ok(text(StatusCode::OK, ""))
             }
             Some(target) if head.method == Method::GET || head.method == Method::HEAD => {
@@ -131,29 +131,29 @@ impl Service {
             }
             Some(target) if head.method == Method::PUT => self.take(target, &head.headers, body).await,
             Some(_) => {
-                let mut answer =
-                    text(StatusCode::METHOD_NOT_ALLOWED, "a Nix binary cache knows GET, HEAD and PUT alone\n");
-                answer.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, PUT"));
-                Ok(answer)
+                let mut response =
+                    text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET, HEAD or PUT\n");
+                response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, PUT"));
+                Ok(response)
             }
         };
-        let mut answer = result.unwrap_or_else(|refusal| {
+        let mut response = result.unwrap_or_else(|rejection| {
             // A 503 is usually over in a moment. If it lasts, the cause is logged where it occurs.
-            if refusal.status.is_server_error() && refusal.status != StatusCode::SERVICE_UNAVAILABLE {
-                tracing::warn!(path = head.uri.path(), status = refusal.status.as_u16(), "{}", refusal.message);
+            if rejection.status.is_server_error() && rejection.status != StatusCode::SERVICE_UNAVAILABLE {
+                tracing::warn!(path = head.uri.path(), status = rejection.status.as_u16(), "{}", rejection.message);
             } else {
-                tracing::debug!(path = head.uri.path(), status = refusal.status.as_u16(), "{}", refusal.message);
+                tracing::debug!(path = head.uri.path(), status = rejection.status.as_u16(), "{}", rejection.message);
             }
-            refusal.answer()
+            rejection.into_response()
         });
-        self.counts.add(&head.method, target.as_ref(), answer.status());
+        self.counts.add(&head.method, target.as_ref(), response.status());
         if head.method == Method::HEAD {
-            if let Some(length) = hyper::body::Body::size_hint(answer.body()).exact() {
-                answer.headers_mut().insert(CONTENT_LENGTH, length.into());
+            if let Some(length) = hyper::body::Body::size_hint(response.body()).exact() {
+                response.headers_mut().insert(CONTENT_LENGTH, length.into());
             }
-            *answer.body_mut() = Body::Whole(bytes::Bytes::new());
+            *response.body_mut() = Body::Whole(bytes::Bytes::new());
         }
-        answer
+        response
     }
 }
 
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// No request path leads out of the directory that it names.
+        /// No request path escapes its directory.
         #[test]
         fn no_path_leads_out_of_its_directory(path in "/(nar/|log/|realisations/|debuginfo/)?([.]{0,3}|/|[a-z0-9!:%^~-]{1,4}|\\PC){0,8}") {
             if let Some(Target::Nar(name, _) | Target::Extra(name)) = Target::of(&path, None) {
@@ -177,7 +177,7 @@ mod tests {
     const HASH: &str = "q21fflpvcd8pl7zsyj2437gljcpv3g8m";
 
     #[test]
-    fn names_are_told_apart() {
+    fn request_paths_are_routed() {
         let hash: PathHash = HASH.parse().unwrap();
         assert_eq!(Target::of("/nix-cache-info", None), Some(Target::CacheInfo));
         assert_eq!(Target::of(&format!("/{HASH}.narinfo"), None), Some(Target::NarInfo(hash)));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_leads_elsewhere() {
+    fn path_traversal_is_rejected() {
         for path in [
             "",
             "x",

@@ -11,23 +11,23 @@ use hyper::header::EXPECT;
 use hyper::{HeaderMap, StatusCode};
 use tokio::sync::mpsc;
 
-use super::limits::{EXTRA, SPARE};
+use super::limits::{MAX_EXTRA_FILE_SIZE, MIN_FREE_DISK};
 use super::read::{blocking, unavailable};
 use super::republish::republish;
 use super::response::{HttpResponse, Rejection, text};
 use super::route::{Service, Target};
-use crate::checker::{Checker, FileHashes};
+use crate::verifier::{NarVerifier, FileHashes};
 use crate::compression::Compression;
 use crate::directory::{Directory, check_file};
 use crate::hash::Hash;
-use crate::narinfo::{LARGEST_NARINFO, NarInfo};
+use crate::narinfo::{MAX_NARINFO_SIZE, NarInfo};
 use crate::store_path::PathHash;
 
-/// The number of pieces of a body that may wait for the disk.
-const AHEAD: usize = 4;
-/// The amount of a refused body that is read, in bytes. `DRAIN_TIME` is the longest time for that.
-const DRAIN: usize = 256 << 20;
-const DRAIN_TIME: Duration = Duration::from_secs(5);
+/// The number of body chunks buffered ahead of the disk writer.
+const BUFFERED_CHUNKS: usize = 4;
+/// The maximum number of bytes drained from a rejected request, within `DRAIN_TIMEOUT`.
+const MAX_DRAIN_BYTES: usize = 256 << 20;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Service {
     /// Handles an upload.
@@ -37,16 +37,16 @@ impl Service {
         headers: &HeaderMap,
         mut body: Incoming,
     ) -> Result<HttpResponse, Rejection> {
-        let taken = self.take_body(target, headers, &mut body).await;
+        let taken = self.store_body(target, headers, &mut body).await;
         if taken.is_err() && !headers.contains_key(EXPECT) {
             // Many clients send the whole body before they read the response. They would not see the reason if the
             // connection was closed now.
-            drop(tokio::time::timeout(DRAIN_TIME, drain(&mut body)).await);
+            drop(tokio::time::timeout(DRAIN_TIMEOUT, drain(&mut body)).await);
         }
         taken
     }
 
-    async fn take_body(
+    async fn store_body(
         &self,
         target: &Target<'_>,
         headers: &HeaderMap,
@@ -56,134 +56,133 @@ impl Service {
         let directory = match cache.directory.clone() {
             Some(directory) if !cache.tokens.is_empty() => directory,
             _ => {
-                return Err(Rejection::new(StatusCode::FORBIDDEN, "this cache takes no uploads"));
+                return Err(Rejection::new(StatusCode::FORBIDDEN, "this cache is read-only"));
             }
         };
         if !cache.tokens.admits(headers) {
-            let hint = "uploads need a token: a Bearer token, or the password of this host in Nix's netrc-file";
+            let hint = "uploads need a token: send it as a bearer token, or as this host's password in Nix's netrc-file";
             return Err(Rejection::new(StatusCode::UNAUTHORIZED, hint));
         }
         // This is only what the client claims. The real size is checked while the body arrives.
         let announced = body.size_hint().exact().unwrap_or_default();
-        let largest = match target {
-            Target::Nar(..) => cache.limits.largest_nar,
-            Target::NarInfo(_) => LARGEST_NARINFO as u64,
-            _ => EXTRA as u64,
+        let max_size = match target {
+            Target::Nar(..) => cache.limits.max_nar_size,
+            Target::NarInfo(_) => MAX_NARINFO_SIZE as u64,
+            _ => MAX_EXTRA_FILE_SIZE as u64,
         };
-        if announced > largest {
-            let message = format!("the body is larger than {largest} bytes");
+        if announced > max_size {
+            let message = format!("the body is larger than {max_size} bytes");
             return Err(Rejection::new(StatusCode::PAYLOAD_TOO_LARGE, message));
         }
-        if directory.free()? < announced.saturating_add(SPARE) {
-            return Err(Rejection::new(StatusCode::INSUFFICIENT_STORAGE, "the cache's disk has no room for it"));
+        if directory.free()? < announced.saturating_add(MIN_FREE_DISK) {
+            return Err(Rejection::new(StatusCode::INSUFFICIENT_STORAGE, "not enough disk space in the cache"));
         }
         match *target {
-            Target::Nar(name, _) => self.take_nar(directory, name, body).await?,
+            Target::Nar(name, _) => self.upload_nar(directory, name, body).await?,
             Target::NarInfo(hash) => {
-                let body = self.small(body, LARGEST_NARINFO).await?;
-                self.take_narinfo(directory, hash, &body).await?;
+                let body = self.read_limited(body, MAX_NARINFO_SIZE).await?;
+                self.upload_narinfo(directory, hash, &body).await?;
             }
             // Both are ignored: the listing is made here from the NAR, and the cache's own description stays.
             Target::Listing(_) | Target::CacheInfo => {
-                self.small(body, EXTRA).await?;
+                self.read_limited(body, MAX_EXTRA_FILE_SIZE).await?;
             }
             Target::Extra(name) => {
-                let body = self.small(body, EXTRA).await?;
+                let body = self.read_limited(body, MAX_EXTRA_FILE_SIZE).await?;
                 let name = name.to_owned();
                 let write = move || {
                     if directory.conflicts_with_record(&name, &body)? {
                         return Ok(Err(Rejection::new(
                             StatusCode::CONFLICT,
-                            format!("{name} is here with another path"),
+                            format!("{name} already exists with a different output path"),
                         )));
                     }
                     directory.write(&name, &body).map(Ok)
                 };
                 blocking(write).await??;
             }
-            Target::Home | Target::Health | Target::Metrics => return Err(Rejection::bad("that is not for upload")),
+            Target::Home | Target::Health | Target::Metrics => return Err(Rejection::bad("this URL does not accept uploads")),
         }
         Ok(text(StatusCode::OK, Bytes::new()))
     }
 
-    /// True if a NAR has been uploaded completely and waits for its narinfo. Only clients that may upload are told so.
-    pub(super) fn waits(&self, name: &str, headers: &HeaderMap) -> bool {
+    /// True if a NAR is fully uploaded and only its narinfo is pending. Only clients authorized to upload can see this.
+    pub(super) fn is_pending_upload(&self, name: &str, headers: &HeaderMap) -> bool {
         let directory = if self.cache.tokens.admits(headers) { self.cache.directory.as_ref() } else { None };
         directory.is_some_and(|directory| directory.incoming(name).exists())
     }
 
     /// Receives a NAR. It stays invisible until its narinfo arrives.
-    async fn take_nar(&self, directory: Arc<Directory>, name: &str, body: &mut Incoming) -> Result<(), Rejection> {
+    async fn upload_nar(&self, directory: Arc<Directory>, name: &str, body: &mut Incoming) -> Result<(), Rejection> {
         let compression = Compression::of_file(name).ok_or_else(|| {
             Rejection::new(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
-                "NARs are taken as .nar, .nar.zst and .nar.xz; \
-                 add ?compression=zstd to the cache's address",
+                "unsupported NAR format: expected .nar, .nar.zst or .nar.xz; add ?compression=zstd to the cache URL",
             )
         })?;
         let hash = name.split_once('.').and_then(|(hash, _)| Hash::from_base32(hash));
-        let hash = hash.ok_or_else(|| Rejection::bad("a NAR's file is called by its hash: nar/HASH.nar.zst"))?;
-        let Ok(_permit) = self.uploads.acquire().await else { return Err(ended().into()) };
-        let (pieces, receiver) = mpsc::channel(AHEAD);
+        let hash = hash.ok_or_else(|| Rejection::bad("a NAR file must be named by its hash: nar/HASH.nar.zst"))?;
+        let Ok(_permit) = self.uploads.acquire().await else { return Err(cancelled().into()) };
+        let (chunks, receiver) = mpsc::channel(BUFFERED_CHUNKS);
         let owned = name.to_owned();
-        let largest = self.limits().largest_nar;
+        let max_size = self.limits().max_nar_size;
         let receiving =
-            tokio::task::spawn_blocking(move || receive(&directory, &owned, &compression, hash, largest, receiver));
+            tokio::task::spawn_blocking(move || receive(&directory, &owned, &compression, hash, max_size, receiver));
         let mut came = Ok(());
         loop {
             match tokio::time::timeout(self.limits().stall_timeout, body.frame()).await {
                 Ok(Some(Ok(frame))) => {
                     let Ok(data) = frame.into_data() else { continue };
                     // Sending fails if the other thread has found an error, which it returns below.
-                    if pieces.send(Some(data)).await.is_err() {
+                    if chunks.send(Some(data)).await.is_err() {
                         break;
                     }
                 }
                 Ok(Some(Err(error))) => {
-                    came = Err(Rejection::bad(format!("the upload was cut off: {error}")));
+                    came = Err(Rejection::bad(format!("upload was interrupted: {error}")));
                     break;
                 }
                 Ok(None) => {
                     // Only this marks the end of a complete body.
-                    drop(pieces.send(None).await);
+                    drop(chunks.send(None).await);
                     break;
                 }
                 Err(_) => {
-                    came = Err(Rejection::new(StatusCode::REQUEST_TIMEOUT, "the upload did not go on"));
+                    came = Err(Rejection::new(StatusCode::REQUEST_TIMEOUT, "upload timed out"));
                     break;
                 }
             }
         }
-        drop(pieces);
-        let received = receiving.await.unwrap_or_else(|_| Err(ended()));
+        drop(chunks);
+        let received = receiving.await.unwrap_or_else(|_| Err(cancelled()));
         came?;
         received.map_err(Rejection::of_upload)
     }
 
     /// Receives a narinfo. If it matches the uploaded NAR, its path becomes visible.
-    async fn take_narinfo(&self, directory: Arc<Directory>, hash: PathHash, body: &[u8]) -> Result<(), Rejection> {
+    async fn upload_narinfo(&self, directory: Arc<Directory>, hash: PathHash, body: &[u8]) -> Result<(), Rejection> {
         let cache = &self.cache;
         let invalid = |message: String| Rejection::new(StatusCode::UNPROCESSABLE_ENTITY, message);
-        let text = std::str::from_utf8(body).map_err(|_| invalid("a narinfo is text".into()))?;
+        let text = std::str::from_utf8(body).map_err(|_| invalid("narinfo is not valid UTF-8".into()))?;
         let mut info: NarInfo = text.parse().map_err(|error| invalid(format!("{error}")))?;
         if info.path.hash() != hash {
-            return Err(invalid(format!("{}.narinfo must be of a path that begins so, not of {}", hash, info.path)));
+            return Err(invalid(format!("{}.narinfo does not match the hash part of {}", hash, info.path)));
         }
         if info.store_dir != cache.info.store_dir {
             let is = &cache.info.store_dir;
             let other = &info.store_dir;
-            return Err(invalid(format!("this is a cache of the store {is}, not of {other}")));
+            return Err(invalid(format!("this cache is for store {is}, not {other}")));
         }
         if !cache.trusted.is_empty() && !info.is_signed_by(&cache.trusted) {
             let keys: Vec<&str> = cache.trusted.iter().map(crate::PublicKey::name).collect();
             return Err(Rejection::new(
                 StatusCode::FORBIDDEN,
-                format!("it must be signed by one of {}", keys.join(", ")),
+                format!("the path must be signed by one of {}", keys.join(", ")),
             ));
         }
         let name = info.file_name().ok_or_else(|| invalid(format!("{:?} is not in nar/", info.url)))?.to_owned();
         if Compression::of_file(&name).as_ref() != Some(&info.compression) {
-            return Err(invalid(format!("{name} is not what a file compressed by {} is called", info.compression)));
+            return Err(invalid(format!("file extension of {name} does not match compression {}", info.compression)));
         }
         // Clients look into the directory first, so an upload must not hide a path of the store that has the same hash but
         // other contents.
@@ -191,30 +190,30 @@ impl Service {
             && let Some(found) = store.narinfo(hash).await.map_err(unavailable)?
             && found.info.fingerprint() != info.fingerprint()
         {
-            return Err(another(&info));
+            return Err(conflict(&info));
         }
         let cache = Arc::clone(cache);
         blocking(move || {
             // Two paths may share a NAR, so only one path is published at a time.
-            let _alone = directory.publishing();
+            let _guard = directory.publishing();
             let published = match directory.narinfo(hash) {
                 Ok(published) => published,
-                // A new upload replaces a damaged narinfo.
+                // A new upload replaces a corrupt narinfo.
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => None,
                 Err(error) => return Err(error),
             };
             if let Some(published) = published {
-                let refusal = another(&info);
+                let rejection = conflict(&info);
                 match republish(&published.info, info) {
                     Some(again) => info = again,
-                    None => return Ok(Err(refusal)),
+                    None => return Ok(Err(rejection)),
                 }
             }
             for key in &cache.keys {
                 info.sign(key);
             }
             let Some((hashes, waiting)) = find(&directory, &name, &info)? else {
-                let message = format!("{} has not been uploaded, or not as a whole; send it again", info.url);
+                let message = format!("{} has not been uploaded completely; upload it again", info.url);
                 return Ok(Err(invalid(message)));
             };
             if let Some(problem) = hashes.mismatch(&info) {
@@ -232,8 +231,8 @@ impl Service {
         .map_err(Rejection::of_upload)?
     }
 
-    async fn small(&self, body: &mut Incoming, most: usize) -> Result<Bytes, Rejection> {
-        let mut limited = http_body_util::Limited::new(body, most);
+    async fn read_limited(&self, body: &mut Incoming, max: usize) -> Result<Bytes, Rejection> {
+        let mut limited = http_body_util::Limited::new(body, max);
         let mut came = BytesMut::new();
         loop {
             match tokio::time::timeout(self.limits().stall_timeout, limited.frame()).await {
@@ -243,19 +242,18 @@ impl Service {
                 }
                 Ok(None) => return Ok(came.freeze()),
                 Ok(Some(Err(error))) => {
-                    return Err(Rejection::bad(format!("the upload was cut off, or is too large: {error}")));
+                    return Err(Rejection::bad(format!("upload was interrupted or is too large: {error}")));
                 }
-                Err(_) => return Err(Rejection::new(StatusCode::REQUEST_TIMEOUT, "the upload did not go on")),
+                Err(_) => return Err(Rejection::new(StatusCode::REQUEST_TIMEOUT, "upload timed out")),
             }
         }
     }
 }
 
-/// Refuses the upload of a path that is already published with other contents.
-fn another(info: &NarInfo) -> Rejection {
+/// Rejects the upload of a path that is already published with other contents.
+fn conflict(info: &NarInfo) -> Rejection {
     let message = format!(
-        "{} is here already with other contents or references, and is not replaced; if it is wrong, remove it first with \
-         `icefield cache gc`",
+        "{} already exists with different contents or references; to replace it, remove it first with `icefield cache gc`",
         info.path
     );
     Rejection::new(StatusCode::CONFLICT, message)
@@ -263,7 +261,7 @@ fn another(info: &NarInfo) -> Rejection {
 
 /// Reads and discards the rest of a body, up to a limit.
 async fn drain(body: &mut Incoming) {
-    let mut left = DRAIN;
+    let mut left = MAX_DRAIN_BYTES;
     while let Some(Ok(frame)) = body.frame().await {
         let read = frame.data_ref().map_or(0, Bytes::len);
         if read > left {
@@ -273,44 +271,43 @@ async fn drain(body: &mut Incoming) {
     }
 }
 
-/// Stores an uploaded NAR while it is checked, and moves it to the place where it waits for its narinfo.
+/// Verifies an uploaded NAR while writing it, then stages it until its narinfo arrives.
 fn receive(
     directory: &Directory,
     name: &str,
     compression: &Compression,
     hash: Hash,
-    largest: u64,
-    mut pieces: mpsc::Receiver<Option<Bytes>>,
+    max_size: u64,
+    mut chunks: mpsc::Receiver<Option<Bytes>>,
 ) -> io::Result<()> {
-    let mut nar = directory.draft()?;
-    let listing = Arc::new(directory.draft()?);
+    let mut nar = directory.temp_file()?;
+    let listing = Arc::new(directory.temp_file()?);
     let listed = BufWriter::new(listing.reader()?);
-    let mut checker = Checker::new(compression, largest)?.listing(listed)?;
+    let mut verifier = NarVerifier::new(compression, max_size)?.listing(listed)?;
     loop {
-        match pieces.blocking_recv() {
-            Some(Some(piece)) => {
-                nar.write_all(&piece)?;
-                checker.update(&piece)?;
+        match chunks.blocking_recv() {
+            Some(Some(chunk)) => {
+                nar.write_all(&chunk)?;
+                verifier.update(&chunk)?;
             }
             Some(None) => break,
-            None => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the upload was cut off")),
+            None => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "upload was interrupted")),
         }
     }
-    let hashes = checker.finish()?;
+    let hashes = verifier.finish()?;
     if hashes.file_hash != hash {
-        let message = format!("what came has the hash {}, not that of its name", hashes.file_hash.base32());
+        let message = format!("uploaded file has hash {}, which does not match its name", hashes.file_hash.base32());
         return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
-    let listing = Arc::into_inner(listing).ok_or_else(ended)?;
-    listing.place(&directory.incoming(&format!("{name}.ls")))?;
+    let listing = Arc::into_inner(listing).ok_or_else(cancelled)?;
+    listing.persist(&directory.incoming(&format!("{name}.ls")))?;
     let text = serde_json::to_vec(&hashes)?;
     directory.write(&format!(".incoming/{name}.json"), &text)?;
     // The NAR comes last, so that its listing and its hashes exist whenever it does.
-    nar.place(&directory.incoming(name))
+    nar.persist(&directory.incoming(name))
 }
 
-/// Returns the hashes and sizes of a NAR's file. If the NAR is still waiting, also returns the paths of the NAR and of
-/// its listing.
+/// Returns the hashes and sizes of a NAR file. If the NAR is still waiting, also returns the paths of the NAR and of its listing.
 fn find(directory: &Directory, name: &str, info: &NarInfo) -> io::Result<Option<(FileHashes, Option<[PathBuf; 2]>)>> {
     let waiting = directory.incoming(name);
     match fs::read(directory.incoming(&format!("{name}.json"))) {
@@ -330,10 +327,10 @@ fn discard(path: &std::path::Path) {
     if let Err(error) = fs::remove_file(path)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::debug!(%error, path = %path.display(), "a file stays until it is swept");
+        tracing::debug!(%error, path = %path.display(), "cannot remove file; leaving it for the next cleanup");
     }
 }
 
-fn ended() -> io::Error {
-    io::Error::other("the work was ended")
+fn cancelled() -> io::Error {
+    io::Error::other("task was cancelled")
 }

@@ -1,5 +1,5 @@
-//! Read-only access to a real Nix store. The store's directory tells which paths exist, the `nix` program has their
-//! metadata, and NARs are made by reading the paths.
+//! Read-only access to a local Nix store. Paths are discovered by listing the store directory, metadata comes from the `nix` CLI, and NARs
+//! are serialized on the fly.
 
 mod index;
 mod query;
@@ -19,40 +19,40 @@ use tokio::sync::mpsc;
 use self::index::Index;
 pub use self::query::{Nix, QueryError};
 use crate::blocking_permit::BlockingPermit;
-use crate::checker::Checker;
+use crate::verifier::NarVerifier;
 use crate::compression::Compression;
-use crate::directory::{NarInfoResponse, Stamp};
+use crate::directory::{NarInfoResponse, FileStamp};
 use crate::hash::{Hash, Hasher};
 use crate::nar::{Sink, pack};
 use crate::narinfo::NarInfo;
 use crate::store_path::{PathHash, StoreDir, StorePath};
 
 /// The number of paths whose narinfos are kept in memory.
-const REMEMBERED: usize = 20_000;
+const NARINFO_CACHE_SIZE: usize = 20_000;
 /// The number of bytes of a NAR that are sent at a time.
-const PIECE: usize = 256 << 10;
-/// The number of pieces that may wait for a client that is slower than the disk.
-const AHEAD: usize = 2;
+const CHUNK_SIZE: usize = 256 << 10;
+/// The number of chunks buffered for a client that is slower than the disk.
+const BUFFERED_CHUNKS: usize = 2;
 /// The size in bytes from which a file is read by the thread that sends it, if many NARs are being sent.
-const LARGE: u64 = 256 << 10;
+const INLINE_READ_SIZE: u64 = 256 << 10;
 
 /// A Nix store.
 #[derive(Debug)]
 pub struct NixStore {
     nix: Arc<Nix>,
     dir: StoreDir,
-    /// The directory on this machine that has the paths.
+    /// The physical store directory.
     real: PathBuf,
     index: Mutex<Index>,
-    remembered: Mutex<HashMap<PathHash, Arc<StoreEntry>>>,
+    narinfo_cache: Mutex<HashMap<PathHash, Arc<StoreEntry>>>,
 }
 
 /// A path of the store.
 #[derive(Debug)]
 pub(crate) struct StoreEntry {
     pub(crate) info: Arc<NarInfo>,
-    stamp: Stamp,
-    /// The text that clients get, created at the first request.
+    stamp: FileStamp,
+    /// The response body, rendered on first request.
     pub(crate) response: OnceLock<NarInfoResponse>,
     /// True if the NAR's hash was verified since the path was found.
     verified: AtomicBool,
@@ -61,26 +61,26 @@ pub(crate) struct StoreEntry {
 impl NixStore {
     /// Creates a store whose paths have names in `dir` and whose files are in the directory `real`.
     pub fn new(nix: Nix, dir: StoreDir, real: PathBuf) -> Self {
-        Self { nix: Arc::new(nix), dir, real, index: Mutex::default(), remembered: Mutex::default() }
+        Self { nix: Arc::new(nix), dir, real, index: Mutex::default(), narinfo_cache: Mutex::default() }
     }
 
-    /// Returns the directory that is part of its paths' names.
+    /// Returns the logical store directory.
     pub fn dir(&self) -> &StoreDir {
         &self.dir
     }
 
-    /// Drops everything that is kept in memory.
+    /// Clears the in-memory caches.
     pub(crate) fn forget(&self) {
         *self.index.lock() = Index::default();
-        *self.remembered.lock() = HashMap::new();
+        *self.narinfo_cache.lock() = HashMap::new();
     }
 
-    /// Returns these paths and everything that they need, as far as the store has them.
+    /// Returns the closure of `paths`, omitting paths that are not in the store.
     pub(crate) async fn closure(&self, paths: &[StorePath]) -> Result<HashMap<StorePath, NarInfo>, QueryError> {
-        self.nix.ask(&self.dir, paths, true).await
+        self.nix.path_info(&self.dir, paths, true).await
     }
 
-    /// Returns the place of a path on this machine.
+    /// Returns the physical location of a store path.
     pub(crate) fn real_path(&self, info: &NarInfo) -> PathBuf {
         self.real.join(info.path.as_str())
     }
@@ -95,7 +95,7 @@ impl NixStore {
     pub(crate) async fn narinfo(self: &Arc<Self>, hash: PathHash) -> Result<Option<Arc<StoreEntry>>, QueryError> {
         let this = Arc::clone(self);
         let looked_up = {
-            let known = self.remembered.lock().get(&hash).cloned();
+            let known = self.narinfo_cache.lock().get(&hash).cloned();
             match known {
                 // A path that was removed and added again may have other contents.
                 Some(known) if self.stamp(&known.info).is_some_and(|stamp| stamp == known.stamp) => {
@@ -103,7 +103,7 @@ impl NixStore {
                 }
                 _ => tokio::task::spawn_blocking(move || this.index.lock().find(&this.real, hash))
                     .await
-                    .unwrap_or_else(|_| Err(io::Error::other("the search was ended")))?,
+                    .unwrap_or_else(|_| Err(io::Error::other("lookup was cancelled")))?,
             }
         };
         let Some(path) = looked_up else { return Ok(None) };
@@ -116,23 +116,23 @@ impl NixStore {
             response: OnceLock::new(),
             verified: AtomicBool::new(false),
         });
-        let mut remembered = self.remembered.lock();
-        if remembered.len() >= REMEMBERED {
-            remembered.clear();
+        let mut narinfo_cache = self.narinfo_cache.lock();
+        if narinfo_cache.len() >= NARINFO_CACHE_SIZE {
+            narinfo_cache.clear();
         }
-        remembered.insert(hash, Arc::clone(&found));
+        narinfo_cache.insert(hash, Arc::clone(&found));
         Ok(Some(found))
     }
 
-    fn stamp(&self, info: &NarInfo) -> Option<Stamp> {
-        std::fs::symlink_metadata(self.real_path(info)).ok().as_ref().map(Stamp::from)
+    fn stamp(&self, info: &NarInfo) -> Option<FileStamp> {
+        std::fs::symlink_metadata(self.real_path(info)).ok().as_ref().map(FileStamp::from)
     }
 
-    /// Sends the bytes of a path's NAR from `from` up to `to` while the path is read. If the whole NAR does not have
-    /// the hash that the store recorded, an error comes in place of the last piece.
+    /// Streams the byte range `from..to` of a path's NAR. If the NAR does not match the hash that the store recorded, an error replaces the
+    /// last chunk.
     ///
-    /// With `ahead`, one thread reads the next piece while another one sends the piece before. That is faster for a
-    /// single client. If there are more clients than CPUs, the thread that sends a file should read it as well.
+    /// With `ahead`, one thread reads the next chunk while another one sends the chunk before. That is faster for a single client. If there
+    /// are more clients than CPUs, the thread that sends a file should read it as well.
     pub(crate) fn nar(
         self: &Arc<Self>,
         found: Arc<StoreEntry>,
@@ -140,7 +140,7 @@ impl NixStore {
         ahead: bool,
         permit: BlockingPermit,
     ) -> mpsc::Receiver<io::Result<Part>> {
-        let (parts, receiver) = mpsc::channel(AHEAD);
+        let (parts, receiver) = mpsc::channel(BUFFERED_CHUNKS);
         let this = Arc::clone(self);
         tokio::task::spawn_blocking(move || {
             let path = this.real_path(&found.info);
@@ -156,8 +156,8 @@ impl NixStore {
                 })
             };
             if let Err(error) = sent {
-                tracing::warn!(%error, path = %path.display(), "a NAR was not sent to its end");
-                // If the channel is full, the client learns of the error by the early end of the body.
+                tracing::warn!(%error, path = %path.display(), "NAR transfer aborted");
+                // If the channel is full, the client sees a truncated body instead.
                 drop(parts.try_send(Err(error)));
             }
         });
@@ -166,14 +166,14 @@ impl NixStore {
 
     /// Returns the list of a path's files in the format of `HASH.ls`.
     pub(crate) fn listing(&self, info: &NarInfo) -> io::Result<Vec<u8>> {
-        struct Checking(Checker);
+        struct Checking(NarVerifier);
         impl Sink for Checking {
             fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
                 self.0.update(bytes)
             }
         }
         let out = Shared::default();
-        let mut checking = Checking(Checker::new(&Compression::None, info.nar_size)?.listing(out.clone())?);
+        let mut checking = Checking(NarVerifier::new(&Compression::None, info.nar_size)?.listing(out.clone())?);
         pack(&self.real_path(info), &mut checking)?;
         checking.0.finish()?;
         Ok(std::mem::take(&mut out.0.lock()))
@@ -224,8 +224,8 @@ impl StoreEntry {
     fn compare(&self, hash: Hash, size: u64) -> io::Result<()> {
         if (hash, size) != (self.info.nar_hash, self.info.nar_size) {
             let message = format!(
-                "{} is damaged: its NAR has {size} bytes with the hash {hash}, not {} with {}; \
-                 `nix-store --verify-path` says the same, `nix-store --repair-path` may help",
+                "{} is corrupt: its NAR has {size} bytes with hash {hash}, expected {} bytes with hash {}; confirm with `nix-store \
+                 --verify-path`, and try `nix-store --repair-path`",
                 self.info.path, self.info.nar_size, self.info.nar_hash
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
@@ -235,11 +235,11 @@ impl StoreEntry {
     }
 }
 
-/// Sends a NAR, or a part of one, in pieces.
+/// Sends a NAR, or a part of one, in chunks.
 struct Sender<'a> {
     parts: &'a mpsc::Sender<io::Result<Part>>,
     permit: &'a BlockingPermit,
-    piece: Vec<u8>,
+    chunk: Vec<u8>,
     at: u64,
     range: Range<u64>,
     hasher: Option<Hasher>,
@@ -257,7 +257,7 @@ impl<'a> Sender<'a> {
         Self {
             parts,
             permit,
-            piece: Vec::with_capacity(PIECE),
+            chunk: Vec::with_capacity(CHUNK_SIZE),
             at: 0,
             range,
             hasher: hash.then(Hasher::default),
@@ -265,29 +265,29 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Returns the requested part of the next `length` bytes, relative to the present position.
+    /// Returns the requested part of the next `length` bytes, relative to the current position.
     fn wanted(&self, length: u64) -> Range<u64> {
         let within = |at: u64| at.clamp(self.at, self.at + length) - self.at;
         within(self.range.start)..within(self.range.end.max(self.range.start))
     }
 
-    fn send_piece(&mut self) -> io::Result<()> {
-        let piece = std::mem::replace(&mut self.piece, Vec::with_capacity(PIECE));
-        self.send_part(Part::Bytes(piece.into()))
+    fn send_chunk(&mut self) -> io::Result<()> {
+        let chunk = std::mem::replace(&mut self.chunk, Vec::with_capacity(CHUNK_SIZE));
+        self.send_part(Part::Bytes(chunk.into()))
     }
 
     fn send_part(&self, part: Part) -> io::Result<()> {
         self.permit.send(self.parts, Ok(part))
     }
 
-    /// Sends the last piece if the NAR is right.
+    /// Sends the last chunk if the NAR is right.
     fn finish(mut self, found: &StoreEntry) -> io::Result<()> {
         match self.hasher.take() {
             Some(hasher) => found.compare(hasher.finish(), self.at)?,
-            None if self.at != found.info.nar_size => return Err(io::Error::other("it has another size than before")),
+            None if self.at != found.info.nar_size => return Err(io::Error::other("NAR size has changed")),
             None => {}
         }
-        if self.piece.is_empty() { Ok(()) } else { self.send_piece() }
+        if self.chunk.is_empty() { Ok(()) } else { self.send_chunk() }
     }
 }
 
@@ -301,12 +301,12 @@ impl Sink for Sender<'_> {
         let place = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
         let mut wanted = &bytes[place(wanted.start)..place(wanted.end)];
         while !wanted.is_empty() {
-            // A full piece is sent only when more data follows, so the last one waits until the whole NAR is verified.
-            if self.piece.len() == PIECE {
-                self.send_piece()?;
+            // A full chunk is sent only when more data follows, so the last one waits until the whole NAR is verified.
+            if self.chunk.len() == CHUNK_SIZE {
+                self.send_chunk()?;
             }
-            let (now, rest) = wanted.split_at(wanted.len().min(PIECE - self.piece.len()));
-            self.piece.extend_from_slice(now);
+            let (now, rest) = wanted.split_at(wanted.len().min(CHUNK_SIZE - self.chunk.len()));
+            self.chunk.extend_from_slice(now);
             wanted = rest;
         }
         Ok(())
@@ -321,11 +321,11 @@ impl Sink for Sender<'_> {
     }
 
     fn file(&mut self, file: File, length: u64) -> io::Result<Option<File>> {
-        if self.hasher.is_some() || self.ahead || length < LARGE {
+        if self.hasher.is_some() || self.ahead || length < INLINE_READ_SIZE {
             return Ok(Some(file));
         }
-        if !self.piece.is_empty() {
-            self.send_piece()?;
+        if !self.chunk.is_empty() {
+            self.send_chunk()?;
         }
         let wanted = self.wanted(length);
         self.at += length;

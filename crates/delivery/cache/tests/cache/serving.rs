@@ -10,13 +10,13 @@ use icefield_client::{Http, HttpOptions};
 /// The token that allows uploads.
 pub(crate) const TOKEN: &str = "let-me-in";
 
-/// A cache server in this process. It ends when this value is dropped.
-pub(crate) struct Serving {
+/// An in-process cache server that shuts down on drop.
+pub(crate) struct TestServer {
     pub(crate) url: String,
     _ending: tokio::sync::oneshot::Sender<()>,
 }
 
-impl Serving {
+impl TestServer {
     pub(crate) async fn start(cache: Cache) -> Self {
         Self::secured(cache, Security::Plain).await
     }
@@ -47,8 +47,8 @@ impl Serving {
 
     /// Returns the body, or an error if it is not complete.
     pub(crate) async fn body(&self, name: &str) -> Result<Vec<u8>, reqwest::Error> {
-        let answer = client().get(format!("{}/{name}", self.url)).send().await?;
-        Ok(answer.error_for_status()?.bytes().await?.to_vec())
+        let response = client().get(format!("{}/{name}", self.url)).send().await?;
+        Ok(response.error_for_status()?.bytes().await?.to_vec())
     }
 
     pub(crate) async fn narinfo(&self, hash: PathHash) -> Option<NarInfo> {
@@ -59,11 +59,11 @@ impl Serving {
     /// Uploads something, and returns the status and the text of the response.
     pub(crate) async fn put(&self, name: &str, body: impl Into<reqwest::Body>) -> (u16, String) {
         let request = client().put(format!("{}/{name}", self.url)).bearer_auth(TOKEN).body(body);
-        let answer = request.send().await.unwrap();
-        (answer.status().as_u16(), answer.text().await.unwrap())
+        let response = request.send().await.unwrap();
+        (response.status().as_u16(), response.text().await.unwrap())
     }
 
-    /// Uploads a path, and returns the response to its narinfo, or to its NAR if that is refused.
+    /// Uploads a path, and returns the response to its narinfo, or to its NAR if that is rejected.
     pub(crate) async fn put_path(&self, path: &SamplePath) -> (u16, String) {
         let (status, message) = self.put(&path.info.url, path.file.clone()).await;
         if status != 200 {
@@ -109,7 +109,7 @@ pub(crate) struct SamplePath {
 }
 
 impl SamplePath {
-    /// Makes a path that contains one file with these contents.
+    /// Creates a path that contains one file with these contents.
     pub(crate) fn new(number: u32, contents: &[u8], references: &[&Self]) -> Self {
         let mut nar = Vec::new();
         for text in [b"nix-archive-1".as_slice(), b"(", b"type", b"regular", b"contents", contents, b")"] {
@@ -178,16 +178,16 @@ pub(crate) fn key() -> (SecretKey, Vec<PublicKey>) {
     (key, vec![public])
 }
 
-/// Returns a CA, a certificate that it has issued for 127.0.0.1, and the certificate's key, all as PEM texts.
+/// Returns a CA, a certificate that it has issued for 127.0.0.1, and the certificate's key, all as PEM strings.
 pub(crate) fn certificates() -> [String; 3] {
     let own = rcgen::KeyPair::generate().unwrap();
     let key = rcgen::KeyPair::generate().unwrap();
-    let mut authority = rcgen::CertificateParams::new(Vec::<String>::new()).unwrap();
-    authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let mut ca = rcgen::CertificateParams::new(Vec::<String>::new()).unwrap();
+    ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     // Without a name of its own, the CA would have the same name as the certificate, and they would be confused.
-    authority.distinguished_name.push(rcgen::DnType::CommonName, "an authority");
-    let authority_text = authority.self_signed(&own).unwrap().pem();
-    let issuer = rcgen::Issuer::new(authority, own);
+    ca.distinguished_name.push(rcgen::DnType::CommonName, "an authority");
+    let ca_pem = ca.self_signed(&own).unwrap().pem();
+    let issuer = rcgen::Issuer::new(ca, own);
     let leaf = rcgen::CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
-    [authority_text, leaf.signed_by(&key, &issuer).unwrap().pem(), key.serialize_pem()]
+    [ca_pem, leaf.signed_by(&key, &issuer).unwrap().pem(), key.serialize_pem()]
 }

@@ -6,7 +6,7 @@ use super::service::{ServiceDraft, ServiceReader};
 use crate::starlark::{SourceList, quote, unique_name};
 use crate::yaml::Yaml;
 
-const MOST_PORTS: usize = 64;
+const MAX_PORTS: usize = 64;
 /// The lowest port that a node can open without root.
 const FIRST_UNPRIVILEGED: u16 = 1024;
 /// The port on which the nodes of `icefield dev` answer DNS.
@@ -52,12 +52,12 @@ impl ServiceReader<'_> {
                 } else {
                     self.text(item, key).unwrap_or_default()
                 };
-                match parse(&text).filter(|ports| ports.len() + self.draft.ports.len() <= MOST_PORTS) {
+                match parse(&text).filter(|ports| ports.len() + self.draft.ports.len() <= MAX_PORTS) {
                     Some(ports) => self.draft.ports.extend(ports),
-                    None => self.note(format!("the port {text} is left out: it is malformed, or there are too many")),
+                    None => self.note(format!("port {text} is skipped: it is malformed, or there are too many ports")),
                 }
                 if text.matches(':').count() > 1 {
-                    self.note(format!("the port {text} is open on the node's address, not only on the given one"));
+                    self.note(format!("port {text} is published on the node's address, not only on the given one"));
                 }
             }
             if key == "ports" {
@@ -72,7 +72,7 @@ fn parse(text: &str) -> Option<Vec<PortMapping>> {
     let range = |text: &str| {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         let range = first.parse::<u16>().ok().filter(|first| *first > 0)?..=last.parse().ok()?;
-        (1..=MOST_PORTS).contains(&range.len()).then_some(range)
+        (1..=MAX_PORTS).contains(&range.len()).then_some(range)
     };
     let (numbers, protocol) = text.split_once('/').unwrap_or((text, ""));
     let mut parts = numbers.rsplit(':');
@@ -120,17 +120,17 @@ impl ServiceDraft {
         let image = self.image.split('@').next().and_then(|name| name.rsplit('/').next()?.split(':').next());
         let known = WELL_KNOWN.iter().find(|(.., images)| image.is_some_and(|image| images.contains(&image)));
         let guessed = if wanted.is_empty() { known.map(|(port, ..)| port) } else { None };
-        let numbers = named.into_iter().flatten().take(MOST_PORTS).chain(guessed);
+        let numbers = named.into_iter().flatten().take(MAX_PORTS).chain(guessed);
         let numbers: Vec<_> = numbers.filter(|number| wanted.iter().all(|port| port.inner != **number)).collect();
         wanted.extend(numbers.into_iter().map(|inner| PortMapping { node: None, inner: *inner, is_udp: false }));
         for (index, port) in wanted.into_iter().enumerate() {
             let fixed = PortMapping { node: Some(port.inner), ..port };
             let is_published = index < self.published_ports;
-            let rival = self.ports.iter().find(|other| (other.node, other.is_udp) == (fixed.node, fixed.is_udp));
-            if rival == Some(&fixed) || (named.is_none() && is_published) {
+            let conflicting = self.ports.iter().find(|other| (other.node, other.is_udp) == (fixed.node, fixed.is_udp));
+            if conflicting == Some(&fixed) || (named.is_none() && is_published) {
                 continue;
             }
-            if rival.is_some() || (named.is_none() && port.inner < FIRST_UNPRIVILEGED) {
+            if conflicting.is_some() || (named.is_none() && port.inner < FIRST_UNPRIVILEGED) {
                 self.notes.push(format!("other services cannot reach its port {} by that number", port.inner));
             } else {
                 self.ports.push(fixed);
@@ -140,7 +140,7 @@ impl ServiceDraft {
             self.ports.iter_mut().for_each(|port| port.node = Some(port.inner));
             self.container.set("network", quote("host"));
         } else if self.ports.is_empty() {
-            self.notes.push("no port of it is known; other services can reach only those in ports".to_owned());
+            self.notes.push("no ports detected; other services can reach only those listed in ports".to_owned());
         }
         self.write_ports();
     }
@@ -169,10 +169,10 @@ impl ServiceDraft {
                 publish.entry(&name, port.inner);
             }
             if let Some(number) = port.node.filter(|number| *number < FIRST_UNPRIVILEGED) {
-                self.notes.push(format!("the port {number} needs a node whose agent runs as root"));
+                self.notes.push(format!("privileged port {number} requires a node whose agent runs as root"));
             }
             if port.node == Some(DEV_DNS_PORT) {
-                self.notes.push(format!("`icefield dev` has the port {DEV_DNS_PORT} for DNS; choose another one"));
+                self.notes.push(format!("`icefield dev` uses port {DEV_DNS_PORT} for DNS; choose another port"));
             }
             names.insert(name);
         }

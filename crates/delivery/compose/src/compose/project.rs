@@ -1,16 +1,16 @@
-//! Relates the services of a Compose file to each other, and writes the declaration.
+//! Resolves the dependencies between Compose services, and generates the Starlark file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ports::{nodes_needed, references};
-use super::service::{ServiceDraft, ServiceReader, left_out};
+use super::service::{ServiceDraft, ServiceReader, unsupported_note};
 use super::settings::DEFAULT_MEMORY;
 use super::variables::ComposeVariables;
-use super::{ComposeConversion, ComposeError, ComposeNote, LARGEST_FILE, ProjectFiles};
+use super::{ComposeConversion, ComposeError, ComposeNote, MAX_FILE_SIZE, ProjectFiles};
 use crate::starlark::{comment, enclose, indented, one_line, quote, unique_name, valid_name};
 use crate::yaml::Yaml;
 
-const MOST_SERVICES: usize = 200;
+const MAX_SERVICES: usize = 200;
 
 /// Converts the text of a Compose file. The cluster is named `cluster`, or else by the file's `name`, or else `project`.
 ///
@@ -21,7 +21,7 @@ pub fn convert(
     cluster: Option<&str>,
     files: &dyn ProjectFiles,
 ) -> Result<ComposeConversion, ComposeError> {
-    if text.len() > LARGEST_FILE {
+    if text.len() > MAX_FILE_SIZE {
         return Err(ComposeError::TooLarge);
     }
     let mut root = Yaml::parse(text).map_err(|error| ComposeError::Syntax(error.0))?;
@@ -29,7 +29,7 @@ pub fn convert(
     variables.load(&files.read(".env").unwrap_or_default())?;
     variables.mark_tree(&mut root)?;
     let Yaml::Map(mut services) = root.take("services") else { return Err(ComposeError::NoServices) };
-    if services.len() > MOST_SERVICES {
+    if services.len() > MAX_SERVICES {
         return Err(ComposeError::TooLarge);
     }
     share_builds(&mut services, &mut variables)?;
@@ -45,7 +45,7 @@ pub fn convert(
     for (compose_name, keys) in services {
         let name = unique_name(&compose_name, |name| name != compose_name && names.contains(name));
         names.insert(name.clone());
-        let missing = format!("the service {name} is left out: it has no image, and no build in this directory");
+        let missing = format!("service {name} is skipped: it has no image, and no build in this directory");
         let draft = ServiceDraft { compose_name, name, ..ServiceDraft::default() };
         match (ServiceReader { files, variables: &mut variables, root: &root, keys, draft }).read()? {
             Some(draft) => drafts.push(draft),
@@ -59,28 +59,28 @@ pub fn convert(
     if files.read("compose.override.yaml").or_else(|| files.read("docker-compose.override.yml")).is_some() {
         notes.push("the override file is not read; import the output of `docker compose config` instead".to_owned());
     }
-    let jobs = relate(&mut drafts, &mut notes);
+    let jobs = resolve_dependencies(&mut drafts, &mut notes);
     let variables = variables.declarations(&mut notes);
     let machines = machines(&drafts, &mut notes);
-    let mut declaration = "# Imported from a Compose file. Paths are relative to its directory.\n".to_owned();
-    declaration.extend(notes.iter().map(|note| comment(note)));
+    let mut starlark = "# Imported from a Compose file. Paths are relative to its directory.\n".to_owned();
+    starlark.extend(notes.iter().map(|note| comment(note)));
     let separator = if variables.is_empty() { "" } else { "\n" };
-    declaration += &format!("\ncluster({})\n{separator}{variables}\n{machines}\n", quote(&cluster));
+    starlark += &format!("\ncluster({})\n{separator}{variables}\n{machines}\n", quote(&cluster));
     let mut notes: Vec<_> = notes.iter().map(|note| ComposeNote { service: None, message: one_line(note) }).collect();
     for mut draft in drafts {
         let call = call(&mut draft, &jobs);
         let mut seen = BTreeSet::new();
-        declaration.push('\n');
+        starlark.push('\n');
         for note in draft.notes.iter().filter(|note| seen.insert(*note)) {
-            declaration += &comment(note);
+            starlark += &comment(note);
             notes.push(ComposeNote { service: Some(draft.name.clone()), message: one_line(note) });
         }
-        declaration += &call;
+        starlark += &call;
     }
-    Ok(ComposeConversion { declaration, notes })
+    Ok(ComposeConversion { starlark, notes })
 }
 
-/// Gives each service that runs the image of another one's build that same build. Otherwise the name would be pulled from a registry.
+/// If a service uses an image that another service builds, gives it the same build. Otherwise the image would be pulled from a registry.
 fn share_builds(services: &mut [(String, Yaml)], variables: &mut ComposeVariables) -> Result<(), ComposeError> {
     for at in 0..services.len() {
         let keys = &services[at].1;
@@ -105,14 +105,14 @@ fn report_top_level(mut root: Yaml, notes: &mut Vec<String>) {
         let Yaml::Map(definitions) = root.take(section) else { continue };
         for (name, definition) in definitions {
             let unread = definition.unread("").into_iter().filter(|key| !read.contains(&key.as_str()));
-            notes.extend(unread.map(|key| left_out(&format!("{section}.{}.{key}", one_line(&name)))));
+            notes.extend(unread.map(|key| unsupported_note(&format!("{section}.{}.{key}", one_line(&name)))));
         }
     }
-    notes.extend(root.unread("").iter().map(|key| left_out(key)));
+    notes.extend(root.unread("").iter().map(|key| unsupported_note(key)));
 }
 
-/// Settles everything that depends on other services: ports, order and shared volumes. Returns the names of the jobs.
-fn relate(drafts: &mut [ServiceDraft], notes: &mut Vec<String>) -> BTreeSet<String> {
+/// Resolves cross-service settings: ports, startup order and shared volumes. Returns the names of the jobs.
+fn resolve_dependencies(drafts: &mut [ServiceDraft], notes: &mut Vec<String>) -> BTreeSet<String> {
     let names: BTreeMap<_, _> = drafts.iter().map(|draft| (draft.compose_name.clone(), draft.name.clone())).collect();
     let awaited = |wanted: &str| -> BTreeSet<String> {
         let all = drafts.iter().flat_map(|draft| &draft.dependencies);
@@ -125,20 +125,20 @@ fn relate(drafts: &mut [ServiceDraft], notes: &mut Vec<String>) -> BTreeSet<Stri
     for draft in drafts {
         if draft.name != draft.compose_name {
             let old = one_line(&draft.compose_name);
-            draft.notes.push(format!("it was named {old}; change that name wherever it is used as a host"));
+            draft.notes.push(format!("renamed from {old}; update that name wherever it is used as a hostname"));
         }
         if !jobs.contains(&draft.name) || !draft.ports.is_empty() {
             draft.declare_ports(references.get(&draft.compose_name));
         }
         if healthy.contains(&draft.name) && draft.service_only.iter().all(|(key, _)| *key != "health") {
-            draft.notes.push("others wait for its health, but an image's own check is not used; add health".to_owned());
+            draft.notes.push("other services wait for it to be healthy, but the image's HEALTHCHECK is not used; add health".to_owned());
         }
         let mut after = Vec::new();
         for (dependency, _) in &draft.dependencies {
             match names.get(dependency) {
                 Some(name) if jobs.contains(name) => after.push(format!("job({})", quote(name))),
                 Some(name) => after.push(quote(name)),
-                None => draft.notes.push(format!("depends_on {dependency} is left out: there is no such service")),
+                None => draft.notes.push(format!("depends_on {dependency} is skipped: service not found")),
             }
         }
         draft.arguments.group("after", "[", &after, "]");
@@ -147,13 +147,13 @@ fn relate(drafts: &mut [ServiceDraft], notes: &mut Vec<String>) -> BTreeSet<Stri
     for (source, users) in users.iter().filter(|(_, users)| users.len() > 1) {
         let users = users.join(", ");
         notes.push(format!(
-            "{source} is no longer shared: {users} each have their own; nfs(shared = True) can be shared"
+            "{source} is no longer shared: {users} each get their own; use nfs(shared = True) to share it"
         ));
     }
     jobs
 }
 
-/// Writes the nodes. Each has room for all replicas, so that only ports constrain the placement.
+/// Generates the nodes. Each can fit all replicas, so that only ports constrain placement.
 fn machines(drafts: &[ServiceDraft], notes: &mut Vec<String>) -> String {
     if drafts.iter().any(|draft| draft.memory.is_none()) {
         notes.push(format!("memory is a hard limit; services without one in the Compose file get {DEFAULT_MEMORY}MiB"));
@@ -179,7 +179,7 @@ fn call(draft: &mut ServiceDraft, jobs: &BTreeSet<String>) -> String {
     for (key, value) in &draft.service_only {
         match *key {
             "restart" if is_job && *value == quote("never") => arguments.push("retries = 0".to_owned()),
-            _ if is_job => draft.notes.push(format!("{key} is left out, as this is a job")),
+            _ if is_job => draft.notes.push(format!("{key} is skipped: it does not apply to jobs")),
             "replicas" | "daemon" => arguments.insert(1, format!("{key} = {value}")),
             _ => arguments.push(format!("{key} = {value}")),
         }

@@ -1,4 +1,4 @@
-//! Replicas, resources, health checks, restarts and the surroundings of a service's program.
+//! Replicas, resources, health checks, restart policy and process settings.
 
 use super::service::ServiceReader;
 use crate::starlark::{SourceList, enclose, quote};
@@ -6,14 +6,14 @@ use crate::yaml::Yaml;
 
 /// The memory of a service for which the file gives none, in MiB.
 pub(crate) const DEFAULT_MEMORY: u64 = 512;
-const MOST_REPLICAS: u64 = 1_000;
+const MAX_REPLICAS: u64 = 1_000;
 const SIGNALS: [&str; 7] = ["TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH"];
 const LIMITS: [&str; 10] =
     ["core", "cpu", "fsize", "memlock", "msgqueue", "nofile", "nproc", "rtprio", "sigpending", "stack"];
 
 impl ServiceReader<'_> {
     pub(crate) fn scale(&mut self) {
-        let count = |text: &str| text.parse().ok().filter(|count| *count <= MOST_REPLICAS);
+        let count = |text: &str| text.parse().ok().filter(|count| *count <= MAX_REPLICAS);
         let replicas = self.setting("deploy.replicas", count).or_else(|| self.setting("scale", count));
         self.draft.replicas = replicas.unwrap_or(1);
         let is_global = |mode: &str| ["replicated", "global"].contains(&mode).then_some(mode == "global");
@@ -21,7 +21,7 @@ impl ServiceReader<'_> {
         if !profiles.is_empty() {
             self.draft.replicas = 0;
             self.note(format!(
-                "it is off, as it is only in the profile {}; set replicas to start it",
+                "disabled, because it is only in profile {}; set replicas to start it",
                 profiles.join(", ")
             ));
         }
@@ -59,7 +59,7 @@ impl ServiceReader<'_> {
         for (name, mut value) in self.pairs("ulimits") {
             if value.get("soft").is_some() {
                 if value.get("soft") != value.get("hard") {
-                    self.note(format!("ulimits.{name} has its soft value as the hard one, too"));
+                    self.note(format!("ulimits.{name} uses its soft limit as the hard limit too"));
                 }
                 value = value.take("soft");
             }
@@ -67,7 +67,7 @@ impl ServiceReader<'_> {
             match number {
                 Some(..0) if LIMITS.contains(&name.as_str()) => limits.entry(&name, quote("unlimited")),
                 Some(number) if LIMITS.contains(&name.as_str()) => limits.entry(&name, number),
-                _ => self.note(format!("ulimits.{name} is not carried over")),
+                _ => self.note(format!("ulimits.{name} is not converted")),
             }
         }
         process.group("limits", "{", &limits.0, "}");
@@ -92,7 +92,7 @@ impl ServiceReader<'_> {
         }
         if words.is_empty() || !["CMD", "CMD-SHELL"].contains(&form.as_str()) {
             if self.keys.take("healthcheck") != Yaml::Null {
-                self.note("healthcheck is left out: it has no test with CMD or CMD-SHELL");
+                self.note("healthcheck is skipped: it has no test with CMD or CMD-SHELL");
             }
             return;
         }
@@ -102,7 +102,7 @@ impl ServiceReader<'_> {
         let mut check = SourceList(vec![enclose("[", &self.words(&words), "]")]);
         let positive = |text: &str| milliseconds(text).filter(|time| *time >= 10);
         let interval = self.setting("healthcheck.interval", positive);
-        interval.into_iter().for_each(|interval| check.set("every", duration(interval)));
+        interval.into_iter().for_each(|interval| check.set("interval", duration(interval)));
         check.set("timeout", duration(self.setting("healthcheck.timeout", positive).unwrap_or(30_000)));
         let retries = self.setting("healthcheck.retries", |text| text.parse::<u8>().ok().filter(|count| *count > 0));
         retries.into_iter().for_each(|retries| check.set("threshold", retries));
@@ -128,10 +128,10 @@ impl ServiceReader<'_> {
             ("no" | "none" | "false", _) => self.draft.service_only.push(("restart", quote("never"))),
             (_, Some(attempts)) => self.draft.service_only.push(("restart", format!("restart(attempts = {attempts})"))),
             ("" | "always" | "unless-stopped" | "any" | "on-failure", None) => {}
-            (other, None) => self.note(format!("restart: {other} is not carried over")),
+            (other, None) => self.note(format!("restart: {other} is not converted")),
         }
         if policy == "on-failure" {
-            self.note("a service is restarted after a success, too; a program that ends belongs in a job()");
+            self.note("services are restarted even after a successful exit; use job() for a process that runs to completion");
         }
         let signal = |text: &str| SIGNALS.into_iter().find(|name| *name == text.trim_start_matches("SIG"));
         if let Some(name) = self.setting("stop_signal", signal) {
@@ -143,7 +143,7 @@ impl ServiceReader<'_> {
     }
 }
 
-/// Splits the number at the start of a text from the rest.
+/// Splits the number at the start of a string from the rest.
 fn leading_number(text: &str) -> Option<(f64, &str)> {
     let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
     Some((number.parse().ok()?, rest))

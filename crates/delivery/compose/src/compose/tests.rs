@@ -22,13 +22,13 @@ impl ProjectFiles for FixtureDirectory {
 }
 
 fn converted(text: &str) -> Result<String, ComposeError> {
-    convert(text, "test", None, &FixtureDirectory("/nonexistent".into())).map(|conversion| conversion.declaration)
+    convert(text, "test", None, &FixtureDirectory("/nonexistent".into())).map(|conversion| conversion.starlark)
 }
 
-/// Returns a declaration without its comments and the contents of its strings.
-fn code(declaration: &str) -> String {
+/// Returns Starlark source without its comments and the contents of its strings.
+fn code(starlark: &str) -> String {
     let mut code = String::new();
-    for line in declaration.lines().filter(|line| !line.starts_with('#')) {
+    for line in starlark.lines().filter(|line| !line.starts_with('#')) {
         let line = line.replace("\\\\", "").replace("\\\"", "");
         assert_eq!(line.matches('"').count() % 2, 0, "{line}");
         code.extend(line.split('"').step_by(2));
@@ -37,33 +37,33 @@ fn code(declaration: &str) -> String {
 }
 
 #[test]
-fn the_ten_projects_have_these_declarations() {
+fn sample_projects_match_their_snapshots() {
     let projects = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/system/compose")).unwrap();
     for project in projects.map(Result::unwrap) {
         let name = project.file_name().into_string().unwrap();
         let files = FixtureDirectory(project.path());
-        let declaration = convert(&files.read("compose.yaml").unwrap(), &name, None, &files).unwrap().declaration;
-        insta::assert_snapshot!(name, declaration);
+        let starlark = convert(&files.read("compose.yaml").unwrap(), &name, None, &files).unwrap().starlark;
+        insta::assert_snapshot!(name, starlark);
     }
 }
 
 #[test]
-fn keys_are_carried_over_or_noted() {
+fn keys_are_converted_or_noted() {
     for (keys, expected) in [
         ("volumes: ['/var/log:/log:ro']", r#""/log": node_path("/var/log")"#),
         ("devices: [/dev/fuse]", r#"user = "root""#),
         ("network_mode: host, ports: ['81:8080']", r#"ports = {"http": 8080}"#),
         ("cap_add: [CAP_NET_ADMIN]", r#"capabilities = ["NET_ADMIN"]"#),
         ("ports: ['53:53/udp', '53:53']", r#"{"udp-53": "53/udp", "tcp-53": "53/tcp"}"#),
-        ("ports: ['1-65535:1-65535']", "is left out"),
+        ("ports: ['1-65535:1-65535']", "is skipped"),
         ("command: 'echo $$A ${B:-${C:-d}}'", r#"B = var("B", default = "d")"#),
         ("environment: ['A=${B:?needed}']", "-D B=VALUE"),
-        ("mem_limit: 99999999999999999999g", "is not carried over"),
-        ("deploy: {placement: {constraints: [a]}}", "deploy.placement.constraints is not carried over"),
-        ("privileged: true", "privileged is not carried over"),
+        ("mem_limit: 99999999999999999999g", "is not converted"),
+        ("deploy: {placement: {constraints: [a]}}", "deploy.placement.constraints is not converted"),
+        ("privileged: true", "privileged is not converted"),
     ] {
-        let declaration = converted(&format!("services: {{a: {{image: b, {keys}}}}}")).unwrap();
-        assert!(declaration.contains(expected), "{keys}: {declaration}");
+        let starlark = converted(&format!("services: {{a: {{image: b, {keys}}}}}")).unwrap();
+        assert!(starlark.contains(expected), "{keys}: {starlark}");
     }
 }
 
@@ -72,21 +72,21 @@ fn a_built_image_is_shared_and_its_sources_are_not_mounted_over_it() {
     let directory = tempfile::tempdir().unwrap();
     let text =
         "services: {web: {build: ., image: shop, volumes: [/app/node_modules, '.:/app']}, worker: {image: shop}}";
-    let declaration = |instructions: &str| {
+    let starlark = |instructions: &str| {
         fs::write(directory.path().join("Dockerfile"), instructions).unwrap();
-        convert(text, "test", None, &FixtureDirectory(directory.path().into())).unwrap().declaration
+        convert(text, "test", None, &FixtureDirectory(directory.path().into())).unwrap().starlark
     };
-    let copied = declaration("FROM node\nCOPY --chown=node . /app\n");
+    let copied = starlark("FROM node\nCOPY --chown=node . /app\n");
     assert_eq!(copied.matches(r#"container(dockerfile("."))"#).count(), 2, "{copied}");
-    let mounted = declaration("FROM node\nCOPY --from=build . /app\n");
+    let mounted = starlark("FROM node\nCOPY --from=build . /app\n");
     assert!(
-        mounted.contains(r#""/app": directory(".")"#) && mounted.contains("all files of . go to the cluster"),
+        mounted.contains(r#""/app": directory(".")"#) && mounted.contains("all files in . are uploaded to the cluster"),
         "{mounted}"
     );
 }
 
 #[test]
-fn hostile_files_are_refused() {
+fn malicious_files_are_rejected() {
     let service = "services: {a: {image: b}}\n";
     let level = |n: usize| format!("a{}: &a{} [{}]\n", n + 1, n + 1, format!("*a{n},").repeat(9));
     let bomb = format!("{service}a0: &a0 x\n{}", (0..12).map(level).collect::<String>());
@@ -113,7 +113,7 @@ proptest! {
             cap_add: [T], devices: [T], ulimits: {T: 1}, profiles: [T], healthcheck: {test: T, interval: T}}";
         let hostile = parts.concat();
         variables::assignments(&hostile);
-        let declaration = converted(&text.replace('T', &crate::starlark::quote(&hostile))).unwrap();
-        prop_assert!(!code(&declaration).contains("evil") && !declaration.contains('\r'), "{declaration}");
+        let starlark = converted(&text.replace('T', &crate::starlark::quote(&hostile))).unwrap();
+        prop_assert!(!code(&starlark).contains("evil") && !starlark.contains('\r'), "{starlark}");
     }
 }

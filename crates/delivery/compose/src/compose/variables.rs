@@ -1,7 +1,7 @@
 //! Compose's interpolation of `${NAME:-default}`.
 //!
-//! Each reference is replaced by the variable's index between two NUL characters. Such a marked text later becomes an
-//! expression with `var()`, or plain text where the conversion needs the value.
+//! Each reference is replaced by the variable's index between two NUL characters. Such a marked string later becomes an expression with
+//! `var()`, or plain text where the conversion needs the value.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use super::ComposeError;
 use crate::starlark::{one_line, quote};
 use crate::yaml::Yaml;
 
-/// The most bytes of text that a conversion handles, counting each use of a variable and each read of a file.
-const MOST_BYTES: usize = 8 << 20;
-const MOST_VARIABLES: usize = 1_000;
-const DEEPEST_DEFAULT: usize = 8;
+/// The expansion budget of a conversion, in bytes. Every variable use and file read counts against it.
+const MAX_BYTES: usize = 8 << 20;
+const MAX_VARIABLES: usize = 1_000;
+const MAX_DEFAULT_DEPTH: usize = 8;
 
 struct ComposeVariable {
     name: String,
-    /// The name in Starlark. It begins with a capital letter, so it hides no function.
+    /// The Starlark identifier. It is capitalized, so it cannot shadow a function.
     identifier: String,
     /// The value from `.env`, or the default. `None` if one must be given.
     value: Option<String>,
@@ -47,7 +47,7 @@ impl ComposeVariables {
     /// Counts handled text against the limit.
     pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), ComposeError> {
         self.spent_bytes = self.spent_bytes.saturating_add(bytes);
-        if self.spent_bytes > MOST_BYTES { Err(ComposeError::TooLarge) } else { Ok(()) }
+        if self.spent_bytes > MAX_BYTES { Err(ComposeError::TooLarge) } else { Ok(()) }
     }
 
     /// Marks the references in all values of a tree.
@@ -63,10 +63,10 @@ impl ComposeVariables {
         }
     }
 
-    /// Marks the references in a text. `depth` is the number of defaults that enclose it.
+    /// Marks the references in a string. `depth` is the number of defaults that enclose it.
     pub(crate) fn mark(&mut self, text: &str, depth: usize) -> Result<String, ComposeError> {
         let malformed = || ComposeError::Interpolation(one_line(text));
-        if text.contains('\0') || depth > DEEPEST_DEFAULT {
+        if text.contains('\0') || depth > MAX_DEFAULT_DEPTH {
             return Err(malformed());
         }
         self.spend(text.len())?;
@@ -109,7 +109,7 @@ impl ComposeVariables {
         self.spend(name.len() + value.as_ref().map_or(0, String::len))?;
         let known = self.all.iter().position(|variable| variable.name == name && variable.value == value);
         let index = known.unwrap_or(self.all.len());
-        if index == MOST_VARIABLES {
+        if index == MAX_VARIABLES {
             return Err(ComposeError::TooLarge);
         }
         if known.is_none() {
@@ -123,7 +123,7 @@ impl ComposeVariables {
         Ok(format!("\0{index}\0"))
     }
 
-    /// Returns a marked text with the values that its variables have now.
+    /// Returns a marked string with the values that its variables have now.
     pub(crate) fn current(&self, marked: &str) -> String {
         let value = |index: usize| self.all.get(index).and_then(|variable| variable.value.as_deref());
         pieces(marked).map(|(text, index)| index.and_then(value).unwrap_or(text)).collect()
@@ -137,13 +137,13 @@ impl ComposeVariables {
         self.current(marked)
     }
 
-    /// True if each variable of a marked text has a value that is one word for a shell.
+    /// True if each variable of a marked string has a value that is one word for a shell.
     pub(crate) fn are_words(&self, marked: &str) -> bool {
         let is_word = |value: &String| !value.is_empty() && !value.contains([' ', '\t', '\n', '"', '\'', '\\']);
         pieces(marked).filter_map(|(_, index)| self.all.get(index?)).all(|one| one.value.as_ref().is_none_or(is_word))
     }
 
-    /// Writes a marked text as an expression. `dollar` is the spelling of a plain `$` in its place.
+    /// Converts a marked string to a Starlark expression. `dollar` is the escape for a literal `$` in that context.
     pub(crate) fn expression(&mut self, marked: &str, dollar: &str) -> String {
         let mut terms = Vec::new();
         for (text, index) in pieces(marked) {
@@ -163,7 +163,7 @@ impl ComposeVariables {
         let mut lines = String::new();
         for ComposeVariable { name, identifier, value, is_declared, is_fixed } in &self.all {
             if *is_fixed {
-                notes.push(format!("${{{name}}} is replaced by its present value in ports, paths and other settings"));
+                notes.push(format!("${{{name}}} is replaced by its current value in ports, paths and other settings"));
             }
             if !is_declared {
                 continue;
@@ -183,13 +183,13 @@ impl ComposeVariables {
     }
 }
 
-/// Splits a marked text into plain texts and the indexes of variables.
+/// Splits a marked string into plain strings and the indexes of variables.
 fn pieces(marked: &str) -> impl Iterator<Item = (&str, Option<usize>)> {
     let parts = marked.split('\0').enumerate();
     parts.map(|(position, part)| if position % 2 == 0 { (part, None) } else { ("", part.parse().ok()) })
 }
 
-/// Returns the length of the variable's name at the start of a text; 0 if there is none.
+/// Returns the length of the variable's name at the start of a string; 0 if there is none.
 pub(crate) fn name_length(text: &str) -> usize {
     if text.starts_with(|first: char| first.is_ascii_digit()) {
         return 0;

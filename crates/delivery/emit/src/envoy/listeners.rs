@@ -5,8 +5,8 @@ use super::clusters::cluster_name;
 use super::routes::content_type;
 use super::{Delivery, EnvoyGateway, client_rules, seconds, socket, typed, xds_source};
 
-/// The headers that services believe, and that clients must not set.
-const FORGEABLE: [&str; 12] = [
+/// Headers that upstreams trust, and that clients therefore must not be able to spoof.
+const SPOOFABLE_HEADERS: [&str; 12] = [
     "forwarded",
     "proxy",
     "x-real-ip",
@@ -100,9 +100,9 @@ impl EnvoyGateway<'_> {
         };
         let gzip = filter("gzip", "compression.gzip.compressor.v3.Gzip", json!({}));
         let compression = json!({"compressor_library": gzip, "response_direction_config": {"common_config": {"min_content_length": 1_024}}});
-        let login = json!({"users": {"inline_string": "# The routes have the users."}, "forward_username_header": "x-forwarded-user"});
+        let login = json!({"users": {"inline_string": "# Users are configured per route."}, "forward_username_header": "x-forwarded-user"});
         let mut filters = vec![
-            filter("forgeries", "filters.http.header_mutation.v3.HeaderMutation", removal(FORGEABLE)),
+            filter("forgeries", "filters.http.header_mutation.v3.HeaderMutation", removal(SPOOFABLE_HEADERS)),
             optional("clients", "rbac.v3.RBAC", json!({})),
             optional("rate", "local_ratelimit.v3.LocalRateLimit", json!({"stat_prefix": "rate"})),
             optional("basic", "basic_auth.v3.BasicAuth", login),
@@ -147,7 +147,7 @@ fn udp_proxy(name: &Name, backend: &Backend) -> Value {
     filter("proxy", "filters.udp.udp_proxy.v3.UdpProxyConfig", proxy)
 }
 
-/// Returns the rule that replaces Envoy's own answer when a route's service cannot be reached.
+/// Returns the local reply mapper for a route whose upstream is unreachable.
 fn fallback(route: &Route) -> Option<Value> {
     let page = route.fallback.as_ref()?;
     let expression = json!({"expression": format!("xds.route_name == '{}'", route.pattern())});

@@ -41,7 +41,7 @@ pub struct EnvoyResources {
     pub endpoints: Vec<Value>,
 }
 
-/// The way in which a resource gets those that it refers to.
+/// The way referenced resources are delivered: inline, or over xDS.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Delivery {
     Inline,
@@ -79,14 +79,14 @@ impl EnvoyGateway<'_> {
         EnvoyResources { listeners: self.listeners(delivery), routes, clusters, endpoints }
     }
 
-    /// Returns what Envoy needs beside its configuration, and what it will not do as declared.
+    /// Returns notes on the extra files that Envoy needs and the settings that it cannot honor.
     pub fn notes(&self, spec: &Spec) -> Vec<String> {
         let gateway = self.gateway;
         let files = self.certificate_files().into_iter();
         let mut notes: Vec<String> =
             files.map(|file| format!("Envoy reads a certificate and its key from {file}")).collect();
         if matches!(gateway.tls, Some(GatewayTls::Acme(_) | GatewayTls::SelfSigned {})) {
-            notes.push("Envoy neither orders nor signs that certificate".into());
+            notes.push("Envoy does not request or issue that certificate".into());
         }
         for route in &gateway.routes {
             if let Some(RouteAuth::Basic { secret }) = &route.auth {
@@ -94,14 +94,14 @@ impl EnvoyGateway<'_> {
             }
         }
         if !gateway.trusted_proxies.is_empty() {
-            notes.push("trusted_proxies is left out: the client is whoever connects".into());
+            notes.push("trusted_proxies is ignored: Envoy uses the peer address as the client address".into());
         }
         for (name, port) in self.ports {
             if port.number().is_none() {
-                notes.push(format!("the port {name} is left out: Envoy needs a number, not dynamic()"));
+                notes.push(format!("port {name} is skipped: Envoy needs a fixed port, not dynamic()"));
             } else if matches!(port, Port::Udp(_)) && self.udp_backend(name).is_none() {
                 notes.push(format!(
-                    "the port {name} is left out: for UDP, Envoy has neither weights nor allow and deny"
+                    "port {name} is skipped: Envoy does not support weights, allow or deny for UDP"
                 ));
             }
         }
@@ -110,7 +110,7 @@ impl EnvoyGateway<'_> {
             && let Some(service) = gateway.services().into_iter().find(|service| spec.mesh_member(service).is_some())
         {
             notes.push(format!(
-                "a strict mesh keeps Envoy from {service}; leave it out: mesh(exclude = [\"{service}\"])"
+                "strict mTLS blocks Envoy from reaching {service}; exclude it: mesh(exclude = [\"{service}\"])"
             ));
         }
         notes.sort();
@@ -132,7 +132,7 @@ fn secret_file(secret: &Name) -> String {
     format!("secrets/{secret}")
 }
 
-/// Returns the source of resources that polls the xDS server. That holds a request until it has news.
+/// Returns the config source that long-polls the xDS server.
 fn xds_source() -> Value {
     let api = json!({"api_type": "REST", "cluster_names": [XDS], "refresh_delay": "0.02s", "request_timeout": "30s"});
     json!({"api_config_source": api})

@@ -1,8 +1,8 @@
-//! Generator of `nodes/<node>.nix`.
+//! Generates `nodes/<node>.nix`.
 
 use std::fmt::Write;
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 
 use super::{mark, text};
 use crate::EmitError;
@@ -10,7 +10,7 @@ use crate::files;
 use crate::fleet::Fleet;
 use crate::replica::Replica;
 
-pub(super) fn text(fleet: &Fleet<'_>, plan: &NodePlan, has_flows: bool) -> Result<String, EmitError> {
+pub(super) fn text(fleet: &Fleet<'_>, plan: &NodeConfig, has_flows: bool) -> Result<String, EmitError> {
     let groups = fleet.groups(plan)?;
     let mut out = mark(&plan.cluster);
     let _ = writeln!(out, "#\n# The node {}: {}.", plan.node, replicas(plan.replicas.len()));
@@ -72,7 +72,7 @@ pub(super) fn text(fleet: &Fleet<'_>, plan: &NodePlan, has_flows: bool) -> Resul
 
 fn replicas(count: usize) -> String {
     match count {
-        0 => "no replica".into(),
+        0 => "no replicas".into(),
         1 => "1 replica".into(),
         _ => format!("{count} replicas"),
     }

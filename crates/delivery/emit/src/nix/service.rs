@@ -1,4 +1,4 @@
-//! Generator of `services/<service>.nix`.
+//! Generates `services/<service>.nix`.
 
 use std::fmt::Write;
 
@@ -11,7 +11,7 @@ use crate::calendar::calendar;
 use crate::fleet::{ServiceRevision, endpoint_file};
 use crate::limits::{kill_mode, restart_interval, stop_timeout};
 use crate::package::Package;
-use crate::{files, sandbox, secrets, surroundings};
+use crate::{files, sandbox, secrets, exec_context};
 
 pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Inputs<'_>) -> Result<String, EmitError> {
     let unit = service.unit;
@@ -33,7 +33,7 @@ pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Input
     }
     let _ = writeln!(out, "    revision = \"{}\";", service.revision);
     let _ = writeln!(out, "    kind = \"{}\";", unit.run.kind());
-    let _ = writeln!(out, "    cpu = {}; # thousandths of a core", unit.cpu.millis());
+    let _ = writeln!(out, "    cpu = {}; # millicores", unit.cpu.millis());
     let _ = writeln!(out, "    memory = {}; # {}", unit.memory.get(), unit.memory);
     if let Some(user) = &unit.user {
         let _ = writeln!(out, "    user = \"{user}\";");
@@ -69,7 +69,7 @@ pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Input
     }
     file_options(&mut out, service.service, unit);
     let on_node = unit.volumes.iter().filter(|(_, volume)| volume.source.is_host());
-    if unit.is_tied() {
+    if unit.is_pinned() {
         out.push_str("    volumes = [\n");
         for (volume, _) in on_node {
             let _ = writeln!(out, "      \"{volume}\"");
@@ -111,7 +111,7 @@ fn sandbox_options(out: &mut String, service: &ServiceRevision<'_>) {
 /// Writes everything before the service's options: comments, the module's arguments and its imports.
 fn head(out: &mut String, service: &ServiceRevision<'_>, package: Option<&Package<'_>>) {
     let unit = service.unit;
-    let _ = writeln!(out, "#\n# What the replicas of {} have in common, wherever they run.", service.service);
+    let _ = writeln!(out, "#\n# Settings shared by all replicas of {}.", service.service);
     if let Some(health) = unit.health.as_ref().or(unit.liveness.as_ref()) {
         let kind = match health.probe {
             Probe::Http { .. } => "http",
@@ -122,7 +122,7 @@ fn head(out: &mut String, service: &ServiceRevision<'_>, package: Option<&Packag
         let interval = health.interval;
         let _ = writeln!(
             out,
-            "# Its health check ({kind}, every {interval}) is made by Icefield's agent; systemd has none."
+            "# The health check ({kind}, every {interval}) is run by the Icefield agent; systemd has no equivalent."
         );
     }
     out.push_str(match package {
@@ -137,9 +137,9 @@ fn head(out: &mut String, service: &ServiceRevision<'_>, package: Option<&Packag
     }
 }
 
-/// Writes the surroundings of the process besides its user.
+/// Writes the execution settings of the process, except its user.
 fn process(out: &mut String, unit: &Unit) -> Result<(), InvalidReference> {
-    let settings = surroundings::settings(unit);
+    let settings = exec_context::settings(unit);
     if !settings.is_empty() {
         out.push_str("    process = {\n");
         for (name, value) in settings {
@@ -149,8 +149,8 @@ fn process(out: &mut String, unit: &Unit) -> Result<(), InvalidReference> {
     }
     let quoted = |text: String| super::nix_string(&text);
     let (list_name, items) = match unit.run {
-        Run::Container { .. } => ("podmanOptions", surroundings::podman_options(unit)),
-        _ => ("capabilities", surroundings::declared_capabilities(unit).collect()),
+        Run::Container { .. } => ("podmanOptions", exec_context::podman_options(unit)),
+        _ => ("capabilities", exec_context::declared_capabilities(unit).collect()),
     };
     if !items.is_empty() {
         list(out, 4, list_name, items.into_iter().map(quoted).collect());
@@ -170,7 +170,7 @@ fn restart(out: &mut String, policy: &RestartPolicy) {
         return;
     }
     out.push_str("    restart = {\n");
-    let _ = writeln!(out, "      pause = \"{}\";\n      maxPause = \"{}\";", policy.pause, policy.max_pause);
+    let _ = writeln!(out, "      pause = \"{}\";\n      maxPause = \"{}\";", policy.backoff, policy.max_backoff);
     if let Some(attempts) = policy.attempts {
         let interval = restart_interval(policy, attempts);
         let _ = writeln!(out, "      attempts = {attempts};\n      interval = \"{interval}\";");
@@ -243,7 +243,7 @@ fn mounts(out: &mut String, unit: &Unit) {
 fn job_options(out: &mut String, job: &Job) {
     out.push_str("    job = {\n");
     let _ = writeln!(out, "      retries = {};", job.retries);
-    let _ = writeln!(out, "      pause = \"{}\";", job.pause);
+    let _ = writeln!(out, "      pause = \"{}\";", job.backoff);
     let _ = writeln!(out, "      deadline = \"{}\";", job.deadline);
     if let Some(times) = job.schedule.as_ref().and_then(calendar) {
         out.push_str("      calendar = [\n");

@@ -1,4 +1,4 @@
-//! Generator of `bases/<base>.time.nix` and `flows/<node>.nix`.
+//! Generates `bases/<base>.time.nix` and `flows/<node>.nix`.
 
 use std::fmt::Write as _;
 
@@ -8,7 +8,7 @@ use icefield_tsn::NodeSetup;
 use super::mark;
 use crate::time::{WAIT_FOR_SYNC, chrony_config, daemons, udp_ports};
 
-/// Returns the module that keeps the time of a base's nodes. The spec allows no character that Nix would interpret.
+/// Returns the time synchronization module of a base. No escaping is needed, because the spec allows no character that Nix would interpret.
 pub(super) fn time(cluster: &Name, time: &TimeSync) -> String {
     let mut out = mark(cluster);
     out.push_str("{ pkgs, ... }:\n{\n  services.chrony.enable = true;\n  services.chrony.servers = [ ];\n");
@@ -25,7 +25,7 @@ pub(super) fn time(cluster: &Name, time: &TimeSync) -> String {
         let program = daemon.program;
         let package = daemon.package;
         if program == "gpsd" {
-            out.push_str("\n  # By this, the agent knows that it must leave the receiver alone.\n");
+            out.push_str("\n  # The agent does not read the GPS receiver if gpsd is installed.\n");
             out.push_str("  environment.systemPackages = [ pkgs.gpsd ];\n");
         }
         let _ = write!(

@@ -9,7 +9,7 @@ use crate::EmitError;
 use crate::fleet::endpoint_file;
 use crate::package::Package;
 use crate::replica::ENDPOINTS;
-use crate::{files, sandbox, secrets, surroundings, volumes};
+use crate::{files, sandbox, secrets, exec_context, volumes};
 
 /// The search path for programs: first the directory of a Nix that was installed on another Linux distribution, then
 /// systemd's defaults.
@@ -87,7 +87,7 @@ fn podman_options(
 ) -> Vec<String> {
     let mut argv = vec!["--network=host".to_owned()];
     argv.extend(unit.user.iter().map(|user| format!("--user={user}")));
-    argv.extend(surroundings::podman_options(unit));
+    argv.extend(exec_context::podman_options(unit));
     argv.extend(workdir.map(|directory| format!("--workdir={directory}")));
     argv.extend(variables.iter().map(|(name, value)| format!("--env={name}={value}")));
     if !unit.secret_env.is_empty() {
@@ -116,7 +116,7 @@ fn nix(
     let installable = match package {
         Package::Built { closures } => {
             let Some(closure) = closures.get(system) else {
-                let reason = "was not built for the system of a node that it is on";
+                let reason = "was not built for the system type of one of its nodes";
                 let program = command.swap_remove(0);
                 return Err(EmitError::Program { service: service.clone(), program, reason });
             };
@@ -133,8 +133,8 @@ fn nix(
         return Err(EmitError::Program {
             service: service.clone(),
             program: program.clone(),
-            reason: "is a path within its package, which the target systemd cannot know; name a program of its bin \
-                     directory, or use the target nix",
+            reason: "is a path inside its package, which target systemd cannot resolve; name an executable in its bin directory, or use \
+             target nix",
         });
     }
     let nix = ["/usr/bin/env", "nix", "--extra-experimental-features", "nix-command flakes", "shell"];

@@ -5,7 +5,7 @@
 //! nodes/<node>/systemd/system/icefield-web@0.service  one unit for each replica
 //! nodes/<node>/containers/systemd/icefield-db@0.container  a quadlet instead, for a replica in a container
 //! nodes/<node>/chrony/icefield.conf                   the sources of its time, with units beside those of replicas
-//! nodes/<node>/manifest.json                          the node's plan, in the format that agents receive
+//! nodes/<node>/manifest.json                          the node config, in the format that agents receive
 //! endpoints/<service>.json                            the endpoints of a service that another one uses
 //! ```
 //!
@@ -21,7 +21,7 @@ mod time;
 mod unit_file;
 pub(crate) mod word;
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_spec::Run;
 use icefield_tsn::NodeSetup;
 
@@ -59,7 +59,7 @@ impl TargetWriter for Systemd<'_> {
         Ok(std::iter::once(File::new("README", readme)).chain(self.fleet.endpoint_files()).collect())
     }
 
-    fn node(&self, plan: &NodePlan, flows: Option<&NodeSetup>) -> Result<Vec<File>, EmitError> {
+    fn node(&self, plan: &NodeConfig, flows: Option<&NodeSetup>) -> Result<Vec<File>, EmitError> {
         let node = &plan.node;
         let mut written = Vec::with_capacity(plan.replicas.len() + 1);
         for group in self.fleet.groups(plan)? {

@@ -19,7 +19,7 @@ fn with_more_memory(spec: &Spec, service: &str) -> Spec {
 }
 
 #[test]
-fn twice_is_the_same() {
+fn output_is_deterministic() {
     for target in Target::ALL {
         let again = |_| {
             let spec = shop(target == Target::Nix);
@@ -31,7 +31,7 @@ fn twice_is_the_same() {
 }
 
 #[test]
-fn parts_make_the_whole_whatever_their_order() {
+fn output_is_independent_of_emit_order() {
     for target in Target::ALL {
         let spec = shop(target == Target::Nix);
         let plans = plans(&spec);
@@ -39,7 +39,7 @@ fn parts_make_the_whole_whatever_their_order() {
         let (first, second) = plans.split_at(plans.len() / 2);
         let mut tree = Tree::default();
         std::thread::scope(|scope| {
-            let write = |part: &[icefield_plan::NodePlan]| {
+            let write = |part: &[icefield_plan::NodeConfig]| {
                 part.iter().flat_map(|plan| emitter.node(plan).expect("the node can be written")).collect::<Vec<_>>()
             };
             let other = scope.spawn(move || write(second));

@@ -76,7 +76,7 @@ fn every_replica_is_a_unit_with_its_command_and_variables() {
             }
         }
         let manifest = tree.get(&format!("nodes/{}/manifest.json", plan.node)).expect("every node has a manifest");
-        assert_eq!(serde_json::from_str::<icefield_plan::NodePlan>(manifest).expect("a plan"), plan);
+        assert_eq!(serde_json::from_str::<icefield_plan::NodeConfig>(manifest).expect("a plan"), plan);
     }
 }
 
@@ -93,11 +93,11 @@ fn a_job_starts_after_its_volumes_are_mounted() {
 }
 
 #[test]
-fn what_only_nixos_can_do_is_refused() {
+fn nixos_only_kinds_are_rejected() {
     let spec = shop(true);
     let error = emit(Target::Systemd, &spec, &plans(&spec)).expect_err("there are NixOS services");
     assert!(matches!(error, EmitError::Unsupported { .. }));
-    assert_snapshot!(error, @"service grafana is of the kind nixos, which the target systemd cannot express; the target nix can");
+    assert_snapshot!(error, @"service grafana: target systemd does not support kind nixos; use target nix");
 }
 
 proptest! {
@@ -144,7 +144,7 @@ proptest! {
 }
 
 #[test]
-fn a_secret_is_named_by_the_place_where_it_is_and_nothing_else() {
+fn secrets_are_referenced_by_path_only() {
     let (mut spec, mut plans) = one(&Default::default(), &[]);
     let secret = "key".parse().expect("a name");
     let unit = &mut spec.services.get_mut("s").expect("it is declared").unit;
@@ -168,7 +168,7 @@ mod system {
     use super::*;
 
     #[test]
-    fn systemd_finds_no_fault() {
+    fn systemd_analyze_accepts_the_units() {
         require::program("systemd-analyze");
         let directory = tempfile::TempDir::new().expect("a directory for the test");
         let tree = emitted(Target::Systemd);

@@ -1,4 +1,4 @@
-//! Git's protocol over HTTP, as `gitprotocol-http(5)` describes it, and the webhooks of followed branches.
+//! Git's smart HTTP protocol (`gitprotocol-http(5)`), and the webhooks of GitOps sources.
 
 use std::convert::Infallible;
 use std::io;
@@ -14,9 +14,9 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
-use icefield_api::operations::StepRound;
-use icefield_api::{GitCredential, RoundStep};
-use icefield_cache::LARGEST_PACKAGE;
+use icefield_api::operations::StepSync;
+use icefield_api::{GitCredential, SyncStep};
+use icefield_cache::MAX_PACKAGE_SIZE;
 use icefield_client::ClientError;
 use icefield_listen::{ConnectionSlot, Host, HttpService, Limits, NewClient, Security};
 use icefield_spec::Revision;
@@ -29,8 +29,8 @@ use crate::{GitPhase, GitRequest, GitService, Task};
 
 type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
-/// The longest pause of a client that sends a body or reads a response.
-const PAUSE: Duration = Duration::from_secs(60);
+/// The idle timeout for a client that is sending a body or reading a response.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 const LIMITS: Limits = Limits {
     connections: 2_048,
@@ -39,11 +39,11 @@ const LIMITS: Limits = Limits {
     head_bytes: 16 << 10,
     headers: 64,
     buffer: 128 << 10,
-    write_timeout: PAUSE,
+    write_timeout: STALL_TIMEOUT,
     http2: None,
 };
 
-/// Serves HTTP for as long as the future is awaited.
+/// Serves HTTP until the future is dropped.
 pub async fn serve_https(endpoint: Arc<Endpoint>, listener: TcpListener, security: Security) {
     icefield_listen::serve(listener, security, LIMITS, Arc::new(GitHost(endpoint)), std::future::pending()).await;
 }
@@ -58,12 +58,12 @@ impl Host for GitHost {
         Some(hyper::service::service_fn(move |request| -> BoxFuture<'static, Result<HttpResponse, Infallible>> {
             let endpoint = Arc::clone(&endpoint);
             let slot = Arc::clone(&slot);
-            Box::pin(async move { Ok(answer(&endpoint, &slot, request).await) })
+            Box::pin(async move { Ok(handle(&endpoint, &slot, request).await) })
         }))
     }
 }
 
-async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Incoming>) -> HttpResponse {
+async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Incoming>) -> HttpResponse {
     let (head, body) = request.into_parts();
     let hook = head
         .uri
@@ -72,43 +72,43 @@ async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
         .filter(|secret| GitService::named(secret).is_none() && !secret.contains('/'));
     if let (Some(secret), &Method::POST) = (hook, &head.method) {
         // The body says what has changed, which the next fetch finds out anyway.
-        pass_body(body, None, 32 << 20).await;
-        return match endpoint.client.call(StepRound, [], &RoundStep::Wake { hook: Revision::of(secret) }).await {
+        forward_body(body, None, 32 << 20).await;
+        return match endpoint.client.call(StepSync, [], &SyncStep::Wake { hook: Revision::of(secret) }).await {
             Ok(_) => text(StatusCode::ACCEPTED, "the branch will be fetched"),
-            Err(ClientError::Refused(body)) if body.code.status() == 404 => text(StatusCode::NOT_FOUND, &body.message),
-            Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "the cluster does not answer; try again"),
+            Err(ClientError::Rejected(body)) if body.code.status() == 404 => text(StatusCode::NOT_FOUND, &body.message),
+            Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "the cluster is unreachable; try again"),
         };
     }
     let Some(request) = git_request(&head) else {
-        return text(StatusCode::NOT_FOUND, "this is for `git push` and `git fetch` of /NAMESPACE or /NAMESPACE/NAME");
+        return text(StatusCode::NOT_FOUND, "not found; this endpoint serves `git push` and `git fetch` for /NAMESPACE or /NAMESPACE/NAME");
     };
     let identified = match token(&head.headers) {
         Some(token) => endpoint.identify(GitCredential::Token(token.into())).await,
         None => Ok(None),
     };
-    let visitor = match identified {
-        Ok(Some(visitor)) => visitor,
+    let principal = match identified {
+        Ok(Some(principal)) => principal,
         Ok(None) => {
-            let mut answer = text(StatusCode::UNAUTHORIZED, "the password is your token of this cluster");
-            answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"icefield\""));
-            return answer;
+            let mut response = text(StatusCode::UNAUTHORIZED, "authentication required: use your cluster token as the password");
+            response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"icefield\""));
+            return response;
         }
-        Err(_) => return text(StatusCode::SERVICE_UNAVAILABLE, "the cluster does not answer; try again"),
+        Err(_) => return text(StatusCode::SERVICE_UNAVAILABLE, "the cluster is unreachable; try again"),
     };
-    // If all places are taken, the connection keeps that of a stranger, and ends soon.
-    let _ = slot.authenticate(Some(visitor.name().as_ref().map_or("", |name| name.as_str())));
+    // If all authenticated slots are taken, the connection stays in its unauthenticated slot and soon times out.
+    let _ = slot.authenticate(Some(principal.name().as_ref().map_or("", |name| name.as_str())));
     let part = if request.phase == GitPhase::Advertise { "advertisement" } else { "result" };
     let kind = format!("application/x-{}-{part}", request.service.name());
     let mut session =
-        match endpoint.start(&visitor, Task::Git(request), [Stdio::piped(), Stdio::piped(), Stdio::null()]) {
+        match endpoint.start(&principal, Task::Git(request), [Stdio::piped(), Stdio::piped(), Stdio::null()]) {
             Ok(session) => session,
             Err(error) => return text(StatusCode::TOO_MANY_REQUESTS, &error.to_string()),
         };
     let input = session.child.stdin.take();
     let output = session.child.stdout.take();
-    let received = tokio::spawn(pass_body(body, input, 2 * LARGEST_PACKAGE as usize));
+    let received = tokio::spawn(forward_body(body, input, 2 * MAX_PACKAGE_SIZE as usize));
     tokio::spawn(session.wait());
-    // The response ends only after the request, because git shows no verdict if its upload is cut off.
+    // Finish the response only after the request, because git shows no status report if its upload is interrupted.
     let frames = futures_util::stream::unfold((output, received), |(mut output, received)| async move {
         let mut buffer = BytesMut::with_capacity(64 << 10);
         if output.as_mut()?.read_buf(&mut buffer).await.is_ok_and(|read| read > 0) {
@@ -117,14 +117,14 @@ async fn answer(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
         drop(received.await);
         None
     });
-    let answer = Response::builder().header(CONTENT_TYPE, kind).header(CACHE_CONTROL, "no-cache");
-    answer.body(StreamBody::new(frames).boxed_unsync()).unwrap_or_else(|_| text(StatusCode::INTERNAL_SERVER_ERROR, ""))
+    let response = Response::builder().header(CONTENT_TYPE, kind).header(CACHE_CONTROL, "no-cache");
+    response.body(StreamBody::new(frames).boxed_unsync()).unwrap_or_else(|_| text(StatusCode::INTERNAL_SERVER_ERROR, ""))
 }
 
-/// Passes at most `largest` bytes of a body to a session. Those that it no longer reads are dropped.
-async fn pass_body(body: Incoming, mut input: Option<ChildStdin>, largest: usize) {
-    let mut body = Limited::new(body, largest);
-    while let Ok(Some(Ok(frame))) = tokio::time::timeout(PAUSE, body.frame()).await {
+/// Forwards at most `max_size` bytes of a body to a session, and discards what the session no longer reads.
+async fn forward_body(body: Incoming, mut input: Option<ChildStdin>, max_size: usize) {
+    let mut body = Limited::new(body, max_size);
+    while let Ok(Some(Ok(frame))) = tokio::time::timeout(STALL_TIMEOUT, body.frame()).await {
         if let (Some(data), Some(pipe)) = (frame.data_ref(), &mut input) {
             drop(pipe.write_all(data).await);
         }
@@ -141,9 +141,9 @@ fn git_request(head: &http::request::Parts) -> Option<GitRequest> {
         ),
         Method::POST => {
             let (path, service) = head.uri.path().rsplit_once('/')?;
-            // A page in a browser cannot send this type to another site without asking it first.
+            // CSRF protection: browsers cannot send this content type cross-origin without a preflight.
             (header(CONTENT_TYPE.as_str()) == format!("application/x-{service}-request")).then_some(())?;
-            (path, service, GitPhase::Answer { gzip: header(CONTENT_ENCODING.as_str()).ends_with("gzip") })
+            (path, service, GitPhase::Rpc { gzip: header(CONTENT_ENCODING.as_str()).ends_with("gzip") })
         }
         _ => return None,
     };
@@ -163,8 +163,8 @@ fn token(headers: &HeaderMap) -> Option<Vec<u8>> {
 }
 
 fn text(status: StatusCode, text: &str) -> HttpResponse {
-    let mut answer = Response::new(Full::from(format!("{text}\n")).map_err(|never| match never {}).boxed_unsync());
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    answer
+    let mut response = Response::new(Full::from(format!("{text}\n")).map_err(|never| match never {}).boxed_unsync());
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
 }

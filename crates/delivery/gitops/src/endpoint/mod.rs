@@ -1,4 +1,4 @@
-//! The ways in. Each finds out who has connected, starts a session, and passes bytes between the two.
+//! The transports. Each authenticates the client, spawns a session, and proxies bytes between the two.
 
 mod https;
 mod rounds;
@@ -23,14 +23,14 @@ use tokio::process::{Child, Command};
 
 pub use self::https::serve_https;
 pub use self::rounds::serve_rounds;
-pub use self::socket::{ask_socket, serve_socket};
+pub use self::socket::{call_socket, serve_socket};
 pub use self::ssh::{HostKey, serve_ssh};
 use crate::directories::remove_tree;
-use crate::{Directories, Task, Ticket, random_hex};
+use crate::{Directories, Task, SessionRequest, random_hex};
 
-/// The most sessions at once, and the most of one user.
-const SESSIONS: usize = 128;
-const SESSIONS_OF_USER: usize = 16;
+/// The maximum number of concurrent sessions, in total and per user.
+const MAX_SESSIONS: usize = 128;
+const MAX_SESSIONS_PER_USER: usize = 16;
 
 /// The credentials of the only user of a cluster without TLS.
 #[derive(Debug, Clone)]
@@ -41,7 +41,7 @@ pub struct Developer {
     pub token: LocalToken,
 }
 
-/// Someone who has proven an identity: a user, or else the [`Developer`].
+/// An authenticated identity: a user, or else the [`Developer`].
 #[derive(Debug, Clone)]
 struct Principal(Option<GitUser>);
 
@@ -60,14 +60,14 @@ pub struct Endpoint {
     /// The command that runs a session, without its last argument: the session's directory.
     command: Vec<OsString>,
     directories: Directories,
-    sessions: Shares<Option<Name>>,
-    /// Keeps a second endpoint out of the directories.
+    sessions: ConcurrencyLimit<Option<Name>>,
+    /// Prevents a second endpoint from using the same directories.
     _lock: std::fs::File,
 }
 
 impl Endpoint {
-    /// Creates an endpoint, and removes what sessions of an earlier one have left. Its futures must run on the main thread,
-    /// because sessions end with the thread that has started them.
+    /// Creates an endpoint and cleans up stale session directories. Its futures must run on the main thread, because a session process dies
+    /// with the thread that spawned it.
     ///
     /// # Errors
     /// Another endpoint uses the directories.
@@ -80,13 +80,13 @@ impl Endpoint {
         let lock = std::fs::File::open(directories.sessions())?;
         lock.try_lock().map_err(|_| io::Error::other("another git endpoint uses this directory"))?;
         std::fs::read_dir(directories.sessions())?.flatten().for_each(|entry| remove_tree(&entry.path()));
-        let of_user = if developer.is_some() { SESSIONS } else { SESSIONS_OF_USER };
+        let of_user = if developer.is_some() { MAX_SESSIONS } else { MAX_SESSIONS_PER_USER };
         Ok(Arc::new(Self {
             client,
             developer,
             command,
             directories,
-            sessions: Shares::new(SESSIONS, of_user),
+            sessions: ConcurrencyLimit::new(MAX_SESSIONS, of_user),
             _lock: lock,
         }))
     }
@@ -110,18 +110,20 @@ impl Endpoint {
         }
         match self.client.call(IdentifyGitUser, [], &credential).await {
             Ok(user) => Ok(Some(Principal(Some(user)))),
-            Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => Ok(None),
+            Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// Starts a session with these standard input, output and error.
-    fn start(&self, visitor: &Principal, task: Task, [input, output, errors]: [Stdio; 3]) -> io::Result<Started> {
-        let busy = || io::Error::other("this server has too many sessions, of yours or in all; try again in a moment");
-        let share = self.sessions.take(visitor.name()).ok_or_else(busy)?;
-        let directory = SessionDirectory(self.directories.sessions().join(random_hex()?));
+    /// Spawns a session with the given stdin, stdout and stderr.
+    fn start(&self, principal: &Principal, task: Task, [input, output, errors]: [Stdio; 3]) -> io::Result<RunningSession> {
+        let busy = || io::Error::other("too many sessions for this user or server; try again in a moment");
+        let permit = self.sessions.take(principal.name()).ok_or_else(busy)?;
+        let id = random_hex()?;
+        let span = session_span(&id, principal, &task);
+        let directory = SessionDirectory(self.directories.sessions().join(id));
         std::fs::create_dir(&directory.0)?;
-        std::fs::write(directory.0.join(Ticket::FILE), serde_json::to_vec(&Ticket { user: visitor.0.clone(), task })?)?;
+        std::fs::write(directory.0.join(SessionRequest::FILE), serde_json::to_vec(&SessionRequest { user: principal.0.clone(), task })?)?;
         let (program, arguments) = self.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let child = Command::new(program)
             .args(arguments)
@@ -130,26 +132,41 @@ impl Endpoint {
             .stdout(output)
             .stderr(errors)
             .spawn()?;
-        Ok(Started { child, _directory: directory, _share: share })
+        tracing::debug!(parent: &span, pid = child.id(), "git session started");
+        Ok(RunningSession { child, span, _directory: directory, _permit: permit })
     }
 }
 
-/// A running session. It is never killed: one that has changed the cluster goes on to its verdict without its client.
-struct Started {
-    child: Child,
-    _directory: SessionDirectory,
-    _share: Share<Option<Name>>,
+/// Creates the span of a session. It omits SSH command arguments, which may contain secrets, and records a repository name only
+/// once it is validated.
+fn session_span(id: &str, principal: &Principal, task: &Task) -> tracing::Span {
+    let (kind, repository) = match task {
+        Task::Git(request) => (request.service.name(), request.repository().ok()),
+        Task::Command(_) => ("command", None),
+        Task::Round { .. } => ("sync", None),
+    };
+    let user = principal.name().map(tracing::field::display);
+    tracing::info_span!("git_session", id, kind, user, repository = repository.map(tracing::field::display))
 }
 
-impl Started {
-    /// Waits for its end, and returns its exit code.
+/// A session process. It is never killed: once it has changed the cluster, it must run to completion even if its client disconnects.
+struct RunningSession {
+    child: Child,
+    span: tracing::Span,
+    _directory: SessionDirectory,
+    _permit: Permit<Option<Name>>,
+}
+
+impl RunningSession {
+    /// Waits for the process to exit, and returns its exit code.
     async fn wait(mut self) -> u8 {
         let code = self.child.wait().await.ok().as_ref().and_then(ExitStatus::code);
+        tracing::debug!(parent: &self.span, exit_code = code, "git session exited");
         code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
     }
 }
 
-/// The directory of a session, which is removed with this value.
+/// A session's temporary directory, deleted on drop.
 struct SessionDirectory(PathBuf);
 
 impl Drop for SessionDirectory {
@@ -159,40 +176,40 @@ impl Drop for SessionDirectory {
     }
 }
 
-/// A number of places, of which each owner gets only some.
+/// A concurrency limit with a total and a per-owner cap.
 #[derive(Debug, Clone)]
-struct Shares<K> {
+struct ConcurrencyLimit<K> {
     taken: Arc<Mutex<HashMap<K, usize>>>,
     all: usize,
-    each: usize,
+    per_owner: usize,
 }
 
-/// One of the [`Shares`], which is free again when this value is dropped.
-struct Share<K: Hash + Eq>(Shares<K>, K);
+/// A permit of a [`ConcurrencyLimit`], released on drop.
+struct Permit<K: Hash + Eq>(ConcurrencyLimit<K>, K);
 
-impl<K: Hash + Eq> Shares<K> {
-    fn new(all: usize, each: usize) -> Self {
-        Self { taken: Arc::default(), all, each }
+impl<K: Hash + Eq> ConcurrencyLimit<K> {
+    fn new(all: usize, per_owner: usize) -> Self {
+        Self { taken: Arc::default(), all, per_owner }
     }
 
     fn taken(&self) -> parking_lot::MutexGuard<'_, HashMap<K, usize>> {
         self.taken.lock()
     }
 
-    fn take(&self, owner: K) -> Option<Share<K>>
+    fn take(&self, owner: K) -> Option<Permit<K>>
     where
         K: Clone,
     {
         let mut taken = self.taken();
-        if taken.values().sum::<usize>() >= self.all || taken.get(&owner).is_some_and(|own| *own >= self.each) {
+        if taken.values().sum::<usize>() >= self.all || taken.get(&owner).is_some_and(|own| *own >= self.per_owner) {
             return None;
         }
         *taken.entry(owner.clone()).or_default() += 1;
-        Some(Share(self.clone(), owner))
+        Some(Permit(self.clone(), owner))
     }
 }
 
-impl<K: Hash + Eq> Drop for Share<K> {
+impl<K: Hash + Eq> Drop for Permit<K> {
     fn drop(&mut self) {
         let mut taken = self.0.taken();
         match taken.get_mut(&self.1) {

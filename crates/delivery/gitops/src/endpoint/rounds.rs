@@ -1,33 +1,32 @@
-//! Starts the rounds of followed branches. Every endpoint looks for those that are due, and the first one to claim a round
-//! carries it out.
+//! Schedules GitOps syncs. Every endpoint polls for due syncs, and the first to claim one runs it.
 
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use icefield_api::operations::{ListFollows, StepRound};
-use icefield_api::{Follows, RoundStep};
-use icefield_spec::{DeclarationName, Name};
+use icefield_api::operations::{ListGitopsSources, StepSync};
+use icefield_api::{GitopsSources, SyncStep};
+use icefield_spec::{StackName, Name};
 
-use super::{Endpoint, Principal, Shares};
+use super::{Endpoint, Principal, ConcurrencyLimit};
 use crate::Task;
 use crate::directories::random;
 
-/// The most rounds at once, in all and of one team.
-const ROUNDS: (usize, usize) = (12, 4);
-/// The interval at which caches that nobody uses are looked for.
-const CLEANING: Duration = Duration::from_secs(3600);
+/// The maximum number of concurrent syncs, in total and per team.
+const MAX_CONCURRENT_SYNCS: (usize, usize) = (12, 4);
+/// The interval between evictions of unused caches.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Carries out rounds for as long as the future is awaited.
+/// Runs GitOps syncs until the future is dropped.
 pub async fn serve_rounds(endpoint: Arc<Endpoint>) {
-    let rounds: Shares<Option<Name>> = Shares::new(ROUNDS.0, ROUNDS.1);
+    let rounds: ConcurrencyLimit<Option<Name>> = ConcurrencyLimit::new(MAX_CONCURRENT_SYNCS.0, MAX_CONCURRENT_SYNCS.1);
     let mut cleaned: Option<Instant> = None;
     loop {
-        match endpoint.client.call(ListFollows, [], &()).await {
-            Ok(follows) => start_due(&endpoint, &rounds, follows).await,
-            Err(error) => tracing::debug!(%error, "the followed branches are not known"),
+        match endpoint.client.call(ListGitopsSources, [], &()).await {
+            Ok(sources) => start_due(&endpoint, &rounds, sources).await,
+            Err(error) => tracing::debug!(%error, "cannot list GitOps sources"),
         }
-        if cleaned.is_none_or(|at| at.elapsed() > CLEANING) {
+        if cleaned.is_none_or(|at| at.elapsed() > CLEANUP_INTERVAL) {
             let directories = endpoint.directories.clone();
             tokio::task::spawn_blocking(move || directories.remove_unused());
             cleaned = Some(Instant::now());
@@ -36,16 +35,16 @@ pub async fn serve_rounds(endpoint: Arc<Endpoint>) {
     }
 }
 
-async fn start_due(endpoint: &Endpoint, rounds: &Shares<Option<Name>>, Follows { now, mut follows, .. }: Follows) {
-    follows.retain(|status| status.turn.map_or(status.due, |turn| turn.until) <= now);
-    follows.sort_by_key(|status| status.due);
-    for declaration in follows.into_iter().map(|status| status.declaration) {
-        let Some(share) = rounds.take(declaration.as_ref().map(DeclarationName::team).cloned()) else { continue };
+async fn start_due(endpoint: &Endpoint, rounds: &ConcurrencyLimit<Option<Name>>, GitopsSources { now, mut sources, .. }: GitopsSources) {
+    sources.retain(|status| status.turn.map_or(status.due, |turn| turn.until) <= now);
+    sources.sort_by_key(|status| status.due);
+    for stack in sources.into_iter().map(|status| status.stack) {
+        let Some(permit) = rounds.take(stack.as_ref().map(StackName::team).cloned()) else { continue };
         let Ok(turn) = random().map(|bytes| u64::from_le_bytes(bytes) >> 11) else { return };
         // Another endpoint may have been faster.
         if endpoint
             .client
-            .call(StepRound, [], &RoundStep::Claim { declaration: declaration.clone(), turn })
+            .call(StepSync, [], &SyncStep::Claim { stack: stack.clone(), turn })
             .await
             .is_err()
         {
@@ -53,14 +52,14 @@ async fn start_due(endpoint: &Endpoint, rounds: &Shares<Option<Name>>, Follows {
         }
         match endpoint.start(
             &Principal(None),
-            Task::Round { declaration, turn },
+            Task::Round { stack, turn },
             [Stdio::null(), Stdio::null(), Stdio::inherit()],
         ) {
             Ok(session) => drop(tokio::spawn(async move {
                 session.wait().await;
-                drop(share);
+                drop(permit);
             })),
-            Err(error) => tracing::warn!(%error, "a followed branch is not fetched"),
+            Err(error) => tracing::warn!(%error, "cannot start GitOps sync"),
         }
     }
 }

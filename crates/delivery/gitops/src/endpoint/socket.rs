@@ -1,5 +1,5 @@
-//! The socket for the system's own sshd. Its forced command says which key has logged in, and hands over its standard input,
-//! output and error. So the account of that command needs no rights of its own, but whoever can use the socket can be any user.
+//! The Unix socket for the system sshd. Its forced command reports the authenticated key and passes its stdin, stdout and stderr. The
+//! command's account therefore needs no permissions, but anyone with access to the socket can impersonate any user.
 
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
@@ -20,22 +20,22 @@ use tokio::net::{UnixListener, UnixStream};
 use super::Endpoint;
 use crate::Task;
 
-/// The largest question, in bytes.
-const LARGEST: u64 = 64 << 10;
+/// The maximum size of a request, in bytes.
+const MAX_REQUEST_SIZE: u64 = 64 << 10;
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Question {
+struct SocketRequest {
     key: SshKey,
     /// The command and the value of `GIT_PROTOCOL`; `None` only asks if the key is known.
     command: Option<(String, String)>,
 }
 
-/// Runs a command for the owner of `key` with this process's standard input, output and error, and returns its exit code.
-/// `command` has the client's command and its value of `GIT_PROTOCOL`. Without one, the code is 0 if the key is known.
+/// Runs a command for the owner of `key` with this process's stdin, stdout and stderr, and returns its exit code. `command` has the
+/// client's command and its value of `GIT_PROTOCOL`. Without one, the code is 0 if the key is known.
 ///
 /// # Errors
-/// The endpoint does not answer.
-pub fn ask_socket(socket: &Path, key: SshKey, command: Option<(String, String)>) -> io::Result<u8> {
+/// The endpoint is unreachable.
+pub fn call_socket(socket: &Path, key: SshKey, command: Option<(String, String)>) -> io::Result<u8> {
     let mut stream = std::os::unix::net::UnixStream::connect(socket)?;
     let input = io::stdin();
     let output = io::stdout();
@@ -45,13 +45,13 @@ pub fn ask_socket(socket: &Path, key: SshKey, command: Option<(String, String)>)
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&files));
     rustix::net::sendmsg(&stream, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;
-    stream.write_all(&serde_json::to_vec(&Question { key, command })?)?;
+    stream.write_all(&serde_json::to_vec(&SocketRequest { key, command })?)?;
     stream.shutdown(std::net::Shutdown::Write)?;
     let mut code = [0];
     stream.read_exact(&mut code).map(|()| code[0])
 }
 
-/// Serves the socket for as long as the future is awaited.
+/// Serves the socket until the future is dropped.
 pub async fn serve_socket(endpoint: Arc<Endpoint>, listener: UnixListener) {
     loop {
         let Ok((mut stream, _)) = listener.accept().await else {
@@ -61,27 +61,27 @@ pub async fn serve_socket(endpoint: Arc<Endpoint>, listener: UnixListener) {
         };
         let endpoint = Arc::clone(&endpoint);
         tokio::spawn(async move {
-            let code = answer(&endpoint, &mut stream).await.unwrap_or_else(|error| {
-                tracing::warn!(%error, "a request of sshd has failed");
+            let code = handle_request(&endpoint, &mut stream).await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "sshd request failed");
                 1
             });
-            // The command may have been ended.
+            // The forced command may have been killed.
             let _ = stream.write_all(&[code]).await;
         });
     }
 }
 
-async fn answer(endpoint: &Endpoint, stream: &mut UnixStream) -> io::Result<u8> {
-    let (files, Question { key, command }) = tokio::time::timeout(Duration::from_secs(10), read(stream)).await??;
-    let Some(visitor) = endpoint.identify(GitCredential::SshKey(key)).await.map_err(io::Error::other)? else {
+async fn handle_request(endpoint: &Endpoint, stream: &mut UnixStream) -> io::Result<u8> {
+    let (files, SocketRequest { key, command }) = tokio::time::timeout(Duration::from_secs(10), read(stream)).await??;
+    let Some(principal) = endpoint.identify(GitCredential::SshKey(key)).await.map_err(io::Error::other)? else {
         return Ok(1);
     };
     let Some((line, protocol)) = command else { return Ok(0) };
     let task = Task::of_command(&line, protocol.contains("version=2"));
-    Ok(endpoint.start(&visitor, task, files.map(Stdio::from))?.wait().await)
+    Ok(endpoint.start(&principal, task, files.map(Stdio::from))?.wait().await)
 }
 
-async fn read(stream: &mut UnixStream) -> io::Result<([OwnedFd; 3], Question)> {
+async fn read(stream: &mut UnixStream) -> io::Result<([OwnedFd; 3], SocketRequest)> {
     let receive = || {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -92,7 +92,7 @@ async fn read(stream: &mut UnixStream) -> io::Result<([OwnedFd; 3], Question)> {
         })
     };
     let files: Vec<OwnedFd> = stream.async_io(Interest::READABLE, receive).await?;
-    let mut question = Vec::new();
-    stream.take(LARGEST).read_to_end(&mut question).await?;
-    Ok((files.try_into().map_err(|_| io::ErrorKind::InvalidData)?, serde_json::from_slice(&question)?))
+    let mut request = Vec::new();
+    stream.take(MAX_REQUEST_SIZE).read_to_end(&mut request).await?;
+    Ok((files.try_into().map_err(|_| io::ErrorKind::InvalidData)?, serde_json::from_slice(&request)?))
 }

@@ -1,4 +1,4 @@
-//! The SSH server. It knows public keys and commands, and refuses terminals, forwarding and subsystems.
+//! The built-in SSH server. It supports public key authentication and commands, and rejects PTYs, forwarding and subsystems.
 
 use std::net::{IpAddr, Shutdown};
 use std::process::Stdio;
@@ -20,15 +20,15 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::ChildStdin;
 
-use super::{Endpoint, Principal, Share, Shares};
+use super::{Endpoint, Principal, Permit, ConcurrencyLimit};
 use crate::Task;
 
-/// The time that a client has to log in, and after which a connection without a command is closed.
-const IDLE: Duration = Duration::from_secs(20);
-/// The most connections that have not logged in, in all and from one address.
-const STRANGERS: (usize, usize) = (1_024, 64);
-/// The most connections that have logged in, in all and of one user.
-const KNOWN: (usize, usize) = (1_024, 128);
+/// The authentication timeout, and the idle timeout of a connection with no running command.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The maximum number of unauthenticated connections, in total and per address.
+const MAX_UNAUTHENTICATED: (usize, usize) = (1_024, 64);
+/// The maximum number of authenticated connections, in total and per user.
+const MAX_AUTHENTICATED: (usize, usize) = (1_024, 128);
 
 /// The SSH host key of an endpoint.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl HostKey {
     /// Returns the key that all endpoints of a cluster have.
     ///
     /// # Errors
-    /// The cluster does not answer.
+    /// The cluster is unreachable.
     pub async fn of_cluster(client: &Client) -> Result<Self, ClientError> {
         Ok(Self::derive(client.call(GetHostKeySeed, [], &()).await?.seed.reveal()))
     }
@@ -54,12 +54,13 @@ impl HostKey {
     }
 }
 
-/// Serves SSH for as long as the future is awaited.
+/// Serves SSH until the future is dropped.
 pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: HostKey) {
     let mut config = Config::default();
     config.keys = vec![key.0];
     config.methods = [MethodKind::PublicKey][..].into();
-    // Every client first asks for the methods, and many try several keys. Keys cannot be guessed, so pauses protect nothing.
+    // Every client first probes for authentication methods, and many try several keys. Keys cannot be brute-forced, so a delay protects
+    // nothing.
     config.auth_rejection_time_initial = Some(Duration::ZERO);
     config.auth_rejection_time = Duration::from_millis(20);
     config.max_channels = 8;
@@ -67,38 +68,38 @@ pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: Host
     config.keepalive_interval = Some(Duration::from_secs(15));
     config.nodelay = true;
     let config = Arc::new(config);
-    let strangers = Shares::new(STRANGERS.0, STRANGERS.1);
-    let known = Shares::new(KNOWN.0, KNOWN.1);
+    let unauthenticated = ConcurrencyLimit::new(MAX_UNAUTHENTICATED.0, MAX_UNAUTHENTICATED.1);
+    let authenticated = ConcurrencyLimit::new(MAX_AUTHENTICATED.0, MAX_AUTHENTICATED.1);
     loop {
         let Ok((stream, from)) = listener.accept().await else {
             // The process has no file descriptor left.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
-        let Some(place) = strangers.take(network(from.ip())) else { continue };
+        let Some(slot) = unauthenticated.take(network(from.ip())) else { continue };
         let endpoint = Arc::clone(&endpoint);
-        let known = known.clone();
+        let authenticated = authenticated.clone();
         let config = Arc::clone(&config);
         let connection =
-            Connection { endpoint, known, place: Place::Stranger { _share: place }, activity: Arc::default() };
+            Connection { endpoint, authenticated, slot: ConnectionPermit::Unauthenticated { _permit: slot }, activity: Arc::default() };
         tokio::spawn(async move {
-            if let Err(error) = converse(config, stream, connection).await {
-                tracing::debug!(%from, %error, "an SSH connection has failed");
+            if let Err(error) = serve_connection(config, stream, connection).await {
+                tracing::debug!(%from, %error, "SSH connection failed");
             }
         });
     }
 }
 
 /// Serves one connection until it ends or is idle.
-async fn converse(config: Arc<Config>, stream: TcpStream, connection: Connection) -> Result<(), russh::Error> {
+async fn serve_connection(config: Arc<Config>, stream: TcpStream, connection: Connection) -> Result<(), russh::Error> {
     stream.set_nodelay(true)?;
     let stream = stream.into_std()?;
-    // The library runs the connection in a task of its own, which only the end of the socket stops.
+    // The SSH library runs the connection in its own task, which stops only when the socket closes.
     let socket = stream.try_clone()?;
     let activity = Arc::clone(&connection.activity);
     let idle = async {
         loop {
-            tokio::time::sleep(IDLE).await;
+            tokio::time::sleep(IDLE_TIMEOUT).await;
             if activity.is_idle() {
                 return Ok(());
             }
@@ -133,16 +134,16 @@ impl Activity {
     }
 }
 
-/// The place of a connection among those that the server allows.
-enum Place {
-    Stranger { _share: Share<IpAddr> },
-    Known { key: SshKey, _share: Share<Option<Name>> },
+/// The permit that a connection holds against the connection limits.
+enum ConnectionPermit {
+    Unauthenticated { _permit: Permit<IpAddr> },
+    Authenticated { key: SshKey, _permit: Permit<Option<Name>> },
 }
 
 struct Connection {
     endpoint: Arc<Endpoint>,
-    known: Shares<Option<Name>>,
-    place: Place,
+    authenticated: ConcurrencyLimit<Option<Name>>,
+    slot: ConnectionPermit,
     activity: Arc<Activity>,
 }
 
@@ -150,9 +151,9 @@ impl Connection {
     async fn owner(&self, key: &PublicKey) -> Option<(SshKey, Principal)> {
         let key: SshKey = PublicKey::from(key.key_data().clone()).to_openssh().ok()?.trim().parse().ok()?;
         match self.endpoint.identify(GitCredential::SshKey(key.clone())).await {
-            Ok(visitor) => Some((key, visitor?)),
+            Ok(principal) => Some((key, principal?)),
             Err(error) => {
-                tracing::warn!(%error, "a key is refused, because the cluster does not say whose it is");
+                tracing::warn!(%error, "rejecting SSH key: cannot look up its owner");
                 None
             }
         }
@@ -167,9 +168,9 @@ impl Handler for Connection {
     }
 
     async fn auth_publickey(&mut self, _: &str, proven: VerifiedPublicKey<'_>) -> Result<Auth, Self::Error> {
-        let Some((key, visitor)) = self.owner(proven.public_key).await else { return Ok(Auth::reject()) };
-        let Some(share) = self.known.take(visitor.name()) else { return Ok(Auth::reject()) };
-        self.place = Place::Known { key, _share: share };
+        let Some((key, principal)) = self.owner(proven.public_key).await else { return Ok(Auth::reject()) };
+        let Some(permit) = self.authenticated.take(principal.name()) else { return Ok(Auth::reject()) };
+        self.slot = ConnectionPermit::Authenticated { key, _permit: permit };
         Ok(Auth::Accept)
     }
 
@@ -179,8 +180,8 @@ impl Handler for Connection {
         reply: ChannelOpenHandle,
         _: &mut Session,
     ) -> Result<(), Self::Error> {
-        if let Place::Known { key, .. } = &self.place {
-            tokio::spawn(answer(Arc::clone(&self.endpoint), key.clone(), channel, Arc::clone(&self.activity)));
+        if let ConnectionPermit::Authenticated { key, .. } = &self.slot {
+            tokio::spawn(handle_channel(Arc::clone(&self.endpoint), key.clone(), channel, Arc::clone(&self.activity)));
             reply.accept().await;
         }
         Ok(())
@@ -220,7 +221,7 @@ impl Handler for Connection {
 }
 
 /// Waits for the command of a channel, and runs it in a session.
-async fn answer(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<Msg>, activity: Arc<Activity>) {
+async fn handle_channel(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<Msg>, activity: Arc<Activity>) {
     let (mut from_client, to_client) = channel.split();
     let mut version_2 = false;
     let line = loop {
@@ -235,10 +236,10 @@ async fn answer(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<Msg>, act
         }
     };
     activity.change(1);
-    // A connection can outlast its key, or the rights that the user had when it began.
+    // Authenticate again: the key or the user's permissions may have been revoked since the connection opened.
     let started = match endpoint.identify(GitCredential::SshKey(key)).await {
-        Ok(Some(visitor)) => {
-            endpoint.start(&visitor, Task::of_command(&line, version_2), [(); 3].map(|()| Stdio::piped()))
+        Ok(Some(principal)) => {
+            endpoint.start(&principal, Task::of_command(&line, version_2), [(); 3].map(|()| Stdio::piped()))
         }
         Ok(None) => Err(std::io::Error::other("this key is no longer valid")),
         Err(error) => Err(std::io::Error::other(error)),
@@ -247,10 +248,10 @@ async fn answer(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<Msg>, act
         Ok(mut session) => {
             let input = session.child.stdin.take();
             if let Some((output, errors)) = session.child.stdout.take().zip(session.child.stderr.take()) {
-                // Either way the pipes are closed, which tells the session that its client has gone.
+                // Either way the pipes are closed, which tells the session that its client has disconnected.
                 tokio::select! {
                     _ = async { tokio::try_join!(to_client.data(output), to_client.extended_data(1, errors)) } => {}
-                    () = pass_input(&mut from_client, input) => {}
+                    () = forward_input(&mut from_client, input) => {}
                 }
             }
             drop(from_client);
@@ -262,13 +263,13 @@ async fn answer(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<Msg>, act
             1
         }
     };
-    // The client may be gone.
+    // The client may have disconnected.
     let _ = (to_client.exit_status(code.into()).await, to_client.eof().await, to_client.close().await);
     activity.change(-1);
 }
 
 /// Passes the client's bytes to a session until the channel is closed. Those that the session no longer reads are dropped.
-async fn pass_input(from_client: &mut ChannelReadHalf, mut input: Option<ChildStdin>) {
+async fn forward_input(from_client: &mut ChannelReadHalf, mut input: Option<ChildStdin>) {
     loop {
         match (from_client.wait().await, &mut input) {
             (None | Some(ChannelMsg::Close), _) => return,

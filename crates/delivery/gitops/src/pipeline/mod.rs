@@ -9,19 +9,25 @@ mod worker;
 
 use std::process::Command;
 use std::path::Path;
-
-use crate::{Lease, SandboxSettings, Session};
-use icefield_command::{CommandError};
-use icefield_build::{BuildOptions};
-use icefield_spec::{DeclarationName, Spec};
-use icefield_lang::{TeamContext};
-use icefield_api::{PlanReport};
-use icefield_client::{Client};
-
-pub use self::deploy::{push, rollback};
+use crate::Lease;
+use crate::SandboxSettings;
+use crate::Session;
+use icefield_command::CommandError;
+use icefield_build::BuildOptions;
+use icefield_spec::StackName;
+use icefield_spec::Spec;
+use icefield_lang::TeamContext;
+use icefield_api::PlanReport;
+use icefield_client::Client;
+pub use self::deploy::push;
+pub use self::deploy::rollback;
 pub use self::rollout::addresses;
 pub use self::round::sync;
-pub use self::worker::{BuildJob, Evaluator, run_build};
+pub use self::worker::BuildJob;
+pub use self::worker::Evaluator;
+pub use self::worker::run_build;
+
+
 
 /// The endpoint's settings for builds.
 #[derive(Debug)]
@@ -34,31 +40,31 @@ pub struct BuildSettings {
 pub render_plan: fn(&PlanReport) -> String,
 }
 
-/// The way of one commit into force.
+/// The pipeline that builds and deploys one commit.
 #[derive(Clone, Copy)]
 struct Pipeline<'a> {
     session: &'a Session,
-    workshop: &'a BuildSettings,
-    /// A client with the rights of the user who is responsible for it.
+    build_settings: &'a BuildSettings,
+    /// A client with the permissions of the deploying user.
     client: &'a Client,
-    /// The lease that keeps others from changing the declaration meanwhile.
+    /// The lease that prevents concurrent changes to the stack.
     lease: &'a Lease,
     /// Shows text to that user.
     say: &'a (dyn Fn(&str) + Sync),
 }
 
 /// Returns the surroundings of the file of the declaration `name`.
-pub fn team_context(name: &DeclarationName, in_force: Spec) -> Result<TeamContext, CommandError> {
+pub fn team_context(name: &StackName, applied_spec: Spec) -> Result<TeamContext, CommandError> {
     let namespace =
-        name.namespace().map_err(|error| CommandError::caused_by(format!("{name} can have no namespace"), &error))?;
-    Ok(TeamContext { declaration: name.clone(), namespace, in_force })
+        name.namespace().map_err(|error| CommandError::caused_by(format!("cannot derive a namespace for stack {name}"), &error))?;
+    Ok(TeamContext { stack: name.clone(), namespace, applied_spec })
 }
 
-/// Refuses to start without the programs that every push needs.
-pub fn check_programs() -> Result<(), CommandError> {
+/// Checks that the tools every push needs are installed.
+pub fn check_tools() -> Result<(), CommandError> {
     for (program, package) in [("git", "git"), ("bwrap", "bubblewrap"), ("unshare", "util-linux")] {
         if Command::new(program).arg("--version").output().is_err() {
-            return Err(CommandError::new(format!("pushes need the program {program}"))
+            return Err(CommandError::new(format!("{program} is required for pushes, but is not installed"))
                 .hint(format!("Debian: apt install {package}")));
         }
     }
@@ -67,5 +73,5 @@ pub fn check_programs() -> Result<(), CommandError> {
 
 fn open_packages(directory: &Path) -> Result<icefield_cache::Packages, CommandError> {
     icefield_cache::Packages::open(directory)
-        .map_err(|error| CommandError::caused_by("the files of programs cannot be stored", &error))
+        .map_err(|error| CommandError::caused_by("cannot open the package store", &error))
 }

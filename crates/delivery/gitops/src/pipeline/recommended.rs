@@ -1,22 +1,26 @@
 //! The changes of a file that `auto(mode = "recommend")` proposes.
 
 use icefield_command::client::NO_WAIT;
-use icefield_api::{Forecast, Sizing};
-use icefield_client::{Client, ClientError};
+use icefield_api::Forecast;
+use icefield_api::Sizing;
+use icefield_client::Client;
+use icefield_client::ClientError;
 use icefield_lang::Edit;
-use icefield_spec::{Autosize, DeclarationName, ServiceName};
+use icefield_spec::Autosize;
+use icefield_spec::StackName;
+use icefield_spec::ServiceName;
 
 
-/// The most services for whose number of replicas something is proposed. Each takes a request.
-const MOST_FORECASTS: usize = 20;
+/// The maximum number of services that get a replica recommendation. Each costs a request.
+const MAX_FORECASTS: usize = 20;
 
-/// Returns the proposals for the services of a declaration.
+/// Returns the recommendations for a stack's services.
 pub(super) async fn recommended(
     client: &Client,
-    declaration: Option<&DeclarationName>,
+    stack: Option<&StackName>,
 ) -> Result<Vec<Edit>, ClientError> {
     let (Some(spec), mut edits) = (client.spec().await?, Vec::new()) else { return Ok(Vec::new()) };
-    let own = || spec.services.iter().filter(|(name, _)| spec.declared_by.get(*name) == declaration);
+    let own = || spec.services.iter().filter(|(name, _)| spec.declared_by.get(*name) == stack);
     let sized: Vec<_> = own().filter_map(|(name, service)| Some((name, service.unit.autosize?))).collect();
     if !sized.is_empty() {
         let status = client.status(None, NO_WAIT).await?;
@@ -24,7 +28,7 @@ pub(super) async fn recommended(
         edits.extend(sized.into_iter().filter_map(|(name, auto)| sizes(name, auto, size_of(name)?)).flatten());
     }
     let counted = own().filter(|(_, service)| service.autoscale.as_ref().is_some_and(|auto| auto.recommend));
-    for (name, _) in counted.take(MOST_FORECASTS) {
+    for (name, _) in counted.take(MAX_FORECASTS) {
         edits.extend(replicas(&client.forecast(name).await?));
     }
     Ok(edits)
@@ -36,7 +40,7 @@ fn edit(service: &ServiceName, parameter: &'static str, argument: &'static str, 
 
 /// Returns the sizes that differ from the declared ones by more than a fifth, once nine tenths of a day were measured.
 fn sizes(service: &ServiceName, auto: Autosize, size: &Sizing) -> Option<impl Iterator<Item = Edit> + use<>> {
-    let asked = size.asked;
+    let asked = size.requested;
     let proposed = size.proposed?;
     if size.measured < auto.day * 9 / 10 {
         return None;

@@ -1,58 +1,75 @@
-//! Applies a spec, tells how its replicas come up, and takes it back if they do not.
+//! Applies a spec, reports the rollout's progress, and rolls back on failure.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use std::time::Instant;
+use icefield_command::rollout::StatusFollower;
+use icefield_command::rollout::Progress;
+use icefield_command::rollout::service_progress;
+use icefield_command::rollout::RolloutScope;
+use icefield_command::rollout::websites;
+use icefield_command::format::shortened;
+use icefield_command::exit_code::FAILED;
+use icefield_command::CommandError;
+use icefield_command::client::NO_WAIT;
+use icefield_api::ApplyRequest;
+use icefield_api::Stack;
+use icefield_api::PlanReport;
+use icefield_api::Release;
+use icefield_api::ReplicaState;
+use icefield_api::RolloutAction;
+use icefield_api::RolloutState;
+use icefield_api::RolloutStatus;
+use icefield_api::StateVersion;
+use icefield_api::Status;
+use icefield_client::LogRequest;
+use icefield_cluster::state::packages_of;
+use icefield_spec::Revision;
+use icefield_spec::ServiceName;
+use icefield_spec::Spec;
+use icefield_spec::Unit;
+use super::Pipeline;
 
-use icefield_command::rollout::{StatusFollower, Progress, service_progress, Followed, websites};
-use icefield_command::format::{shortened};
-use icefield_command::exit_code::{FAILED};
-use icefield_command::{CommandError};
-use icefield_command::client::{NO_WAIT};
-use icefield_api::{ApplyRequest, Declaration, PlanReport, Release, ReplicaState, RolloutAction, RolloutState, RolloutStatus, StateVersion, Status};
-use icefield_client::{LogRequest};
-use icefield_cluster::state::{packages_of};
-use icefield_spec::{Revision, ServiceName, Spec, Unit};
 
-use super::{Pipeline};
 
-/// The longest time that a rollout is waited for. Each of its steps has its own deadline, so only a long job takes this long.
-const LONGEST: Duration = Duration::from_secs(30 * 60);
+/// The overall rollout timeout. Each step has its own deadline, so only a long job reaches it.
+const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The number of last lines that are shown of a replica that has failed.
 const LOG_LINES: u32 = 15;
 /// The number of services and jobs whose last lines are shown.
-const LOGS: usize = 3;
+const MAX_LOGS_SHOWN: usize = 3;
 
-/// The way in which a rollout is waited for.
+/// The options for waiting on a rollout.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Waiting {
-    /// True to return at once.
+    /// True to return immediately.
     pub(super) skips: bool,
-    /// True to confirm canaries that wait for a person.
-    pub(super) confirms: bool,
+    /// True to promote canaries automatically.
+    pub(super) promotes: bool,
 }
 
-/// Returns the request that puts an earlier release in force again; without one, that removes the declaration.
-pub(super) fn withdrawal(declaration: &Declaration, to: Option<&Release>, cluster: &Spec) -> ApplyRequest {
+/// Returns the request that reapplies an earlier release, or removes the stack if there is none.
+pub(super) fn withdrawal(stack: &Stack, to: Option<&Release>, cluster: &Spec) -> ApplyRequest {
     let (commit, variables) = to.map(|release| (release.commit.clone(), release.variables.clone())).unwrap_or_default();
     let spec = to.map_or_else(|| Spec::empty(cluster.cluster.clone()), |release| Spec::clone(&release.spec));
-    let declaration = Declaration { name: declaration.name.clone(), commit, variables, withdraws: true };
-    ApplyRequest { declaration: Some(declaration), ..ApplyRequest::whatever_is_there(spec) }
+    let stack = Stack { name: stack.name.clone(), commit, variables, withdraws: true };
+    ApplyRequest { stack: Some(stack), ..ApplyRequest::unconditional(spec) }
 }
 
 impl Pipeline<'_> {
-    /// Shows what a request would change, and refuses it if replicas would fit nowhere.
+    /// Shows what a request would change, and rejects it if replicas would be unschedulable.
     pub(super) fn plan(&self, request: &ApplyRequest) -> Result<PlanReport, CommandError> {
         let report = self.session.wait(self.client.plan(request))?;
         let is_same = report.changes.is_empty() && report.unplaced.is_empty();
-        (self.say)(&if is_same { "nothing changes".into() } else { (self.workshop.render_plan)(&report) });
+        (self.say)(&if is_same { "no changes".into() } else { (self.build_settings.render_plan)(&report) });
         match report.unplaced.is_empty() {
             true => Ok(report),
-            false => Err(CommandError::new("some replicas fit nowhere")),
+            false => Err(CommandError::new("some replicas are unschedulable")),
         }
     }
 
-    /// Applies a request and waits until what it changes is healthy. If that fails, a team's declaration goes back to the release
-    /// `before`. Returns the version of the apply.
+    /// Applies a request and waits until the changed services are healthy. On failure, a team's stack is rolled back to the release
+    /// `before`. Returns the applied version.
     pub(super) fn roll_out(
         &self,
         request: ApplyRequest,
@@ -63,37 +80,37 @@ impl Pipeline<'_> {
         if self.session.stop.load(std::sync::atomic::Ordering::Relaxed) {
             return Err(crate::PushError::Cancelled.into());
         }
-        // From here on it goes to its end even without the pusher, so that the branch says what runs.
+        // From here on, finish even if the client disconnects, so that the branch matches what runs.
         let request = ApplyRequest { allow_unplaced: false, ..request };
         let applied = self.session.wait(self.client.apply(&request))?;
         if waiting.skips {
-            (self.say)("applied; the cluster goes on by itself");
+            (self.say)("applied; the rollout continues in the background");
             return Ok(applied.version);
         }
         let Some(failure) = self.session.wait(self.follow(&request, &applied.report, applied.revision, waiting))?
         else {
             return Ok(applied.version);
         };
-        if let Some(declaration) = request.declaration.as_ref()
+        if let Some(stack) = request.stack.as_ref()
             && !self.lease.is_lost()
         {
-            (self.say)(if before.is_some() { "going back to what ran before" } else { "removing it again" });
-            let back = withdrawal(declaration, before, &request.spec);
+            (self.say)(if before.is_some() { "rolling back to the previous release" } else { "removing the failed release" });
+            let back = withdrawal(stack, before, &request.spec);
             let not_back = |error: CommandError| {
-                CommandError::new("the rollout has failed, and so has the way back")
+                CommandError::new("the rollout failed, and so did the rollback")
                     .code(FAILED)
                     .cause(error.lines().collect::<Vec<_>>().join("\n"))
             };
             let undone = self.session.wait(self.client.apply(&back)).map_err(|error| not_back(error.into()))?;
-            let confirming = Waiting { confirms: true, ..waiting };
-            if let Some(error) = self.session.wait(self.follow(&back, &undone.report, undone.revision, confirming))? {
+            let promoting = Waiting { promotes: true, ..waiting };
+            if let Some(error) = self.session.wait(self.follow(&back, &undone.report, undone.revision, promoting))? {
                 return Err(not_back(error));
             }
         }
         Err(failure)
     }
 
-    /// Tells how the changes of a plan come about. Returns the failure of the rollout, if it fails.
+    /// Reports the rollout's progress. Returns its failure, if any.
     async fn follow(
         &self,
         request: &ApplyRequest,
@@ -103,7 +120,7 @@ impl Pipeline<'_> {
     ) -> Result<Option<CommandError>, CommandError> {
         let changes = plan.changes.iter().filter(|change| matches!(change.kind.as_str(), "service" | "job"));
         let changed: Vec<ServiceName> = changes.filter_map(|change| change.name.parse().ok()).collect();
-        let scope = Followed { part: request.part(), only: &changed, allow_unplaced: false };
+        let scope = RolloutScope { part: request.part(), only: &changed, allow_unplaced: false };
         let start = Instant::now();
         let mut statuses = StatusFollower::new(self.client);
         let mut told = BTreeSet::new();
@@ -123,51 +140,51 @@ impl Pipeline<'_> {
             self.show_logs(&status, matches!(progress, Progress::Failed(_)), &mut shown).await;
             match progress {
                 Progress::Done { .. } => break,
-                Progress::Waiting(_) if start.elapsed() < LONGEST => {}
-                Progress::NeedsApproval(_) if waiting.confirms && self.confirm(&status).await => {}
+                Progress::Waiting(_) if start.elapsed() < ROLLOUT_TIMEOUT => {}
+                Progress::NeedsApproval(_) if waiting.promotes && self.promote(&status).await => {}
                 Progress::Waiting(lines) | Progress::NeedsApproval(lines) => {
-                    (self.say)(&format!("! it is in force, and goes on later:\n{}", shortened(lines).join("\n")));
+                    (self.say)(&format!("! applied, but the rollout is still pending:\n{}", shortened(lines).join("\n")));
                     return Ok(None);
                 }
                 Progress::Failed(reasons) => {
                     return Ok(Some(
                         shortened(reasons)
                             .into_iter()
-                            .fold(CommandError::new("the rollout has failed").code(FAILED), CommandError::cause),
+                            .fold(CommandError::new("the rollout failed").code(FAILED), CommandError::cause),
                     ));
                 }
                 Progress::Superseded => {
                     (self.say)(
-                        "! it is in force, and was changed since by other means, such as a new secret; `status` shows how it goes on",
+                        "! applied, then superseded by another change, such as a new secret; check progress with `status`",
                     );
                     return Ok(None);
                 }
             }
         }
         let mut status = self.client.status(None, NO_WAIT).await?;
-        Followed { only: &[], ..scope }.restrict(&mut status);
+        RolloutScope { only: &[], ..scope }.restrict(&mut status);
         let name = request.part().map_or_else(|| "the fleet".into(), ToString::to_string);
-        let state = match &request.declaration {
+        let state = match &request.stack {
             _ if request.spec.workloads().is_empty() => "is stopped",
-            Some(declaration) if declaration.withdraws => "is back at its earlier release",
-            _ => "is as declared",
+            Some(stack) if stack.withdraws => "is rolled back",
+            _ => "is deployed",
         };
         (self.say)(&format!("✓ {name} {state}, after {:.1} s", start.elapsed().as_secs_f64()));
         addresses(&request.spec, &status).iter().for_each(|address| (self.say)(&format!("  {address}")));
         Ok(None)
     }
 
-    /// Confirms the canaries that wait for it. Returns true if there was one.
-    async fn confirm(&self, status: &Status) -> bool {
-        let mut has_confirmed = false;
+    /// Promotes the canaries that are waiting for approval. Returns true if there were any.
+    async fn promote(&self, status: &Status) -> bool {
+        let mut has_promoted = false;
         for service in &status.services {
-            // The others refuse it.
-            if self.client.rollout(&service.name, RolloutAction::Confirm).await.is_ok() {
-                (self.say)(&format!("confirmed the canary of {}", service.name));
-                has_confirmed = true;
+            // Services without a waiting canary reject the request.
+            if self.client.rollout(&service.name, RolloutAction::Promote).await.is_ok() {
+                (self.say)(&format!("promoted the canary of {}", service.name));
+                has_promoted = true;
             }
         }
-        has_confirmed
+        has_promoted
     }
 
     /// Shows the last output of new replicas that have crashed, and of what else has failed if the rollout `has_failed`. Each service
@@ -189,7 +206,7 @@ impl Pipeline<'_> {
             Some((&job.name, attempt.index, attempt.node.clone()))
         });
         for (name, index, node) in replicas.chain(jobs) {
-            if shown.len() >= LOGS || !shown.insert(name.clone()) {
+            if shown.len() >= MAX_LOGS_SHOWN || !shown.insert(name.clone()) {
                 continue;
             }
             let request = LogRequest { tail: Some(LOG_LINES), node, ..LogRequest::default() };

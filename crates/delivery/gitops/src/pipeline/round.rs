@@ -1,58 +1,76 @@
-//! One round of a followed branch: fetch it, apply a new commit, look for drift, and propose the cluster's own changes.
+//! One GitOps sync: fetch the branch, apply a new commit, detect drift, and propose the cluster's own changes.
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
+use icefield_command::CommandError;
+use icefield_command::format::count;
+use icefield_command::environment::now;
+use icefield_api::operations::GetReleases;
+use icefield_api::operations::StepSync;
+use icefield_api::ApplyRequest;
+use icefield_api::CommitId;
+use icefield_api::Stack;
+use icefield_api::GitopsSource;
+use icefield_api::SyncOutcome;
+use icefield_api::SyncReport;
+use icefield_api::PlanReport;
+use icefield_api::Release;
+use icefield_api::SyncStep;
+use icefield_api::ScaleRequest;
+use icefield_api::StateVersion;
+use icefield_lang::Edit;
+use icefield_lang::edit;
+use parking_lot::Mutex;
+use icefield_spec::StackName;
+use icefield_spec::Image;
+use icefield_spec::Revision;
+use icefield_spec::Run;
+use icefield_spec::Spec;
+use crate::Remote;
+use crate::Session;
+use super::build::Commit;
+use super::recommended::recommended;
+use super::rollout::Waiting;
+use super::worker::units;
+use crate::BuildSettings;
+use super::Pipeline;
 
-use icefield_command::{CommandError};
-use icefield_command::format::{count};
-use icefield_command::environment::{now};
-use icefield_api::operations::{GetReleases, StepRound};
-use icefield_api::{ApplyRequest, CommitId, Declaration, Follow, FollowOutcome, FollowReport, PlanReport, Release, RoundStep, ScaleRequest, StateVersion};
-use icefield_lang::{Edit, edit};
-use icefield_spec::{DeclarationName, Image, Revision, Run, Spec};
-use parking_lot::{Mutex};
 
-use crate::{Remote, Session};
-use super::build::{Commit};
-use super::recommended::{recommended};
-use super::rollout::{Waiting};
-use super::worker::{units};
-use crate::{BuildSettings};
-use super::{Pipeline};
 
-/// The value of [`FollowReport::failures`] for a commit whose rollout has failed. Trying it again would harm the service again.
+/// The value of [`SyncReport::failures`] for a commit whose rollout has failed. Trying it again would harm the service again.
 const FOR_GOOD: u32 = u32::MAX;
 
-/// Carries out the round that the endpoint has claimed, and reports it.
+/// Runs the sync that the endpoint has claimed, and reports the result.
 pub fn sync(
     session: &Session,
-    workshop: &BuildSettings,
-    declaration: Option<&DeclarationName>,
+    build_settings: &BuildSettings,
+    stack: Option<&StackName>,
     turn: u64,
 ) -> Result<(), CommandError> {
     let server = session.client.clone();
-    let claim = RoundStep::Claim { declaration: declaration.cloned(), turn };
-    let claimed = session.wait(server.call(StepRound, [], &claim))?;
+    let claim = SyncStep::Claim { stack: stack.cloned(), turn };
+    let claimed = session.wait(server.call(StepSync, [], &claim))?;
     let Some(status) = claimed.status else { return Ok(()) };
     let lease = session.keep_lease(move || {
         let server = server.clone();
         let claim = claim.clone();
-        async move { server.call(StepRound, [], &claim).await.map(drop) }
+        async move { server.call(StepSync, [], &claim).await.map(drop) }
     });
     let output = Mutex::new(Vec::new());
     let say = |text: &str| {
         let mut output = output.lock();
         output.extend(text.lines().map(str::to_owned));
-        let surplus = output.len().saturating_sub(FollowReport::DETAILS - 10);
+        let surplus = output.len().saturating_sub(SyncReport::MAX_DETAILS - 10);
         output.drain(..surplus);
     };
     let client = session.connections.client(status.user.as_ref());
-    let pipeline = Pipeline { session, workshop, client: &client, lease: &lease, say: &say };
+    let pipeline = Pipeline { session, build_settings, client: &client, lease: &lease, say: &say };
     let at = now();
-    let outcome = FollowOutcome::Unreachable;
+    let outcome = SyncOutcome::Unreachable;
     let details = Vec::new();
-    let report = status.report.unwrap_or(FollowReport {
+    let report = status.report.unwrap_or(SyncReport {
         recommended: None,
         at,
         outcome,
@@ -62,37 +80,37 @@ pub fn sync(
         details,
         failures: 0,
     });
-    let mut round = Round { pipeline, declaration, follow: &status.follow, report };
+    let mut round = Round { pipeline, stack, source: &status.source, report };
     if let Err(error) = round.run(claimed.credentials.as_ref()) {
         let output = output.lock();
         let lines = error.lines().take(10).chain(output.iter().map(String::as_str));
         round.report.details = lines.map(|line| line.to_owned().into()).collect();
     }
-    let step = RoundStep::Report { declaration: declaration.cloned(), turn, report: round.report };
-    session.wait(session.client.call(StepRound, [], &step))?;
+    let step = SyncStep::Report { stack: stack.cloned(), turn, report: round.report };
+    session.wait(session.client.call(StepSync, [], &step))?;
     Ok(())
 }
 
 struct Round<'a> {
     pipeline: Pipeline<'a>,
-    declaration: Option<&'a DeclarationName>,
-    follow: &'a Follow,
-    /// The report of the last round, which becomes that of this one.
-    report: FollowReport,
+    stack: Option<&'a StackName>,
+    source: &'a GitopsSource,
+    /// The previous sync's report, updated in place.
+    report: SyncReport,
 }
 
 impl Round<'_> {
     /// Updates the report. After an error, its outcome says how far the round has come.
     fn run(&mut self, credentials: Option<&icefield_api::SecretValue>) -> Result<(), CommandError> {
-        let Pipeline { session, workshop, client, .. } = self.pipeline;
-        let before = std::mem::replace(&mut self.report.outcome, FollowOutcome::Unreachable);
-        if let (Some(secret), None) = (&self.follow.credentials, credentials) {
+        let Pipeline { session, build_settings, client, .. } = self.pipeline;
+        let before = std::mem::replace(&mut self.report.outcome, SyncOutcome::Unreachable);
+        if let (Some(secret), None) = (&self.source.credentials, credentials) {
             return Err(CommandError::new(format!(
-                "there is no secret {secret} with the login; `icefield secret set` makes it"
+                "credentials secret {secret} not found; create it with `icefield secret set`"
             )));
         }
         let policy = session.wait(client.spec())?.map(|spec| spec.push_policy()).unwrap_or_default();
-        let remote = Remote::new(session, (&workshop.sandbox, &policy), self.declaration, (self.follow, credentials))?;
+        let remote = Remote::new(session, (&build_settings.sandbox, &policy), self.stack, (self.source, credentials))?;
         let commit = remote.fetch()?;
         let (releases, changed) = self.history()?;
         let (recommended, is_proposed) = self.recommended();
@@ -103,25 +121,25 @@ remote.check_signatures(report.applied.as_ref(), &commit)?;
         self.reconcile(&remote, commit, releases.first(), recommended)
     }
 
-    /// Returns the proposals of `auto()`, and true if the last round has had the same ones. No deploy fails for want of them.
+    /// Returns the recommendations of `auto()`, and true if they are unchanged since the last sync. Errors here never fail a deploy.
     fn recommended(&mut self) -> (Vec<Edit>, bool) {
         let Pipeline { session, client, .. } = self.pipeline;
-        let edits = self.follow.review.as_ref().and_then(|_| session.wait(recommended(client, self.declaration)).ok());
+        let edits = self.source.review.as_ref().and_then(|_| session.wait(recommended(client, self.stack)).ok());
         let Some(edits) = edits else { return (Vec::new(), true) };
         let hash = (!edits.is_empty()).then(|| Revision::of(&edits.iter().map(describe).collect::<Vec<_>>()));
         let is_same = std::mem::replace(&mut self.report.recommended, hash) == hash;
         (edits, is_same)
     }
 
-    /// Returns the declaration's releases, and the version of its last change.
+    /// Returns the stack's releases, and the version of its last change.
     fn history(&self) -> Result<(Vec<Release>, Option<StateVersion>), CommandError> {
         let Pipeline { session, client, .. } = self.pipeline;
         let entries = session.wait(client.history())?.entries;
-        let releases = match self.declaration {
+        let releases = match self.stack {
             Some(name) => session.wait(client.call(GetReleases, [name], &()))?.releases,
             None => Vec::new(),
         };
-        let own = entries.iter().filter(|entry| entry.declaration.as_ref() == self.declaration);
+        let own = entries.iter().filter(|entry| entry.stack.as_ref() == self.stack);
         let released = releases.iter().map(|release| &release.entry).filter(|entry| !entry.changed.is_empty());
         let changed = own.chain(released).map(|entry| entry.version).max();
         Ok((releases, changed))
@@ -136,18 +154,18 @@ remote.check_signatures(report.applied.as_ref(), &commit)?;
         recommended: Vec<Edit>,
     ) -> Result<(), CommandError> {
         let pipeline = self.pipeline;
-        let follow = self.follow;
+        let config = self.source;
         let directory = pipeline.session.new_path("source");
         remote.git.check_out(&commit, &directory)?;
-        let source = (directory.as_path(), follow.directory.as_str());
-        let variables = &follow.variables;
+        let source = (directory.as_path(), config.directory.as_str());
+        let variables = &config.variables;
         let mut spec = pipeline
-            .build(&Commit { declaration: self.declaration, branch: &follow.branch, source, variables }, false)?;
-        let declaration = self.declaration.cloned().map(Declaration::new);
-        let declaration =
-            declaration.map(|new| Declaration { commit: Some(commit.clone()), variables: variables.clone(), ..new });
+            .build(&Commit { stack: self.stack, branch: &config.branch, source, variables }, false)?;
+        let stack = self.stack.cloned().map(Stack::new);
+        let stack =
+            stack.map(|new| Stack { commit: Some(commit.clone()), variables: variables.clone(), ..new });
         let mut edits = pinned_digests(&mut spec);
-        let request = ApplyRequest { declaration, ..ApplyRequest::whatever_is_there(spec) };
+        let request = ApplyRequest { stack, ..ApplyRequest::unconditional(spec) };
         let mut plan = pipeline.plan(&request)?;
         let is_new = self.report.applied.as_ref() != Some(&commit);
         if is_new {
@@ -156,16 +174,16 @@ remote.check_signatures(report.applied.as_ref(), &commit)?;
         } else {
             edits.extend(recommended);
         }
-        // An apply ends a scale if the file has another number than before.
+        // An apply clears a manual scale if the file's replica count has changed.
         plan.scaled.retain(|scaled| scaled.file == scaled.scale.declared);
         let mut details = drift(&plan, is_new);
-        let outcome = match (details.is_empty(), follow.heal) {
-            (true, _) => FollowOutcome::InSync,
-            (false, true) => FollowOutcome::Healed,
-            (false, false) => FollowOutcome::Drifted,
+        let outcome = match (details.is_empty(), config.heal) {
+            (true, _) => SyncOutcome::InSync,
+            (false, true) => SyncOutcome::Healed,
+            (false, false) => SyncOutcome::Drifted,
         };
         for scaled in &plan.scaled {
-            if follow.heal {
+            if config.heal {
                 pipeline.session.wait(
                     pipeline.client.scale(&scaled.service, &ScaleRequest { replicas: None, allow_unplaced: true }),
                 )?;
@@ -176,7 +194,7 @@ remote.check_signatures(report.applied.as_ref(), &commit)?;
                 });
             }
         }
-        if is_new || outcome == FollowOutcome::Healed {
+        if is_new || outcome == SyncOutcome::Healed {
             let version = pipeline.roll_out(request, before, Waiting::default()).inspect_err(|error| {
                 if error.exit_code() == icefield_command::exit_code::FAILED {
                     self.report.failures = FOR_GOOD;
@@ -203,11 +221,11 @@ remote.check_signatures(report.applied.as_ref(), &commit)?;
         source: &Path,
         edits: &[Edit],
     ) -> Result<Option<String>, CommandError> {
-        let Some(branch) = self.follow.review.as_ref() else { return Ok(None) };
+        let Some(branch) = self.source.review.as_ref() else { return Ok(None) };
         if edits.is_empty() {
             return Ok(None);
         }
-        let files = declaration_files(source, Path::new(&self.follow.directory));
+        let files = config_files(source, Path::new(&self.source.directory));
         let (mut changed, mut lines): (BTreeMap<PathBuf, String>, Vec<String>) = Default::default();
         for change in edits {
             let edited = files
@@ -218,12 +236,12 @@ remote.check_signatures(report.applied.as_ref(), &commit)?;
             changed.extend(edited);
         }
         if changed.is_empty() {
-            return Ok(Some("nothing is proposed for review: the file computes the values that would change".into()));
+            return Ok(Some("cannot propose changes for review: the affected values are computed, not literals".into()));
         }
         let commit = remote.propose(
             parent,
             &changed,
-            &format!("Declare what the cluster runs\n\n{}\n", lines.join("\n")),
+            &format!("Update the config to match the cluster\n\n{}\n", lines.join("\n")),
             branch,
         )?;
         Ok(Some(format!(
@@ -237,20 +255,20 @@ remote.check_signatures(report.applied.as_ref(), &commit)?;
 /// Decides if the fetched `commit` must be built and compared, and updates `report`. An attempt counts as failed until it succeeds.
 ///
 /// `before` is the previous outcome, and `changed` the version at which the stack last changed.
-fn begin_attempt(report: &mut FollowReport, before: FollowOutcome, commit: &CommitId, changed: Option<StateVersion>, is_proposed: bool) -> bool {
+fn begin_attempt(report: &mut SyncReport, before: SyncOutcome, commit: &CommitId, changed: Option<StateVersion>, is_proposed: bool) -> bool {
 if report.fetched.replace(commit.clone()).as_ref() != Some(commit) {
             report.failures = 0;
         }
         let is_settled = report.applied.as_ref() == Some(commit) && report.compared >= changed && report.failures == 0;
-        if is_settled && is_proposed && before != FollowOutcome::Unreachable {
-            report.outcome = if before == FollowOutcome::Healed { FollowOutcome::InSync } else { before };
-            report.details.retain(|_| before != FollowOutcome::Healed);
+        if is_settled && is_proposed && before != SyncOutcome::Unreachable {
+            report.outcome = if before == SyncOutcome::Healed { SyncOutcome::InSync } else { before };
+            report.details.retain(|_| before != SyncOutcome::Healed);
             return false;
         }
-        report.outcome = FollowOutcome::Failed;
+        report.outcome = SyncOutcome::Failed;
         report.failures = report.failures.saturating_add(1);
-        // A build may have failed by chance, so it is tried again after ever longer pauses.
-        if !report.failures.is_power_of_two() && (before == FollowOutcome::Failed || report.failures == FOR_GOOD) {
+        // A build failure may be transient, so retry with exponential backoff.
+        if !report.failures.is_power_of_two() && (before == SyncOutcome::Failed || report.failures == FOR_GOOD) {
             return false;
         }
         true
@@ -261,13 +279,13 @@ fn describe(change: &Edit) -> String {
     match change {
         Edit::Replicas { service, replicas } => format!("- {service} runs {replicas} replicas"),
         Edit::Auto { service, parameter, value, .. } => {
-            format!("- {service} needs {parameter} = {value}, by its last day")
+            format!("- {service} needs {parameter} = {value}, based on the last day's usage")
         }
         Edit::Digest { image, digest } => format!("- {image} is {digest}"),
     }
 }
 
-/// Returns a line for each difference between the cluster and a commit. Those that a new commit brings are no drift.
+/// Returns a line for each difference between the cluster and a commit. Changes introduced by a new commit are not drift.
 fn drift(plan: &PlanReport, is_new: bool) -> Vec<String> {
     let changes = plan.changes.iter().filter(|change| change.kind != "replica" && !is_new);
     let changes = changes.map(|change| {
@@ -278,7 +296,7 @@ fn drift(plan: &PlanReport, is_new: bool) -> Vec<String> {
             scaled.scale.by.as_ref().filter(|by| *by != "local").map_or_else(String::new, |by| format!(" by {by}"));
         format!("{} was scaled to {}{by}; the branch has {}", scaled.service, scaled.scale.replicas, scaled.file)
     });
-    changes.chain(scales).take(FollowReport::DETAILS - 1).collect()
+    changes.chain(scales).take(SyncReport::MAX_DETAILS - 1).collect()
 }
 
 /// Returns the digests that the build has chosen for images that the file names by a tag.
@@ -296,9 +314,9 @@ fn pinned_digests(spec: &mut Spec) -> Vec<Edit> {
 }
 
 /// Returns the texts of the Starlark files in `directory` and below, by their paths within `source`. No link is followed.
-fn declaration_files(source: &Path, directory: &Path) -> BTreeMap<PathBuf, String> {
-    /// The most bytes that are read in all.
-    const MOST: u64 = 16 << 20;
+fn config_files(source: &Path, directory: &Path) -> BTreeMap<PathBuf, String> {
+    /// The maximum number of bytes that are read in all.
+    const MAX_BYTES: u64 = 16 << 20;
     let mut files = BTreeMap::new();
     let mut directories = vec![PathBuf::new()];
     let mut bytes = 0;
@@ -313,7 +331,7 @@ fn declaration_files(source: &Path, directory: &Path) -> BTreeMap<PathBuf, Strin
             {
                 bytes += found.len();
                 files.extend(
-                    (bytes <= MOST).then(|| fs::read_to_string(entry.path()).ok()).flatten().map(|text| (path, text)),
+                    (bytes <= MAX_BYTES).then(|| fs::read_to_string(entry.path()).ok()).flatten().map(|text| (path, text)),
                 );
             }
         }
@@ -327,18 +345,18 @@ use super::*;
 
 fn commit(digit: &str) -> CommitId { digit.repeat(40).parse().unwrap() }
 
-fn in_sync() -> FollowReport {
-FollowReport { recommended: None, at: icefield_spec::Timestamp::EPOCH, outcome: FollowOutcome::InSync, fetched: Some(commit("a")), applied: Some(commit("a")), compared: None, details: Vec::new(), failures: 0 }
+fn in_sync() -> SyncReport {
+SyncReport { recommended: None, at: icefield_spec::Timestamp::EPOCH, outcome: SyncOutcome::InSync, fetched: Some(commit("a")), applied: Some(commit("a")), compared: None, details: Vec::new(), failures: 0 }
 }
 
-fn attempts(report: &mut FollowReport, digit: &str) -> bool { begin_attempt(report, report.outcome, &commit(digit), None, true) }
+fn attempts(report: &mut SyncReport, digit: &str) -> bool { begin_attempt(report, report.outcome, &commit(digit), None, true) }
 
 #[test]
 fn an_applied_commit_is_built_again_only_after_the_stack_changed() {
 let mut report = in_sync();
 assert!(!attempts(&mut report, "a"));
-assert_eq!(report.outcome, FollowOutcome::InSync);
-assert!(begin_attempt(&mut report, FollowOutcome::InSync, &commit("a"), "7".parse().ok(), true));
+assert_eq!(report.outcome, SyncOutcome::InSync);
+assert!(begin_attempt(&mut report, SyncOutcome::InSync, &commit("a"), "7".parse().ok(), true));
 }
 
 #[test]
@@ -351,7 +369,7 @@ assert_eq!(tried, [1, 2, 4, 8, 16]);
 
 #[test]
 fn a_failed_rollout_waits_for_a_new_commit_even_after_an_outage() {
-let mut report = FollowReport { fetched: Some(commit("b")), failures: FOR_GOOD, outcome: FollowOutcome::Unreachable, ..in_sync() };
+let mut report = SyncReport { fetched: Some(commit("b")), failures: FOR_GOOD, outcome: SyncOutcome::Unreachable, ..in_sync() };
 assert!(!attempts(&mut report, "b"));
 assert!(attempts(&mut report, "c"));
 }

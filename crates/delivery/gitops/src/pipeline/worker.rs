@@ -1,29 +1,49 @@
-//! The part of a build that runs in the sandbox. It reads a [`BuildJob`], and writes a [`BuildResponse`] as a line of JSON, followed
-//! by the packages that it names. Everything for people goes to standard error.
+//! The part of a build that runs in the sandbox. It reads a [`BuildJob`], and writes a [`BuildResponse`] as a line of JSON, followed by the
+//! packages that it lists. Human-readable output goes to stderr.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io;
+use std::io::Write;
 use std::path::Path;
-
-use crate::{Proposal, flake_machine, propose};
-use icefield_build::{packages, BuildOptions, Scope, BuildListener};
-use icefield_command::{ROOT_FILE, CommandError};
+use crate::Proposal;
+use crate::flake_machine;
+use crate::propose;
+use icefield_build::packages;
+use icefield_build::BuildOptions;
+use icefield_build::Scope;
+use icefield_build::BuildListener;
+use icefield_command::ROOT_FILE;
+use icefield_command::CommandError;
 use icefield_compose::compose::ProjectFiles;
-use icefield_api::{BranchName, RegistryLogin, RegistryLoginRequest};
-use icefield_cluster::state::{packages_of};
-use icefield_lang::{TeamContext};
-use icefield_nix::{Nix, is_needed};
-use icefield_spec::{Base, Name, NixModule, Package, PushPolicy, Run, Spec, StorePath, Unit, Vmm};
-use serde::{Deserialize, Serialize};
+use icefield_api::BranchName;
+use icefield_api::RegistryLogin;
+use icefield_api::RegistryLoginRequest;
+use icefield_cluster::state::packages_of;
+use icefield_lang::TeamContext;
+use icefield_nix::Nix;
+use icefield_nix::is_needed;
+use icefield_spec::Base;
+use icefield_spec::Name;
+use icefield_spec::NixModule;
+use icefield_spec::Package;
+use icefield_spec::PushPolicy;
+use icefield_spec::Run;
+use icefield_spec::Spec;
+use icefield_spec::StorePath;
+use icefield_spec::Unit;
+use icefield_spec::Vmm;
+use serde::Deserialize;
+use serde::Serialize;
+
 
 
 /// The directory within `/tmp` that gets the closures, as a binary cache.
 pub(super) const CLOSURES: &str = "closures";
 
-/// The order for a sandbox.
+/// A build request for a sandbox.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct BuildJob {
-    /// The directory of the commit with the declaration.
+    /// The directory of the commit with the config file.
     pub(super) directory: String,
     pub(super) policy: PushPolicy,
     pub(super) step: BuildStep,
@@ -32,7 +52,7 @@ pub struct BuildJob {
 /// The two steps of a build. Most pushes need only the first one, in which no program of the repository runs.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum BuildStep {
-    /// Evaluates the declaration, and packs its files if that is all it needs. It has no network.
+    /// Evaluates the config file, and packs its files if that is all it needs. It has no network.
     Evaluate { team: Option<Box<TeamContext>>, branch: BranchName, variables: BTreeMap<String, String> },
     /// Downloads and builds what an evaluated spec needs.
     Build { spec: Box<Spec>, logins: Vec<(RegistryLoginRequest, RegistryLogin)> },
@@ -105,8 +125,8 @@ customise(&mut spec, if is_team { policy.customise.as_ref() } else { None })?;
     Ok(output.flush()?)
 }
 
-fn write(output: &mut dyn Write, answer: &BuildResponse) -> Result<(), CommandError> {
-    Ok(writeln!(output, "{}", serde_json::to_string(answer).map_err(io::Error::other)?)?)
+fn write(output: &mut dyn Write, respond: &BuildResponse) -> Result<(), CommandError> {
+    Ok(writeln!(output, "{}", serde_json::to_string(respond).map_err(io::Error::other)?)?)
 }
 
 /// Evaluates the commit's `icefield.star`, or one that is proposed for it, and says which.
@@ -121,26 +141,26 @@ fn evaluate(
         return evaluator.evaluate(directory, None, variables, team);
     }
     let mut team = team.ok_or_else(|| CommandError::new(format!("the branch has no {ROOT_FILE}")))?;
-    let text = match propose(&team.declaration.repository, &evaluator.project(directory))? {
+    let text = match propose(&team.stack.repository, &evaluator.project(directory))? {
         Proposal::Flake => {
             let name = team
-                .declaration
+                .stack
                 .branch
                 .clone()
                 .map_or_else(|| Name::new(branch.as_str()), Ok)
                 .map_err(io::Error::other)?;
             // The machines of a flake belong together.
-            team.namespace = team.declaration.team().clone();
+            team.namespace = team.stack.team().clone();
             listener.note(&format!(
                 "found flake.nix: nixosConfigurations.{branch} becomes the virtual machine {}/{name}",
                 team.namespace
             ));
             flake_machine(&name, branch.as_str(), policy)
         }
-        Proposal::Application { found, declaration } => {
-            listener.note(&format!("found {found} and no {ROOT_FILE}, so this one is used. Commit it to change it:"));
-            listener.note(&format!("┈┈┈ {ROOT_FILE}\n{}\n┈┈┈", declaration.trim_end()));
-            declaration
+        Proposal::Application { found, starlark } => {
+            listener.note(&format!("found {found} and no {ROOT_FILE}, so this generated one is used. Commit it to customize it:"));
+            listener.note(&format!("┈┈┈ {ROOT_FILE}\n{}\n┈┈┈", starlark.trim_end()));
+            starlark
         }
     };
     evaluator.evaluate(directory, Some(text), variables, Some(team))
@@ -154,7 +174,7 @@ fn customise(spec: &mut Spec, module: Option<&NixModule>) -> Result<(), CommandE
             // Its store is a compressed disk, in which paths cannot be renamed by their contents.
             if machine.vm.vmm == Vmm::Firecracker {
                 return Err(CommandError::new(
-                    "a NixOS guest that the cluster builds runs with QEMU, and not with Firecracker",
+                    "a NixOS guest built by the cluster requires QEMU; Firecracker is not supported",
                 ));
             }
             // With its path, it would import the tenant's files.
@@ -169,7 +189,7 @@ fn needs_network(run: &Run) -> bool {
     run.closures().is_some() || matches!(run, Run::Container(_)) || run.packages().iter().any(is_download)
 }
 
-/// Leaves the systems that were built here for the endpoint.
+/// Exports the built NixOS systems for the endpoint.
 fn export_systems(spec: &Spec, build: &BuildOptions) -> Result<(), CommandError> {
     let config = build.nix.clone();
     let systems = spec.bases.values().filter_map(|base| base.system.clone());
@@ -178,10 +198,10 @@ fn export_systems(spec: &Spec, build: &BuildOptions) -> Result<(), CommandError>
         return Ok(());
     }
     let exported = Nix::find(config).and_then(|nix| nix.export_unchanged(&built, &Path::new("/tmp").join(CLOSURES)));
-    exported.map_err(|error| CommandError::caused_by("the systems cannot be handed over", &error))
+    exported.map_err(|error| CommandError::caused_by("cannot export the NixOS systems", &error))
 }
 
-/// Gives the closures of a spec the names of their contents, and leaves them for the endpoint.
+/// Makes a spec's closures content-addressed, and exports them for the endpoint.
 fn export_closures(spec: &mut Spec, build: &BuildOptions) -> Result<(), CommandError> {
     let closures = units(spec).filter_map(|(_, unit)| unit.run.closures_mut());
     let mut paths: Vec<&mut StorePath> = closures.flat_map(|closures| closures.values_mut()).collect();
@@ -190,15 +210,15 @@ fn export_closures(spec: &mut Spec, build: &BuildOptions) -> Result<(), CommandE
     }
     let built: Vec<StorePath> = paths.iter().map(|path| StorePath::clone(path)).collect();
     let exported = Nix::find(build.nix.clone()).and_then(|nix| nix.export(&built, &Path::new("/tmp").join(CLOSURES)));
-    let renamed = exported.map_err(|error| CommandError::caused_by("what was built cannot be handed over", &error))?;
+    let renamed = exported.map_err(|error| CommandError::caused_by("cannot export the build outputs", &error))?;
     paths.iter_mut().for_each(|path| **path = renamed.get(path).unwrap_or(path).clone());
     Ok(())
 }
 
-/// Writes the settings with which Podman builds here: without cgroups, networks and a runtime of its own.
+/// Writes the settings with which Podman builds here: without cgroups, networks and its own runtime.
 fn configure_podman() -> io::Result<()> {
     const OVERLAYFS: i64 = 0x794c_7630;
-    // Layers cannot be stacked on a file system that is a stack itself.
+    // The overlay driver does not work on top of overlayfs.
     let driver = if rustix::fs::statfs("/work")?.f_type == OVERLAYFS { "vfs" } else { "overlay" };
     let storage = format!(
         "[storage]\ndriver = \"{driver}\"\ngraphroot = \"/work/images\"\nrunroot = \"/tmp/podman/run\"\n\

@@ -1,18 +1,18 @@
-//! The sandbox in which a stranger's files are evaluated and built.
+//! The sandbox in which untrusted code is evaluated and built.
 //!
 //! Bubblewrap gives it namespaces of its own, and a file system with the machine's programs and three directories:
 //!
 //! | path | content |
 //! |---|---|
-//! | `/source` | the commit's files, read-only |
-//! | `/work` | what the builds of this team keep: their Nix store, their images |
-//! | `/tmp` | what this build alone has |
+//! | `/source` | the checkout, read-only |
+//! | `/work` | the team's persistent build cache: its Nix store and images |
+//! | `/tmp` | scratch space for this build |
 //!
-//! It has no socket of a Nix daemon or of Podman, and no certificate. `entry` takes the last privileges away, and `watchdog` ends
-//! a build that exceeds its limits. All processes end with the first one, because they have their own process namespace.
+//! It has no Nix daemon socket, Podman socket or certificate. `entry` drops the remaining privileges, and `watchdog` kills a build that
+//! exceeds its limits. It has its own PID namespace, so all processes die with PID 1.
 
 mod entry;
-mod group;
+mod cgroup;
 mod layout;
 mod watchdog;
 
@@ -28,7 +28,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 pub use self::entry::enter_sandbox;
-use self::group::BuildGroup;
+use self::cgroup::BuildCgroup;
 use self::watchdog::Watchdog;
 use crate::PushError;
 use crate::directories::remove_tree;
@@ -38,25 +38,24 @@ use crate::directories::remove_tree;
 pub enum Network {
     /// No network.
     None,
-    /// Other machines, by `slirp4netns`. Neither this machine's loopback addresses nor a cloud's metadata service are reached.
+    /// Outbound access through `slirp4netns`. The host's loopback addresses and the cloud metadata service are blocked.
     Outside,
-    /// This machine's own network.
+    /// The host network.
     Host,
 }
 
 /// The settings that all sandboxes of an endpoint share.
 #[derive(Debug, Clone)]
 pub struct SandboxSettings {
-    /// The program `icefield`, which is [`Sandbox::PROGRAM`] inside. With the argument [`Sandbox::ENTRY`], it must call
-    /// [`enter_sandbox`].
+    /// The `icefield` binary, which is [`Sandbox::PROGRAM`] inside. With the argument [`Sandbox::ENTRY`], it must call [`enter_sandbox`].
     pub program: PathBuf,
     /// The value of `PATH` outside.
     pub search_path: OsString,
     /// The network of builds that need one.
     pub network: Network,
-    /// Further files and directories that can be read inside, under the same paths.
+    /// Additional files and directories that can be read inside, under the same paths.
     pub readable: Vec<PathBuf>,
-    /// Further environment variables.
+    /// Additional environment variables.
     pub variables: Vec<(String, OsString)>,
 }
 
@@ -75,7 +74,7 @@ pub struct Sandbox<'a> {
     pub work: &'a Path,
     /// The directory that is `/tmp`. It is created.
     pub scratch: &'a Path,
-    /// The flag that ends it.
+    /// The cancellation flag.
     pub stop: &'a AtomicBool,
 }
 
@@ -85,8 +84,8 @@ impl Sandbox<'_> {
     /// The hidden subcommand that is the first process inside.
     pub const ENTRY: &'static str = "sandbox-entry";
 
-    /// Runs `command` with `input`. `on_line` gets each line of its standard error, and `read` its standard output. Returns the
-    /// result of `read`, and true if the command has succeeded. No process of it is left then.
+    /// Runs `command` with `input` on stdin. `on_line` receives each stderr line, and `read` consumes stdout. Returns the result of `read`,
+    /// and true if the command succeeded. No sandboxed process outlives the call.
     ///
     /// # Errors
     /// The sandbox does not start, exceeds a limit or is stopped.
@@ -102,7 +101,7 @@ impl Sandbox<'_> {
         bubblewrap.args([Self::PROGRAM, Self::ENTRY]).args(entry::arguments(self.policy, network)).args(command);
         let spawned = bubblewrap.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let missing = |error| PushError::NoSandbox(format!("bwrap (Debian: apt install bubblewrap): {error}"));
-        let mut outer = Killed(spawned.map_err(missing)?);
+        let mut outer = KillOnDrop(spawned.map_err(missing)?);
         let (Some(mut stdin), Some(mut stdout), Some(mut stderr)) =
             (outer.0.stdin.take(), outer.0.stdout.take(), outer.0.stderr.take())
         else {
@@ -113,16 +112,16 @@ impl Sandbox<'_> {
             stderr.read_to_string(&mut reason)?;
             return Err(PushError::NoSandbox(reason.trim().to_owned()));
         }
-        let first = FirstProcess::below(&outer.0)?;
+        let first = InitProcess::below(&outer.0)?;
         let _network =
             (network == Network::Outside).then(|| connect(first.id, &self.settings.search_path)).transpose()?;
         // Only builds run programs of the repository. Evaluations have the limits of their own worker.
-        let group = self.is_online.then(|| BuildGroup::around(first.id, self.policy.build_memory)).transpose()?;
+        let group = self.is_online.then(|| BuildCgroup::around(first.id, self.policy.build_memory)).transpose()?;
         let watchdog = Watchdog::new(self, first.id, group.as_ref());
         let (result, watched) = std::thread::scope(|scope| {
-            // If the program ends without reading, its exit status says so.
+            // If the process exits without reading, its exit status says so.
             scope.spawn(move || stdin.write_all(&[0]).and_then(|()| stdin.write_all(input)));
-            scope.spawn(move || pass_lines(stderr, on_line));
+            scope.spawn(move || forward_lines(stderr, on_line));
             let reading = scope.spawn(move || read(&mut stdout));
             let watched = watchdog.watch(scope, &first);
             first.end();
@@ -132,18 +131,18 @@ impl Sandbox<'_> {
             remove_tree(self.work);
         }
         watched?;
-        let result = result.map_err(|_| io::Error::other("the build's result cannot be read"))?;
+        let result = result.map_err(|_| io::Error::other("cannot read the build result"))?;
         Ok((result, outer.0.wait()?.success()))
     }
 }
 
-/// Passes on the lines of a build, up to a limit. A build that writes more goes on unseen.
-fn pass_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
-    const LONGEST: u64 = 4 << 10;
-    const MOST: u64 = 16 << 20;
-    let mut reader = BufReader::new(stderr).take(MOST);
+/// Forwards build output up to a limit, then discards the rest without stopping the build.
+fn forward_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
+    const MAX_LINE_LEN: u64 = 4 << 10;
+    const MAX_OUTPUT: u64 = 16 << 20;
+    let mut reader = BufReader::new(stderr).take(MAX_OUTPUT);
     let mut line = Vec::new();
-    while reader.by_ref().take(LONGEST).read_until(b'\n', &mut line).is_ok_and(|length| length > 0) {
+    while reader.by_ref().take(MAX_LINE_LEN).read_until(b'\n', &mut line).is_ok_and(|length| length > 0) {
         on_line(String::from_utf8_lossy(&line).trim_end());
         line.clear();
     }
@@ -151,12 +150,12 @@ fn pass_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
     let _ = io::copy(&mut reader.into_inner(), &mut io::sink());
 }
 
-/// Gives the network namespace of a process its way out.
-fn connect(process: i32, search_path: &OsString) -> Result<(Killed, io::PipeWriter), PushError> {
+/// Gives the network namespace of a process outbound connectivity.
+fn connect(process: i32, search_path: &OsString) -> Result<(KillOnDrop, io::PipeWriter), PushError> {
     let (mut ready, signals) = io::pipe()?;
     let (ends, alive) = io::pipe()?;
     let mut command = Command::new("slirp4netns");
-    // Its standard input and output serve as the two pipes, so that it ends even if this process is killed.
+    // Its stdin and stdout serve as the two pipes, so that it exits even if this process is killed.
     command.args([
         "--configure",
         "--mtu=65520",
@@ -169,31 +168,31 @@ fn connect(process: i32, search_path: &OsString) -> Result<(Killed, io::PipeWrit
     let spawned = command.stdin(signals).stdout(ends).stderr(Stdio::null()).spawn();
     drop(command);
     let failed = |error| {
-        PushError::NoSandbox(format!("slirp4netns (Debian: apt install slirp4netns) gives it no network: {error}"))
+        PushError::NoSandbox(format!("cannot set up networking with slirp4netns (Debian: apt install slirp4netns): {error}"))
     };
-    let child = Killed(spawned.map_err(failed)?);
+    let child = KillOnDrop(spawned.map_err(failed)?);
     ready.read_exact(&mut [0]).map_err(failed)?;
     Ok((child, alive))
 }
 
-/// A child process that is killed when this value is dropped.
-struct Killed(Child);
+/// A child process that is killed on drop.
+struct KillOnDrop(Child);
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// The process with the number 1 inside. It ends only after all others.
-struct FirstProcess {
+/// PID 1 of the sandbox, which exits only after all other processes.
+struct InitProcess {
     id: i32,
     handle: OwnedFd,
 }
 
-impl FirstProcess {
+impl InitProcess {
     fn below(outer: &Child) -> io::Result<Self> {
         let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", outer.id()))?;
         let id: i32 = children.trim().parse().map_err(io::Error::other)?;
@@ -201,15 +200,15 @@ impl FirstProcess {
         Ok(Self { id, handle: pidfd_open(process, PidfdFlags::empty())? })
     }
 
-    /// Returns true if it has ended, and waits for that for at most `milliseconds`.
-    fn has_ended(&self, milliseconds: i64) -> bool {
+    /// Waits up to `milliseconds` for the process to exit. Returns true if it has.
+    fn has_exited(&self, milliseconds: i64) -> bool {
         let limit = rustix::time::Timespec { tv_sec: 0, tv_nsec: milliseconds * 1_000_000 };
         poll(&mut [PollFd::new(&self.handle, PollFlags::IN)], Some(&limit)).is_ok_and(|ready| ready > 0)
     }
 
     fn end(&self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = pidfd_send_signal(&self.handle, Signal::KILL);
-        while !self.has_ended(100) {}
+        while !self.has_exited(100) {}
     }
 }

@@ -1,16 +1,16 @@
-//! Packets: four hexadecimal digits with the length, themselves included, and then the data.
+//! The pkt-line format: a length of four hex digits, which includes itself, followed by the payload.
 
 use std::io::Read;
 
 use crate::PushError;
 
-/// The packet that ends a list.
+/// The flush-pkt, which terminates a list.
 pub(crate) const FLUSH: &[u8] = b"0000";
 
-/// The most data in a packet that is sent, in bytes. The protocol allows a little more.
-pub(super) const LARGEST: usize = 60_000;
+/// The maximum payload of a sent packet, in bytes. The protocol allows slightly more.
+pub(super) const MAX_PAYLOAD: usize = 60_000;
 
-/// Returns the packet with `data`, which has at most [`LARGEST`] bytes.
+/// Returns the packet with `data`, which has at most [`MAX_PAYLOAD`] bytes.
 pub(crate) fn packet(data: impl AsRef<[u8]>) -> Vec<u8> {
     let data = data.as_ref();
     [format!("{:04x}", data.len() + 4).as_bytes(), data].concat()
@@ -24,7 +24,7 @@ pub(super) fn read_line(input: &mut dyn Read) -> Result<Option<String>, PushErro
     let mut data = match length {
         Some(0) => return Ok(None),
         Some(length @ 4..) => vec![0; length - 4],
-        _ => return Err(PushError::refused("this is not git's protocol")),
+        _ => return Err(PushError::refused("git protocol error: invalid pkt-line")),
     };
     input.read_exact(&mut data)?;
     Ok(Some(String::from_utf8_lossy(data.strip_suffix(b"\n").unwrap_or(&data)).into_owned()))

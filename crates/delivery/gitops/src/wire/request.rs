@@ -1,4 +1,4 @@
-//! The list of branches that a server offers, the changes that a client asks for, and the verdicts.
+//! The ref advertisement, the client's update commands, and the status report.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -8,27 +8,27 @@ use icefield_api::{BranchName, CommitId, Line, Repository};
 use super::packet::{FLUSH, packet, read_line};
 use crate::PushError;
 
-/// The id that stands for no commit.
-const NONE: &str = "0000000000000000000000000000000000000000";
+/// The all-zero object ID, which means no commit.
+const ZERO_ID: &str = "0000000000000000000000000000000000000000";
 /// With `no-thin`, a pack needs no other one, so it can be stored as it has arrived.
 const CAPABILITIES: &str =
     "report-status report-status-v2 delete-refs side-band-64k quiet ofs-delta no-thin push-options object-format=sha1";
-/// The most branches, options and shallow commits of one push, each.
-const MOST: usize = 100;
+/// The maximum number of branches, options and shallow commits of one push, each.
+const MAX_ITEMS: usize = 100;
 
-/// Returns the first message of a server that takes a push.
+/// Returns the ref advertisement for a push.
 pub(crate) fn advertisement(repository: &Repository) -> Vec<u8> {
     let mut lines: Vec<String> =
         repository.branches.iter().map(|(branch, commit)| format!("{commit} refs/heads/{branch}")).collect();
     if lines.is_empty() {
-        lines.push(format!("{NONE} capabilities^{{}}"));
+        lines.push(format!("{ZERO_ID} capabilities^{{}}"));
     }
     lines[0] += &format!("\0{CAPABILITIES}");
     lines.extend(repository.shallow.iter().map(|commit| format!("shallow {commit}")));
     lines.into_iter().flat_map(|line| packet(line + "\n")).chain(FLUSH.iter().copied()).collect()
 }
 
-/// The change of one reference that a client asks for.
+/// A ref update that a client requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RefUpdate {
     /// The reference as the client has named it: `refs/heads/main`.
@@ -40,20 +40,20 @@ pub(crate) struct RefUpdate {
 }
 
 impl RefUpdate {
-    /// Returns the branch, or refuses another kind of reference.
+    /// Returns the branch, or rejects another kind of reference.
     pub(crate) fn branch(&self) -> Result<BranchName, PushError> {
         let name =
-            self.name.strip_prefix("refs/heads/").ok_or_else(|| PushError::refused("only branches are kept here"))?;
+            self.name.strip_prefix("refs/heads/").ok_or_else(|| PushError::refused("only branches can be pushed"))?;
         name.parse().map_err(|error| PushError::refused(format!("{error}")))
     }
 }
 
 /// The outcome of a [`RefUpdate`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum RefStatus {
     Moved,
-    /// It would have worked, and was only to be tried.
-    Tried,
+    /// A dry run that would have succeeded.
+    DryRun,
     Refused(String),
 }
 
@@ -61,7 +61,7 @@ pub(crate) enum Verdict {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct UpdateRequest {
     pub(crate) updates: Vec<RefUpdate>,
-    /// The commits whose parents the client lacks.
+    /// The client's shallow commits.
     pub(crate) shallow: BTreeSet<CommitId>,
     /// The values of `git push -o`.
     pub(crate) options: Vec<String>,
@@ -71,9 +71,9 @@ pub(crate) struct UpdateRequest {
 impl UpdateRequest {
     /// Reads a request. It has no updates if the client has nothing to push.
     pub(crate) fn read(input: &mut dyn Read) -> Result<Self, PushError> {
-        let unreadable = || PushError::refused("this is not a push of a repository with SHA-1 hashes");
-        let too_many = |what| PushError::refused(format!("a push has at most {MOST} {what}"));
-        let commit = |id: &str| if id == NONE { Ok(None) } else { id.parse().map(Some).map_err(|_| unreadable()) };
+        let unreadable = || PushError::refused("invalid push request; only SHA-1 repositories are supported");
+        let too_many = |what| PushError::refused(format!("a push is limited to {MAX_ITEMS} {what}"));
+        let commit = |id: &str| if id == ZERO_ID { Ok(None) } else { id.parse().map(Some).map_err(|_| unreadable()) };
         let mut request = Self::default();
         let mut shallow = 0;
         while let Some(line) = read_line(input)? {
@@ -91,7 +91,7 @@ impl UpdateRequest {
                 }
                 request.updates.push(RefUpdate { name: name.to_owned(), from: commit(from)?, to: commit(to)? });
             }
-            if request.updates.len().max(shallow) > MOST {
+            if request.updates.len().max(shallow) > MAX_ITEMS {
                 return Err(too_many("branches, and as many shallow commits"));
             }
         }
@@ -99,7 +99,7 @@ impl UpdateRequest {
             && let Some(option) = read_line(input)?
         {
             request.options.push(option);
-            if request.options.len() > MOST {
+            if request.options.len() > MAX_ITEMS {
                 return Err(too_many("options"));
             }
         }
@@ -116,19 +116,19 @@ impl UpdateRequest {
         self.updates.iter().any(|update| update.to.is_some())
     }
 
-    /// Returns the message with a verdict for each update.
-    pub(crate) fn report(&self, verdicts: &[Verdict]) -> Vec<u8> {
+    /// Returns the status report, with an entry per ref update.
+    pub(crate) fn report(&self, statuses: &[RefStatus]) -> Vec<u8> {
         let mut lines = vec!["unpack ok".to_owned()];
-        for (RefUpdate { name, .. }, verdict) in self.updates.iter().zip(verdicts) {
+        for (RefUpdate { name, .. }, verdict) in self.updates.iter().zip(statuses) {
             match verdict {
-                Verdict::Moved => lines.push(format!("ok {name}")),
-                // Under another name, git does not take it for the branch's new commit.
-                Verdict::Tried if self.has("report-status-v2") => {
+                RefStatus::Moved => lines.push(format!("ok {name}")),
+                // Report a different ref name, so that git does not update its remote-tracking branch.
+                RefStatus::DryRun if self.has("report-status-v2") => {
                     let tried = name.replacen("refs/heads/", "refs/dry-run/", 1);
                     lines.extend([format!("ok {name}"), format!("option refname {tried}")]);
                 }
-                Verdict::Tried => lines.push(format!("ng {name} it was a dry run")),
-                Verdict::Refused(reason) => {
+                RefStatus::DryRun => lines.push(format!("ng {name} it was a dry run")),
+                RefStatus::Refused(reason) => {
                     let reason = Line::from(reason.lines().next().unwrap_or_default().to_owned());
                     lines.push(format!("ng {name} {}", reason.as_str()));
                 }
@@ -152,18 +152,18 @@ mod tests {
     fn a_request_is_read_up_to_its_pack() {
         let one = "1".repeat(40);
         let lines =
-            [&format!("shallow {one}"), &format!("{NONE} {one} refs/heads/main\0 push-options"), "", "dry-run\n", ""];
+            [&format!("shallow {one}"), &format!("{ZERO_ID} {one} refs/heads/main\0 push-options"), "", "dry-run\n", ""];
         let request = read(&lines.map(str::to_owned)).unwrap();
         assert_eq!((request.options, request.shallow.len()), (vec!["dry-run".to_owned()], 1));
         assert_eq!(request.updates, [RefUpdate { name: "refs/heads/main".into(), from: None, to: one.parse().ok() }]);
     }
 
     #[test]
-    fn a_request_without_end_is_refused() {
+    fn unbounded_request_is_rejected() {
         let one = "1".repeat(40);
-        assert!(read(&vec![format!("shallow {one}"); 200]).unwrap_err().to_string().contains("at most 100"));
-        let branches: Vec<String> = (0..200).map(|number| format!("{NONE} {one} refs/heads/b{number}")).collect();
-        assert!(read(&branches).unwrap_err().to_string().contains("at most 100"));
+        assert!(read(&vec![format!("shallow {one}"); 200]).unwrap_err().to_string().contains("limited to 100"));
+        let branches: Vec<String> = (0..200).map(|number| format!("{ZERO_ID} {one} refs/heads/b{number}")).collect();
+        assert!(read(&branches).unwrap_err().to_string().contains("limited to 100"));
         for junk in [&b"0001"[..], b"zzzz", b"ffff", b"0005x"] {
             assert!(UpdateRequest::read(&mut &junk[..]).is_err());
         }

@@ -15,7 +15,7 @@ macro_rules! shipped {
     ($($name:literal),*) => { [$(($name, include_str!(concat!("../../../../../nix/", $name)))),*] };
 }
 
-/// The files of the repository's directory `nix` that systems are made of.
+/// The NixOS modules embedded from the repository's `nix` directory.
 const SHIPPED: [(&str, &str); 10] = shipped![
     "base.nix",
     "container-init.sh",
@@ -33,7 +33,7 @@ impl Writer<'_> {
     /// The directory with the modules of a service.
     pub(crate) const MODULES: &'static str = "modules";
 
-    /// Returns the files for a NixOS container. The result has the program `init`.
+    /// Returns the files for a NixOS container. The result has the `init` binary.
     pub(crate) fn container(
         &mut self,
         what: &str,
@@ -71,11 +71,11 @@ impl Writer<'_> {
     }
 
     /// Returns the files for the image of a pool.
-    pub(crate) fn image(&mut self, spec: &Spec, what: &str, order: &ImageRequest<'_>) -> Result<Files, NixError> {
-        let (files, arguments) = self.base_arguments(spec, what, order.base, Some(order.format))?;
-        let name = nix_string(&format!("image-{}", order.name));
-        let body = format!("icefield.image {arguments} {{ name = {name}; disk = {}; }}", or_null(order.disk));
-        Ok(self.with_shipped(files, what, order.system, &body))
+    pub(crate) fn image(&mut self, spec: &Spec, what: &str, request: &ImageRequest<'_>) -> Result<Files, NixError> {
+        let (files, arguments) = self.base_arguments(spec, what, request.base, Some(request.format))?;
+        let name = nix_string(&format!("image-{}", request.name));
+        let body = format!("icefield.image {arguments} {{ name = {name}; disk = {}; }}", or_null(request.disk));
+        Ok(self.with_shipped(files, what, request.system, &body))
     }
 
     fn base_arguments(
@@ -93,7 +93,7 @@ impl Writer<'_> {
         };
         let arguments = format!(
             "({nixos}) [ ./bases/{name}.nix ] {{ program = {}; format = {}; isImported = {}; fixedPorts = [ {} ]; }}",
-            self.own_program()?,
+            self.icefield_binary()?,
             or_null(format),
             base.flake.is_some(),
             fixed_ports(spec),
@@ -101,9 +101,9 @@ impl Writer<'_> {
         Ok((emitted.into_iter().map(|file| (file.path, file.text)).collect(), arguments))
     }
 
-    /// Returns the expression for `{ path, system }` of the program `icefield`.
-    fn own_program(&mut self) -> Result<String, NixError> {
-        if let Some(known) = &self.own_program {
+    /// Returns the expression for `{ path, system }` of the `icefield` binary.
+    fn icefield_binary(&mut self) -> Result<String, NixError> {
+        if let Some(known) = &self.icefield_binary {
             return Ok(known.clone());
         }
         let program = &self.scope.program;
@@ -116,7 +116,7 @@ impl Writer<'_> {
             _ => None,
         };
         let expression = format!("{{ path = icefield.storePath {path}; system = {}; }}", or_null(system));
-        Ok(self.own_program.insert(expression).clone())
+        Ok(self.icefield_binary.insert(expression).clone())
     }
 
     /// Returns the expression for the function from modules to a NixOS system. `nixpkgs` is a flake, a directory, or a file like
@@ -153,7 +153,7 @@ impl Writer<'_> {
                     (nodes, name)
                 }
                 (Reference::Nixpkgs { .. }, _) => {
-                    let reason = format!("{source} is no flake; name one like \".#web\" or \"github:o/r#web\"");
+                    let reason = format!("{source} is not a flake; use a reference like \".#web\" or \"github:o/r#web\"");
                     return Err(NixError::Declared { what: what.to_owned(), reason });
                 }
                 (_, Some(node)) => (format!("import ./icefield/hive.nix {}", self.flake(source)?), node),

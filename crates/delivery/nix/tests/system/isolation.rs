@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::project::{Project, derivation, nix};
 
-/// Checking or planning a stranger's file must not reveal what is on the disk.
+/// Checking or planning an untrusted file must not leak local files.
 #[test]
 fn expressions_read_nothing_outside_of_their_directory() {
     let mut project = Project::new();
@@ -74,7 +74,7 @@ fn expressions_read_nothing_outside_of_their_directory() {
         let copies = Command::new("grep").args(["-rl", "hunter2"]).arg(project.directory.path().join("store")).output();
         assert_eq!(String::from_utf8_lossy(&copies.unwrap().stdout), "", "{case}");
     }
-    // The user can allow what was refused above.
+    // The user can allow what was rejected above.
     project.impure = true;
     for case in &cases[..5] {
         let error = project.service(nix(case.clone())).unwrap_err();
@@ -82,7 +82,7 @@ fn expressions_read_nothing_outside_of_their_directory() {
     }
 }
 
-/// Runs git in a directory of the declaration.
+/// Runs git in a subdirectory of the project.
 fn git(project: &Project, directory: &str, arguments: &[&str]) {
     let mut command = Command::new("git");
     command.args(["-c", "user.name=a", "-c", "user.email=a@b"]).args(arguments);

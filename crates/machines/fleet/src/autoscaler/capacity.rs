@@ -1,28 +1,37 @@
-//! The number of machines that a pool needs for the replicas that are there or expected.
+//! Computes how many machines a pool needs for current and forecast replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use icefield_api::{Forecast, ForecastUse, NodeState, NodeStatus, ScalingBlocker, Status};
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use icefield_api::Forecast;
+use icefield_api::ForecastUse;
+use icefield_api::NodeState;
+use icefield_api::NodeStatus;
+use icefield_api::ScalingBlocker;
+use icefield_api::Status;
 use icefield_cluster::reconcile::place_offline;
-use icefield_spec::{Millis, Name, Spec, Timestamp};
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use icefield_spec::Spec;
+use icefield_spec::Timestamp;
 
-/// Returns the most replicas that a service needs from `now` until a machine, which takes `lead`, and a replica on it have started.
+
+/// Returns a service's peak replica count from `now` until a new machine (which takes `lead`) and a replica on it could start.
 pub(super) fn expected_replicas(forecast: &Forecast, now: Timestamp, lead: Millis) -> u32 {
-    if forecast.autoscale.recommend || forecast.hindrance == Some(ScalingBlocker::Pinned) {
+    if forecast.autoscale.recommend || forecast.blocker == Some(ScalingBlocker::Pinned) {
         return forecast.replicas;
     }
-    // Replicas without room were taken back, but are still needed.
+    // Replicas that were withdrawn for lack of capacity still count as demand.
     let unmet = forecast.need.filter(|need| *need > forecast.replicas as f32 * 1.1).map(|need| need.ceil() as u32);
     let planned = forecast
         .changes
         .iter()
-        .filter(|(at, _)| forecast.forecasts != ForecastUse::Distrusted && *at <= now + lead + forecast.start)
+        .filter(|(at, _)| forecast.forecasts != ForecastUse::Inaccurate && *at <= now + lead + forecast.start)
         .map(|(_, replicas)| *replicas);
     planned.chain(unmet).map(|replicas| forecast.autoscale.clamp(replicas)).fold(forecast.replicas, u32::max)
 }
 
-/// Reduces `spec` to the nodes that take replicas now, and gives its services the sizes that they ask for.
-pub(super) fn as_it_is(spec: &mut Spec, status: &Status) {
+/// Restricts `spec` to schedulable nodes, and fills in the services' current resource requests.
+pub(super) fn current_spec(spec: &mut Spec, status: &Status) {
     let usable = status.nodes.iter().filter(|node| is_usable(node.state));
     let usable: BTreeSet<&Name> = usable.map(|node| &node.name).collect();
     let mut counts: BTreeMap<Name, u32> = BTreeMap::new();
@@ -33,19 +42,19 @@ pub(super) fn as_it_is(spec: &mut Spec, status: &Status) {
     spec.pools.iter_mut().for_each(|(name, pool)| pool.count = counts.get(name).copied().unwrap_or(0));
     for own in &status.services {
         if let Some((service, size)) = spec.services.get_mut(&own.name).zip(own.size.as_ref()) {
-            service.unit.cpu = size.asked.cpu;
-            service.unit.memory = size.asked.memory;
+            service.unit.cpu = size.requested.cpu;
+            service.unit.memory = size.requested.memory;
         }
     }
 }
 
-/// True if a node in this state counts as a machine of its pool. One that is briefly silent must not be replaced.
+/// True if a node in this state counts towards its pool. A briefly unreachable node must not be replaced.
 pub(super) const fn is_usable(state: NodeState) -> bool {
     matches!(state, NodeState::Ready | NodeState::Suspect)
 }
 
-/// Returns the fewest machines of `pool`, from `least` to `most`, on which as many replicas fit as on the most. So a replica that no
-/// further machine would help starts none.
+/// Returns the smallest size of `pool` within the bounds that fits as many replicas as the maximum size does. Replicas that no extra
+/// machine would help thus cause no scale-up.
 pub(super) fn needed_machines(spec: &Spec, pool: &Name, (mut least, mut most): (u32, u32)) -> u32 {
     let unplaced = |count: u32| {
         let mut spec = spec.clone();
@@ -61,13 +70,13 @@ pub(super) fn needed_machines(spec: &Spec, pool: &Name, (mut least, mut most): (
 }
 
 /// True if a replica is on no node although it would fit on an empty machine of `pool`.
-pub(super) fn lacks_room(spec: &Spec, status: &Status, pool: &Name) -> bool {
+pub(super) fn lacks_capacity(spec: &Spec, status: &Status, pool: &Name) -> bool {
     let waiting =
         status.services.iter().filter(|service| service.replicas.iter().any(|replica| replica.node.is_none()));
     let waiting: BTreeSet<_> = waiting.map(|service| &service.name).collect();
     let mut alone = spec.clone();
-    as_it_is(&mut alone, status);
-    alone.services.retain(|name, service| waiting.contains(name) && !service.daemon && !service.unit.is_tied());
+    current_spec(&mut alone, status);
+    alone.services.retain(|name, service| waiting.contains(name) && !service.daemon && !service.unit.is_pinned());
     alone.services.values_mut().for_each(|service| service.replicas = 1);
     (alone.nodes, alone.jobs) = Default::default();
     alone.pools.retain(|name, _| name == pool);
@@ -89,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pool_grows_for_what_it_can_help_within_its_bounds() {
+    fn pool_grows_within_bounds_only_for_replicas_it_can_host() {
         let pool: Name = "web".parse().unwrap();
         let memory = Bytes::new(1 << 20);
         let mut spec = Spec::empty(pool.clone());
@@ -105,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_reserved_as_far_ahead_as_a_machine_and_a_replica_take_to_start() {
+    fn capacity_is_reserved_ahead_by_the_startup_time() {
         let at = |seconds: u64| Timestamp::from_millis(seconds * 1_000);
         let forecast = Forecast {
             schema: SCHEMA,
@@ -114,7 +123,7 @@ mod tests {
             replicas: 3,
             proposed: None,
             need: Some(3.2),
-            hindrance: None,
+            blocker: None,
             scale_down_delay: Autoscale::SCALE_DOWN_DELAY,
             follows_trend: false,
             start: Millis::new(10_000),
@@ -128,6 +137,6 @@ mod tests {
         let expected = |forecast: &Forecast, lead: u64| expected_replicas(forecast, at(0), Millis::new(lead * 1_000));
         assert_eq!([60, 90, 300].map(|lead| expected(&forecast, lead)), [3, 8, 12]);
         assert_eq!(expected(&Forecast { need: Some(1e9), ..forecast.clone() }, 0), 20);
-        assert_eq!(expected(&Forecast { hindrance: Some(ScalingBlocker::Pinned), ..forecast }, 300), 3);
+        assert_eq!(expected(&Forecast { blocker: Some(ScalingBlocker::Pinned), ..forecast }, 300), 3);
     }
 }

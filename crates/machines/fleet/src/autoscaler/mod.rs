@@ -7,28 +7,54 @@ mod capacity;
 mod decide;
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
+use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
-
 use futures_util::future::join_all;
 use icefield_api::operations::AddNote;
-use icefield_api::{DrainOutcome, NodeAction, NodeState, NodeStatus, NoteRequest, PinReason, Status};
+use icefield_api::DrainOutcome;
+use icefield_api::NodeAction;
+use icefield_api::NodeState;
+use icefield_api::NodeStatus;
+use icefield_api::NoteRequest;
+use icefield_api::PinReason;
+use icefield_api::Status;
 use icefield_client::Client;
-use icefield_command::client::{NO_WAIT, in_force};
-use icefield_command::environment::{home, now};
+use icefield_command::client::NO_WAIT;
+use icefield_command::client::applied_spec;
+use icefield_command::environment::home;
+use icefield_command::environment::now;
 use icefield_command::format::count;
-use icefield_command::own_files::own_directory;
-use icefield_command::{CommandError, Reporter};
-use icefield_spec::{Millis, Name, Spec, Timestamp};
+use icefield_command::private_files::own_directory;
+use icefield_command::CommandError;
+use icefield_command::Reporter;
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use icefield_spec::Spec;
+use icefield_spec::Timestamp;
 use tokio::process::Command;
-
-use self::capacity::{any_is_empty, as_it_is, expected_replicas, lacks_room, needed_machines};
-use self::decide::{Cooldowns, Drain, Observation, Pending, PoolNode, ScaleAction, Start, TIMEOUT, decide};
-use crate::join::{TokenHolder, create_token};
+use self::capacity::any_is_empty;
+use self::capacity::current_spec;
+use self::capacity::expected_replicas;
+use self::capacity::lacks_capacity;
+use self::capacity::needed_machines;
+use self::decide::Cooldowns;
+use self::decide::Drain;
+use self::decide::Observation;
+use self::decide::Pending;
+use self::decide::PoolNode;
+use self::decide::ScaleAction;
+use self::decide::Start;
+use self::decide::TIMEOUT;
+use self::decide::decide;
+use crate::join::TokenHolder;
+use crate::join::create_token;
 use crate::known_cluster::KnownCluster;
+
+
 
 const START_BACKOFF: Millis = Millis::new(60_000);
 
@@ -76,7 +102,7 @@ impl<'a> Autoscaler<'a> {
 /// The settings do not fit the pool, or the state file is locked, corrupt, or from another cluster.
 pub async fn open(client: Client, config: AutoscalerConfig, reporter: &'a dyn Reporter) -> Result<Self, CommandError> {
 let AutoscalerConfig { pool, min, .. } = &config;
-let spec = in_force(&client).await?;
+let spec = applied_spec(&client).await?;
 let max = config.max(&spec)?;
 if *min > max { return Err(CommandError::new(format!("--min is {min}, but the pool's count is {max}"))); }
 
@@ -156,7 +182,7 @@ Ok(())
 }
 
 async fn observe(&mut self) -> Result<Observation, CommandError> {
-let spec = in_force(&self.client).await?;
+let spec = applied_spec(&self.client).await?;
 let status = self.client.status(None, NO_WAIT).await?;
 self.finish_starts(&status).await?;
 let in_pool = |name: &Name| spec.fleet_node(name.as_str()).is_some_and(|node| node.pool == Some(&self.config.pool));
@@ -178,7 +204,7 @@ let nodes = own.iter().map(|node| (node.name.clone(), describe(node))).collect()
 let mut pool = Observation { now: now(), nodes, needed, drained };
 
 // Free capacity may be more fragmented than in the fresh placement that `needed` assumes.
-if !self.pending.starts.values().any(|start| start.launched) && lacks_room(&spec, &status, &self.config.pool) {
+if !self.pending.starts.values().any(|start| start.launched) && lacks_capacity(&spec, &status, &self.config.pool) {
 pool.needed = needed.max(pool.usable() + usize::from(!any_is_empty(&own, &status)));
 }
 Ok(pool)
@@ -192,7 +218,7 @@ let lead = self.measured_lead.unwrap_or(self.config.lead) * 5 / 4;
 for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.autoscale.is_some()) {
 service.replicas = expected_replicas(&self.client.forecast(name).await?, now(), lead);
 }
-as_it_is(&mut spec, status);
+current_spec(&mut spec, status);
 Ok(needed_machines(&spec, &self.config.pool, (self.config.min.min(max), max)))
 }
 
@@ -235,10 +261,10 @@ Ok(())
 }
 
 async fn drain_one(&mut self, candidates: &[Name], reason: &str) -> Result<(), CommandError> {
-let without_downtime = |outcome: &DrainOutcome| matches!(outcome, DrainOutcome::Moves { stops_first: false, .. } | DrainOutcome::Stops { because: PinReason::Daemon });
+let without_downtime = |outcome: &DrainOutcome| matches!(outcome, DrainOutcome::Moves { stops_first: false, .. } | DrainOutcome::Stops { reason: PinReason::Daemon });
 for node in candidates {
 let report = self.client.drain_report(node).await?;
-if report.others.is_empty() && report.replicas.iter().all(|replica| without_downtime(&replica.fate)) {
+if report.others.is_empty() && report.replicas.iter().all(|replica| without_downtime(&replica.outcome)) {
 self.record(|pending| pending.drain = Some(Drain { node: node.clone(), since: now(), stopping: false }))?;
 self.client.node(node, NodeAction::Drain).await?;
 self.event(format!("draining {node}: {reason}")).await;

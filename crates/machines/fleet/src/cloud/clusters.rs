@@ -1,42 +1,59 @@
-//! The clusters that the machines of clouds belong to: Icefield's own, and Kubernetes.
+//! The clusters that cloud machines join: Icefield and Kubernetes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use std::time::Instant;
+use icefield_command::CommandError;
+use icefield_command::Reporter;
+use icefield_command::environment::runtime;
+use icefield_command::client::NO_WAIT;
+use icefield_command::client::Connector;
+use icefield_api::DrainOutcome;
+use icefield_api::DrainReport;
+use icefield_api::NodeAction;
+use icefield_api::NodeState;
+use icefield_api::NodeStatus;
+use icefield_api::PoolLimit;
+use icefield_api::SecretRequest;
+use icefield_client::Client;
+use icefield_infra::MachineAddress;
+use icefield_infra::Role;
+use icefield_provision::kubernetes::Kubectl;
+use icefield_provision::kubernetes::KubernetesCa;
+use icefield_provision::seed::Seed;
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use tokio::runtime::Runtime;
+use super::Project;
+use super::names;
+use crate::known_cluster::KnownCluster;
+use crate::join::create_token;
+use crate::join::TokenHolder;
+use crate::kubernetes::KubernetesSeeder;
+use crate::args::ClusterArgs;
+use crate::commands::auth::join_token;
 
-use icefield_command::{CommandError, Reporter};
-use icefield_command::environment::{runtime};
-use icefield_command::client::{NO_WAIT, Connector};
-use icefield_api::{DrainOutcome, DrainReport, NodeAction, NodeState, NodeStatus, PoolLimit, SecretRequest};
-use icefield_client::{Client};
-use icefield_infra::{MachineAddress, Role};
-use icefield_provision::kubernetes::{Kubectl, KubernetesCa};
-use icefield_provision::seed::{Seed};
-use icefield_spec::{Millis, Name};
-use tokio::runtime::{Runtime};
 
-use super::{Project, names};
-use crate::known_cluster::{KnownCluster};
-use crate::join::{create_token, TokenHolder};
-use crate::kubernetes::{KubernetesSeeder};
 
-/// The most machines that can join before the cluster declares them. Each needs a token of its own, and tokens are limited.
-const MOST_UNDECLARED: usize = 100;
-/// The time that a cloud gets for making the machines of one state, before their tokens expire.
-const MAKING: Millis = Millis::new(2 * 3_600_000);
-/// The time for which a replica may have no place to go before a drain is given up.
-const STUCK: Duration = Duration::from_secs(5);
+/// The maximum number of machines that can join before the cluster declares them. Each needs its own token, and tokens are limited.
+const MAX_UNDECLARED: usize = 100;
+/// The time allowed for creating one state's machines before their join tokens expire.
+const CREATE_TIMEOUT: Millis = Millis::new(2 * 3_600_000);
+/// The time that a replica may stay unschedulable before a drain is aborted.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The relation of a machine to its cluster.
+/// A machine's cluster membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberState {
     /// The cluster has no member of this name.
     Absent,
-    /// It is a member that has fallen silent.
+    /// The machine is a member, but unreachable.
     Lost,
 /// It is a reachable member.
 Serving,
-    /// Its cluster cannot be asked.
+    /// The machine's cluster is unreachable.
     Unknown,
 }
 
@@ -65,13 +82,13 @@ impl<'a> Clusters<'a> {
     fn client(&self) -> Result<Client, CommandError> {
         let client = self.cluster.connect()?.ok_or_else(|| {
             CommandError::new("there is no cluster for the machines to join")
-                .hint("`icefield install --on ssh://root@HOST --new-cluster` makes its first server, `icefield login URL` names one")
+                .hint("create one with `icefield install --on ssh://root@HOST --new-cluster`, or log in with `icefield login URL`")
         })?;
         self.runtime.block_on(KnownCluster::recognise(&client, &self.project.directory))?;
         let own = &self.project.spec.cluster;
         match self.runtime.block_on(client.spec())? {
             Some(spec) if spec.cluster != *own => Err(CommandError::new(format!(
-                "the file is of the cluster {own}, and the server is of {}",
+                "the file is for cluster {own}, but the server belongs to cluster {}",
                 spec.cluster
             ))),
             _ => Ok(client),
@@ -83,7 +100,7 @@ impl<'a> Clusters<'a> {
         Ok(nodes.into_iter().map(|node| (node.name.clone(), node)).collect())
     }
 
-    /// Returns the way to a machine's Kubernetes cluster; `None` if there is none.
+    /// Returns a kubectl for a machine's Kubernetes cluster, if one is available.
     fn kubectl(&self, machine: &MachineAddress) -> Option<Kubectl> {
         use icefield_infra::KubernetesRole::Worker;
         let own = self.project.directory.join("kubernetes").join(KubernetesCa::KUBECONFIG);
@@ -97,13 +114,13 @@ impl<'a> Clusters<'a> {
         kubeconfig.map(|kubeconfig| Kubectl { kubeconfig })
     }
 
-    /// Asks the clusters about machines. A Kubernetes that does not answer is no error: it may be among the machines to make.
-    pub fn standings(&self, machines: &[&MachineAddress]) -> Result<MemberStates, CommandError> {
+    /// Queries the membership of machines. An unreachable Kubernetes is not an error: its control plane may not exist yet.
+    pub fn member_states(&self, machines: &[&MachineAddress]) -> Result<MemberStates, CommandError> {
         let has_nodes = machines.iter().any(|machine| machine.role == Role::Node);
         let nodes = if has_nodes { self.nodes(&self.client()?)? } else { BTreeMap::new() };
         let mut of_kubernetes = BTreeMap::new();
-        let standing = |machine: &&MachineAddress| {
-            let standing = if machine.role == Role::Node {
+        let member_state = |machine: &&MachineAddress| {
+            let member_state = if machine.role == Role::Node {
                 match nodes.get(&machine.node).filter(|node| node.enrolled).map(|node| node.state) {
                     None => MemberState::Absent,
                     Some(NodeState::Lost | NodeState::Joining) => MemberState::Lost,
@@ -121,9 +138,9 @@ impl<'a> Clusters<'a> {
                     Some(Some(true)) => MemberState::Serving,
                 }
             };
-            (machine.node.clone(), standing)
+            (machine.node.clone(), member_state)
         };
-        Ok(machines.iter().map(standing).collect())
+        Ok(machines.iter().map(member_state).collect())
     }
 
     /// Fails if the machines could not get their seeds, or the outputs could not be stored.
@@ -135,9 +152,9 @@ impl<'a> Clusters<'a> {
         let spec = self.runtime.block_on(self.client()?.spec())?;
         let is_undeclared = |node: &&Name| spec.as_ref().is_none_or(|spec| spec.fleet_node(node.as_str()).is_none());
         match own.iter().filter(is_undeclared).collect::<Vec<_>>() {
-            many if many.len() > MOST_UNDECLARED => {
+            many if many.len() > MAX_UNDECLARED => {
                 Err(CommandError::new(format!("the cluster does not declare {} yet", names(many))).hint(format!(
-                    "for more than {MOST_UNDECLARED} new machines, `icefield apply --no-wait` comes first"
+                    "to add more than {MAX_UNDECLARED} machines, run `icefield apply --no-wait` first"
                 )))
             }
             _ => Ok(()),
@@ -149,7 +166,7 @@ impl<'a> Clusters<'a> {
         const FORCE: &str = "--force destroys the data";
         if let Some(plane) = of_role(machines, Role::ControlPlane).first() {
             return Err(CommandError::new(format!(
-                "{plane} has all data of its Kubernetes cluster; nothing was changed"
+                "{plane} holds all data of its Kubernetes cluster; nothing was changed"
             ))
             .hint(FORCE));
         }
@@ -166,7 +183,7 @@ impl<'a> Clusters<'a> {
                 "{node} has the data of {owner}, so it was not destroyed"
             ))
             .hint(format!(
-                "`icefield volume move` takes it to another node, `icefield volume remove` deletes it; {FORCE}"
+                "migrate it with `icefield volume move`, or delete it with `icefield volume remove`; {FORCE}"
             ))),
             None => Ok(()),
         }
@@ -185,15 +202,15 @@ impl<'a> Clusters<'a> {
         self.reporter.progress(&format!("draining {}", names(members.iter().map(|(machine, _)| &machine.node))));
         let kept = |error: CommandError| {
             error.hint(
-                "they stay in the cluster; add other machines in an apply of their own first, or go on with --force",
+                "they stay in the cluster; add capacity in a separate apply first, or use --force",
             )
         };
         let mut workers: BTreeMap<_, (Vec<Name>, Vec<Name>)> = BTreeMap::new();
-        for (machine, standing) in members.iter().filter(|(machine, _)| machine.role == Role::Worker) {
+        for (machine, member_state) in members.iter().filter(|(machine, _)| machine.role == Role::Worker) {
             let Some(kubectl) = self.kubectl(machine) else { continue };
             let (all, serving) = workers.entry(kubectl.kubeconfig).or_default();
             all.push(machine.node.clone());
-            serving.extend((*standing == MemberState::Serving).then(|| machine.node.clone()));
+            serving.extend((*member_state == MemberState::Serving).then(|| machine.node.clone()));
         }
         for (kubeconfig, (all, serving)) in workers {
             let kubectl = Kubectl { kubeconfig };
@@ -231,9 +248,9 @@ impl<'a> Clusters<'a> {
             .try_for_each(|node| Ok(self.runtime.block_on(client.node(node, NodeAction::ForceRemove)).map(drop)?))
     }
 
-    /// Makes the seeds of machines whose names are free. They must have joined within `timeout` after they were made.
+    /// Creates seeds for machines whose names are free. They must join within `timeout` of their creation.
     pub(super) fn seeds(&self, machines: &[&MachineAddress], timeout: Millis) -> Result<Vec<Seed>, CommandError> {
-        // A control plane comes first, because it makes the CA that the seeds of its workers name.
+        // The control plane comes first, because it generates the CA that its workers' seeds pin.
         let pools: BTreeSet<(Role, &Name)> = machines.iter().map(|machine| (machine.role, &machine.pool)).collect();
         let mut seeds = Vec::new();
         for (_, pool) in pools {
@@ -252,7 +269,7 @@ impl<'a> Clusters<'a> {
             let together = TokenHolder::Pool(PoolLimit { name: pool.clone(), limit: declared.len() as u32 });
             let groups = others.into_iter().map(|node| (TokenHolder::Node(Some(node.clone())), vec![node]));
             for (holder, nodes) in groups.chain((!declared.is_empty()).then_some((together, declared))) {
-                let token = self.runtime.block_on(create_token(&client, holder, MAKING + timeout.min(MAKING)))?;
+                let token = self.runtime.block_on(create_token(&client, holder, CREATE_TIMEOUT + timeout.min(CREATE_TIMEOUT)))?;
                 for node in nodes {
                     seeds.push(Seed::new(Some(node), known.servers.clone(), &token)?);
                 }
@@ -276,11 +293,11 @@ impl<'a> Clusters<'a> {
         let start = Instant::now();
         loop {
             let asked = Instant::now();
-            // An election is over in a moment.
-            let standings = self.standings(&waiting).unwrap_or_default();
+            // An election is brief, so retry.
+            let member_states = self.member_states(&waiting).unwrap_or_default();
             let joined: Vec<&MachineAddress>;
             (joined, waiting) =
-                waiting.iter().partition(|machine| standings.get(&machine.node) == Some(&MemberState::Serving));
+                waiting.iter().partition(|machine| member_states.get(&machine.node) == Some(&MemberState::Serving));
             if !joined.is_empty() {
                 self.reporter.progress(&format!("joined: {}", which(&joined)));
             }
@@ -288,9 +305,9 @@ impl<'a> Clusters<'a> {
                 break;
             }
             if start.elapsed() > timeout.duration() {
-                return Err(CommandError::new(format!("paid for, and not joined within {timeout}: {}", which(&waiting)))
-                    .hint("a machine's console says what it waits for; can it reach the servers, and is its image the pool's?")
-                    .hint("--replace NAME makes one anew, and a lower count destroys it")
+                return Err(CommandError::new(format!("machines are billed but did not join within {timeout}: {}", which(&waiting)))
+                    .hint("check the machine's console: can it reach the servers, and does it boot the pool's image?")
+                    .hint("recreate a machine with --replace NAME, or lower the count to destroy it")
                     .code(icefield_command::exit_code::UNFINISHED));
             }
             std::thread::sleep((asked.elapsed() * 4).clamp(Duration::from_millis(500), Duration::from_secs(5)));
@@ -333,25 +350,25 @@ async fn drain(client: &Client, nodes: &[Name], timeout: Millis, force: bool) ->
         let mut moving_at = Instant::now();
         loop {
             let report: DrainReport = match client.drain_report(node).await {
-                Err(error) if error.is_passing() && start.elapsed() < timeout.duration() => {
+                Err(error) if error.is_transient() && start.elapsed() < timeout.duration() => {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     continue;
                 }
                 report => report?,
             };
-            // A silent agent cannot report that everything has stopped.
-            let is_silent = matches!(report.state, NodeState::Lost | NodeState::Joining);
-            if report.is_done() || is_silent && report.replicas.is_empty() {
+            // An unreachable agent cannot report that everything has stopped.
+            let is_unreachable = matches!(report.state, NodeState::Lost | NodeState::Joining);
+            if report.is_done() || is_unreachable && report.replicas.is_empty() {
                 break;
             }
-            let stays = report.replicas.iter().filter(|row| matches!(row.fate, DrainOutcome::Stays { .. })).count();
-            let can_move = report.replicas.iter().any(|row| matches!(row.fate, DrainOutcome::Moves { .. }));
+            let stays = report.replicas.iter().filter(|row| matches!(row.outcome, DrainOutcome::Stays { .. })).count();
+            let can_move = report.replicas.iter().any(|row| matches!(row.outcome, DrainOutcome::Moves { .. }));
             if stays == 0 || can_move {
                 moving_at = Instant::now();
             } else if force {
                 break;
             }
-            if moving_at.elapsed() > STUCK || start.elapsed() > timeout.duration() {
+            if moving_at.elapsed() > STUCK_TIMEOUT || start.elapsed() > timeout.duration() {
                 let error = CommandError::new(format!(
                     "cannot drain {node}, so {} not destroyed",
                     match nodes {
@@ -359,7 +376,7 @@ async fn drain(client: &Client, nodes: &[Name], timeout: Millis, force: bool) ->
                         all => format!("{} were", names(all)),
                     }
                 ));
-                return Err(crate::drain::drain_left(&report).into_iter().fold(error, CommandError::cause));
+                return Err(crate::drain::drain_remaining(&report).into_iter().fold(error, CommandError::cause));
             }
             tokio::time::sleep(Duration::from_millis(250)).await;
         }

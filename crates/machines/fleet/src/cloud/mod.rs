@@ -8,21 +8,29 @@ mod steps;
 mod survey;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-
+use std::path::Path;
+use std::path::PathBuf;
 use icefield_command::CommandError;
 use icefield_command::environment::variable;
 use icefield_command::local_secret::local_secret;
-use icefield_infra::{Infrastructure, Layout, secret_variable};
+use icefield_infra::Infrastructure;
+use icefield_infra::Layout;
+use icefield_infra::secret_variable;
 use icefield_provision::terraform::Terraform;
-use icefield_spec::{Name, Spec};
-
-pub use self::clusters::{Clusters, MemberState, MemberStates};
-pub use self::steps::{ApplyOptions, Steps};
-pub use self::survey::{Survey, machine_names};
+use icefield_spec::Name;
+use icefield_spec::Spec;
+pub use self::clusters::Clusters;
+pub use self::clusters::MemberState;
+pub use self::clusters::MemberStates;
+pub use self::steps::ApplyOptions;
+pub use self::steps::Steps;
+pub use self::survey::Survey;
+pub use self::survey::machine_names;
 use crate::kubernetes::infrastructure_directory;
 
-/// A file, and the program that makes its resources.
+
+
+/// An evaluated file, and the Terraform that provisions its resources.
 pub struct Project<'a> {
 spec: &'a Spec,
 /// The declared cloud resources.
@@ -37,12 +45,12 @@ impl<'a> Project<'a> {
     /// Locks the Terraform state. Without `executable`, `tofu` and then `terraform` are looked up in `PATH`.
 pub fn open(spec: &'a Spec, infrastructure: &'a Infrastructure, executable: Option<&Path>) -> Result<Self, CommandError> {
         let directory = infrastructure_directory(&spec.cluster)?;
-        // A file without any may be there to destroy what an earlier one has made.
+        // A file without cloud resources is valid if it destroys earlier ones.
         if !infrastructure.uses_terraform()
             && infrastructure.backend.is_none()
             && !directory.join("terraform").exists()
         {
-            return Err(CommandError::new("the file declares nothing in a cloud").hint(
+            return Err(CommandError::new("the file declares no cloud resources").hint(
                 "docs/clouds.md begins with pool(\"web\", machine = hetzner(type = \"cx32\", location = \"fsn1\"))",
             ));
         }
@@ -55,11 +63,11 @@ pub fn open(spec: &'a Spec, infrastructure: &'a Infrastructure, executable: Opti
         Ok(Self { spec, infrastructure, layout, terraform, directory })
     }
 
-    /// The directory with the user data of the machines that are being made.
+    /// The directory with the user data of machines being created.
     const SEEDS: &'static str = "seeds";
 }
 
-/// Finds the program. Its path is made absolute, because it runs in other directories.
+/// Finds the Terraform executable. The path is absolute, because it runs in other directories.
 fn program(given: Option<&Path>) -> Result<PathBuf, CommandError> {
     let names = given.map_or_else(|| vec![Path::new("tofu"), Path::new("terraform")], |given| vec![given]);
     let path = variable("PATH").unwrap_or_default();
@@ -69,7 +77,7 @@ fn program(given: Option<&Path>) -> Result<PathBuf, CommandError> {
     };
     match (names.into_iter().flat_map(places).find(|place| place.is_file()), given) {
         (Some(found), _) => Ok(std::path::absolute(found)?),
-        (None, Some(given)) => Err(CommandError::new(format!("there is no program {}", given.display()))),
+        (None, Some(given)) => Err(CommandError::new(format!("executable {} not found", given.display()))),
         (None, None) => Err(CommandError::new("neither OpenTofu nor Terraform is installed")
             .hint("install one of them, 1.6 or newer: https://opentofu.org")),
     }
@@ -77,9 +85,9 @@ fn program(given: Option<&Path>) -> Result<PathBuf, CommandError> {
 
 
 
-/// Returns the names of machines, with a range for those whose numbers follow each other: `web-1 to web-40, web-43`.
+/// Formats machine names, collapsing consecutive ones into ranges: `web-1 to web-40, web-43`.
 pub fn names<'a>(nodes: impl IntoIterator<Item = &'a Name>) -> String {
-    const SHOWN: usize = 8;
+    const MAX_SHOWN: usize = 8;
     let split = |node: &'a Name| node.as_str().rsplit_once('-').and_then(|(pool, at)| Some((pool, at.parse().ok()?)));
     let mut runs: Vec<(&str, u32, u32)> = Vec::new();
     for (pool, number) in nodes.into_iter().filter_map(split).collect::<BTreeSet<(&str, u32)>>() {
@@ -93,8 +101,8 @@ pub fn names<'a>(nodes: impl IntoIterator<Item = &'a Name>) -> String {
         1 => format!("{pool}-{first}, {pool}-{last}"),
         _ => format!("{pool}-{first} to {pool}-{last}"),
     };
-    let rest: u32 = runs.iter().skip(SHOWN).map(|(_, first, last)| last - first + 1).sum();
-    let shown = runs.iter().take(SHOWN).map(run).chain((rest > 0).then(|| format!("and {rest} more")));
+    let rest: u32 = runs.iter().skip(MAX_SHOWN).map(|(_, first, last)| last - first + 1).sum();
+    let shown = runs.iter().take(MAX_SHOWN).map(run).chain((rest > 0).then(|| format!("and {rest} more")));
     shown.collect::<Vec<_>>().join(", ")
 }
 
@@ -103,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn machines_that_follow_each_other_are_a_range() {
+    fn consecutive_machines_are_shown_as_a_range() {
         let all = ["web-10", "web-9", "web-8", "db-a-1", "db-a-2", "web-12"].map(|name| name.parse().unwrap());
         assert_eq!(names(&all), "db-a-1, db-a-2, web-8 to web-10, web-12");
     }

@@ -1,27 +1,40 @@
-//! The order in which a survey is carried out.
+//! Applies a survey, in these steps:
 //!
 //! 1. The machines that go are drained, and leave their cluster.
 //! 2. Terraform does all that needs no further drain. Machines that serve and must be replaced are held as they are meanwhile.
-//! 3. The new machines are awaited, because the next drains may need their room.
+//! 3. The new machines are awaited, because the next drains may need their capacity.
 //! 4. The held machines are drained, replaced and awaited, a few at a time.
 //! 5. Terraform makes the harmless changes that were held with them.
 //!
-//! No step is recorded anywhere but in Terraform's state and in the clusters, so another run goes on wherever one has ended.
+//! Progress is recorded only in the Terraform state and in the clusters, so an interrupted run can be resumed.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, DirBuilder};
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::fs;
+use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
+use icefield_command::CommandError;
+use icefield_command::Reporter;
+use icefield_command::format::count;
+use icefield_infra::MachineAddress;
+use icefield_infra::Machines;
+use icefield_infra::Role;
+use icefield_provision::seed::Seed;
+use icefield_provision::terraform::Action;
+use icefield_provision::terraform::Completed;
+use icefield_provision::terraform::Plan;
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use super::Clusters;
+use super::MemberState;
+use super::MemberStates;
+use super::Survey;
+use super::names;
+use super::Project;
+use crate::known_cluster::KnownCluster;
+use super::survey::PlannedState;
 
-use icefield_command::{CommandError, Reporter};
-use icefield_command::format::{count};
-use icefield_infra::{MachineAddress, Machines, Role};
-use icefield_provision::seed::{Seed};
-use icefield_provision::terraform::{Action, Completed, Plan};
-use icefield_spec::{Millis, Name};
 
-use super::{Clusters, MemberState, MemberStates, Survey, names, Project};
-use crate::known_cluster::{KnownCluster};
-use super::survey::{PlannedState};
 
 /// The settings of an apply.
 #[derive(Debug)]
@@ -29,7 +42,7 @@ pub struct ApplyOptions {
 /// Destroy machines even if they hold data or cannot be drained.
 pub force: bool,
 /// The number of machines to replace concurrently; at least 1.
-pub at_once: u16,
+pub parallel: u16,
 /// The timeout for a drain, and for machines to join.
 pub timeout: Millis,
 /// Do not wait for added machines to join.
@@ -47,7 +60,7 @@ pub struct Steps<'a> {
     /// The approved plans.
     pub survey: &'a Survey,
     /// The membership of the machines when the plans were shown.
-    pub standings: &'a MemberStates,
+    pub member_states: &'a MemberStates,
     /// The settings.
     pub options: &'a ApplyOptions,
 }
@@ -57,22 +70,22 @@ pub struct Steps<'a> {
 enum Turn {
     /// It is destroyed in the first apply.
     Leaves,
-    /// It is made in the first apply, perhaps in the place of one that does not serve.
+    /// It is created in the first apply, possibly replacing one that is not serving.
     Comes,
     /// It is replaced later.
     Waits,
 }
 
 impl<'a> Steps<'a> {
-    fn standing(&self, machine: &MachineAddress) -> MemberState {
-        self.standings.get(&machine.node).copied().unwrap_or(MemberState::Unknown)
+    fn member_state(&self, machine: &MachineAddress) -> MemberState {
+        self.member_states.get(&machine.node).copied().unwrap_or(MemberState::Unknown)
     }
 
     fn machines(&self, states: &'a [PlannedState], turn: Turn) -> Vec<&'a MachineAddress> {
         let turn_of = |machine: &MachineAddress, action| match action {
             Action::Keep | Action::Update => None,
             Action::Destroy => Some(Turn::Leaves),
-            Action::Replace if matches!(self.standing(machine), MemberState::Serving | MemberState::Unknown) => {
+            Action::Replace if matches!(self.member_state(machine), MemberState::Serving | MemberState::Unknown) => {
                 Some(Turn::Waits)
             }
             Action::Create | Action::Replace => Some(Turn::Comes),
@@ -83,34 +96,34 @@ impl<'a> Steps<'a> {
             .collect()
     }
 
-    /// Refuses what would lose data or machines, before anything is changed.
+    /// Preflight check: rejects plans that would lose data or machines.
     pub fn check(&self) -> Result<(), CommandError> {
         let coming = self.machines(&self.survey.states, Turn::Comes);
-        let doubled: Vec<_> = coming.iter().filter(|machine| self.standing(machine) == MemberState::Serving).collect();
+        let doubled: Vec<_> = coming.iter().filter(|machine| self.member_state(machine) == MemberState::Serving).collect();
         if !doubled.is_empty() {
             let which = names(doubled.iter().map(|machine| &machine.node));
-            return Err(CommandError::new(format!("in the cluster already, but not in Terraform's state: {which}"))
+            return Err(CommandError::new(format!("already in the cluster, but not in the Terraform state: {which}"))
                 .hint(format!(
-                    "if they were made elsewhere, copy {} from there, or declare terraform_backend()",
+                    "if they were created elsewhere, copy {} from there, or declare terraform_backend()",
                     self.project.directory.display()
                 ))
-                .hint("if they are to be replaced, drain and remove them first"));
+                .hint("to replace them, drain and remove them first"));
         }
         self.clusters.check_seeds(&coming)?;
         if self.options.force {
             return Ok(());
         }
         let is_gone = |machine: &MachineAddress, action: Action| {
-            action.destroys() || action == Action::Create && self.standing(machine) == MemberState::Lost
+            action.destroys() || action == Action::Create && self.member_state(machine) == MemberState::Lost
         };
         let going = self.survey.machines().filter(|(machine, change)| is_gone(machine, change.action));
         let going: Vec<&MachineAddress> = going.map(|(machine, _)| machine).collect();
-        let unknown = going.iter().filter(|machine| self.standing(machine) == MemberState::Unknown);
+        let unknown = going.iter().filter(|machine| self.member_state(machine) == MemberState::Unknown);
         let unknown: Vec<&Name> =
             unknown.filter(|machine| machine.role == Role::Worker).map(|machine| &machine.node).collect();
         if !unknown.is_empty() {
-            return Err(CommandError::new(format!("Kubernetes cannot be asked to drain {}; nothing was changed", names(unknown)))
-                .hint("that needs kubectl, and --kubeconfig FILE unless the file declares the control plane; --force goes on without"));
+            return Err(CommandError::new(format!("cannot reach Kubernetes to drain {}; nothing was changed", names(unknown)))
+                .hint("draining needs kubectl, and --kubeconfig FILE unless the file declares the control plane; --force skips the drain"));
         }
         self.check_cluster(&going)?;
         self.clusters.check_data(&going)
@@ -119,7 +132,7 @@ impl<'a> Steps<'a> {
     /// Refuses to destroy machines that are in no cluster, unless it is certain that the right cluster was asked.
     fn check_cluster(&self, going: &[&MachineAddress]) -> Result<(), CommandError> {
         let is_member =
-            |machine: &&MachineAddress| matches!(self.standing(machine), MemberState::Serving | MemberState::Lost);
+            |machine: &&MachineAddress| matches!(self.member_state(machine), MemberState::Serving | MemberState::Lost);
         let with_members = self.survey.machines().map(|(machine, _)| machine).filter(is_member);
         let mut certain: BTreeSet<Role> = with_members.map(|machine| machine.role).collect();
         certain.extend(KnownCluster::is_in(&self.project.directory).then_some(Role::Node));
@@ -131,7 +144,7 @@ impl<'a> Steps<'a> {
         match names(going.iter().filter(is_doubtful).map(|machine| &machine.node)) {
             none if none.is_empty() => Ok(()),
             which => Err(CommandError::new(format!(
-                "{which} may serve in another cluster: this one has none of the machines"
+                "{which} may belong to another cluster: this one has none of the machines"
             ))
             .hint("check the login or the kubeconfig; --force destroys them without a drain")),
         }
@@ -153,31 +166,31 @@ impl<'a> Steps<'a> {
             let missing: Vec<&Name> =
                 wanted.iter().filter(|machine| !made.contains(**machine)).map(|machine| &machine.node).collect();
             let told = format!(
-                "{} of {} made; missing: {}",
+                "{} of {} created; missing: {}",
                 made.len(),
                 count(wanted.len() as u64, "machine"),
                 names(missing.clone())
             );
             let error = if missing.is_empty() { error } else { error.cause(told) };
-            return Err(error.hint("all that was made is in the state; the same command goes on from there"));
+            return Err(error.hint("everything created so far is in the state; run the same command to resume"));
         }
         if states.iter().any(|one| one.state.is_main()) && !self.project.infrastructure.outputs.is_empty() {
             self.clusters.store_outputs(&self.project.terraform.output("secrets")?)?;
         }
-        // While one machine is missing, no further one is given up.
+        // Do not replace more machines while one is still missing.
         if !self.options.no_wait || !self.machines(states, Turn::Waits).is_empty() {
             let staying =
                 self.survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
             let late =
-                staying.map(|(machine, _)| machine).filter(|machine| self.standing(machine) == MemberState::Absent);
+                staying.map(|(machine, _)| machine).filter(|machine| self.member_state(machine) == MemberState::Absent);
             self.clusters.await_joins(&made.iter().chain(late).collect::<Vec<_>>(), self.options.timeout)?;
         }
-        states.iter().try_for_each(|one| self.replace_in_turn(one))
+        states.iter().try_for_each(|one| self.replace_in_batches(one))
     }
 
-    fn replace_in_turn(&self, one: &'a PlannedState) -> Result<(), CommandError> {
+    fn replace_in_batches(&self, one: &'a PlannedState) -> Result<(), CommandError> {
         let waiting = self.machines(std::slice::from_ref(one), Turn::Waits);
-        for batch in waiting.chunks(self.options.at_once.into()) {
+        for batch in waiting.chunks(self.options.parallel.into()) {
             self.retire(batch)?;
             let replaced = self.apply(one, Machines::Held, batch, &mut Vec::new());
             let joined = replaced.and_then(|()| self.clusters.await_joins(batch, self.options.timeout));
@@ -186,15 +199,15 @@ impl<'a> Steps<'a> {
         if waiting.is_empty() { Ok(()) } else { self.apply(one, Machines::Declared, &[], &mut Vec::new()) }
     }
 
-    /// Takes those of the machines out of their clusters that are in one.
+    /// Drains and removes the machines that are cluster members.
     fn retire(&self, machines: &[&MachineAddress]) -> Result<(), CommandError> {
-        let members = machines.iter().map(|machine| (*machine, self.standing(machine)));
+        let members = machines.iter().map(|machine| (*machine, self.member_state(machine)));
         let members: Vec<_> =
-            members.filter(|(_, standing)| matches!(standing, MemberState::Serving | MemberState::Lost)).collect();
+            members.filter(|(_, member_state)| matches!(member_state, MemberState::Serving | MemberState::Lost)).collect();
         self.clusters.retire(&members, self.options.timeout, self.options.force)
     }
 
-    /// Plans a state with the seeds of the `new` machines, and applies it. Adds the machines that were made to `made`.
+    /// Plans a state with the seeds of the `new` machines, and applies it. Adds the machines that were created to `made`.
     fn apply(
         &self,
         one: &PlannedState,
@@ -207,7 +220,7 @@ impl<'a> Steps<'a> {
         if one.plan.is_empty() {
             return Ok(());
         }
-        // The parts that are left of an earlier machine are made again too: one of them may hold its seed.
+        // Leftover resources of an earlier machine are recreated too: one of them may hold its old seed.
         let created: BTreeSet<&String> = one
             .plan
             .changes
@@ -222,7 +235,7 @@ impl<'a> Steps<'a> {
         let outcome = self.write_seeds(new).and_then(|()| {
             terraform.configure(name, &layout.configuration(&one.state, treatment), one.shared.as_ref())?;
             verify(&one.plan, &terraform.plan(name, &replace)?, new)?;
-            Ok(terraform.apply(name, &mut |completed| tell(completed, made, self.clusters.reporter))?)
+            Ok(terraform.apply(name, &mut |completed| announce(completed, made, self.clusters.reporter))?)
         });
         let _ = fs::remove_dir_all(&seeds);
         outcome
@@ -250,10 +263,10 @@ impl<'a> Steps<'a> {
 }
 
 /// Reports a resource that Terraform has finished.
-fn tell(completed: Completed, made: &mut Vec<MachineAddress>, reporter: &dyn Reporter) {
+fn announce(completed: Completed, made: &mut Vec<MachineAddress>, reporter: &dyn Reporter) {
     let word = match completed.action {
         Action::Keep => return,
-        Action::Create | Action::Replace => "made",
+        Action::Create | Action::Replace => "created",
         Action::Update => "changed",
         Action::Destroy => "destroyed",
     };
@@ -267,7 +280,7 @@ fn tell(completed: Completed, made: &mut Vec<MachineAddress>, reporter: &dyn Rep
     }
 }
 
-    /// Refuses a plan that does more than the one that was shown, destroys a machine that was not drained, or makes one without a seed.
+    /// Rejects a plan that does more than the one that was shown, destroys a machine that was not drained, or makes one without a seed.
     fn verify(shown: &Plan, plan: &Plan, new: &[&MachineAddress]) -> Result<(), CommandError> {
         let shown: BTreeMap<&String, Action> =
             shown.changes.iter().map(|change| (&change.address, change.action)).collect();

@@ -1,13 +1,17 @@
 //! The plans of all states.
 
-use icefield_command::{CommandError};
-use icefield_infra::{MachineAddress, Machines, State};
-use icefield_provision::terraform::{Action, Change, Plan};
-use icefield_spec::{Name};
-use parking_lot::{Mutex};
-use serde_json::{Value};
+use icefield_command::CommandError;
+use icefield_infra::MachineAddress;
+use icefield_infra::Machines;
+use icefield_infra::State;
+use icefield_provision::terraform::Action;
+use icefield_provision::terraform::Change;
+use icefield_provision::terraform::Plan;
+use icefield_spec::Name;
+use parking_lot::Mutex;
+use serde_json::Value;
+use super::Project;
 
-use super::{Project};
 
 /// A state with its plan.
 pub(super) struct PlannedState {
@@ -17,30 +21,30 @@ pub(super) struct PlannedState {
     pub(super) plan: Plan,
 }
 
-/// The changes that would make the clouds as declared.
+/// The planned changes across all Terraform states.
 pub struct Survey {
-    /// The states in the order of their applies. Those that are given up come before the main one, whose networks they may use.
+    /// The states in apply order. Those being destroyed come before the main one, whose networks they may use.
     pub(super) states: Vec<PlannedState>,
     /// The states that cannot be planned before the main one is applied.
     pub deferred: Vec<State>,
 }
 
 impl Survey {
-    /// Plans all states. The machines and pools in `replace` are made again.
+    /// Plans all states. The machines and pools in `replace` are recreated.
     pub fn take(project: &Project<'_>, replace: &[Name]) -> Result<Self, CommandError> {
         let mut further = project.layout.states();
         let names = |state: &State| machine_names(state).flat_map(|(pool, node)| [pool, node]).collect::<Vec<_>>();
         if !replace.is_empty() {
             let known: Vec<Name> = further.iter().flat_map(names).collect();
             if let Some(name) = replace.iter().find(|name| !known.contains(name)) {
-                return Err(CommandError::new(format!("the file has no machine or pool {name} in a cloud")));
+                return Err(CommandError::new(format!("the file has no cloud machine or pool {name}")));
             }
         }
         let main = plan_all(project, vec![(further.remove(0), None)], replace)?.remove(0);
-        let is_given_up = |name: &&Name| further.iter().all(|state| state.name != name.as_str());
-        let given_up = main.plan.former_states.iter().filter(is_given_up);
+        let is_abandoned = |name: &&Name| further.iter().all(|state| state.name != name.as_str());
+        let abandoned = main.plan.former_states.iter().filter(is_abandoned);
         let mut wanted: Vec<_> =
-            given_up.map(|name| (State { name: name.to_string(), machines: Vec::new() }, None)).collect();
+            abandoned.map(|name| (State { name: name.to_string(), machines: Vec::new() }, None)).collect();
         let main_at = wanted.len();
         if main.plan.shared.is_some() {
             wanted.extend(further.drain(..).map(|state| (state, main.plan.shared.clone())));
@@ -70,7 +74,7 @@ pub fn discard(&self, project: &Project<'_>) { for planned in &self.states { pro
         self.changes().next().is_some() || !self.deferred.is_empty()
     }
 
-    /// Iterates over all machines that exist or will be made.
+    /// Iterates over all machines that exist or will be created.
     pub fn machines(&self) -> impl Iterator<Item = (&MachineAddress, &Change)> {
         self.states.iter().flat_map(|one| one.plan.machines())
     }
@@ -83,14 +87,14 @@ pub fn machine_names(state: &State) -> impl Iterator<Item = (Name, Name)> {
     })
 }
 
-/// Plans states side by side, and returns them in the same order.
+/// Plans states in parallel, and returns them in the same order.
 fn plan_all(
     project: &Project<'_>,
     wanted: Vec<(State, Option<Value>)>,
     replace: &[Name],
 ) -> Result<Vec<PlannedState>, CommandError> {
     let Project { layout, terraform, .. } = project;
-    // Terraform's cache of providers is for one process at a time.
+    // Terraform's plugin cache is not safe for concurrent use.
     let installing = Mutex::new(());
     let plan = |(state, shared): &(State, Option<Value>)| {
         let configuration = layout.configuration(state, Machines::Declared);
@@ -102,7 +106,7 @@ fn plan_all(
         let plan = terraform.plan(&state.name, &addresses)?;
         Ok(PlannedState { state: state.clone(), shared: shared.clone(), plan })
     };
-    // Each process has a provider of up to a gigabyte, and asks a cloud that limits its callers.
+    // Each process loads a provider of up to a gigabyte, and cloud APIs are rate limited.
     let threads = std::thread::available_parallelism().map_or(2, |cores| cores.get() + 1).min(4);
     std::thread::scope(|scope| {
         let parts = wanted.chunks(wanted.len().div_ceil(threads).max(1));

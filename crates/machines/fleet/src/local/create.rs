@@ -1,24 +1,42 @@
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
-
+use std::time::Duration;
+use std::time::Instant;
 use icefield_build::pool_image::PoolImage;
 use icefield_command::paint::one_line;
-use icefield_command::{CommandError, MessageKind, Reporter};
-use icefield_command::client::{NO_WAIT};
-use icefield_api::{ApplyRequest, NodeState, PoolLimit};
-use icefield_client::{Client};
-use icefield_provision::local::{Bridge, LocalMachine, MachineSettings, SeedForm, has_kvm};
-use icefield_provision::seed::{Network, Seed};
-use icefield_spec::{Bytes, Millis, Name, Pool, Spec, Timestamp};
+use icefield_command::CommandError;
+use icefield_command::MessageKind;
+use icefield_command::Reporter;
+use icefield_command::client::NO_WAIT;
+use icefield_api::ApplyRequest;
+use icefield_api::NodeState;
+use icefield_api::PoolLimit;
+use icefield_client::Client;
+use icefield_provision::local::Bridge;
+use icefield_provision::local::LocalMachine;
+use icefield_provision::local::MachineSettings;
+use icefield_provision::local::SeedForm;
+use icefield_provision::local::has_kvm;
+use icefield_provision::seed::Network;
+use icefield_provision::seed::Seed;
+use icefield_spec::Bytes;
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use icefield_spec::Pool;
+use icefield_spec::Spec;
+use icefield_spec::Timestamp;
+use crate::join::free_names;
+use crate::join::server_urls;
+use crate::join::create_token;
+use crate::join::TokenHolder;
+use super::Site;
 
-use crate::join::{free_names, server_urls, create_token, TokenHolder};
-use super::{Site};
+
 
 
 /// The memory in bytes that a machine has for its system, besides that for replicas.
 const SYSTEM_MEMORY: u64 = 512 << 20;
 /// The time within which new machines must join.
-const TOKEN_VALIDITY: Millis = Millis::new(24 * 3_600_000);
+const TOKEN_TTL: Millis = Millis::new(24 * 3_600_000);
 /// The start of the lines on the machine's console.
 pub const CONSOLE_PREFIX: &str = "icefield: ";
 
@@ -56,12 +74,12 @@ impl VmTemplate {
             Bridge::SLOTS.filter(|slot| machines.iter().all(|machine| machine.settings.slot != *slot)).collect();
         if slots.len() < names.len() {
             return Err(CommandError::new(format!(
-                "at most {} machines fit into the network here",
+                "the local network supports at most {} machines",
                 Bridge::SLOTS.len()
             )));
         }
         let holder = TokenHolder::Pool(PoolLimit { name: self.pool.clone(), limit: count });
-        let token = create_token(client, holder, TOKEN_VALIDITY).await?;
+        let token = create_token(client, holder, TOKEN_TTL).await?;
         let emulated = self.emulate || !has_kvm();
         if emulated && !self.emulate {
             reporter.report(MessageKind::Warning, "KVM does not work here, so the machines are emulated and take minutes to boot; \
@@ -70,7 +88,7 @@ impl VmTemplate {
         let bridge = site.bridge();
         let image = site.keep(image)?;
         for (((_, name), slot), form) in names.into_iter().zip(slots).zip(self.seed.iter().cycle()) {
-            let interface = "eth1".parse().expect("it is a name");
+            let interface = "eth1".parse().expect("the name is valid");
             let seed = Seed {
                 network: Some(Network {
                     interface,
@@ -118,7 +136,7 @@ pub async fn declare_machines(client: &Client, spec: &Spec) -> Result<bool, Comm
         pools: spec.pools.clone(),
         ..Spec::empty(spec.cluster.clone())
     };
-    client.apply(&ApplyRequest::whatever_is_there(machines)).await?;
+    client.apply(&ApplyRequest::unconditional(machines)).await?;
     Ok(has_work(spec))
 }
 
@@ -150,7 +168,7 @@ pub async fn wait(
             let name = &machine.name;
             if machine.process().pid().is_none() {
                 return Err(CommandError::new(format!("{name} is off"))
-                    .cause(machine.process().last_words())
+                    .cause(machine.process().log_tail())
                     .hint(format!("`icefield machine destroy {name}` deletes it")));
             }
             let log = machine.console_log(8 << 10);
@@ -168,10 +186,10 @@ pub async fn wait(
             None => return Ok(()),
             Some(late) if began.elapsed() > limit.duration() => {
                 return Err(CommandError::new(format!(
-                    "{} is no node after {limit}; the machines keep running",
+                    "{} did not join within {limit}; the machines keep running",
                     late.name
                 ))
-                .hint(format!("`icefield machine console {} --log` shows its boot", late.name)));
+                .hint(format!("see its boot log with `icefield machine console {} --log`", late.name)));
             }
             Some(_) => tokio::time::sleep(Duration::from_millis(500)).await,
         }

@@ -1,26 +1,36 @@
-//! The virtual machines of this user on this computer, and what they share.
+//! This user's local VMs and their shared resources.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs;
+use std::fs::DirBuilder;
+use std::fs::File;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use std::time::Instant;
+use icefield_build::pool_image::PoolImage;
+use icefield_command::environment::home;
+use icefield_command::environment::own_binary;
+use icefield_command::environment::runtime;
+use icefield_command::CommandError;
+use icefield_command::Reporter;
+use icefield_client::Client;
+use icefield_fs::write_private;
+use icefield_provision::install::SERVER_PORT;
+use icefield_provision::local::Bridge;
+use icefield_provision::local::Detached;
+use icefield_provision::local::LocalMachine;
+use icefield_provision::seed::SeedDirectory;
+use icefield_spec::Name;
+use serde::Deserialize;
+use serde::Serialize;
 
-use icefield_build::pool_image::{PoolImage};
-use icefield_command::environment::{home, own_binary, runtime};
-use icefield_command::{CommandError, Reporter};
-use icefield_client::{Client};
-use icefield_fs::{write_private};
-use icefield_provision::install::{SERVER_PORT};
-use icefield_provision::local::{Bridge, Detached, LocalMachine};
-use icefield_provision::seed::{SeedDirectory};
-use icefield_spec::{Name};
-use serde::{Deserialize, Serialize};
 
 
 /// The port at which machines get their seeds.
 const SEED_PORT: u16 = 7780;
-/// The time that the cluster's own server has to answer.
+/// The startup timeout of the local server.
 const SERVER_START: Duration = Duration::from_secs(60);
 
 /// The directory `machines` in the user's state.
@@ -46,7 +56,7 @@ struct SiteRecord {
 }
 
 impl Site {
-    /// Keeps other commands from changing the site until the returned file is closed.
+    /// Locks the site until the returned file is closed.
     pub fn lock() -> Result<File, CommandError> {
         fs::create_dir_all(home()?)?;
         let file = File::create(home()?.join("machines.lock"))?;
@@ -63,14 +73,14 @@ impl Site {
         }
         let record = serde_json::from_slice(&fs::read(&file)?);
         let record =
-            record.map_err(|error| CommandError::caused_by(format!("{} is damaged", file.display()), &error))?;
+            record.map_err(|error| CommandError::caused_by(format!("{} is corrupt", file.display()), &error))?;
         Ok(Some(Self { directory, record }))
     }
 
     /// Opens the site, or fails if there is none.
     pub fn require() -> Result<Self, CommandError> {
         Self::open()?.ok_or_else(|| {
-            CommandError::new("there are no machines here").hint("`icefield machine create POOL --on qemu` boots some")
+            CommandError::new("no local machines").hint("create some with `icefield machine create POOL --on qemu`")
         })
     }
 
@@ -78,8 +88,8 @@ impl Site {
     /// Opens or creates the site, and starts its network and its own server.
     pub fn start(servers: Vec<String>, connect: impl Fn(&Self) -> Result<Client, CommandError>) -> Result<Self, CommandError> {
         let no_network = |error: std::io::Error| {
-            CommandError::caused_by("the machines' network cannot be made", &error)
-                .hint("this needs root, and the program `ip` of iproute2")
+            CommandError::caused_by("cannot create the machines' network", &error)
+                .hint("this requires root and `ip` from iproute2")
         };
         let site = match Self::open()? {
             Some(site) => site,
@@ -118,7 +128,7 @@ impl Site {
         // A new server writes the token a moment before it accepts it.
         while !connect(self).is_ok_and(|client| runtime.block_on(client.members()).is_ok()) {
             if server.pid().is_none() || began.elapsed() > SERVER_START {
-                return Err(CommandError::new("the machines' server has not come up").cause(server.last_words()));
+                return Err(CommandError::new("the machines' server failed to start").cause(server.log_tail()));
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -126,7 +136,7 @@ impl Site {
 }
 
 /// Switches a machine on, unless it runs.
-    pub fn switch_on(&self, machine: &LocalMachine, reporter: &dyn Reporter) -> Result<(), CommandError> {
+    pub fn power_on(&self, machine: &LocalMachine, reporter: &dyn Reporter) -> Result<(), CommandError> {
         if machine.settings.form.is_fetched() {
             self.serve_seeds()?;
         }
@@ -172,7 +182,7 @@ Ok(())
     pub fn machine(&self, name: &Name) -> Result<LocalMachine, CommandError> {
         let found = self.machines()?.into_iter().find(|machine| machine.name == *name);
         found.ok_or_else(|| {
-            CommandError::new(format!("there is no machine {name} here"))
+            CommandError::new(format!("local machine {name} not found"))
                 .hint("`icefield machine list` shows the machines")
         })
     }

@@ -1,19 +1,27 @@
-//! The machines of a cluster, and their programs.
+//! Takes inventory of a cluster's machines and their binaries.
 
 use std::collections::BTreeMap;
+use icefield_command::CommandError;
+use icefield_command::client::NO_WAIT;
+use icefield_api::NodeState;
+use icefield_api::NodeStatus;
+use icefield_api::ServerEntry;
+use icefield_client::Client;
+use icefield_provision::install::PROGRAM;
+use icefield_provision::install::Program;
+use icefield_provision::install::Replacement;
+use icefield_provision::install::Shell;
+use icefield_provision::install::SshTarget;
+use icefield_provision::install::HostFacts;
+use icefield_provision::install::Unit;
+use icefield_spec::Name;
+use tokio::runtime::Runtime;
+use super::UpgradeOptions;
 
-use icefield_command::{CommandError};
-use icefield_command::client::{NO_WAIT};
-use icefield_api::{NodeState, NodeStatus, ServerEntry};
-use icefield_client::{Client};
-use icefield_provision::install::{PROGRAM, Program, Replacement, Shell, SshTarget, Survey, Unit};
-use icefield_spec::{Name};
-use tokio::runtime::{Runtime};
 
-use super::{UpgradeOptions};
 
-/// The number of machines that are looked at at a time.
-const SURVEYS: usize = 32;
+/// The maximum number of machines inspected concurrently.
+const MAX_PARALLEL_SURVEYS: usize = 32;
 
 /// A machine with a server, a node, or both.
 #[derive(Debug, Clone)]
@@ -40,16 +48,16 @@ impl Candidate {
 /// The machines of a cluster, sorted by what an upgrade does to them.
 #[derive(Debug, Default)]
 pub struct Fleet {
-    /// The machines with another program, in the order of their upgrade.
+    /// The machines that need the upgrade, in upgrade order.
     pub due: Vec<Candidate>,
-    /// The number of machines that have the program.
+    /// The number of machines that are already up to date.
     pub current: usize,
     /// The names of the machines that cannot be upgraded, with the reasons.
     pub skipped: Vec<(String, String)>,
 }
 
 impl Fleet {
-    /// Looks at all machines, and changes nothing.
+    /// Inspects all machines without changing them.
     pub fn survey(
         client: &Client,
         runtime: &Runtime,
@@ -62,9 +70,9 @@ impl Fleet {
             Ok::<_, CommandError>((client.members().await?.servers, client.status(None, NO_WAIT).await?))
         })?;
         let machines = fleet.list(&servers, &status.nodes, options)?;
-        for batch in machines.chunks(SURVEYS) {
+        for batch in machines.chunks(MAX_PARALLEL_SURVEYS) {
             for (machine, survey) in
-                batch.iter().zip(in_parallel(batch, |machine| Survey::of(&machine.replacement.shell)))
+                batch.iter().zip(in_parallel(batch, |machine| HostFacts::of(&machine.replacement.shell)))
             {
                 let units = &machine.replacement.units;
                 let reason = match survey {
@@ -87,11 +95,11 @@ impl Fleet {
                 };
                 if machine.server.is_some() {
                     return Err(CommandError::new(format!(
-                        "server {} cannot be upgraded, and the servers must be first",
+                        "cannot upgrade server {}, and servers must be upgraded first",
                         machine.name
                     ))
                     .cause(reason)
-                    .hint("--only names the machines to upgrade all the same"));
+                    .hint("use --only to upgrade specific machines anyway"));
                 }
                 fleet.skipped.push((machine.name.clone(), reason));
             }
@@ -104,25 +112,25 @@ impl Fleet {
         &mut self, servers: &[ServerEntry], nodes: &[NodeStatus],
         options: &UpgradeOptions,
     ) -> Result<Vec<Candidate>, CommandError> {
-        if let Some(silent) = servers.iter().find(|server| !server.answers) {
+        if let Some(silent) = servers.iter().find(|server| !server.reachable) {
             return Err(CommandError::new(format!(
-                "server {} does not answer, so the cluster cannot spare another one",
+                "server {} is unreachable, so restarting another one would risk quorum",
                 silent.name
             ))
-            .hint("start it, or remove it with `icefield member remove`"));
+            .hint("start it, or remove it with `icefield cluster member remove`"));
         }
         let is_known = |name: &&Name| {
             servers.iter().any(|server| server.name == name.as_str())
                 || nodes.iter().any(|node| node.name == **name)
         };
         if let Some(unknown) = options.only.iter().find(|name| !is_known(name)) {
-            return Err(CommandError::new(format!("there is neither a server nor a node {unknown}")));
+            return Err(CommandError::new(format!("no server or node named {unknown}")));
         }
         let is_chosen =
             |name: &str| options.only.is_empty() || options.only.iter().any(|only| only.as_str() == name);
         let candidate = |name: &str, host: &str| {
             let target = SshTarget { user: Some(options.ssh_user.clone()), host: host.to_owned(), port: None };
-            // Nobody could answer the questions of many connections at once.
+            // SSH must not prompt, because many connections run concurrently.
             let command = [&options.ssh[..], &["-o".into(), "BatchMode=yes".into()]].concat();
 let shell = Shell::Ssh { command, target };
             Candidate {
@@ -145,7 +153,7 @@ let shell = Shell::Ssh { command, target };
             machine.replacement.units.push(Unit::SERVER);
             if let Some(other) = by_host.insert(host.to_owned(), machine) {
                 return Err(CommandError::new(format!(
-                    "servers {} and {} share a machine; upgrade them by hand",
+                    "servers {} and {} share a machine; upgrade them manually",
                     other.name, server.name
                 )));
             }
@@ -153,8 +161,8 @@ let shell = Shell::Ssh { command, target };
         for node in nodes.iter().filter(|node| node.state != NodeState::Joining) {
             let host = node.address.as_deref().unwrap_or_default().trim_matches(['[', ']']);
             let reason = match by_host.get(host).and_then(|machine| machine.node.as_ref()) {
-                _ if node.state == NodeState::Lost => "it is lost".to_owned(),
-                Some(other) => format!("it has the address of {other}"),
+                _ if node.state == NodeState::Lost => "the node is lost".to_owned(),
+                Some(other) => format!("it has the same address as {other}"),
                 None => {
                     let machine = by_host.entry(host.to_owned()).or_insert_with(|| candidate(node.name.as_str(), host));
                     machine.node = Some(node.name.clone());
@@ -175,7 +183,7 @@ let shell = Shell::Ssh { command, target };
     }
 }
 
-/// Does something with each machine at the same time, and returns the results in their order.
+/// Runs a function on all machines concurrently, and returns the results in order.
 pub(super) fn in_parallel<T: Send>(machines: &[Candidate], work: impl Fn(&Candidate) -> T + Sync) -> Vec<T> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = machines.iter().map(|machine| scope.spawn(|| work(machine))).collect();

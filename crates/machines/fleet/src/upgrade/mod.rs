@@ -3,15 +3,19 @@
 mod fleet;
 mod trial;
 
-use icefield_client::{Client};
-use icefield_command::exit_code::{FAILED};
-use icefield_command::{CommandError, MessageKind, Reporter};
+use icefield_client::Client;
+use icefield_command::exit_code::FAILED;
+use icefield_command::CommandError;
+use icefield_command::MessageKind;
+use icefield_command::Reporter;
 use icefield_provision::install::Program;
-use icefield_spec::{Millis, Name};
-use tokio::runtime::{Runtime};
-
-pub use self::fleet::{Candidate, Fleet};
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use tokio::runtime::Runtime;
+pub use self::fleet::Candidate;
+pub use self::fleet::Fleet;
 use self::trial::Trial;
+
 
 /// The settings of an upgrade.
 #[derive(Debug)]
@@ -19,7 +23,7 @@ pub struct UpgradeOptions {
 /// The servers and nodes whose machines to upgrade; empty for all.
 pub only: Vec<Name>,
 /// The number of nodes to upgrade concurrently; at least 1.
-pub at_once: u16,
+pub parallel: u16,
 /// The time for which a machine must stay healthy.
 pub healthy_for: Millis,
 /// The time within which it must become healthy.
@@ -38,7 +42,7 @@ pub fn run(client: &Client, runtime: &Runtime, program: &Program, due: &[Candida
 let trial = Trial::new(client, runtime, program, options, reporter);
     let mut done: Vec<&Candidate> = Vec::new();
     let mut attempted = 0;
-for wave in waves(due, options.at_once.into()) {
+for wave in waves(due, options.parallel.into()) {
 attempted += wave.len();
         let names = wave.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", ");
         reporter.report(MessageKind::Progress, &format!("copying the program to {names}, and restarting", ));
@@ -53,7 +57,7 @@ attempted += wave.len();
             let error =
                 failures.into_iter().fold(CommandError::new("the upgrade failed").code(FAILED), CommandError::cause);
             let has_old_server = can_roll_back_servers(due, attempted);
-return Err(go_back(&trial, &done, has_old_server, options.at_once.into())
+return Err(roll_back(&trial, &done, has_old_server, options.parallel.into())
                 .into_iter()
                 .fold(error, CommandError::hint));
         }
@@ -61,11 +65,11 @@ return Err(go_back(&trial, &done, has_old_server, options.at_once.into())
     Ok(())
 }
 
-/// Divides machines into those that are upgraded together. The first one and each server are alone.
-pub fn waves(machines: &[Candidate], at_once: usize) -> Vec<&[Candidate]> {
+/// Splits machines into batches. The first machine and each server get their own batch.
+pub fn waves(machines: &[Candidate], parallel: usize) -> Vec<&[Candidate]> {
     let alone = machines.iter().take_while(|machine| machine.server.is_some()).count().max(1).min(machines.len());
     let (alone, together) = machines.split_at(alone);
-    alone.chunks(1).chain(together.chunks(at_once)).collect()
+    alone.chunks(1).chain(together.chunks(parallel)).collect()
 }
 
 /// Returns true if a server has not run the new version yet. Once all have, the old version may be unable to read their data.
@@ -73,26 +77,26 @@ pub fn waves(machines: &[Candidate], at_once: usize) -> Vec<&[Candidate]> {
 /// `attempted` counts machines from the start of `due`, including failed ones, which have run the new version too.
 fn can_roll_back_servers(due: &[Candidate], attempted: usize) -> bool { due[attempted..].iter().any(|machine| machine.server.is_some()) }
 
-/// Takes upgraded machines back, the last one first. Returns a hint for each kind of machine that stays.
-fn go_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, at_once: usize) -> Vec<String> {
+/// Rolls upgraded machines back in reverse order. Returns hints about those that keep the new version.
+fn roll_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, parallel: usize) -> Vec<String> {
     let (servers, nodes): (Vec<Candidate>, Vec<Candidate>) =
         done.iter().rev().map(|machine| (*machine).clone()).partition(|machine| machine.server.is_some());
     let mut hints = Vec::new();
     let old_servers = if has_old_server { &servers[..] } else { &[] };
-    for wave in nodes.chunks(at_once).chain(old_servers.chunks(1)) {
-        for (machine, result) in wave.iter().zip(trial.go_back(wave)) {
+    for wave in nodes.chunks(parallel).chain(old_servers.chunks(1)) {
+        for (machine, result) in wave.iter().zip(trial.roll_back(wave)) {
             hints.extend(
-                result.err().map(|reason| format!("look after {}, which has not gone back: {reason}", machine.name)),
+                result.err().map(|reason| format!("{} failed to roll back and needs attention: {reason}", machine.name)),
             );
         }
-        // A second server that does not come back could cost the majority.
+        // A second failed server could lose quorum.
         if !hints.is_empty() && wave[0].server.is_some() {
             hints.push("the remaining servers keep the new version".into());
             break;
         }
     }
     if !servers.is_empty() && !has_old_server {
-        hints.push("the upgraded servers keep the new version; agents of the old one work with them".into());
+        hints.push("the upgraded servers keep the new version, which is compatible with the old agents".into());
     }
     hints
 }

@@ -1,35 +1,46 @@
-//! The restart of some machines with another program, and the verdict on it.
+//! Restarts a batch of machines with a new binary, and checks their health.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use std::time::Instant;
+use icefield_command::MessageKind;
+use icefield_command::Reporter;
+use icefield_command::client::NO_WAIT;
+use icefield_api::NodeState;
+use icefield_api::ReplicaState;
+use icefield_api::ReplicaStatus;
+use icefield_api::Servers;
+use icefield_api::Status;
+use icefield_client::Client;
+use icefield_provision::install::Program;
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use icefield_spec::ReplicaIndex;
+use icefield_spec::ServiceName;
+use icefield_spec::Timestamp;
+use parking_lot::Mutex;
+use tokio::runtime::Runtime;
+use super::UpgradeOptions;
+use super::fleet::Candidate;
+use super::fleet::in_parallel;
 
-use icefield_command::{MessageKind, Reporter};
-use icefield_command::client::{NO_WAIT};
-use icefield_api::{NodeState, ReplicaState, ReplicaStatus, Servers, Status};
-use icefield_client::{Client};
-use icefield_provision::install::{Program};
-use icefield_spec::{Millis, Name, ReplicaIndex, ServiceName, Timestamp};
-use parking_lot::{Mutex};
-use tokio::runtime::{Runtime};
 
-use super::{UpgradeOptions};
-use super::fleet::{Candidate, in_parallel};
 
-/// The pause between two looks at the cluster.
-const PAUSE: Duration = Duration::from_secs(1);
-/// The time that this command has for its own steps, before a machine goes back by itself.
-const MARGIN: Duration = Duration::from_secs(120);
+/// The interval between health checks.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The extra time for this command's own steps, before a machine rolls back automatically.
+const ROLLBACK_MARGIN: Duration = Duration::from_secs(120);
 
-/// The reason why a machine has not come up.
+/// The reason why a machine's upgrade failed.
 #[derive(Debug)]
 pub(super) enum TrialFailure {
     /// A command on it has failed.
     Shell(io::Error),
-    /// The cluster does not see it doing well.
-    Unwell(&'static str),
-    /// It has not come up, and then has not gone back either.
+    /// The cluster reports the machine as unhealthy.
+    Unhealthy(&'static str),
+    /// Both the upgrade and the rollback failed.
     Stuck(Box<[Self; 2]>),
 }
 
@@ -37,8 +48,8 @@ impl std::fmt::Display for TrialFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Shell(error) => error.fmt(f),
-            Self::Unwell(reason) => f.write_str(reason),
-            Self::Stuck(reasons) => write!(f, "{}; and it has not gone back: {}", reasons[0], reasons[1]),
+            Self::Unhealthy(reason) => f.write_str(reason),
+            Self::Stuck(reasons) => write!(f, "{}; the rollback also failed: {}", reasons[0], reasons[1]),
         }
     }
 }
@@ -73,7 +84,7 @@ impl<'a> Trial<'a> {
     pub(super) fn new(client: &Client, runtime: &'a Runtime, program: &'a Program, options: &UpgradeOptions, reporter: &'a dyn Reporter) -> Self {
         let UpgradeOptions { healthy_for, deadline, .. } = *options;
         Self {
-            client: client.clone().retry_for(PAUSE * 3),
+            client: client.clone().retry_for(POLL_INTERVAL * 3),
             program,
             healthy_for,
             deadline,
@@ -81,8 +92,8 @@ impl<'a> Trial<'a> {
             runtime, reporter }
     }
 
-    /// Returns a view of the cluster that was asked for after `since`; `None` if the cluster does not answer.
-    fn look(&self, since: Instant) -> Option<Arc<ClusterView>> {
+    /// Returns a view of the cluster requested after `since`; `None` if the cluster is unreachable.
+    fn poll(&self, since: Instant) -> Option<Arc<ClusterView>> {
         let mut last = self.view.lock();
         if last.as_ref().is_none_or(|(asked, _)| *asked < since) {
             let asked = Instant::now();
@@ -96,16 +107,16 @@ impl<'a> Trial<'a> {
         last.as_ref()?.1.clone()
     }
 
-    /// Upgrades machines at the same time. Each one that fails is taken back.
+    /// Upgrades machines concurrently, and rolls back each one that fails.
     pub(super) fn upgrade(&self, machines: &[Candidate]) -> Vec<Verdict> {
-        let limit = self.deadline.duration().saturating_add(self.healthy_for.duration()).saturating_add(MARGIN);
+        let limit = self.deadline.duration().saturating_add(self.healthy_for.duration()).saturating_add(ROLLBACK_MARGIN);
         let verdicts = in_parallel(machines, |machine| {
             let replacement = &machine.replacement;
             replacement.stage(self.program).map_err(TrialFailure::Shell)?;
             let confirm = |()| replacement.confirm().map_err(TrialFailure::Shell);
             match self.restart(machine, true, || replacement.switch(limit)).and_then(confirm) {
                 Ok(()) => Ok(()),
-                Err(failure) => Err(match self.take_back(machine) {
+                Err(failure) => Err(match self.roll_back_one(machine) {
                     Ok(()) => failure,
                     Err(second) => TrialFailure::Stuck(Box::new([failure, second])),
                 }),
@@ -117,22 +128,22 @@ impl<'a> Trial<'a> {
         verdicts
     }
 
-    /// Takes upgraded machines back at the same time.
-    pub(super) fn go_back(&self, machines: &[Candidate]) -> Vec<Verdict> {
-        in_parallel(machines, |machine| self.take_back(machine))
+    /// Rolls upgraded machines back concurrently.
+    pub(super) fn roll_back(&self, machines: &[Candidate]) -> Vec<Verdict> {
+        in_parallel(machines, |machine| self.roll_back_one(machine))
     }
 
-    fn take_back(&self, machine: &Candidate) -> Verdict {
-        self.restart(machine, false, || machine.replacement.go_back())?;
+    fn roll_back_one(&self, machine: &Candidate) -> Verdict {
+        self.restart(machine, false, || machine.replacement.roll_back())?;
         self.reporter.report(MessageKind::RolledBack, &format!("{} has gone back",  machine.name));
         Ok(())
     }
 
-    /// Restarts a machine's units by `change`, and waits until they have done well for long enough. If it `is_strict`, the node's
-    /// replicas must stay healthy, too.
+    /// Restarts a machine's units with `change`, and waits until they have been healthy for long enough. With `is_strict`, the node's
+    /// replicas must stay healthy too.
     fn restart(&self, machine: &Candidate, is_strict: bool, change: impl FnOnce() -> io::Result<()>) -> Verdict {
         let mut before = self
-            .look(Instant::now())
+            .poll(Instant::now())
             .zip(machine.node.as_ref())
             .map(|(view, node)| view.before(node))
             .unwrap_or_default();
@@ -142,22 +153,22 @@ impl<'a> Trial<'a> {
         change().map_err(TrialFailure::Shell)?;
         let processes = || machine.replacement.processes().map_err(TrialFailure::Shell);
         let first = processes()?;
-        // The cluster does not notice a program that ends and is started again within a second.
+        // The cluster does not notice a process that crashes and restarts within a second.
         let check = || match first.is_some() && processes()? == first {
             true => Ok(()),
-            false => Err(TrialFailure::Unwell("its program has ended; `journalctl -u 'icefield-*'` there says why")),
+            false => Err(TrialFailure::Unhealthy("its icefield process exited; see `journalctl -u 'icefield-*'` on that machine")),
         };
         let began = Instant::now();
-        let mut well_since = None;
+        let mut healthy_since = None;
         for round in 1_u64.. {
             let since = Instant::now();
-            std::thread::sleep(PAUSE);
-            match self.look(since).map_or(Some("the cluster does not answer"), |view| view.trouble(machine, &before)) {
-                Some(reason) if began.elapsed() > self.deadline.duration() => return Err(TrialFailure::Unwell(reason)),
-                // A broken program is noticed early, so that the old one is back before the node is lost.
-                Some(_) if round % 3 == 0 => check().map(|()| well_since = None)?,
-                Some(_) => well_since = None,
-                None if well_since.get_or_insert_with(Instant::now).elapsed() >= self.healthy_for.duration() => break,
+            std::thread::sleep(POLL_INTERVAL);
+            match self.poll(since).map_or(Some("the cluster is unreachable"), |view| view.health_problem(machine, &before)) {
+                Some(reason) if began.elapsed() > self.deadline.duration() => return Err(TrialFailure::Unhealthy(reason)),
+                // Fail fast on a broken binary, so that the old one is restored before the node is marked lost.
+                Some(_) if round % 3 == 0 => check().map(|()| healthy_since = None)?,
+                Some(_) => healthy_since = None,
+                None if healthy_since.get_or_insert_with(Instant::now).elapsed() >= self.healthy_for.duration() => break,
                 None => {}
             }
         }
@@ -178,24 +189,24 @@ impl ClusterView {
         self.status.services.iter().flat_map(|service| service.replicas.iter().map(|replica| (&service.name, replica)))
     }
 
-    /// Returns the reason why a machine does not do well; `None` if it does.
-    fn trouble(&self, machine: &Candidate, NodeBaseline { started, healthy }: &NodeBaseline) -> Option<&'static str> {
+    /// Returns why a machine is unhealthy; `None` if it is healthy.
+    fn health_problem(&self, machine: &Candidate, NodeBaseline { started, healthy }: &NodeBaseline) -> Option<&'static str> {
         if let Some(name) = &machine.server
-            && !self.servers.servers.iter().any(|server| server.name == *name && server.answers)
+            && !self.servers.servers.iter().any(|server| server.name == *name && server.reachable)
         {
-            return Some("its server does not answer");
+            return Some("its server is unreachable");
         }
         let name = machine.node.as_ref()?;
         let node = self.status.nodes.iter().find(|node| node.name == *name);
         if node
             .is_none_or(|node| node.started == *started || matches!(node.state, NodeState::Lost | NodeState::Suspect))
         {
-            return Some("its agent does not report");
+            return Some("its agent is not reporting");
         }
         // If the restart is slow, replicas move to other nodes and stay there.
         let mut own =
             self.replicas().filter(|(service, replica)| healthy.contains(&((*service).clone(), replica.index)));
         own.any(|(_, replica)| replica.state != ReplicaState::Healthy)
-            .then_some("its replicas are not healthy any more")
+            .then_some("its replicas are no longer healthy")
     }
 }

@@ -13,7 +13,7 @@ use crate::system::{Context as _, read_small};
 /// The file in which cloud-init keeps the metadata of every cloud in one format.
 const INSTANCE_DATA: &str = "/run/cloud-init/instance-data.json";
 
-/// Measures the machine. `data` is the agent's directory.
+/// Measures the machine. `data` is the agent's data directory.
 pub(super) fn measure(data: &Path, seed: &Seed) -> io::Result<MachineFacts> {
     let memory = Meminfo::current().map_err(io::Error::other).context("measure the memory")?.mem_total;
     let disk = rustix::fs::statvfs(data).context("measure the disk")?;
@@ -27,7 +27,7 @@ pub(super) fn measure(data: &Path, seed: &Seed) -> io::Result<MachineFacts> {
     })
 }
 
-/// Rounds the usable memory up to the size that was probably bought. The kernel and the firmware keep some percent of it.
+/// Rounds usable memory up to the nominal size. The kernel and firmware reserve a few percent.
 fn installed(usable: u64) -> u64 {
     usable.next_multiple_of((usable.next_power_of_two() / 8).max(1))
 }

@@ -1,7 +1,7 @@
 //! The steps from a machine's boot to the start of its agent.
 //!
-//! [`Boot::attempt`] takes all of them, and can be repeated until it succeeds: the network, the seed or the servers may come
-//! minutes later. A machine that has joined with its present seed needs no server for any step.
+//! [`Boot::attempt`] runs all of them and is safe to retry, since the network, seed or servers may appear minutes later. A machine that
+//! already joined with its current seed boots without contacting a server.
 
 mod address;
 mod clock;
@@ -28,22 +28,22 @@ use self::step::{BootStep, Membership};
 use crate::seed::Seed;
 use crate::system::{Context as _, now, read_small};
 
-/// The settings of a machine that joins by its seed.
+/// The settings for joining a machine from its seed.
 #[derive(Debug, Clone)]
 pub struct Boot {
-    /// The file with the seed; `None` to look wherever a machine can get one.
+    /// The seed file; `None` to try all seed sources.
     pub seed: Option<PathBuf>,
-    /// The agent's directory.
+    /// The agent's data directory.
     pub data: PathBuf,
     /// The address for replicas; `None` for that of the seed, or else the one that leads to the servers.
     pub address: Option<IpAddr>,
-    /// True if the machine's host name, network, SSH keys and clock are set.
-    pub sets_up: bool,
+    /// True to configure the hostname, network, SSH keys and clock.
+    pub configures_host: bool,
     /// The directory in which the kernel shows the machine's DMI data.
     pub dmi: PathBuf,
 }
 
-/// A machine that belongs to its cluster, with everything that its agent must be told.
+/// A joined machine, with the settings for its agent.
 #[derive(Debug, Clone)]
 pub struct Booted {
     /// The node's name.
@@ -54,7 +54,7 @@ pub struct Booted {
     pub servers: Vec<String>,
     /// True if the machine has joined just now.
     pub is_new: bool,
-    /// The check that must go on beside the agent, because the clock is wrong and no server has told the time yet.
+    /// A clock check to keep retrying alongside the agent, if the clock is wrong and no server has responded yet.
     pub clock: Option<ClockCheck>,
 }
 
@@ -63,12 +63,12 @@ pub struct Booted {
 pub enum JoinedCluster {
     /// It is a node, and its agent must be started.
     Icefield(Booted),
-    /// It serves Kubernetes under this name, and needs nothing more of Icefield.
+    /// It is a Kubernetes node with this name, and runs no Icefield agent.
     Kubernetes(Name),
 }
 
 impl JoinedCluster {
-    /// The exit code with which the unit of an image ends for good on a Kubernetes machine.
+    /// The exit code that tells systemd not to restart the unit on a Kubernetes machine.
     pub const NO_AGENT: u8 = 6;
 }
 
@@ -77,7 +77,7 @@ impl JoinedCluster {
 pub enum BootError {
     /// No source has a seed.
     #[error(
-        "this machine has no seed; `icefield machine seed` writes one, and docs/machines.md says how to hand it over"
+        "this machine has no seed; create one with `icefield machine seed`, and see docs/machines.md for how to provide it"
     )]
     NoSeed,
     /// The machine has no address yet.
@@ -95,14 +95,14 @@ pub enum BootError {
 }
 
 impl BootError {
-    /// Returns true if the cluster has refused the machine, so that only a person can change the outcome.
-    pub fn is_refusal(&self) -> bool {
+    /// Returns true if the cluster rejected the machine, so that retrying needs operator action.
+    pub fn is_rejection(&self) -> bool {
         matches!(self, Self::Join(JoinError::Refused { source, .. })
-            if matches!(**source, icefield_client::ClientError::Refused(_)) && !source.is_passing())
+            if matches!(**source, icefield_client::ClientError::Rejected(_)) && !source.is_transient())
     }
 }
 
-/// The circumstances of the last boot, in the agent's directory.
+/// A record of the last boot, stored in the agent's data directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct BootRecord {
     /// The seed's instance id.
@@ -113,7 +113,7 @@ struct BootRecord {
 }
 
 impl Boot {
-    /// Takes the steps that are left until the agent can start.
+    /// Runs the remaining steps before the agent can start.
     ///
     /// # Errors
     /// One of them is not possible yet.
@@ -123,7 +123,7 @@ impl Boot {
         let Some((kubernetes, node)) = seed.kubernetes.as_ref().zip(seed.node.as_ref()) else {
             return self.become_node(&sources, seed).await.map(JoinedCluster::Icefield);
         };
-        if self.sets_up {
+        if self.configures_host {
             setup::before_joining(&seed)?;
         }
         let address = self.address.or(seed.network.as_ref().map(|network| network.address.addr()));
@@ -138,29 +138,29 @@ impl Boot {
         self.finish_replacing()?;
         let before = self.record();
         let mut record = BootRecord { seed: seed.instance_id(), hardware: facts::hardware(&self.dmi), address: None };
-        if self.sets_up {
+        if self.configures_host {
             setup::before_joining(&seed)?;
         }
         let address = self.address.or_else(|| address::find(&seed, before.address)).ok_or(BootError::NoNetwork)?;
         record.address = Some(address);
 
         let membership = Membership::read(&self.data, &token)?;
-        let course = BootStep::of(&seed, membership.as_ref(), (&before, &record));
+        let step = BootStep::of(&seed, membership.as_ref(), (&before, &record));
         let name = match membership {
-            Some(member) if course == BootStep::Rejoin => Some(member.node),
+            Some(member) if step == BootStep::Rejoin => Some(member.node),
             _ => seed.node.clone(),
         };
-        let is_new = match self.follow(course, &Seed { node: name, ..seed.clone() }, &token).await {
+        let is_new = match self.execute(step, &Seed { node: name, ..seed.clone() }, &token).await {
             Ok(is_new) => is_new,
             // The machine must come up without servers, so the new token waits for its next start.
-            Err(_) if course == BootStep::Rejoin => {
+            Err(_) if step == BootStep::Rejoin => {
                 record.seed.clone_from(&before.seed);
                 false
             }
             Err(error) => return Err(error),
         };
         let identity = IdentityDirectory::new(&self.data).load()?.and_then(|content| content.credential);
-        let chain = identity.ok_or_else(|| io::Error::other("the node's identity is gone"))?.chain().clone();
+        let chain = identity.ok_or_else(|| io::Error::other("node identity not found"))?.chain().clone();
         let node = chain.identity().name().clone();
         if is_new || before.seed != record.seed {
             sources.spend(&seed).await?;
@@ -170,7 +170,7 @@ impl Boot {
             write_private(&self.record_file(), &json).context("record this boot")?;
         }
         let mut clock = None;
-        if self.sets_up {
+        if self.configures_host {
             setup::set_host_name(&node)?;
             if !(chain.starts()..chain.expires()).contains(&now()) {
                 let check = ClockCheck {
@@ -184,18 +184,18 @@ impl Boot {
         Ok(Booted { node, address, servers: seed.servers, is_new, clock })
     }
 
-    /// Carries out a course. Returns true if the machine has a new identity.
-    async fn follow(&self, course: BootStep, seed: &Seed, token: &JoinToken) -> Result<bool, BootError> {
-        let outcome = match course {
+    /// Executes a boot step. Returns true if the machine has a new identity.
+    async fn execute(&self, step: BootStep, seed: &Seed, token: &JoinToken) -> Result<bool, BootError> {
+        let outcome = match step {
             BootStep::Stay => return Ok(false),
             BootStep::Join | BootStep::Rejoin => self.join(&self.data, seed, token).await,
             BootStep::Replace | BootStep::ReplaceIfAdmitted => self.join(&self.beside("joining"), seed, token).await,
         };
-        match (outcome, course) {
+        match (outcome, step) {
             (Ok(()), _) => self.finish_replacing().map(|()| true).map_err(Into::into),
-            (Err(error), BootStep::Rejoin | BootStep::ReplaceIfAdmitted) if error.is_refusal() => {
+            (Err(error), BootStep::Rejoin | BootStep::ReplaceIfAdmitted) if error.is_rejection() => {
                 tracing::info!(
-                    "the seed's token does not let this machine join again, so it stays the node that it was"
+                    "cannot rejoin with the seed's token; keeping the existing node identity"
                 );
                 Ok(false)
             }
@@ -204,18 +204,18 @@ impl Boot {
     }
 
     async fn join(&self, directory: &Path, seed: &Seed, token: &JoinToken) -> Result<(), BootError> {
-        if self.sets_up {
+        if self.configures_host {
             let check = ClockCheck { servers: seed.servers.clone(), authority: token.authority(), earliest: seed.made };
-            // If no server answers, joining fails as well, and says why.
+            // If no server responds, joining fails as well, and says why.
             let _ = check.correct().await;
         }
         fs::create_dir_all(directory).context(format_args!("create {}", directory.display()))?;
-        // A repeated request gets the same name. So the copies of a disk that was about to join must each make their own.
+        // A retried join request gets the same name, so each clone of a disk that was mid-join must generate its own request.
         let mark = directory.join("joining-on");
         let hardware = facts::hardware(&self.dmi).unwrap_or_default();
         if !fs::read_to_string(&mark).is_ok_and(|known| known == hardware) {
             IdentityDirectory::new(directory).forget_request()?;
-            write_private(&mark, hardware.as_bytes()).context("begin to join")?;
+            write_private(&mark, hardware.as_bytes()).context("record the join attempt")?;
         }
         let facts = Some(facts::measure(directory, seed)?);
         let applicant = JoiningMachine { identity: seed.node.clone().map(Identity::Node), facts };
@@ -232,7 +232,7 @@ impl Boot {
         if self.data.exists() {
             let old = self.beside(&format!("before-{}", now().millis() / 1_000));
             fs::rename(&self.data, &old).context(format_args!("move {} aside", self.data.display()))?;
-            tracing::warn!("this machine is another node now; the directory of the earlier one is {}", old.display());
+            tracing::warn!("this machine joined as a different node; the previous data directory was moved to {}", old.display());
         }
         fs::rename(&new, &self.data).context(format_args!("create {}", self.data.display()))
     }
@@ -245,7 +245,7 @@ impl Boot {
         self.data.join("boot.json")
     }
 
-    /// Reads the record. Without one, the identity alone decides what happens, so a damaged one is ignored.
+    /// Reads the record. Without one, the identity alone decides what happens, so a corrupt one is ignored.
     fn record(&self) -> BootRecord {
         let json = read_small(&self.record_file(), 4 << 10).ok().flatten();
         json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! The places in which a machine finds its seed.
+//! Seed discovery.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use super::{Boot, BootError};
 use crate::seed::{CREDENTIAL, SEED_FILE, Seed, SeedDirectory};
 use crate::system::{Context as _, read_small};
 
-/// The time that the seed's server has to answer.
+/// The request timeout for the seed server.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sources of one machine.
@@ -21,7 +21,7 @@ pub(super) struct SeedSources {
     credential: Option<PathBuf>,
     /// The file that cloud-init writes.
     file: PathBuf,
-    /// The copy in the agent's directory, which is the only disk of a machine that boots by network.
+    /// The copy in the agent's data directory, which is the only disk of a machine that boots by network.
     copy: PathBuf,
     /// The URL of the seed, and the seed's id at its end.
     url: Option<(String, String)>,
@@ -40,7 +40,7 @@ impl SeedSources {
         }
     }
 
-    /// Returns the seed. It is fetched if cloud-init has not done that: there is none, or it gave up before the network came.
+    /// Returns the seed, fetching it if cloud-init is absent or gave up before the network was up.
     pub(super) async fn find(&self) -> Result<Seed, BootError> {
         if let Some(seed) = self.credential.as_deref().map(read).transpose()?.flatten() {
             return Ok(seed);
@@ -58,35 +58,35 @@ impl SeedSources {
         }
     }
 
-    /// Keeps a copy of the seed that the machine has joined with, and then tells its server that it need not hand it out any more.
-    /// That server may be gone, so a failure to reach it is only logged.
+    /// Saves a copy of the seed after joining, then tells the seed server to stop serving it. That server may be gone, so a failure to
+    /// reach it is only logged.
     pub(super) async fn spend(&self, seed: &Seed) -> io::Result<()> {
-        write_private(&self.copy, seed.to_json().as_bytes()).context("keep the seed")?;
+        write_private(&self.copy, seed.to_json().as_bytes()).context("save the seed")?;
         let Some((url, _)) = &self.url else { return Ok(()) };
         if let Err(error) = Http::new(HttpOptions::default(), None).client().delete(url).timeout(TIMEOUT).send().await {
-            tracing::warn!("the seed's server was not told that this machine has joined: {}", error.without_url());
+            tracing::warn!("cannot notify the seed server that this machine has joined: {}", error.without_url());
         }
         Ok(())
     }
 }
 
 fn read(path: &Path) -> io::Result<Option<Seed>> {
-    let seed = read_small(path, Seed::LARGEST)?.map(|json| Seed::parse(&json).map_err(io::Error::other));
+    let seed = read_small(path, Seed::MAX_SIZE)?.map(|json| Seed::parse(&json).map_err(io::Error::other));
     seed.transpose().context(format_args!("use the seed {}", path.display()))
 }
 
 async fn fetch(url: &str) -> io::Result<Seed> {
     let http = Http::new(HttpOptions::default(), None).client();
     let get = async {
-        let answer = http.get(format!("{url}{}", SeedDirectory::JSON)).timeout(TIMEOUT).send().await?;
-        read_body(answer.error_for_status()?, Seed::LARGEST).await
+        let response = http.get(format!("{url}{}", SeedDirectory::JSON)).timeout(TIMEOUT).send().await?;
+        read_body(response.error_for_status()?, Seed::MAX_SIZE).await
     };
     // The URL is a secret.
     let json = get.await.map_err(|error| io::Error::other(error.without_url()))?;
     Seed::parse(&json).map_err(io::Error::other)
 }
 
-/// Returns the URL and the id in a text with [`Seed::boot_word`]; `None` if it has no URL of a seed.
+/// Returns the URL and the id in a string with [`Seed::kernel_parameter`]; `None` if it has no URL of a seed.
 fn seed_url(text: &str) -> Option<(String, String)> {
     let word = text
         .split_whitespace()
@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn the_url_is_found_among_other_words() {
         let seed = sample(None, b"a");
-        let word = seed.boot_word("http://10.0.0.1:7780/");
+        let word = seed.kernel_parameter("http://10.0.0.1:7780/");
         let expected = Some((format!("http://10.0.0.1:7780/{}/", seed.id), seed.id.clone()));
         for text in [format!("{word}\n"), format!("ro \"{word}\" quiet")] {
             assert_eq!(seed_url(&text), expected);

@@ -1,4 +1,4 @@
-//! The decision which node a disk is, now that it has booted with a seed.
+//! Decides at boot whether a machine keeps, renews or replaces the node identity on its disk.
 
 use std::path::Path;
 
@@ -20,7 +20,7 @@ pub(super) struct Membership {
 }
 
 impl Membership {
-    /// Reads the identity in the agent's directory; `None` if there is none.
+    /// Reads the identity in the agent's data directory; `None` if there is none.
     pub(super) fn read(data: &Path, token: &JoinToken) -> Result<Option<Self>, IdentityError> {
         let directory = IdentityDirectory::new(data);
         Ok(directory.load()?.and_then(|content| {
@@ -33,18 +33,18 @@ impl Membership {
     }
 }
 
-/// The next step of a machine towards its cluster.
+/// The action that a machine takes at boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BootStep {
-    /// It stays the node that it is, without asking a server.
+    /// Keep the current identity, without contacting a server.
     Stay,
-    /// It joins for the first time.
+    /// Join for the first time.
     Join,
-    /// It has a new token, perhaps because it was removed. It asks for its own name with that, and otherwise stays.
+    /// Rejoin under the same name with a new token, for example after removal. Keep the identity if that fails.
     Rejoin,
-    /// Its disk is that of another node. It waits until it has joined as the right one.
+    /// The disk holds another node's identity. Retry until joined as the right node.
     Replace,
-    /// Its disk is on other hardware, and so probably a copy. It joins as a new node; if that is refused, it has only moved.
+    /// The hardware changed, so the disk is probably a clone. Join as a new node; if that is rejected, assume that the disk was only moved.
     ReplaceIfAdmitted,
 }
 
@@ -77,7 +77,7 @@ mod tests {
             hardware: hardware.map(Into::into),
             address: None,
         };
-        let course = |node, now: BootRecord, has_used_token, knows_cluster| {
+        let step = |node, now: BootRecord, has_used_token, knows_cluster| {
             let member = Membership { node: Name::new("web-1").unwrap(), has_used_token, knows_cluster };
             BootStep::of(&sample(node, b"a"), Some(&member), (&record("first", Some("a")), &now))
         };
@@ -85,14 +85,14 @@ mod tests {
         let moved = record("first", Some("b"));
         let reseeded = record("second", Some("a"));
         assert_eq!(BootStep::of(&sample(None, b"a"), None, (&same, &same)), BootStep::Join);
-        assert_eq!(course(Some("web-1"), same.clone(), true, true), BootStep::Stay);
-        assert_eq!(course(Some("web-1"), same, false, false), BootStep::Stay, "the authority was rotated since");
-        assert_eq!(course(Some("web-1"), moved.clone(), true, true), BootStep::Stay);
-        assert_eq!(course(Some("web-1"), reseeded.clone(), false, true), BootStep::Rejoin);
-        assert_eq!(course(Some("web-1"), reseeded.clone(), false, false), BootStep::Replace);
-        assert_eq!(course(Some("web-2"), reseeded.clone(), true, true), BootStep::Replace);
-        assert_eq!(course(None, reseeded, false, true), BootStep::Rejoin);
-        assert_eq!(course(None, moved, true, true), BootStep::ReplaceIfAdmitted);
-        assert_eq!(course(None, record("first", None), true, true), BootStep::Stay);
+        assert_eq!(step(Some("web-1"), same.clone(), true, true), BootStep::Stay);
+        assert_eq!(step(Some("web-1"), same, false, false), BootStep::Stay, "the authority was rotated since");
+        assert_eq!(step(Some("web-1"), moved.clone(), true, true), BootStep::Stay);
+        assert_eq!(step(Some("web-1"), reseeded.clone(), false, true), BootStep::Rejoin);
+        assert_eq!(step(Some("web-1"), reseeded.clone(), false, false), BootStep::Replace);
+        assert_eq!(step(Some("web-2"), reseeded.clone(), true, true), BootStep::Replace);
+        assert_eq!(step(None, reseeded, false, true), BootStep::Rejoin);
+        assert_eq!(step(None, moved, true, true), BootStep::ReplaceIfAdmitted);
+        assert_eq!(step(None, record("first", None), true, true), BootStep::Stay);
     }
 }

@@ -16,9 +16,9 @@ const ASSEMBLE: &str = include_str!("assemble.sh");
 pub struct RootImage<'a> {
     /// The root file system: a tar archive, compressed or not, or a directory. It needs systemd, udev and a kernel with its initrd.
     pub root: &'a Path,
-    /// The program `icefield` for the machines.
+    /// The `icefield` binary for the machines.
     pub program: &'a Path,
-    /// The files that keep the machines' time, each with its path below `/etc`. Units among them are enabled.
+    /// The time synchronization files, with paths relative to `/etc`. Units among them are enabled.
     pub time: &'a [(String, String)],
     /// The image's format.
     pub format: Format,
@@ -75,14 +75,14 @@ fn hash_of_root(root: &Path) -> io::Result<blake3::Hash> {
     match fs::metadata(root)? {
         found if found.is_file() => hash_of(File::open(root)?),
         found if found.is_dir() => {
-            // Times are left out, so that a copy of the directory is the same input.
+            // Ignore timestamps, so that a copy of the directory hashes the same.
             let mut tar = Command::new("tar");
             tar.args(["-c", "--sort=name", "--mtime=@0", "--pax-option=exthdr.name=%d/%f,delete=atime,delete=ctime"]);
             tar.args(["--xattrs", "--xattrs-include=security.capability", "--numeric-owner", "--one-file-system"]);
             tar.arg("-C").arg(root).arg(".");
             let mut tar = tar.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
             let hash = hash_of(tar.stdout.take().expect("it is piped"));
-            if tar.wait()?.success() { hash } else { Err(io::Error::other("tar cannot read all of it")) }
+            if tar.wait()?.success() { hash } else { Err(io::Error::other("tar cannot read the entire root file system")) }
         }
         _ => Err(io::Error::other("it is neither an archive nor a directory")),
     }

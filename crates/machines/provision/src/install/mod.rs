@@ -1,4 +1,4 @@
-//! The program on an ordinary Linux machine with systemd: its installation and its replacement.
+//! Installs and upgrades Icefield on any Linux machine with systemd.
 //!
 //! Everything is a script for a [`Shell`], so it is the same on this machine and by SSH.
 
@@ -6,22 +6,22 @@ mod nixos;
 mod plan;
 mod replace;
 mod shell;
-mod survey;
+mod host_facts;
 mod unit;
 
 pub use self::plan::{FirstStart, Installation, Step};
 pub use self::replace::Replacement;
 pub use self::shell::{InvalidSshUrl, Shell, SshTarget};
-pub use self::survey::{Program, Survey};
+pub use self::host_facts::{Program, HostFacts};
 pub use self::unit::Unit;
 
-/// The path of the installed program.
+/// The path of the installed binary.
 pub const PROGRAM: &str = "/usr/local/bin/icefield";
-/// The path of a program that a package manager has installed.
+/// The path of a binary that a package manager has installed.
 const PACKAGED: &str = "/usr/bin/icefield";
-/// The server's directory.
+/// The server's data directory.
 pub const SERVER_DATA: &str = "/var/lib/icefield/server";
-/// The agent's directory.
+/// The agent's data directory.
 pub const AGENT_DATA: &str = "/var/lib/icefield/agent";
 /// The server's port.
 pub const SERVER_PORT: u16 = 7700;

@@ -5,12 +5,12 @@ use icefield_pki::JoinToken;
 use icefield_spec::Name;
 
 use super::unit::{SERVER_USER, first_start_file};
-use super::{AGENT_DATA, PACKAGED, PROGRAM, Program, SERVER_DATA, Shell, Survey, Unit, nixos};
+use super::{AGENT_DATA, PACKAGED, PROGRAM, Program, SERVER_DATA, Shell, HostFacts, Unit, nixos};
 
-/// The time that a server or an agent has to join, in seconds.
-const JOINING: u32 = 120;
+/// The timeout for a server or agent to join, in seconds.
+const JOIN_TIMEOUT_SECS: u32 = 120;
 
-/// The parts of Icefield that a machine is to run.
+/// The desired installation on one machine.
 #[derive(Debug, Clone)]
 pub struct Installation {
     /// The name of its server and of its node.
@@ -27,50 +27,50 @@ pub struct Installation {
     pub agent: bool,
     /// True if its node must join again, because the cluster no longer accepts its certificate.
     pub rejoins: bool,
-    /// True if it has a server that is no member of the cluster, and must never start with its present data again.
+    /// True if it has a server that is no member of the cluster, and must never start with its current data again.
     pub retires_server: bool,
     /// The URLs of the cluster's servers, without spaces, `%` and `$`.
     pub servers: Vec<String>,
-    /// The program.
+    /// The binary.
     pub program: Program,
 }
 
-/// One change of a machine. Each can be repeated.
+/// One idempotent installation step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Stops and disables the server and its git endpoint, and renames the server's data directory.
     RetireServer,
-    /// Copies the program.
+    /// Copies the binary.
     CopyProgram,
     /// Creates the server's user.
     CreateUser,
     /// Writes a unit.
     WriteUnit(Unit),
-    /// Starts the server, now and at every boot.
+    /// Enables and starts the server.
     StartServer,
-    /// Starts the git endpoint, now and at every boot.
+    /// Enables and starts the git endpoint.
     StartGit,
-    /// Starts the agent, now and at every boot.
+    /// Enables and starts the agent.
     StartAgent,
 }
 
-/// The order that a server or an agent gets for its first start only.
+/// The bootstrap mode of a server or agent, used only for its first start.
 #[derive(Debug)]
 pub enum FirstStart {
-    /// It forms a new cluster.
+    /// Bootstrap a new cluster.
     NewCluster,
-    /// It joins with this token.
+    /// Join with this token.
     Join(JoinToken),
 }
 
 impl Installation {
-    /// Returns the steps for a machine in the state `survey`; none if it runs all of this already.
-    pub fn steps(&self, survey: &Survey) -> Vec<Step> {
+    /// Plans the steps for a machine with these `facts`; none if it is up to date.
+    pub fn steps(&self, facts: &HostFacts) -> Vec<Step> {
         let is_same = |hash: &Option<String>| hash.as_ref() == Some(&self.program.sha256);
-        // A program of a package manager is used where it is, so that upgrades of the package reach it.
-        let path = if is_same(&survey.packaged) && survey.installed.is_none() { PACKAGED } else { PROGRAM };
+        // Use a binary from a package manager in place, so that package upgrades take effect.
+        let path = if is_same(&facts.packaged) && facts.installed.is_none() { PACKAGED } else { PROGRAM };
         let mut steps = Vec::new();
-        if path == PROGRAM && !is_same(&survey.installed) {
+        if path == PROGRAM && !is_same(&facts.installed) {
             steps.push(Step::CopyProgram);
         }
         let keeps_program = steps.is_empty();
@@ -80,25 +80,25 @@ impl Installation {
         let keeps_server = keeps_program && !self.retires_server;
         let adapt = |unit| if self.is_nixos { nixos::adapt(unit) } else { unit };
         let server = adapt(Unit::of_server(path, &self.name, self.address));
-        if self.server && !(keeps_server && survey.server.is_some() && survey.runs(&server)) {
+        if self.server && !(keeps_server && facts.server.is_some() && facts.runs(&server)) {
             steps.extend((!self.is_nixos).then_some(Step::CreateUser));
             steps.extend([Step::WriteUnit(server), Step::StartServer]);
         }
         let git = adapt(Unit::of_git(path, self.address));
-        if self.git && !(keeps_server && survey.runs(&git)) {
+        if self.git && !(keeps_server && facts.runs(&git)) {
             steps.extend([Step::WriteUnit(git), Step::StartGit]);
         }
         let agent = adapt(Unit::of_agent(path, &self.name, self.address, &self.servers));
-        if self.agent && (self.rejoins || !(keeps_program && survey.node.is_some() && survey.runs(&agent))) {
+        if self.agent && (self.rejoins || !(keeps_program && facts.node.is_some() && facts.runs(&agent))) {
             steps.extend([Step::WriteUnit(agent), Step::StartAgent]);
         }
         steps
     }
 
-    /// Takes a step. One that starts something for the first time needs `first`.
+    /// Executes a step. `first` is required for the first start of a unit.
     ///
     /// # Errors
-    /// The machine cannot be reached, or the step fails there.
+    /// The machine is unreachable, or the step fails there.
     pub fn take(&self, step: &Step, shell: &Shell, first: Option<FirstStart>) -> io::Result<()> {
         if self.is_nixos && *step == Step::CopyProgram {
             nixos::copy_closure(&self.program, shell)?;
@@ -119,7 +119,7 @@ impl Installation {
             Step::WriteUnit(unit) => shell.feed(&format!("mkdir -p {1}; cat > {0}.new; sync {0}.new; mv {0}.new {0}", unit.path(), unit.directory), &unit.text),
             Step::StartServer => {
                 let (settings, proof) = match first {
-                    // An interrupted start may have got its certificate, and not its seat yet.
+                    // An interrupted start may have obtained a certificate without becoming a Raft member.
                     None => (format!("FIRST_START=--join {}", self.servers.join(",")), "identity.pem"),
                     Some(FirstStart::NewCluster) => ("FIRST_START=--new-cluster".into(), "admin-token"),
                     Some(FirstStart::Join(token)) => {
@@ -142,8 +142,9 @@ impl Installation {
         if self.is_nixos { nixos::disable(unit) } else { format!("systemctl -q disable --now {unit}") }
     }
 
-    /// Returns the script that starts a unit with its input as the settings of a first start, and waits until the file `proof` exists, or
-    /// `is_replaced`, and the unit has run for a moment. If the unit exits before, its log is the error; without the file, it is disabled.
+    /// Returns a script that starts a unit with first-start settings from stdin. It waits until the file `proof` exists (or is rewritten,
+    /// with `is_replaced`) and the unit has stayed up briefly. If the unit exits first, the script prints its log, and disables it unless
+    /// the file exists.
     fn start(&self, unit: &str, proof: &str, is_replaced: bool) -> String {
         let file = first_start_file(unit);
         let enable = if self.is_nixos { nixos::enable(unit) } else { format!("systemctl -q enable {unit}") };
@@ -157,14 +158,14 @@ impl Installation {
         since=$(date +%s)
         systemctl restart {unit}
         first=$(systemctl show -P MainPID {unit})
-        while [ "$first" != 0 ] && [ $(($(date +%s) - since)) -lt {JOINING} ]; do
+        while [ "$first" != 0 ] && [ $(($(date +%s) - since)) -lt {JOIN_TIMEOUT_SECS} ]; do
           [ {test} ] && found=1
           sleep 1
           [ "$(systemctl show -P MainPID {unit})" = "$first" ] || break
           [ -z "${{found:-}}" ] || exit 0
         done
         [ -e {proof} ] || {disable}
-        echo "{unit} has not come up:" >&2
+        echo "{unit} failed to start:" >&2
         journalctl -q -o cat -n 8 --since "@$since" _SYSTEMD_UNIT={unit}.service >&2
         exit 1"#
         )
@@ -179,13 +180,13 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::RetireServer => write!(f, "stop the old server, and rename {SERVER_DATA}"),
-            Self::CopyProgram => write!(f, "copy the program to {PROGRAM}"),
+            Self::CopyProgram => write!(f, "copy the binary to {PROGRAM}"),
             Self::CreateUser => write!(f, "create the user {SERVER_USER}"),
             Self::WriteUnit(unit) => write!(f, "write {}", unit.path()),
-            Self::StartServer => write!(f, "start {}, now and at every boot", Unit::SERVER),
-            Self::StartGit => write!(f, "start {}, now and at every boot", Unit::GIT),
+            Self::StartServer => write!(f, "enable and start {}", Unit::SERVER),
+            Self::StartGit => write!(f, "enable and start {}", Unit::GIT),
             Self::StartAgent => {
-                write!(f, "start {}, now and at every boot; it adds itself to /etc/resolv.conf", Unit::AGENT)
+                write!(f, "enable and start {}; it adds itself to /etc/resolv.conf", Unit::AGENT)
             }
         }
     }

@@ -42,7 +42,7 @@ SystemCallFilter=@system-service
 
 /// An agent cannot be confined like a server: its replicas would inherit that.
 const AGENT_SETTINGS: &str = "\
-# The users of services pass through it to their own directories.
+# Service users must traverse it to reach their own directories.
 StateDirectory=icefield
 StateDirectoryMode=0711
 # Its memory holds keys and secrets. Services can raise the limit for themselves.
@@ -52,9 +52,9 @@ KillMode=process
 Delegate=yes
 ";
 
-/// A git endpoint makes namespaces, which a server may not. As root, it can give builds users that own nothing.
+/// Unlike a server, the git endpoint must create namespaces. Running as root lets it map builds to unprivileged UIDs.
 const GIT_SETTINGS: &str = "\
-# The kernel ends a build when memory runs out, which must not end the endpoint.
+# An OOM-killed build must not stop the endpoint.
 OOMPolicy=continue
 # Its memory holds keys and secrets.
 LimitCORE=0
@@ -66,7 +66,7 @@ const UNITS: &str = "/etc/systemd/system";
 
 const ONLINE: &str = "Wants=network-online.target\nAfter=network-online.target time-sync.target";
 
-/// A unit of systemd for a server, a git endpoint or an agent.
+/// A systemd unit for a server, a git endpoint or an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unit {
     /// Its name, without `.service`.
@@ -160,8 +160,8 @@ WantedBy=multi-user.target
     }
 }
 
-/// Returns the path of the file with what only a unit's first start needs: the order to form a cluster, or a join token. A
-/// machine that has lost its directory must not form a second cluster at its next boot, so the file is never on a disk.
+/// Returns the path of the environment file for a unit's first start, with the bootstrap flag or join token. It is never on disk, so a
+/// machine that loses its data directory cannot bootstrap a second cluster at its next boot.
 pub(super) fn first_start_file(unit: &str) -> String {
     format!("/run/{unit}.first-start")
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::system::{Context as _, run, run_with};
 
-/// The program `kubectl` with the kubeconfig of one cluster. The user's present context is never used: it may be another cluster.
+/// The `kubectl` binary with the kubeconfig of one cluster. The user's current context is never used: it may be another cluster.
 #[derive(Debug, Clone)]
 pub struct Kubectl {
     /// The kubeconfig.
@@ -23,10 +23,10 @@ impl Kubectl {
         command
     }
 
-    /// Returns all nodes, each with true unless its kubelet has fallen silent.
+    /// Returns all nodes, each with true unless its kubelet has stopped reporting.
     ///
     /// # Errors
-    /// The API server does not answer.
+    /// The API server is unreachable.
     pub fn nodes(&self) -> io::Result<BTreeMap<String, bool>> {
         const COLUMNS: &str =
             r#"jsonpath={range .items[*]}{.metadata.name} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}"#;
@@ -51,10 +51,10 @@ impl Kubectl {
         self.on_nodes(&["drain", "--ignore-daemonsets", "--delete-emptydir-data", &timeout], nodes)
     }
 
-    /// Lets nodes take pods again.
+    /// Marks nodes schedulable again.
     ///
     /// # Errors
-    /// The API server does not answer.
+    /// The API server is unreachable.
     pub fn uncordon(&self, nodes: &[Name]) -> io::Result<()> {
         self.on_nodes(&["uncordon"], nodes)
     }
@@ -62,7 +62,7 @@ impl Kubectl {
     /// Deletes nodes.
     ///
     /// # Errors
-    /// The API server does not answer.
+    /// The API server is unreachable.
     pub fn delete(&self, nodes: &[Name]) -> io::Result<()> {
         self.on_nodes(&["delete", "node", "--ignore-not-found"], nodes)
     }

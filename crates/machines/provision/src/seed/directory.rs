@@ -12,7 +12,7 @@ use crate::system::{Context as _, read_small};
 ///
 /// ```text
 /// known_hosts             the host keys of all machines, for SSH
-/// NAME/seed.json          the seed, also for the credential of systemd
+/// NAME/seed.json          the seed, also for the systemd credential
 /// NAME/user-data          the seed for a cloud
 /// NAME/cidata.img         the seed as a volume
 /// NAME/boot-word          the seed's URL, for the kernel's command line or the DMI serial number
@@ -40,7 +40,7 @@ impl SeedDirectory {
         &self.path
     }
 
-    /// Creates the directory, and keeps others from choosing names in it until the returned file is closed.
+    /// Creates the directory, and locks it against concurrent name allocation until the returned file is closed.
     ///
     /// # Errors
     /// It cannot be created.
@@ -57,14 +57,14 @@ impl SeedDirectory {
         self.path.join(name).exists()
     }
 
-    /// Writes a seed in all its forms, or nothing of it. `url` is that of the server that will hand it out, if there is one.
+    /// Atomically writes a seed in all formats. `url` is the seed server, if any.
     ///
     /// # Errors
     /// The seed is too large, there is one of this name already, or a file cannot be written.
     pub fn write(&self, name: &str, seed: &Seed, url: Option<&str>) -> io::Result<()> {
         let json = seed.to_json();
-        if json.len() > Seed::LARGEST {
-            return Err(io::Error::other(format!("a seed has at most {} bytes; use fewer SSH keys", Seed::LARGEST)));
+        if json.len() > Seed::MAX_SIZE {
+            return Err(io::Error::other(format!("the seed exceeds the limit of {} bytes; use fewer SSH keys", Seed::MAX_SIZE)));
         }
         let write = || {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
@@ -81,16 +81,16 @@ impl SeedDirectory {
             put("user-data", seed.cloud_user_data().as_bytes())?;
             put(Self::VOLUME, &seed.volume()?)?;
             if let Some(url) = url {
-                put("boot-word", format!("{}\n", seed.boot_word(url)).as_bytes())?;
+                put("boot-word", format!("{}\n", seed.kernel_parameter(url)).as_bytes())?;
             }
             fs::rename(draft.path(), self.path.join(name))?;
             let _ = draft.keep();
-            self.note_host_key(name, seed)
+            self.record_host_key(name, seed)
         };
         write().context(format_args!("write the seed {}", self.path.join(name).display()))
     }
 
-    fn note_host_key(&self, name: &str, seed: &Seed) -> io::Result<()> {
+    fn record_host_key(&self, name: &str, seed: &Seed) -> io::Result<()> {
         let Some(key) = &seed.host_key else { return Ok(()) };
         let address = seed.network.as_ref().map(|network| format!(",{}", network.address.addr())).unwrap_or_default();
         let mut file = File::options()
@@ -120,7 +120,7 @@ impl SeedDirectory {
     /// It cannot be read, or is not valid.
     pub fn read(&self, name: &str) -> io::Result<Option<Seed>> {
         let path = self.path.join(name).join(Self::JSON);
-        let seed = read_small(&path, Seed::LARGEST)?.map(|json| Seed::parse(&json).map_err(io::Error::other));
+        let seed = read_small(&path, Seed::MAX_SIZE)?.map(|json| Seed::parse(&json).map_err(io::Error::other));
         seed.transpose().context(format_args!("use {}", path.display()))
     }
 

@@ -1,7 +1,7 @@
 //! Seeds: the identity that a machine gets at boot.
 //!
-//! A [`Seed`] is one JSON document. cloud-init carries it in its user data, systemd as the credential [`CREDENTIAL`], and
-//! [`serve`] hands it out by HTTP. Reading a seed changes nothing: its token is spent by joining.
+//! A [`Seed`] is a JSON document, delivered as cloud-init user data, as the systemd credential [`CREDENTIAL`], or over HTTP by [`serve`].
+//! Reading a seed has no side effects: its token is consumed by joining.
 
 mod directory;
 mod host_key;
@@ -25,18 +25,18 @@ pub use self::network::{Interface, InvalidInterface, Network};
 pub use self::server::serve;
 use crate::kubernetes::BootstrapToken;
 
-/// The name of the credential of systemd that holds a seed.
+/// The name of the systemd credential that holds a seed.
 pub const CREDENTIAL: &str = "icefield.seed";
 /// The file that cloud-init writes the seed to.
 pub const SEED_FILE: &str = "/etc/icefield/seed.json";
 
-/// Everything that makes a machine with a pool's image one particular node. It holds secrets.
+/// The per-machine configuration that turns a pool's generic image into a specific node. It contains secrets.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Seed {
-    /// A random text that tells seeds apart. It is the secret part of the seed's URL.
+    /// A random ID, which is the secret part of the seed's URL.
     pub id: String,
-    /// The time when the seed was made. A clock that shows an earlier one is wrong.
+    /// The creation time. A clock that is earlier than this is known to be wrong.
     pub made: Timestamp,
     /// The node's name, which is also the host name. Without one, any number of machines share the seed, and each gets the next
     /// free name of the token's pool.
@@ -46,7 +46,7 @@ pub struct Seed {
     pub servers: Vec<String>,
     /// The join token.
     pub token: String,
-    /// The time when the token expires. From then on the seed is not handed out.
+    /// The token's expiry time, after which the seed is no longer served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ends: Option<Timestamp>,
     /// The machine's static address; `None` for DHCP.
@@ -69,34 +69,34 @@ pub struct Seed {
     pub kubernetes: Option<KubernetesSeed>,
 }
 
-/// The reason why a text is not a seed. It contains no secret of the text.
+/// An error parsing a seed. It never includes the seed's secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidSeed {
     /// It is not the JSON of a seed.
-    #[error("it is not the JSON of a seed (line {line}, column {column})")]
+    #[error("invalid seed JSON (line {line}, column {column})")]
     Syntax {
         /// The line of the first error.
         line: usize,
         /// Its column.
         column: usize,
     },
-    /// Its token is damaged.
+    /// Its token is corrupt.
     #[error(transparent)]
     Token(#[from] InvalidToken),
     /// A field has a value that cannot be used.
-    #[error("its field `{0}` is not valid")]
+    #[error("invalid seed field `{0}`")]
     Field(&'static str),
 }
 
 impl Seed {
-    /// The largest size of a seed, in bytes.
-    pub const LARGEST: usize = 64 << 10;
+    /// The maximum size of a seed, in bytes.
+    pub const MAX_SIZE: usize = 64 << 10;
     const ID_BYTES: usize = 16;
 
     /// Creates a seed with a new id. One for a named `node` also gets a new host key.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system random number generator fails.
     pub fn new(node: Option<Name>, servers: Vec<String>, token: &JoinToken) -> io::Result<Self> {
         Self::with_token(node, servers, token.reveal())
     }
@@ -104,7 +104,7 @@ impl Seed {
     /// Creates the seed of a Kubernetes machine, with a new id and a new host key. `endpoint` is `HOST:PORT`.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system random number generator fails.
     pub fn for_kubernetes(node: Name, endpoint: &str, token: String, kubernetes: KubernetesSeed) -> io::Result<Self> {
         Ok(Self {
             kubernetes: Some(kubernetes),
@@ -129,7 +129,7 @@ impl Seed {
         })
     }
 
-    /// Reads a seed, and checks everything of it that goes into the machine's configuration files.
+    /// Parses a seed, and validates every field that is written to the machine's config files.
     ///
     /// # Errors
     /// It is not valid.
@@ -166,7 +166,7 @@ impl Seed {
     /// Parses the join token.
     ///
     /// # Errors
-    /// It is damaged.
+    /// It is corrupt.
     pub fn join_token(&self) -> Result<JoinToken, InvalidToken> {
         self.token.parse()
     }
@@ -185,7 +185,7 @@ impl fmt::Debug for Seed {
 
 pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| io::Error::other("the system has no random numbers"))?;
+    SystemRandom::new().fill(&mut bytes).map_err(|_| io::Error::other("the system random number generator failed"))?;
     Ok(bytes)
 }
 

@@ -13,7 +13,7 @@ pub struct Network {
     pub interface: Interface,
     /// The address, with the length of its network's prefix.
     pub address: IpNet,
-    /// The default router.
+    /// The default gateway.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<IpAddr>,
     /// The DNS resolvers.
@@ -26,9 +26,9 @@ pub struct Network {
 #[serde(try_from = "String")]
 pub struct Interface(String);
 
-/// The error for a text that cannot name an interface.
+/// The error for a string that cannot name an interface.
 #[derive(Debug, thiserror::Error)]
-#[error("the name of an interface has 1 to 15 letters, digits, '.', '_' and '-'")]
+#[error("an interface name must be 1 to 15 letters, digits, '.', '_' or '-'")]
 pub struct InvalidInterface;
 
 impl FromStr for Interface {

@@ -1,8 +1,7 @@
 //! The HTTP server for the seeds of a directory.
 //!
-//! `GET /ID/FILE` returns a file of NoCloud or `seed.json`. `DELETE /ID/` says that the machine has joined: every program on it can
-//! read the URL in `/proc/cmdline`, so from then on the seed is no longer handed out. A seed that many machines share stays
-//! until its token expires.
+//! `GET /ID/FILE` returns a file of NoCloud or `seed.json`. `DELETE /ID/` says that the machine has joined: every program on it can read
+//! the URL in `/proc/cmdline`, so from then on the seed is no longer served. A seed that many machines share stays until its token expires.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -37,7 +36,7 @@ const LIMITS: Limits = Limits {
 /// The time after which the directory is read again, for seeds that were written since.
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// The seeds that are handed out.
+/// The seeds that are served.
 struct SeedServer {
     directory: SeedDirectory,
     index: Mutex<SeedIndex>,
@@ -51,7 +50,7 @@ struct SeedIndex {
     next: Option<Instant>,
 }
 
-/// Hands out the seeds of `directory` until `end` completes. Seeds can be added and deleted meanwhile.
+/// Serves the seeds of `directory` until `end` completes. Seeds can be added and deleted meanwhile.
 ///
 /// # Errors
 /// The directory cannot be read.
@@ -90,11 +89,11 @@ impl SeedServer {
         seed.ends.is_none_or(|ends| now() < ends).then_some((name, seed))
     }
 
-    fn answer(&self, method: &Method, path: &str) -> Result<String, StatusCode> {
+    fn respond(&self, method: &Method, path: &str) -> Result<String, StatusCode> {
         let (id, file) = path.trim_start_matches('/').split_once('/').ok_or(StatusCode::NOT_FOUND)?;
         let (name, seed) = self.find(id).ok_or(StatusCode::NOT_FOUND)?;
         if matches!(file, "user-data" | SeedDirectory::JSON) {
-            tracing::info!("{file} of {name} is asked for");
+            tracing::info!("{file} of {name} requested");
         }
         match (method, file) {
             (&Method::GET, SeedDirectory::JSON) => Ok(seed.to_json()),
@@ -102,10 +101,10 @@ impl SeedServer {
             (&Method::DELETE, "") if seed.node.is_none() => Ok(String::new()),
             (&Method::DELETE, "") => {
                 self.directory.spend(&name).map_err(|error| {
-                    tracing::error!(%error, "the seed of {name} cannot be marked as spent");
+                    tracing::error!(%error, "cannot mark the seed of {name} as used");
                     StatusCode::INTERNAL_SERVER_ERROR
                 })?;
-                tracing::info!("{name} has joined; its seed is no longer handed out");
+                tracing::info!("{name} has joined; its seed is no longer served");
                 Ok(String::new())
             }
             _ => Err(StatusCode::METHOD_NOT_ALLOWED),
@@ -121,7 +120,7 @@ impl Host for SeedHost {
     fn accept(&self, _: NewClient) -> Option<impl HttpService<Self::Body> + use<>> {
         let server = Arc::clone(&self.0);
         Some(service_fn(move |request: Request<Incoming>| {
-            let (status, text) = match server.answer(request.method(), request.uri().path()) {
+            let (status, text) = match server.respond(request.method(), request.uri().path()) {
                 Ok(text) => (StatusCode::OK, text),
                 Err(status) => (status, String::new()),
             };
@@ -139,7 +138,7 @@ mod tests {
     use crate::seed::tests::sample;
 
     #[test]
-    fn a_seed_is_spent_by_joining_and_not_by_reading() {
+    fn seed_is_consumed_by_joining_not_by_reading() {
         let home = tempfile::tempdir().unwrap();
         let directory = SeedDirectory::new(home.path());
         let own = sample(Some("web-1"), b"a");
@@ -152,19 +151,19 @@ mod tests {
         let start = || SeedServer { directory: directory.clone(), index: Mutex::default() };
         let server = start();
         for file in FILES.into_iter().chain(FILES) {
-            server.answer(&Method::GET, &format!("/{}/{file}", own.id)).unwrap();
+            server.respond(&Method::GET, &format!("/{}/{file}", own.id)).unwrap();
         }
         for path in
             ["/", "/web-1/seed.json", &format!("/{}/../web/seed.json", own.id), &format!("/{}/cidata.img", own.id)]
         {
-            assert_eq!(server.answer(&Method::GET, path), Err(StatusCode::NOT_FOUND), "{path}");
+            assert_eq!(server.respond(&Method::GET, path), Err(StatusCode::NOT_FOUND), "{path}");
         }
         for seed in [&own, &shared] {
-            server.answer(&Method::DELETE, &format!("/{}/", seed.id)).unwrap();
+            server.respond(&Method::DELETE, &format!("/{}/", seed.id)).unwrap();
         }
         for server in [server, start()] {
             assert!(server.find(&expired.id).is_none());
-            let get = |seed: &Seed| server.answer(&Method::GET, &format!("/{}/seed.json", seed.id));
+            let get = |seed: &Seed| server.respond(&Method::GET, &format!("/{}/seed.json", seed.id));
             assert_eq!((get(&own), get(&shared)), (Err(StatusCode::NOT_FOUND), Ok(shared.to_json())));
         }
     }

@@ -16,9 +16,9 @@ pub struct Completed {
     pub action: Action,
 }
 
-/// The errors of a run. Hundreds of machines fail for the same reason, so those with the same summary are told once.
+/// The errors of a run, deduplicated by summary because hundreds of machines can fail for the same reason.
 pub(super) struct Messages {
-    /// The texts that must not be shown. Providers and provisioners may repeat them in an error.
+    /// The secrets to redact. Providers and provisioners may echo them in errors.
     secrets: Vec<String>,
     errors: Vec<RepeatedError>,
     /// The number of errors that are of further kinds.
@@ -36,9 +36,9 @@ struct RepeatedError {
 
 impl Messages {
     const KINDS: usize = 5;
-    const LONGEST: usize = 1_500;
+    const MAX_LEN: usize = 1_500;
 
-    pub(super) const fn hiding(secrets: Vec<String>) -> Self {
+    pub(super) const fn redacting(secrets: Vec<String>) -> Self {
         Self { secrets, errors: Vec::new(), dropped: 0 }
     }
 
@@ -48,7 +48,7 @@ impl Messages {
         let hidden =
             |text: &str| self.secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "(secret)"));
         let text = |value: &Value| {
-            value.as_str().map(|text| hidden(text).trim().chars().take(Self::LONGEST).collect::<String>())
+            value.as_str().map(|text| hidden(text).trim().chars().take(Self::MAX_LEN).collect::<String>())
         };
         if message["type"] == "apply_complete" {
             let resource = &message["hook"]["resource"];

@@ -1,41 +1,49 @@
 //! Runs OpenTofu or Terraform in the directories of its states.
 //!
-//! Terraform forgets what it is making at the moment when it is killed. So it writes to files and not to pipes, ignores a closed
-//! terminal, and goes on if this process is killed. Ctrl-C reaches it as usual, and lets it stop in order.
+//! If Terraform is killed, it loses track of resources that it is creating. So it writes to files instead of pipes, ignores a closed
+//! terminal, and outlives this process. Ctrl-C still reaches it and triggers a graceful shutdown.
 
 mod messages;
 mod plan;
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, BufRead as _, BufReader};
+use std::fs;
+use std::fs::DirBuilder;
+use std::fs::File;
+use std::io;
+use std::io::BufRead as _;
+use std::io::BufReader;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
-
 use icefield_command::CommandError;
 use icefield_fs::write_private;
 use icefield_infra::State;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-
 pub use self::messages::Completed;
 use self::messages::Messages;
-pub use self::plan::{Action, Change, Plan};
-use crate::system::{Context as _, tail};
+pub use self::plan::Action;
+pub use self::plan::Change;
+pub use self::plan::Plan;
+use crate::system::Context as _;
+use crate::system::tail;
+
+
 
 /// The file with the last plan of a state.
 const PLAN: &str = "plan";
 const LOCK_FILE: &str = ".terraform.lock.hcl";
 
-/// The reason why Terraform has not done its work.
+/// An error running Terraform.
 #[derive(Debug, thiserror::Error)]
 pub enum TerraformError {
-    /// Another command works in the same directory.
-    #[error("another command, or the Terraform that it has started, works in {}", .0.display())]
+    /// Another command has locked the working directory.
+    #[error("{} is locked by another command or its Terraform process", .0.display())]
     Busy(PathBuf),
-    /// The backend has locked the state for somebody else.
-    #[error("somebody else holds the state {state}")]
+    /// Another client holds the backend's state lock.
+    #[error("Terraform state {state} is locked")]
     Locked {
         /// The state.
         state: String,
@@ -61,17 +69,17 @@ impl From<TerraformError> for CommandError {
     fn from(error: TerraformError) -> Self {
         let converted = Self::new(error.to_string());
         match error {
-            TerraformError::Busy(_) => converted.hint("try again when it has ended"),
+            TerraformError::Busy(_) => converted.hint("retry when the other command has finished"),
             TerraformError::Locked { holder, .. } => converted
                 .cause(holder)
-                .hint("try again when they are done; if their command has died, `tofu force-unlock ID` in the state's directory frees it"),
+                .hint("retry when the lock is released; if its holder crashed, run `tofu force-unlock ID` in the state directory"),
             TerraformError::Failed { reasons, .. } => reasons.into_iter().fold(converted, Self::cause),
             TerraformError::Io(_) => converted,
         }
     }
 }
 
-/// The program, and the directory with a directory for each state. Only one at a time can have a directory.
+/// A Terraform executable and its exclusively locked working directory, which has a subdirectory per state.
 pub struct Terraform {
     program: PathBuf,
     directory: PathBuf,
@@ -81,10 +89,10 @@ pub struct Terraform {
 }
 
 impl Terraform {
-    /// Takes `directory`, which only its owner can read. `variables` are Terraform's, by name.
+    /// Locks `directory`, which only its owner can read. `variables` are Terraform input variables.
     ///
     /// # Errors
-    /// The directory cannot be made, or is in use.
+    /// The directory cannot be created, or is in use.
     pub fn open(
         program: PathBuf,
         directory: &Path,
@@ -108,7 +116,7 @@ impl Terraform {
     /// Writes a state's configuration and the values from the main state, and installs its providers if they have changed.
     ///
     /// # Errors
-    /// A provider or the backend cannot be reached.
+    /// A provider or the backend is unreachable.
     pub fn configure(&self, state: &str, configuration: &str, shared: Option<&Value>) -> Result<(), TerraformError> {
         let directory = self.directory(state);
         fs::create_dir_all(directory.join(".terraform"))?;
@@ -135,19 +143,19 @@ impl Terraform {
         Ok(fs::write(mark, needs)?)
     }
 
-    /// Plans a state, and keeps the plan for [`Terraform::apply`]. The resources at the addresses in `replace` are made again.
+    /// Plans a state, and saves the plan for [`Terraform::apply`]. The resources in `replace` are recreated.
     ///
     /// # Errors
-    /// The configuration is refused, the state is locked, or a cloud does not answer.
+    /// The configuration is rejected, the state is locked, or a cloud is unreachable.
     pub fn plan(&self, state: &str, replace: &[String]) -> Result<Plan, TerraformError> {
         let replace: Vec<String> = replace.iter().map(|address| format!("-replace={address}")).collect();
         let mut arguments = vec!["plan", "-json", "-input=false", "-out", PLAN];
         arguments.extend(replace.iter().map(String::as_str));
         self.run(state, &arguments, &mut |_| {})?;
-        Ok(Plan::of(self.ask(state, &["show", "-json", PLAN])?))
+        Ok(Plan::of(self.query(state, &["show", "-json", PLAN])?))
     }
 
-    /// Carries out the last plan of a state, and tells `completed` of each step.
+    /// Applies the saved plan of a state, calling `completed` after each step.
     ///
     /// # Errors
     /// A step has failed. The state has all that was done.
@@ -167,14 +175,14 @@ impl Terraform {
     /// # Errors
     /// The state was never applied.
     pub fn output<T: DeserializeOwned>(&self, name: &str) -> Result<T, TerraformError> {
-        self.ask(State::MAIN, &["output", "-json", name])
+        self.query(State::MAIN, &["output", "-json", name])
     }
 
-    fn ask<T: DeserializeOwned>(&self, state: &str, arguments: &[&str]) -> Result<T, TerraformError> {
+    fn query<T: DeserializeOwned>(&self, state: &str, arguments: &[&str]) -> Result<T, TerraformError> {
         let path = self.run(state, arguments, &mut |_| {})?;
-        let answer = fs::read(&path)?;
+        let stdout = fs::read(&path)?;
         fs::remove_file(path)?;
-        Ok(serde_json::from_slice(&answer).context("read Terraform's answer")?)
+        Ok(serde_json::from_slice(&stdout).context("parse Terraform's output")?)
     }
 
     /// Runs a subcommand to its end, and returns the file with its output.
@@ -196,12 +204,12 @@ impl Terraform {
             .env_remove("TF_WORKSPACE");
         // With Go's default, a third of a plan's time is spent on collecting garbage.
         command.env("GOGC", "400").env("GOMEMLIMIT", "2GiB");
-        // With the lock as its input, the directory stays taken until it has ended, even after this process.
+        // Terraform inherits the lock as its stdin, so the directory stays locked until it exits, even if this process dies first.
         command.stdin(self.lock.try_clone()?).stdout(File::create(&log)?).stderr(File::create(&errors)?);
         let mut child = command.spawn().context(format_args!("start {}", self.program.display()))?;
         let secrets =
             self.variables.iter().filter(|(name, value)| name.starts_with("TF_VAR_secret_") && !value.is_empty());
-        let mut messages = Messages::hiding(secrets.map(|(_, value)| value.clone()).collect());
+        let mut messages = Messages::redacting(secrets.map(|(_, value)| value.clone()).collect());
         let status = if subcommand == "apply" {
             let mut reader = BufReader::new(File::open(&log)?);
             let mut line = Vec::new();
@@ -229,6 +237,6 @@ impl Terraform {
                 .for_each(|line| drop(messages.read(&line)));
         }
         let rest = Some(tail(&File::open(errors)?, 4 << 10)?).filter(|text| !text.is_empty());
-        Err(messages.into_error(subcommand, state, rest.unwrap_or_else(|| format!("it has ended with {status}"))))
+        Err(messages.into_error(subcommand, state, rest.unwrap_or_else(|| format!("Terraform failed with {status}"))))
     }
 }

@@ -5,18 +5,18 @@ use icefield_spec::{MachineFacts, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Asks for a machine's first certificate.
+/// A request for a joining machine's first certificate.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EnrollRequest {
     /// The join token.
     pub token: String,
-    /// The signing request, which proves that the machine has its key. The same request again gets the same answer.
+    /// The CSR, which proves possession of the key. A retry with the same CSR gets the same response.
     pub request: SigningRequest,
     /// The identity that the machine asks for. With a pool's token it may be absent: the machine gets the next free name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
-    /// The machine's report about itself. It becomes labels if the machine belongs to a pool.
+    /// The machine's self-reported facts. They become labels if the machine belongs to a pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub facts: Option<MachineFacts>,
 }
@@ -30,7 +30,7 @@ impl fmt::Debug for EnrollRequest {
 /// A machine's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EnrollResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The machine's identity.
     pub identity: Identity,
@@ -40,7 +40,7 @@ pub struct EnrollResponse {
     pub bundle: Bundle,
 }
 
-/// Reports which CAs a machine trusts, and asks for its next certificate if it needs one.
+/// Reports a machine's trust bundle, and optionally requests a certificate renewal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RenewRequest {
@@ -54,14 +54,14 @@ pub struct RenewRequest {
 /// A machine's next certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RenewResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The certificate, if the machine asked for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain: Option<Chain>,
     /// The certificates of the trusted CAs.
     pub bundle: Bundle,
-    /// The revoked certificates, which must be refused although a trusted CA has issued them.
+    /// The revoked certificates, which must be rejected although a trusted CA has issued them.
     #[serde(default, skip_serializing_if = "Revocations::is_empty")]
     pub revoked: Revocations,
 }

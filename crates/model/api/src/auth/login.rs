@@ -4,9 +4,9 @@ use icefield_spec::{Name, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Line, Rights, Role, SecretValue};
+use crate::{Line, GrantedRole, Role, SecretValue};
 
-/// The ways to log in besides a token.
+/// The available login methods besides a token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LoginOptions {
     /// The provider's authorization URL; absent without a provider. A client adds `redirect_uri`, `state`, an S256 `code_challenge`
@@ -88,7 +88,7 @@ pub struct SessionToken {
     /// The user's name in the audit log.
     pub user: Name,
     /// The token's role and namespaces.
-    pub rights: Rights,
+    pub permissions: GrantedRole,
     /// The time when the token expires.
     pub expires: Timestamp,
 }

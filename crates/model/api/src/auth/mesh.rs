@@ -3,7 +3,7 @@ use icefield_spec::{DeniedCall, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Asks for the certificate of a service that runs on the asking node.
+/// A request for the mesh certificate of a service that runs on the calling node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ServiceCertificateRequest {
@@ -16,7 +16,7 @@ pub struct ServiceCertificateRequest {
 /// The certificate of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceCertificate {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The certificate, as PEM text.
     pub certificate: String,
@@ -28,11 +28,11 @@ pub struct ServiceCertificate {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeniedCalls {
-    /// The calls. Those beyond [`Self::MOST`] are ignored.
+    /// The calls. Those beyond [`Self::MAX_CALLS`] are ignored.
     pub calls: Vec<DeniedCall>,
 }
 
 impl DeniedCalls {
-    /// The most calls in one request.
-    pub const MOST: usize = 20;
+    /// The maximum number of calls in one request.
+    pub const MAX_CALLS: usize = 20;
 }

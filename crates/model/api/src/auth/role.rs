@@ -4,7 +4,7 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The rights of a user's token. Each role includes the rights of the roles before it.
+/// The permissions of a user's token. Each role includes the permissions of the roles before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
@@ -17,7 +17,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// All roles, the one with the fewest rights first.
+    /// All roles, least privileged first.
     pub const ALL: [Self; 3] = [Self::Viewer, Self::Deployer, Self::Admin];
 
     const fn word(self) -> &'static str {
@@ -35,11 +35,16 @@ impl fmt::Display for Role {
     }
 }
 
-impl FromStr for Role {
-    type Err = String;
+/// An error from parsing a [`Role`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid role: must be viewer, deployer or admin")]
+pub struct InvalidRole;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Role {
+    type Err = InvalidRole;
+
+    fn from_str(text: &str) -> Result<Self, InvalidRole> {
         let role = Self::ALL.into_iter().find(|role| role.word() == text);
-        role.ok_or_else(|| "a role is viewer, deployer or admin".into())
+        role.ok_or(InvalidRole)
     }
 }

@@ -9,13 +9,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use zeroize::Zeroizing;
 
-/// The value of a secret. It is never printed, is sent in base64, and its memory is cleared when it is dropped.
+/// The value of a secret. It is never printed, is serialized as base64, and is zeroized on drop.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretValue(Arc<Zeroizing<Vec<u8>>>);
 
 impl SecretValue {
-    /// The longest value, in bytes.
-    pub const LARGEST: usize = 32 << 10;
+    /// The maximum value length, in bytes.
+    pub const MAX_BYTES: usize = 32 << 10;
 
     /// Returns the value itself.
     pub fn reveal(&self) -> &[u8] {
@@ -51,7 +51,7 @@ impl<'de> Deserialize<'de> for SecretValue {
         let text = Cow::<'de, str>::deserialize(deserializer)?;
         // The library's error would say which byte is wrong, and so reveal something of the value.
         let bytes =
-            BASE64.decode(text.as_bytes()).map_err(|_| serde::de::Error::custom("the value is not in base64"))?;
+            BASE64.decode(text.as_bytes()).map_err(|_| serde::de::Error::custom("the value is not valid base64"))?;
         Ok(bytes.into())
     }
 }
@@ -86,7 +86,7 @@ pub struct SecretRequest {
 /// The response to a [`SecretRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The number of the version with this value. All secrets share one sequence of numbers.
     pub version: SecretVersion,
@@ -108,7 +108,7 @@ pub struct SecretStatus {
     pub namespace: Option<Name>,
     /// The number of its newest version.
     pub version: SecretVersion,
-    /// The time when that version was set, in milliseconds since 1970 (UTC).
+    /// The time when that version was set, in Unix milliseconds.
     pub set: Timestamp,
     /// The user who set it.
     pub by: String,
@@ -119,16 +119,16 @@ pub struct SecretStatus {
 /// All secrets, without their values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretList {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The secrets, by namespace and name.
     pub secrets: Vec<SecretStatus>,
 }
 
-/// The secrets that a node's plan names. Only the node's agent gets them.
+/// The secrets that a node's config names. Only the node's agent gets them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeSecrets {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The values, by the numbers of their versions.
     pub values: BTreeMap<SecretVersion, SecretValue>,
@@ -142,7 +142,7 @@ pub struct ServerKeyRequest {
     pub public: String,
 }
 
-/// Asks for the key that opens the secrets of a backup.
+/// A request for the key that decrypts the secrets in a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupKeyRequest {
@@ -150,10 +150,10 @@ pub struct BackupKeyRequest {
     pub public: String,
 }
 
-/// The key that opens secrets, sealed.
+/// The backup key, encrypted for the requester.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupKeyResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The key in base64, sealed for the public key in the request; none if there are no secrets yet.
     pub sealed: Option<String>,
@@ -162,7 +162,7 @@ pub struct BackupKeyResponse {
 /// The response to a request that succeeded and returns no data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Done {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
 }
 

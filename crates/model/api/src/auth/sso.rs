@@ -1,4 +1,4 @@
-//! The single sign-on configuration, and the mapping of claims to rights.
+//! The single sign-on configuration, and the mapping of claims to permissions.
 //!
 //! It is not part of the spec, because deployers write specs, and this can create admins.
 
@@ -36,7 +36,7 @@ const HOUR: u64 = 60 * MINUTE;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SsoConfig {
-    /// The provider at which people log in.
+    /// The provider at which users log in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub users: Option<UserProvider>,
     /// The providers whose ID tokens can be exchanged.
@@ -97,7 +97,7 @@ fn present<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<B
 
 /// The role and namespaces of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Rights {
+pub struct GrantedRole {
     /// The role.
     pub role: Role,
     /// The namespaces; all if empty.
@@ -148,25 +148,60 @@ impl SsoConfig {
     /// Checks the configuration without contacting a provider.
     ///
     /// # Errors
-    /// A description of the first error, which names the issuer.
-    pub fn validate(&self) -> Result<(), String> {
+    /// Returns the first error found.
+    pub fn validate(&self) -> Result<(), InvalidSsoConfig> {
         let mut seen = BTreeSet::new();
         for issuer in self.issuers() {
-            issuer.validate().map_err(|error| format!("issuer {:?}: {error}", issuer.url))?;
+            let invalid = |reason| InvalidSsoConfig { issuer: issuer.url.to_owned(), reason };
+            issuer.validate().map_err(invalid)?;
             if !seen.insert((issuer.url, issuer.audience)) {
-                return Err(format!("issuer {:?} is listed twice with the audience {:?}", issuer.url, issuer.audience));
+                return Err(invalid(InvalidIssuer::Duplicate(issuer.audience.to_owned())));
             }
         }
         Ok(())
     }
 }
 
+/// An error from validating an [`SsoConfig`].
+#[derive(Debug, thiserror::Error)]
+#[error("issuer {issuer:?}: {reason}")]
+pub struct InvalidSsoConfig {
+    issuer: String,
+    reason: InvalidIssuer,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum InvalidIssuer {
+    #[error("expected a URL like \"https://login.example.org\"")]
+    Url,
+    #[error("the client ID or audience is empty")]
+    EmptyAudience,
+    #[error("listed twice with the audience {0:?}")]
+    Duplicate(String),
+    #[error("invalid ttl {0}: must be between 1s and 7d")]
+    Ttl(Millis),
+    #[error("binding {0}: {1}")]
+    Binding(usize, InvalidBinding),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum InvalidBinding {
+    #[error("every identity of the provider can match it; require a claim such as groups, email, sub or repository")]
+    MatchesEveryone,
+    #[error("a claim value must be non-empty and contain at most one *")]
+    Pattern,
+    #[error("namespaces is empty; omit it for the whole cluster")]
+    EmptyNamespaces,
+    #[error("an admin cannot be limited to namespaces")]
+    ScopedAdmin,
+}
+
 impl TrustedIssuer<'_> {
-    /// Returns the rights of an identity with these verified claims, and the IDs of the bindings that grant them.
+    /// Returns the permissions of an identity with these verified claims, and the IDs of the bindings that grant them.
     ///
     /// The role is `role`, or else the highest one of the matching bindings. The namespaces are those in which the identity has at
     /// least that role. Returns `None` if there are none.
-    pub fn rights(&self, claims: &Value, role: Option<Role>) -> Option<(Rights, BTreeSet<Revision>)> {
+    pub fn permissions(&self, claims: &Value, role: Option<Role>) -> Option<(GrantedRole, BTreeSet<Revision>)> {
         let mut bindings: Vec<_> = self.bindings.iter().filter(|binding| binding.matches(claims)).collect();
         let role = role.or_else(|| bindings.iter().map(|binding| binding.role).max())?;
         bindings.retain(|binding| binding.role >= role);
@@ -177,7 +212,7 @@ impl TrustedIssuer<'_> {
             bindings = vec![cluster_wide];
         }
         let namespaces = bindings.iter().flat_map(|binding| &binding.namespaces).flatten().cloned().collect();
-        Some((Rights { role, namespaces }, bindings.iter().map(|binding| self.id_of(binding)).collect()))
+        Some((GrantedRole { role, namespaces }, bindings.iter().map(|binding| self.id_of(binding)).collect()))
     }
 
     /// Returns the claims that role bindings test, each with its value in `claims`.
@@ -190,18 +225,18 @@ impl TrustedIssuer<'_> {
         Revision::of(&(self.url, self.audience, binding))
     }
 
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), InvalidIssuer> {
         if !is_secure_url(self.url) || self.url.contains(['?', '#', '@']) {
-            return Err("expected a URL like \"https://login.example.org\"".into());
+            return Err(InvalidIssuer::Url);
         }
         if self.audience.is_empty() {
-            return Err("the client ID or audience is empty".into());
+            return Err(InvalidIssuer::EmptyAudience);
         }
         if !(Millis::new(1_000)..=Millis::new(7 * 24 * HOUR)).contains(&self.ttl) {
-            return Err(format!("ttl {} is not between 1s and 7d", self.ttl));
+            return Err(InvalidIssuer::Ttl(self.ttl));
         }
         for (number, binding) in (1..).zip(self.bindings) {
-            binding.validate().map_err(|error| format!("binding {number}: {error}"))?;
+            binding.validate().map_err(|error| InvalidIssuer::Binding(number, error))?;
         }
         Ok(())
     }
@@ -218,26 +253,26 @@ impl RoleBinding {
         })
     }
 
-    fn validate(&self) -> Result<(), &'static str> {
+    fn validate(&self) -> Result<(), InvalidBinding> {
         let is_open =
             |(name, pattern): (&String, &String)| pattern == "*" || OPEN_CLAIMS.contains(&name.trim_start_matches('/'));
         if self.claims.iter().all(is_open) {
             return Err(
-                "every identity of the provider can match it; require a claim such as groups, email, sub or repository",
+                InvalidBinding::MatchesEveryone
             );
         }
         if self.claims.values().any(|pattern| pattern.is_empty() || pattern.matches('*').count() > 1) {
-            return Err("a claim's value cannot be empty, and has at most one *");
+            return Err(InvalidBinding::Pattern);
         }
         match &self.namespaces {
-            Some(namespaces) if namespaces.is_empty() => Err("namespaces is empty; omit it for the whole cluster"),
-            Some(_) if self.role == Role::Admin => Err("an admin cannot be limited to namespaces"),
+            Some(namespaces) if namespaces.is_empty() => Err(InvalidBinding::EmptyNamespaces),
+            Some(_) if self.role == Role::Admin => Err(InvalidBinding::ScopedAdmin),
             _ => Ok(()),
         }
     }
 }
 
-impl fmt::Display for Rights {
+impl fmt::Display for GrantedRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.namespaces.is_empty() {
             return write!(f, "{} of the cluster", self.role);
@@ -285,7 +320,7 @@ mod tests {
     fn config(bindings: &Value) -> Result<SsoConfig, String> {
         let config = json!({"users": {"issuer": "https://login", "client_id": "ice", "bindings": bindings}});
         let config: SsoConfig = serde_json::from_value(config).map_err(|error| error.to_string())?;
-        config.validate().map(|()| config)
+        config.validate().map(|()| config).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -311,8 +346,8 @@ mod tests {
             (json!({"email": "anna@example.org@evil.example", "email_verified": true}), None, None),
             (json!({}), Some(Role::Viewer), None),
         ] {
-            let rights = config.issuers().next().unwrap().rights(&claims, role);
-            assert_eq!(rights.map(|(rights, _)| rights.to_string()).as_deref(), expected, "{claims}");
+            let permissions = config.issuers().next().unwrap().permissions(&claims, role);
+            assert_eq!(permissions.map(|(permissions, _)| permissions.to_string()).as_deref(), expected, "{claims}");
         }
     }
 

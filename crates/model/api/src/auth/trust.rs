@@ -28,13 +28,13 @@ impl TrustRevisions {
 /// The cluster's trusted CAs, revoked certificates, and servers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TrustResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The certificates of the CAs.
     pub bundle: Bundle,
     /// The CA that issues certificates.
     pub signer: Fingerprint,
-    /// The revoked certificates, which must be refused although a trusted CA has issued them.
+    /// The revoked certificates, which must be rejected although a trusted CA has issued them.
     #[serde(default, skip_serializing_if = "Revocations::is_empty")]
     pub revoked: Revocations,
     /// The cluster's servers, by name.
@@ -44,12 +44,12 @@ pub struct TrustResponse {
     pub servers_as_of: LogIndex,
 }
 
-/// The phase of a change from one CA to another.
+/// The phase of a CA rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RotationPhase {
-    /// All machines and users learn of the new CA. The old one still issues certificates.
-    Spreading,
+    /// The new CA is being distributed to all machines and users. The old one still issues certificates.
+    Distributing,
     /// The new CA issues certificates, and all machines renew theirs.
     Renewing,
 }
@@ -59,7 +59,7 @@ pub enum RotationPhase {
 pub struct CaCertificateStatus {
     /// The CA's fingerprint.
     pub fingerprint: Fingerprint,
-    /// The time when it expires, in milliseconds since 1970 (UTC).
+    /// The time when it expires, in Unix milliseconds.
     pub expires: Timestamp,
     /// True if it issues certificates. A CA that does not is only trusted.
     pub signs: bool,
@@ -68,14 +68,14 @@ pub struct CaCertificateStatus {
 /// The cluster's CAs, and the progress of a rotation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CaStatus {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The CAs.
     pub authorities: Vec<CaCertificateStatus>,
-    /// The phase of the rotation; absent if none is under way.
+    /// The phase of the rotation; absent if none is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RotationPhase>,
-    /// The time until which the new CA is at least announced before it issues certificates, in milliseconds since 1970 (UTC).
+    /// The earliest time at which the new CA starts issuing certificates, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Timestamp>,
     /// The machines that the rotation waits for.
@@ -92,8 +92,8 @@ pub struct RotateRequest {
     /// True to continue without the machines that the rotation waits for, which locks them out.
     #[serde(default)]
     pub finish: bool,
-    /// The shortest time for which the new CA is announced before it issues certificates, so that logged-in
-    /// users learn of it: each does with the first command within that time.
+    /// The minimum time for distributing the new CA before it issues certificates. Logged-in users pick it up with their first command in
+    /// that window.
     #[serde(default = "no_time")]
     pub spread: Millis,
 }

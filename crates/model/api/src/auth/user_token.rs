@@ -10,31 +10,31 @@ use crate::{Role, SshKey, Validity};
 /// The data that the cluster needs to verify a token. The token's secret stays where it was generated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct TokenProof {
-    /// The token's id.
+pub struct TokenVerifier {
+    /// The token's ID.
     pub id: TokenId,
     /// The hash of its secret.
     pub hash: TokenHash,
-    /// The certificate authority that the token names.
+    /// The CA that the token pins.
     pub authority: Fingerprint,
 }
 
-/// Registers the token of a user or a program.
+/// Registers the token of a user or an API client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserTokenRequest {
     /// The name of the user, as the audit log shows it.
     pub name: Name,
     /// The data that verifies the token.
-    pub token: TokenProof,
-    /// The token's rights.
+    pub token: TokenVerifier,
+    /// The token's permissions.
     pub role: Role,
     /// The namespaces that the token may change; all if empty.
     #[serde(default)]
     pub namespaces: BTreeSet<Name>,
-    /// The time for which the token is valid; 90 days if absent.
+    /// The token's TTL; 90 days if absent.
     #[serde(default)]
-    pub valid: Option<Validity>,
+    pub ttl: Option<Validity>,
     /// The keys with which the user may push by SSH, as long as the user has a valid token.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ssh_keys: BTreeSet<SshKey>,
@@ -48,17 +48,17 @@ pub struct SshKeys {
     pub keys: BTreeSet<SshKey>,
 }
 
-/// Gives a user a token with another secret.
+/// Rotates a user's token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserTokenRotation {
     /// The data that verifies the new token.
-    pub token: TokenProof,
+    pub token: TokenVerifier,
     /// The time for which the old token stays valid.
     pub overlap: Millis,
-    /// The time for which the new token is valid; 90 days if absent.
+    /// The new token's TTL; 90 days if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub valid: Option<Validity>,
+    pub ttl: Option<Validity>,
 }
 
 /// Gives an admin a new token, authorised by a server's certificate. This is for an operator on the server's own
@@ -69,7 +69,7 @@ pub struct AdminTokenRequest {
     /// The admin's name. Existing tokens of this user are revoked, and an unknown user is created.
     pub name: Name,
     /// The data that verifies the token.
-    pub token: TokenProof,
+    pub token: TokenVerifier,
 }
 
 /// A user's token, as the cluster knows it.
@@ -77,16 +77,15 @@ pub struct AdminTokenRequest {
 pub struct UserTokenStatus {
     /// The name of the user.
     pub name: Name,
-    /// The token's rights.
+    /// The token's permissions.
     pub role: Role,
     /// The namespaces that the token may change; all if empty.
     pub namespaces: BTreeSet<Name>,
-    /// The time when it was created, in milliseconds since 1970 (UTC).
+    /// The time when it was created, in Unix milliseconds.
     pub created: Timestamp,
     /// The user who created it.
     pub by: String,
-    /// The ids of the valid secrets, each with the time when it expires, in milliseconds since 1970, if it does. There
-    /// are two while one replaces the other.
+    /// The IDs of the valid secrets, each with its expiry (if any) in Unix milliseconds. There are two during a rotation.
     pub secrets: Vec<(TokenId, Option<Timestamp>)>,
     /// The user's SSH keys.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -94,18 +93,17 @@ pub struct UserTokenStatus {
 }
 
 impl UserTokenStatus {
-    /// The header with which a server warns that the request's token expires soon. Its value is the time of that, in
-    /// milliseconds since 1970.
-    pub const ENDS_HEADER: &'static str = "icefield-token-ends";
+    /// The header with which a server warns that the request's token expires soon. Its value is the time of that, in Unix milliseconds.
+    pub const EXPIRY_HEADER: &'static str = "icefield-token-expires";
 
     /// The time before a token's expiry at which the warnings begin: 14 days.
-    pub const SOON: Millis = Millis::new(14 * 24 * 3_600_000);
+    pub const EXPIRY_WARNING: Millis = Millis::new(14 * 24 * 3_600_000);
 }
 
-/// The tokens of users and programs.
+/// The tokens of users and API clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UserTokens {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The tokens, by name.
     pub tokens: Vec<UserTokenStatus>,

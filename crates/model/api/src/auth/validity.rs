@@ -5,7 +5,7 @@ use std::str::FromStr;
 use icefield_spec::{InvalidQuantity, Millis, Timestamp};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The validity of a token: a time, or `forever`, which must be given explicitly.
+/// The TTL of a token: a duration, or `forever`, which must be given explicitly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Validity {
     /// The token is valid for this time after its creation.
@@ -18,7 +18,7 @@ impl Validity {
     const FOREVER: &'static str = "forever";
 
     /// Returns the time when a token that is created at `now` expires; `None` for never.
-    pub fn ends(self, now: Timestamp) -> Option<Timestamp> {
+    pub fn expires(self, now: Timestamp) -> Option<Timestamp> {
         match self {
             Self::For(time) => Some(now + time),
             Self::Forever => None,
@@ -26,7 +26,7 @@ impl Validity {
     }
 }
 
-/// The validity of a token for which none is given: 90 days.
+/// The default TTL: 90 days.
 impl Default for Validity {
     fn default() -> Self {
         Self::For(Millis::new(90 * 24 * 3_600_000))
@@ -78,7 +78,7 @@ impl schemars::JsonSchema for Validity {
 
     fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
-            "description": "The validity of a token: a time, or `forever`.",
+            "description": "The TTL of a token: a duration, or `forever`.",
             "anyOf": [generator.subschema_for::<Millis>(), { "const": Self::FOREVER }],
         })
     }
@@ -95,9 +95,9 @@ mod tests {
             assert_eq!(read(&serde_json::to_string(&validity).unwrap()), Ok(validity));
         }
         assert_eq!(read("60"), Ok(Validity::For(Millis::new(60_000))));
-        assert!(read("\"for ever\"").unwrap_err().contains("length of time"));
+        assert!(read("\"for ever\"").unwrap_err().contains("duration"));
         let now = Timestamp::from_millis(1_000);
-        let ends = Timestamp::from_millis(7_776_001_000);
-        assert_eq!((Validity::default().ends(now), Validity::Forever.ends(now)), (Some(ends), None));
+        let expires = Timestamp::from_millis(7_776_001_000);
+        assert_eq!((Validity::default().expires(now), Validity::Forever.expires(now)), (Some(expires), None));
     }
 }

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::bounded;
 use crate::{Heartbeat, Line, RolloutEntry, RolloutState, RolloutStatus, Stale};
 
-/// A node's progress with a NixOS system.
+/// The activation state of a NixOS system on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum SystemState {
-    /// The node was never told to run a system.
+    /// No system was ever assigned to the node.
     #[default]
     Idle,
     /// The node fetches the system into its store, and verifies it.
@@ -28,16 +28,16 @@ pub enum SystemState {
     Confirming,
     /// The node runs the system and is healthy.
     Active,
-    /// The system failed, and the node goes back to the one before.
+    /// The system failed, and the node is rolling back to the previous one.
     RollingBack,
-    /// The system failed, and the node runs the one before again.
+    /// The system failed, and the node has rolled back to the previous one.
     RolledBack,
-    /// The node could not switch to the system, or cannot go back from it.
+    /// The node could not switch to the system, or cannot roll back from it.
     Failed,
 }
 
 impl SystemState {
-    /// Returns true if the state stays the same until the node is told to run another system.
+    /// Returns true if the state is terminal until another system is assigned.
     pub const fn is_final(self) -> bool {
         matches!(self, Self::Active | Self::RolledBack | Self::Failed)
     }
@@ -63,12 +63,12 @@ impl fmt::Display for SystemState {
 /// An agent's report about its node's NixOS system.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct SystemReport {
-    /// The progress with the system that the node was last told to run.
+    /// The activation state of the desired system.
     pub state: SystemState,
-    /// The system that the node was last told to run.
+    /// The desired system: the one last assigned to the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<StorePath>,
-    /// The time when the node was told to run it; see [`icefield_plan::PlannedSystem::asked`].
+    /// The time when it was assigned to the node; see [`icefield_plan::PlannedSystem::asked`].
     pub asked: Timestamp,
     /// The node's generation that names this system.
     pub generation: GenerationNumber,
@@ -78,11 +78,11 @@ pub struct SystemReport {
     /// The reason for the state, if there is one to report.
     #[serde(default, skip_serializing_if = "str::is_empty")]
     pub message: Line,
-    /// The deviations of the node from its generation.
+    /// The node's drift from its generation.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::DRIFT }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_DRIFT }>"
     )]
     pub drift: Vec<Line>,
 }
@@ -94,9 +94,9 @@ pub struct SystemEntry {
     pub generation: GenerationNumber,
     /// The system.
     pub system: StorePath,
-    /// The time when the node was told to run it, in milliseconds since 1970 (UTC).
+    /// The time when it was assigned to the node, in Unix milliseconds.
     pub asked: Timestamp,
-    /// The time of the outcome, in milliseconds since 1970 (UTC).
+    /// The time of the outcome, in Unix milliseconds.
     pub at: Timestamp,
     /// The outcome, for which [`SystemState::is_final`] is true.
     pub outcome: SystemState,
@@ -105,16 +105,16 @@ pub struct SystemEntry {
     pub message: String,
 }
 
-/// The systems that a node was told to run, newest first.
+/// The systems that were assigned to a node, newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeHistory {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The node.
     pub node: Name,
     /// The outcomes; the cluster keeps the last twenty.
     pub entries: Vec<SystemEntry>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -124,26 +124,26 @@ pub struct NodeHistory {
 pub struct BaseStatus {
     /// The base's name.
     pub name: Name,
-    /// The system that the base's nodes are to run.
+    /// The desired system of the base's nodes.
     pub system: StorePath,
     /// The number of the base's nodes that have joined and whose agents can activate systems.
     pub desired: u32,
     /// The number of those nodes that run the system and have stayed healthy with it.
     pub updated: u32,
-    /// The number of further nodes whose agents activate no systems. They are skipped.
-    pub unable: u32,
+    /// The number of other nodes, whose agents cannot activate systems. They are skipped.
+    pub unsupported: u32,
     /// The number of nodes that still have to switch, without lost ones. Until the first has joined, these are all declared ones.
     pub pending: u32,
     /// The number of nodes that keep another system, because they are lost, have failed after the rollout, or were switched by hand.
     pub held: u32,
-    /// The rollout that is under way, or the last one. Its revisions are hashes of systems.
+    /// The rollout in progress, or the last one. Its revisions are hashes of systems.
     pub rollout: RolloutStatus,
 }
 
 impl BaseStatus {
     /// Returns the state of the rollout, which counts as failed if nodes stay on other systems.
     pub fn outcome(&self) -> RolloutState {
-        if self.rollout.state == RolloutState::Done && self.unable + self.held > 0 {
+        if self.rollout.state == RolloutState::Done && self.unsupported + self.held > 0 {
             RolloutState::Failed
         } else {
             self.rollout.state
@@ -154,7 +154,7 @@ impl BaseStatus {
 /// The response to a [`crate::RolloutAction`] on a base.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BaseRolloutResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The base.
     pub base: Name,
@@ -165,15 +165,15 @@ pub struct BaseRolloutResponse {
 /// The rollouts of a base.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BaseHistory {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The base.
     pub base: Name,
     /// The systems, by the revisions that [`Self::rollouts`] uses.
     pub systems: BTreeMap<Revision, StorePath>,
-    /// The last rollouts, newest first. The first one is under way, or was the last.
+    /// The last rollouts, newest first. The first one is in progress, or was the last.
     pub rollouts: Vec<RolloutEntry>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }

@@ -11,35 +11,35 @@ use crate::Line;
 /// An agent's measurement of its machine's clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClockReport {
-    /// The time of the measurement by that clock, in milliseconds since 1970.
+    /// The time of the measurement by that clock, in Unix milliseconds.
     pub at: Timestamp,
     /// The state of the synchronisation.
     pub state: ClockState,
     /// The source that the clock follows: the address of a server, or `GPS`, `NMEA`, `PPS` or `PTP`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<Line>,
-    /// The limits of the clock's error; absent if there are none.
+    /// The clock's error bound, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bound: Option<ClockBound>,
     /// True if a leap second is announced for the end of the day.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leap: bool,
-    /// The problem of the receiver that the agent reads.
+    /// The error from the GPS receiver that the agent reads, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receiver: Option<Line>,
 }
 
-/// The limits of a clock's error.
+/// The error bound of a clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClockBound {
     /// The estimated nanoseconds by which the clock is ahead of the true time.
     pub offset_ns: i64,
-    /// The most by which the clock differs from the true time, the offset included.
+    /// The maximum deviation from true time, including the offset.
     pub error: Nanos,
     /// The clock's grade, which its error stays within until the next report; absent beyond 100 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grade: Option<Nanos>,
-    /// The time since when the error has been within the grade, in milliseconds since 1970.
+    /// The time since when the error has been within the grade, in Unix milliseconds.
     pub since: Timestamp,
 }
 
@@ -55,16 +55,16 @@ pub enum ClockState {
     Unsynchronised,
     /// The sources disagree, and none has a majority.
     Conflict,
-    /// The time daemon does not answer.
+    /// The time daemon does not respond.
     NoDaemon,
 }
 
 /// A reading of a server's clock, by which an agent checks the rate of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServerTime {
-    /// A number that names the clock. Only readings of one clock can be compared.
+    /// The clock's ID. Only readings of the same clock are comparable.
     pub clock: u32,
-    /// The time, in milliseconds since 1970. It never jumps.
+    /// The time, in Unix milliseconds. It never jumps.
     pub now: Timestamp,
 }
 
@@ -74,13 +74,13 @@ impl ClockReport {
         self.bound?.grade
     }
 
-    /// Returns the most by which a time stamp of this clock is wrong; `None` if that is unknown for a time so long ago.
+    /// Returns the error bound of a timestamp from this clock; `None` if the timestamp predates the known bound.
     pub fn error_at(&self, time: Timestamp) -> Option<Nanos> {
         self.bound.filter(|bound| bound.since <= time)?.grade
     }
 
     /// Returns true if both differ only in what changes with each measurement.
-    pub fn are_alike(one: Option<&Self>, other: Option<&Self>) -> bool {
+    pub fn are_equivalent(one: Option<&Self>, other: Option<&Self>) -> bool {
         let (Some(one), Some(other)) = (one, other) else { return one == other };
         let lasting = |report: &Self| (report.state, report.leap, report.bound.map(|bound| (bound.grade, bound.since)));
         lasting(one) == lasting(other) && one.source == other.source && one.receiver == other.receiver

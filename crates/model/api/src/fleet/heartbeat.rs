@@ -14,13 +14,11 @@ use crate::{
 
 /// An agent's regular report. The first one registers the node.
 ///
-/// Much of it is shown to other nodes and to users, so a node that lies must not get more across than this type allows:
-/// each text has a type that parses it, and each list has a limit. Longer lists are refused, except that
-/// [`Heartbeat::DRIFT`] entries of drift are kept.
+/// Much of it is shown to other nodes and to users, so this type bounds what a compromised node can inject: every string is parsed into a
+/// newtype, and every list has a limit. Longer lists are rejected, except that drift is truncated to [`Heartbeat::MAX_DRIFT`] entries.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Heartbeat {
-    /// The time when the agent was started, in milliseconds since 1970. It distinguishes the agent's reports from those
-    /// of the agent before it.
+    /// The time when the agent was started, in Unix milliseconds. It distinguishes the agent's reports from those of the agent before it.
     pub started: Timestamp,
     /// The number of this report, greater than all earlier ones since the agent was started.
     pub number: u64,
@@ -34,25 +32,25 @@ pub struct Heartbeat {
     pub cache: Option<AgentUrl>,
     /// The machine's resources. Values that the spec declares for the node take precedence, except for the ports.
     pub capacity: Capacity,
-    /// The kinds of programs that the agent can run, and the users that they may run as.
-    #[serde(deserialize_with = "bounded::list::<_, _, { Heartbeat::DRIVERS }>")]
+    /// The workload drivers that the agent supports, and the users that workloads may run as.
+    #[serde(deserialize_with = "bounded::list::<_, _, { Heartbeat::MAX_DRIVERS }>")]
     pub drivers: Vec<Driver>,
     /// The number of the generation that the agent has begun to apply; 0 for none.
     pub generation: GenerationNumber,
     /// All replicas on the node, including those that are being stopped.
-    #[serde(deserialize_with = "bounded::list::<_, _, { Heartbeat::REPLICAS }>")]
+    #[serde(deserialize_with = "bounded::list::<_, _, { Heartbeat::MAX_REPLICAS }>")]
     pub replicas: Vec<ReplicaReport>,
     /// The services whose endpoints the node's replicas use, each with the revision of the endpoints that the agent knows, if any.
-    #[serde(deserialize_with = "bounded::map::<_, _, _, { Heartbeat::REPLICAS }>")]
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { Heartbeat::MAX_REPLICAS }>")]
     pub endpoints: BTreeMap<ServiceName, Option<Revision>>,
     /// A message about the node itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Line>,
-    /// The recent deviations of the replicas' units from the generation, which the agent has corrected.
+    /// Recent drift of the replicas' units from the generation, which the agent has corrected.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::DRIFT }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_DRIFT }>"
     )]
     pub drift: Vec<Line>,
     /// The report about the node's NixOS system; absent if the agent activates none.
@@ -61,18 +59,18 @@ pub struct Heartbeat {
     /// The disk of the agent's directory, if it is nearly full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<FullDisk>,
-    /// The dynamic ports of replicas that programs outside the cluster use. The replicas get other ports.
+    /// Dynamic ports assigned to replicas but held by processes outside the cluster. The replicas get new ports.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::FOREIGN_PORTS }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_FOREIGN_PORTS }>"
     )]
     pub foreign_ports: Vec<u16>,
-    /// The replicas with `memory = auto()` that were just killed for want of memory, each with its limit.
+    /// The replicas with `memory = auto()` that were just OOM-killed, each with its limit.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::KILLED }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_KILLED }>"
     )]
     #[schemars(with = "Vec<(String, icefield_spec::Bytes)>")]
     pub killed: Vec<(ReplicaId, icefield_spec::Bytes)>,
@@ -80,10 +78,10 @@ pub struct Heartbeat {
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::ENDED_LOGS }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_ARCHIVED_LOGS }>"
     )]
-    pub ended_logs: Vec<ReplicaId>,
-    /// The id that the machine's kernel chose when it booted. It tells whether two agents run on the same machine.
+    pub archived_logs: Vec<ReplicaId>,
+    /// The kernel's boot ID. It shows whether two agents run on the same machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<Line>,
     /// The device and the inode of the agent's directory. Agents on one machine take over each other's replicas only if they share it.
@@ -96,23 +94,23 @@ pub struct Heartbeat {
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::COPIES }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_COPIES }>"
     )]
     pub copies: Vec<VolumeCopy>,
-    /// The log sinks that do not get all output of the node.
+    /// The log sinks that are failing on this node.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::LOG_SINKS }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_LOG_SINKS }>"
     )]
     pub log_sinks: Vec<LogSinkFailure>,
     /// The time by the machine's clock, with its error; absent if the machine has neither chrony nor a receiver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<crate::ClockReport>,
-    /// The parts per million by which the machine's clock gains on its server's, if that endangers leases.
+    /// The clock's drift relative to its server's, in parts per million, if it endangers leases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runaway_ppm: Option<i32>,
-    /// True in the last heartbeat of an agent whose replicas have ended or are about to, because its machine shuts down.
+    /// True in the last heartbeat before the machine shuts down; its replicas have stopped or are about to.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
     /// True in the last heartbeat of an agent whose replicas run on until another agent takes them over, as in an upgrade.
@@ -121,22 +119,22 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// The most drivers that a node may report.
-    pub const DRIVERS: usize = 256;
-    /// The most replicas that a node may report, and the most services whose endpoints they use.
-    pub const REPLICAS: usize = 10_000;
-    /// The most entries of drift that are kept.
-    pub const DRIFT: usize = 50;
-    /// The most foreign ports that are kept.
-    pub const FOREIGN_PORTS: usize = 256;
-    /// The most entries of [`Self::killed`].
-    pub const KILLED: usize = 64;
-    /// The most replicas with logs that are kept.
-    pub const ENDED_LOGS: usize = 256;
-    /// The most copies of volumes that are kept.
-    pub const COPIES: usize = 256;
-    /// The most log sinks with troubles that are kept.
-    pub const LOG_SINKS: usize = 64;
+    /// The maximum number of drivers that a node may report.
+    pub const MAX_DRIVERS: usize = 256;
+    /// The maximum number of replicas that a node may report, and the maximum number of services whose endpoints they use.
+    pub const MAX_REPLICAS: usize = 10_000;
+    /// The maximum number of entries of drift that are kept.
+    pub const MAX_DRIFT: usize = 50;
+    /// The maximum number of foreign ports that are kept.
+    pub const MAX_FOREIGN_PORTS: usize = 256;
+    /// The maximum number of entries of [`Self::killed`].
+    pub const MAX_KILLED: usize = 64;
+    /// The maximum number of replicas with logs that are kept.
+    pub const MAX_ARCHIVED_LOGS: usize = 256;
+    /// The maximum number of copies of volumes that are kept.
+    pub const MAX_COPIES: usize = 256;
+    /// The maximum number of failing log sinks that are kept.
+    pub const MAX_LOG_SINKS: usize = 64;
 
     /// Creates the first report of an agent that was `started` at this time and runs nothing.
     pub fn new(started: Timestamp, address: Host, capacity: Capacity) -> Self {
@@ -157,7 +155,7 @@ impl Heartbeat {
             disk: None,
             foreign_ports: Vec::new(),
             killed: Vec::new(),
-            ended_logs: Vec::new(),
+            archived_logs: Vec::new(),
             boot: None,
             directory: None,
             inventory: None,
@@ -171,12 +169,12 @@ impl Heartbeat {
     }
 }
 
-/// A short heartbeat, which an agent sends while its last [`Heartbeat`] is still true.
+/// A keepalive: the short heartbeat that an agent sends while nothing has changed since its last [`Heartbeat`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Alive {
     /// The time when the agent was started; see [`Heartbeat::started`].
     pub started: Timestamp,
-    /// The number of the report that is still true; see [`Heartbeat::number`].
+    /// The number of the report that is still current; see [`Heartbeat::number`].
     pub number: u64,
     /// True if the agent knows that the endpoints which its replicas use have not changed. Only then may the heartbeat be answered
     /// without the leader.
@@ -214,25 +212,25 @@ pub struct ReplicaReport {
     pub restart: u64,
     /// Its state.
     pub state: ReplicaState,
-    /// The id of its process.
+    /// Its PID.
     pub pid: Option<u32>,
     /// The time that it has been in this state.
     pub since: Millis,
-    /// The number of times that its process was restarted after it had ended by itself.
+    /// The number of restarts after its process exited unexpectedly.
     pub restarts: u32,
-    /// True if it is in a crash loop. [`Self::state`] is then that of its present process.
+    /// True if it is in a crash loop. [`Self::state`] is then that of its current process.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub crash_loop: bool,
     /// The key of a volume that takes more space than its declared size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oversized_volume: Option<Name>,
-    /// A message: how its last process ended, or what its health check answered.
+    /// The exit reason of its last process, or the output of its health check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Line>,
-    /// The number of its processes that the kernel has killed for want of memory, while the replica went on.
+    /// The number of OOM kills among its processes that the replica survived.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub memory_kills: u32,
-    /// The exit of a process that is never restarted, once it has ended.
+    pub oom_kills: u32,
+    /// The exit status of a process that is never restarted, once it has exited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<Exit>,
 }
@@ -248,7 +246,7 @@ fn is_zero(number: &u64) -> bool {
 /// The exit of a process that is never restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Exit {
-    /// Its exit code, if it ended by itself.
+    /// Its exit code, unless it was killed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<i32>,
     /// The time that it ran.
@@ -260,12 +258,12 @@ pub struct Exit {
 pub struct HeartbeatReply {
     /// The number of the node's newest generation; 0 for none.
     pub generation: GenerationNumber,
-    /// The time from one heartbeat to the next.
-    pub every: Millis,
+    /// The heartbeat interval.
+    pub interval: Millis,
     /// The node's lease: it may be declared lost if no heartbeat comes for this time.
     pub lease: Millis,
-    /// The time for which the node may run its singletons, counted from when the answered heartbeat was sent. If it is
-    /// absent, earlier promises are not extended.
+    /// The fencing lease: the time for which the node may run its singletons, counted from when the heartbeat was sent. If absent, the
+    /// previous lease is not extended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<Millis>,
     /// True if the server does not know the report that an [`Alive`] names. The agent must then send a [`Heartbeat`].
@@ -279,10 +277,10 @@ pub struct HeartbeatReply {
     /// The revision of the list of servers in [`crate::TrustResponse`]; absent in a cluster without certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub servers: Option<Revision>,
-    /// The node that the agent is to watch.
+    /// The peer that the agent must probe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watch: Option<crate::WatchedNode>,
-    /// The time by the clock of the server that answers.
+    /// The responding server's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<crate::ServerTime>,
     /// The URL of the leader, if the agent should move there because its fleet is small.

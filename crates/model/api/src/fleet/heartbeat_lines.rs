@@ -1,4 +1,4 @@
-//! The lines of a stream of heartbeats.
+//! The line encoding of heartbeat streams.
 
 use icefield_spec::Timestamp;
 use serde::Serialize;
@@ -27,7 +27,7 @@ impl HeartbeatLines {
     /// Reads the line of a heartbeat.
     ///
     /// # Errors
-    /// It is none.
+    /// The line is malformed.
     pub fn read_heartbeat(&mut self, line: &[u8]) -> serde_json::Result<Alive> {
         match self.heartbeat {
             Some(last) if line == b"\n" => Ok(last),
@@ -49,7 +49,7 @@ impl HeartbeatLines {
     /// Reads the line of a response.
     ///
     /// # Errors
-    /// It is none.
+    /// The line is malformed.
     pub fn read_reply(&mut self, line: &[u8]) -> serde_json::Result<HeartbeatReply> {
         if line.first().is_some_and(u8::is_ascii_digit)
             && let Some(last) = self.repeat_at(serde_json::from_slice(line)?)
@@ -104,7 +104,7 @@ mod tests {
             (r#""unknown":true"#, None),
             (r#""unknown":true"#, None),
         ] {
-            let text = format!(r#"{{"generation":4,"every":"1s","lease":"3s","endpoints":{{}},{more}}}"#);
+            let text = format!(r#"{{"generation":4,"interval":"1s","lease":"3s","endpoints":{{}},{more}}}"#);
             let reply: HeartbeatReply = serde_json::from_str(&text).unwrap();
             let line = server.write_reply(reply.clone()).unwrap();
             assert_eq!(agent.read_reply(&line).unwrap(), reply);

@@ -12,27 +12,27 @@ use crate::Line;
 pub struct NodeCondition {
     /// The machine.
     pub machine: Identity,
-    /// The time when it began, in milliseconds since 1970 (UTC).
+    /// The time when it began, in Unix milliseconds.
     pub since: Timestamp,
     /// The kind, with its details.
     #[serde(flatten)]
     pub kind: NodeConditionKind,
 }
 
-/// The kind of a problem.
+/// The kind of a node condition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum NodeConditionKind {
-    /// The server does not answer. For nodes, [`crate::NodeState`] shows this.
-    Silent,
-    /// The disk is nearly full. A server then takes no changes, and a node gets no new replicas.
+    /// The server is unreachable. For nodes, [`crate::NodeState`] shows this.
+    Unreachable,
+    /// The disk is nearly full. A server becomes read-only, and a node unschedulable.
     FullDisk(FullDisk),
-    /// The certificate expires soon. The machine should have renewed it by itself, and has not.
-    OldCertificate {
-        /// The time when the certificate expires, in milliseconds since 1970 (UTC).
-        ends: Timestamp,
+    /// The certificate expires soon, because automatic renewal has not happened.
+    CertificateExpiring {
+        /// The time when the certificate expires, in Unix milliseconds.
+        expires: Timestamp,
     },
-    /// The node's clock runs at another rate than its server's. At 20,000 parts per million, leases are no longer safe.
+    /// The node's clock drifts relative to its server's. At 20,000 parts per million, leases are no longer safe.
     RunawayClock {
         /// The parts per million by which it gains; negative if it loses.
         ppm: i32,
@@ -63,7 +63,7 @@ impl fmt::Display for FullDisk {
 }
 
 /// Describes a clock that gains `ppm` parts per million: `"runs 0.8% slower than its server's"`.
-pub fn runaway_words(ppm: i32) -> String {
+pub fn describe_runaway(ppm: i32) -> String {
     let direction = if ppm < 0 { "slower" } else { "faster" };
     format!("runs {:.1}% {direction} than its server's", f64::from(ppm).abs() / 1e4)
 }

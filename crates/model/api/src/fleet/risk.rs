@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 pub struct Risk {
     /// The level.
     pub level: RiskLevel,
-    /// The sign that counted most when it reached that level.
-    pub sign: FailureSignal,
+    /// The dominant signal when it reached that level.
+    pub signal: FailureSignal,
 }
 
 /// A level of risk. Nodes are avoided only under `placement(risks = "avoid")`.
@@ -21,7 +21,7 @@ pub struct Risk {
 pub enum RiskLevel {
     /// The node gets less traffic, and new replicas prefer other nodes.
     Raised,
-    /// Its replicas leave as well.
+    /// The node's replicas are also evicted.
     High,
 }
 
@@ -29,9 +29,9 @@ pub enum RiskLevel {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum FailureSignal {
-    /// The kernel has counted errors of the memory.
+    /// The kernel has reported memory errors.
     MemoryErrors,
-    /// The kernel has counted errors of a file system.
+    /// The kernel has reported file system errors.
     DiskErrors,
     /// Heartbeats came late.
     LateHeartbeats,
@@ -50,7 +50,7 @@ pub enum FailureSignal {
 /// The state of a machine's hardware.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Hardware {
-    /// The errors of the memory since the boot, corrected ones included.
+    /// The number of memory errors since boot, including corrected ones.
     pub memory_errors: u64,
     /// The errors of file systems.
     pub disk_errors: u64,
@@ -69,16 +69,16 @@ impl fmt::Display for RiskLevel {
 
 impl fmt::Display for Risk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let sign = match self.sign {
-            FailureSignal::MemoryErrors => "errors of its memory",
-            FailureSignal::DiskErrors => "errors of a disk",
+        let signal = match self.signal {
+            FailureSignal::MemoryErrors => "memory errors",
+            FailureSignal::DiskErrors => "disk errors",
             FailureSignal::LateHeartbeats => "late heartbeats",
             FailureSignal::Restarts => "restarts",
-            FailureSignal::BadClock => "a wrong clock",
-            FailureSignal::Lost => "it was lost lately",
-            FailureSignal::LossInRack => "losses in its rack",
-            FailureSignal::LossInZone => "losses in its zone",
+            FailureSignal::BadClock => "clock skew",
+            FailureSignal::Lost => "recently lost",
+            FailureSignal::LossInRack => "nodes lost in its rack",
+            FailureSignal::LossInZone => "nodes lost in its zone",
         };
-        write!(f, "{} risk of failing: {sign}", self.level)
+        write!(f, "{} risk of failure: {signal}", self.level)
     }
 }

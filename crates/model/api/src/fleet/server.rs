@@ -7,7 +7,7 @@ use crate::{Condition, FullDisk};
 /// The servers of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Servers {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The servers, by name.
     pub servers: Vec<ServerEntry>,
@@ -25,13 +25,13 @@ pub struct ServerEntry {
     pub api: String,
     /// True if it is the leader.
     pub leader: bool,
-    /// True if it has a vote. A server without one is still catching up.
+    /// True if it is a Raft voter. A non-voter is still catching up.
     pub voter: bool,
-    /// True if it answers the leader.
-    pub answers: bool,
+    /// True if the leader can reach it.
+    pub reachable: bool,
 }
 
-/// A server's response when the leader asks for its condition.
+/// A server's response to the leader's health poll.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerPresence {
     /// The newest cluster version that it supports.
@@ -57,11 +57,11 @@ pub struct JoinRequest {
 /// The response to a [`JoinRequest`]. The new server then receives the state, and gets its vote when it has caught up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
-    /// The new server's number in the group.
+    /// The new server's Raft ID.
     pub number: u64,
-    /// The id of the servers' group.
+    /// The ID of the Raft group.
     pub group: String,
 }
 
@@ -73,7 +73,7 @@ pub struct ServerMove {
     pub api: String,
 }
 
-/// A server as agents, users' commands and other servers remember it.
+/// An entry in the server list that agents, the CLI and other servers cache.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct KnownServer {
     /// Its name.
@@ -86,8 +86,8 @@ pub struct KnownServer {
 }
 
 impl KnownServer {
-    /// The most servers that are remembered. This is more than a cluster can have, even while servers are replaced.
-    pub const MOST: usize = 32;
+    /// The maximum number of servers that are remembered. This is more than a cluster can have, even while servers are replaced.
+    pub const MAX_COUNT: usize = 32;
 
     /// Returns the URLs of `servers`, followed by those of `named` that are not among them.
     pub fn urls(servers: &[Self], named: &[String]) -> Vec<String> {

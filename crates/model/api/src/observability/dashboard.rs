@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_spec::{DeclarationName, Name, Revision, ServiceName, Spec, Unit, Update};
+use icefield_spec::{StackName, Name, Revision, ServiceName, Spec, Unit, Update};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -48,9 +48,9 @@ pub struct LiveNode {
 /// A service in the live view.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LiveService {
-    /// The revision that its replicas are to have.
+    /// The desired revision.
     pub revision: Revision,
-    /// The wanted number of replicas.
+    /// The desired number of replicas.
     pub desired: u32,
     /// The number of healthy replicas.
     pub healthy: u32,
@@ -64,20 +64,20 @@ pub struct LiveService {
     /// The message of a replica that is not healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// The share of its requests that have failed in the last minutes, in thousandths.
+    /// The fraction of its requests that have failed in the last minutes, in thousandths.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub errors: Option<u16>,
-    /// The most urgent alert of its objectives.
+    /// The most severe alert among its SLOs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alert: Option<Severity>,
 }
 
-/// A service with the programs of its revisions.
+/// A service with the unit of each revision.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceDetail {
     /// Its status.
     pub status: ServiceStatus,
-    /// The revisions that run, and those that an undo can go back to.
+    /// The running revisions, and those available for a rollback.
     pub units: BTreeMap<Revision, Arc<Unit>>,
     /// The strategy of its rollouts; absent if it is no longer declared.
     pub update: Option<Update>,
@@ -105,13 +105,13 @@ pub struct CallerStatus {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EvaluateRequest {
-    /// The name of the file to begin with.
+    /// The name of the entry file.
     pub root: String,
-    /// The texts of all files, by their names without a directory.
+    /// The contents of all files, by base name.
     pub files: BTreeMap<String, String>,
-    /// The declaration that they are, if that is not the fleet's.
+    /// The stack that they define; absent for the fleet's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub declaration: Option<DeclarationName>,
+    pub stack: Option<StackName>,
 }
 
 /// The result of an evaluation.

@@ -7,11 +7,11 @@ use crate::{Stale, StateVersion};
 /// An event in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Event {
-    /// The event's number, which rises by one with every event.
+    /// The sequence number.
     pub number: u64,
-    /// The time of the event, in milliseconds since 1970 (UTC).
+    /// The time of the event, in Unix milliseconds.
     pub at: Timestamp,
-    /// The most by which that time is wrong; absent if the leader's clock had no error bound.
+    /// The error bound of that time; absent if the leader's clock had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Nanos>,
     /// The kind of the event.
@@ -42,7 +42,7 @@ pub enum EventKind {
     Rollout,
     /// A run of a job began, failed or ended.
     Job,
-    /// Another server leads now, or a server is silent, has a full disk, or has recovered.
+    /// The leader changed, or a server became unreachable, has a full disk, or recovered.
     Leader,
     /// A certificate or a token was issued or revoked, or the certificate authority changes.
     Trust,
@@ -50,13 +50,13 @@ pub enum EventKind {
     Secret,
     /// An operator's note.
     Note,
-    /// An objective is about to be missed, or is safe again.
+    /// An SLO is at risk, or has recovered.
     Objective,
     /// An alert was not delivered.
     Alert,
     /// A service has made a call that no rule of the mesh allows.
     Mesh,
-    /// The cluster has changed a service's number of replicas, proposes that, or cannot follow its load.
+    /// The autoscaler changed or recommended a replica count, or is blocked.
     Scale,
 }
 
@@ -79,7 +79,7 @@ impl EventKind {
         Self::Scale,
     ];
 
-    /// Returns the kind's word in JSON.
+    /// Returns the kind's name in JSON.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Apply => "apply",
@@ -100,23 +100,23 @@ impl EventKind {
     }
 }
 
-/// Adds an operator's note to the events, as a mark to find again.
+/// Adds an operator's annotation to the event log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NoteRequest {
-    /// The note: one line of at least one byte and at most [`Self::LONGEST`].
+    /// The note: one line of at least one byte and at most [`Self::MAX_BYTES`].
     pub text: String,
 }
 
 impl NoteRequest {
-    /// The longest note, in bytes.
-    pub const LONGEST: usize = 1_024;
+    /// The maximum note length, in bytes.
+    pub const MAX_BYTES: usize = 1_024;
 }
 
 /// The response to a note.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NoteResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The first version of the state that contains the note.
     pub version: StateVersion,
@@ -125,11 +125,11 @@ pub struct NoteResponse {
 /// Events in the order they happened.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Events {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The events. The cluster keeps the last thousand, and also the last three hundred about successful scheduled runs.
     pub events: Vec<Event>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }

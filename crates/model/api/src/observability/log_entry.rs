@@ -3,15 +3,15 @@ use icefield_spec::Timestamp;
 /// The content type of a log in which each line begins with its time; see [`LogEntry`].
 pub const TIMED_LOG: &str = "text/plain; charset=utf-8; lines=timed";
 
-/// A line of a log with times: `1798113600123 GET / 200`. The number is the time in milliseconds since 1970, or `-` if it is unknown.
-/// An empty line means that there is no more output for now.
+/// A line of a log with times: `1798113600123 GET / 200`. The number is the time in Unix milliseconds, or `-` if it is unknown. An empty
+/// line means that there is no more output for now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogEntry<'a> {
     /// A line that a replica wrote.
     Line {
         /// The time at which it began to write the line.
         at: Option<Timestamp>,
-        /// The line without its end.
+        /// The line without its newline.
         text: &'a [u8],
     },
     /// All output up to now was sent.
@@ -20,7 +20,7 @@ pub enum LogEntry<'a> {
 
 impl<'a> LogEntry<'a> {
     /// The maximum length of a line in bytes. Longer ones are sent as several lines.
-    pub const LONGEST: usize = 1 << 20;
+    pub const MAX_BYTES: usize = 1 << 20;
 
     /// Appends the entry to `log`.
     pub fn write(&self, log: &mut Vec<u8>) {

@@ -9,13 +9,13 @@ use crate::protocol::bounded;
 /// The resources that the replicas of some nodes use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Usage {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
-    /// The nodes whose agents have answered.
+    /// The nodes whose agents have responded.
     pub nodes: Vec<NodeUsage>,
-    /// The nodes whose agents have not answered in time.
+    /// The nodes whose agents have not responded in time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub silent: Vec<Name>,
+    pub unreachable: Vec<Name>,
 }
 
 /// The resources that the replicas of a node use.
@@ -26,7 +26,7 @@ pub struct NodeUsage {
     /// The time of this measurement, in milliseconds since the node's start.
     pub at: Millis,
     /// Its running replicas.
-    #[serde(deserialize_with = "bounded::first::<_, _, { Heartbeat::REPLICAS }>")]
+    #[serde(deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_REPLICAS }>")]
     pub replicas: Vec<ReplicaUsage>,
 }
 
@@ -40,7 +40,7 @@ pub struct ReplicaUsage {
     pub run: u64,
     /// The CPU time that its processes have used, in microseconds.
     pub cpu_time: u64,
-    /// The memory that its processes use, without files that the kernel could drop.
+    /// Its working set: the memory in use, excluding reclaimable page cache.
     pub memory: Bytes,
     /// The memory that it may use.
     pub memory_limit: Bytes,

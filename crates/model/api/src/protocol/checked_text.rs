@@ -1,4 +1,4 @@
-//! Texts of git and SSH that are checked when they are read, so that they are safe as arguments of programs and in files.
+//! Validated git and SSH strings, safe to use as command arguments and in files.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The error for a text that does not have the expected form.
+/// The error for a string that does not have the expected form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidText(&'static str);
@@ -61,28 +61,29 @@ macro_rules! checked_text {
 
 checked_text! {
     /// The SHA-1 hash of a commit.
-    CommitId, is_commit, "a commit is named by 40 hexadecimal digits"
+    CommitId, is_commit, "a commit ID must be 40 hexadecimal digits"
 }
 
 checked_text! {
     /// The name of a branch, without `refs/heads/`.
     BranchName, is_branch,
-    "the name of a branch has at most 100 letters, digits, '.', '_', '-' and '/', and each part begins with a letter or digit"
+    "a branch name must have at most 100 letters, digits, '.', '_', '-' and '/', and each component must begin with a letter or digit"
 }
 
 checked_text! {
     /// A public key as OpenSSH writes it, without its comment: `ssh-ed25519 AAAA…`.
-    SshKey, is_key, "a public key is its type, a space, and base 64, like `ssh-ed25519 AAAA…`"
+    SshKey, is_key, "an SSH public key must be a key type, a space and base64 data, like `ssh-ed25519 AAAA…`"
 }
 
 checked_text! {
-    /// The URL of a repository elsewhere.
+    /// The URL of an external repository.
     GitUrl, is_url,
-    "the URL of a repository begins with https://, http://, git:// or ssh://, or is like git@HOST:PATH, and has no password in it"
+    "a repository URL must begin with https://, http://, git:// or ssh://, or have the form git@HOST:PATH, and must contain no \
+     password"
 }
 
 impl CommitId {
-    /// Returns the first digits, for people.
+    /// Returns the abbreviated hash.
     pub fn short(&self) -> &str {
         &self.0[..8]
     }

@@ -2,15 +2,15 @@ use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::str::FromStr;
 
-/// The idempotency key of a request that changes something. However often the request arrives, it is carried out once.
+/// The idempotency key of a write request. The request is executed once, however often it is retried.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdempotencyKey(String);
 
 impl IdempotencyKey {
     /// The header that carries it.
     pub const HEADER: &str = "idempotency-key";
-    /// The longest key, in bytes.
-    pub const LONGEST: usize = 128;
+    /// The maximum key length, in bytes.
+    pub const MAX_BYTES: usize = 128;
 
     /// Generates a key that no other request has.
     pub fn fresh() -> Self {
@@ -31,18 +31,23 @@ impl fmt::Display for IdempotencyKey {
     }
 }
 
-impl FromStr for IdempotencyKey {
-    type Err = String;
+/// An error from parsing an [`IdempotencyKey`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "invalid idempotency key: must be 1 to {} visible ASCII characters without spaces, such as a random UUID",
+    IdempotencyKey::MAX_BYTES
+)]
+pub struct InvalidIdempotencyKey;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let fits = (1..=Self::LONGEST).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
+impl FromStr for IdempotencyKey {
+    type Err = InvalidIdempotencyKey;
+
+    fn from_str(text: &str) -> Result<Self, InvalidIdempotencyKey> {
+        let fits = (1..=Self::MAX_BYTES).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
         if fits {
             return Ok(Self(text.to_owned()));
         }
-        Err(format!(
-            "an idempotency key is 1 to {} visible ASCII characters without spaces; a random UUID is a good one",
-            Self::LONGEST
-        ))
+        Err(InvalidIdempotencyKey)
     }
 }
 

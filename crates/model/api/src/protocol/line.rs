@@ -4,17 +4,17 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// One line of plain text from a machine, for users to read: of limited length, and without characters that control a terminal.
+/// One sanitized line of text from a machine, for display: limited in length, and free of terminal control characters.
 ///
-/// Creating one never fails. Line ends and tabs become spaces. Other control characters and those that reverse the
-/// direction of text become `\u{fffd}`. Text that is too long is cut.
+/// Creating one never fails. Newlines and tabs become spaces. Other control characters and bidi overrides become `\u{fffd}`. Long text is
+/// truncated.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize)]
 #[serde(transparent)]
 pub struct Line(String);
 
 impl Line {
-    /// The longest line, in bytes.
-    pub const LONGEST: usize = 1_000;
+    /// The maximum line length, in bytes.
+    pub const MAX_BYTES: usize = 1_000;
 
     /// Returns true if a terminal shows the character as it is, in its place.
     pub fn is_plain(character: char) -> bool {
@@ -36,7 +36,7 @@ impl Line {
         };
         let mut line = String::new();
         for character in text.trim_end().chars().map(plain) {
-            if line.len() + character.len_utf8() > Self::LONGEST - CUT.len_utf8() {
+            if line.len() + character.len_utf8() > Self::MAX_BYTES - CUT.len_utf8() {
                 line.push(CUT);
                 break;
             }
@@ -49,7 +49,7 @@ impl Line {
 impl From<String> for Line {
     fn from(text: String) -> Self {
         // Most lines need no cleaning.
-        match text.len() <= Self::LONGEST && text.chars().all(Self::is_plain) {
+        match text.len() <= Self::MAX_BYTES && text.chars().all(Self::is_plain) {
             true => Self(text),
             false => Self(Self::clean(&text)),
         }
@@ -114,7 +114,7 @@ impl schemars::JsonSchema for Line {
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
             "type": "string",
-            "description": "One line of plain text; it is cut at 1,000 bytes.",
+            "description": "One line of plain text, truncated at 1,000 bytes.",
         })
     }
 }

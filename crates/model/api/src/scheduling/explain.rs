@@ -5,21 +5,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::Stale;
 
-/// The reasons why each replica of a service is where it is.
+/// The placement explanation for each replica of a service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceExplanation {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The service.
     pub service: ServiceName,
     /// Its replicas, by index.
     pub replicas: Vec<ExplainedReplica>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
 
-/// The reasons why one replica is where it is.
+/// The placement explanation for one replica.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedReplica {
     /// The reason that was given when it was placed there; none if it is not placed.

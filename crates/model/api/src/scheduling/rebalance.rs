@@ -7,43 +7,43 @@ use serde::{Deserialize, Serialize};
 
 use crate::StateVersion;
 
-/// Asks for a better layout.
+/// A request to search for a better placement.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RebalanceRequest {
-    /// The time to search, in seconds: from 1 to [`Self::LONGEST`]; 5 by default.
+    /// The time to search, in seconds: from 1 to [`Self::MAX_SECONDS`]; 5 by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seconds: Option<u64>,
-    /// The most replicas that may move; by default a tenth of the placed ones, but at least 10.
+    /// The maximum number of replicas that may move; by default a tenth of the placed ones, but at least 10.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub moves: Option<u32>,
     /// The solvers; `search` by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub solver: Option<SolverChoice>,
-    /// The time within which expected replicas get room reserved: at most [`Self::FURTHEST`]; none by default.
+    /// The horizon for reserving capacity for forecast replicas: at most [`Self::MAX_AHEAD`]; none by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ahead: Option<Millis>,
 }
 
 impl RebalanceRequest {
     /// The longest search, in seconds.
-    pub const LONGEST: u64 = 60;
-    /// The longest time for which room is reserved: a day.
-    pub const FURTHEST: Millis = Millis::new(24 * 3_600_000);
+    pub const MAX_SECONDS: u64 = 60;
+    /// The maximum reservation horizon: a day.
+    pub const MAX_AHEAD: Millis = Millis::new(24 * 3_600_000);
 }
 
-/// Asks for the placement problem, to solve it outside the servers.
+/// Requests the placement problem, to solve it outside the servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RebalanceProblemRequest {
-    /// The time within which expected replicas get room reserved: at most a day; none by default.
+    /// The horizon for reserving capacity for forecast replicas: at most a day; none by default.
     pub ahead: Millis,
 }
 
 /// The placement problem in the form that the servers' own solvers get.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RebalanceProblem {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The inputs that the problem was made from. Send them back with a layout.
     pub basis: ProblemBasis,
@@ -76,7 +76,7 @@ pub struct RebalanceLayout {
     pub solver: Name,
     /// For each replica of the problem, the index of its node, or null if it stays unplaced.
     pub layout: Vec<Option<u32>>,
-    /// The most replicas that may move; by default a tenth of the placed ones, but at least 10. Beyond it, the moves that gain
+    /// The maximum number of replicas that may move; by default a tenth of the placed ones, but at least 10. Beyond it, the moves that gain
     /// least are dropped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves: Option<u32>,
@@ -85,7 +85,7 @@ pub struct RebalanceLayout {
 /// A proposal for a better layout. Nothing moves until it is started.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RebalanceProposal {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The version of the state that it was made from.
     pub version: StateVersion,
@@ -95,10 +95,10 @@ pub struct RebalanceProposal {
     pub after: f64,
     /// The changes; empty if no better layout was found.
     pub changes: Vec<Change>,
-    /// The room for expected replicas once the changes are made. Both costs count these replicas.
+    /// The capacity reserved for forecast replicas after the changes. Both costs include these replicas.
     #[serde(default)]
     pub reservations: Vec<Reservation>,
-    /// The number of expected replicas for which there is no room.
+    /// The number of forecast replicas for which there is no capacity.
     #[serde(default)]
     pub unreserved: u32,
     /// The result of each solver.
@@ -114,7 +114,7 @@ pub struct RebalanceProposal {
 pub struct SolverOutcome {
     /// Its name.
     pub solver: String,
-    /// The cost of its layout, in points; absent if the checker has refused it.
+    /// The cost of its layout, in points; absent if the checker has rejected it.
     pub cost: Option<f64>,
     /// The number of replicas that its layout moves.
     pub moves: u32,
@@ -135,7 +135,7 @@ pub struct MeasuredInputs {
     pub forecasts: u32,
 }
 
-/// Room on a node that is kept for one replica which a service is expected to need.
+/// Capacity reserved on a node for one replica that a service is forecast to need.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Reservation {
@@ -143,31 +143,31 @@ pub struct Reservation {
     pub service: ServiceName,
     /// The node.
     pub node: Name,
-    /// The room.
+    /// The reserved resources.
     pub size: Size,
-    /// The time at which it is given up, in milliseconds since 1970 (UTC).
+    /// The expiry, in Unix milliseconds.
     pub until: Timestamp,
 }
 
 impl Reservation {
-    /// The most reservations in a cluster.
+    /// The maximum number of reservations in a cluster.
     pub const MAX: usize = 1_000;
 }
 
-/// Starts to carry out a proposal.
+/// Starts to apply a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceStart {
-    /// The proposal's version. The start is refused if the spec, the nodes or the placement have changed since then.
+    /// The proposal's version. The start is rejected if the spec, the nodes or the placement have changed since then.
     pub version: StateVersion,
     /// The proposal's changes, or some of them.
     pub changes: Vec<Change>,
-    /// The proposal's reservations, or some of them. They replace those in force.
+    /// The proposal's reservations, or some of them. They replace the current ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reservations: Vec<Reservation>,
 }
 
-/// Stops the rebalancing that is under way, and gives up all reservations. Replicas that have moved stay where they are.
+/// Stops the rebalancing in progress, and gives up all reservations. Replicas that have moved stay where they are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceStop {}
@@ -175,9 +175,9 @@ pub struct RebalanceStop {}
 /// The response to a start or a stop.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RebalanceResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
-    /// The rebalancing that is under way now, if there is one.
+    /// The rebalancing in progress now, if there is one.
     pub rebalance: Option<RebalanceStatus>,
 }
 
@@ -185,7 +185,7 @@ pub struct RebalanceResponse {
 /// its rollouts may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RebalanceStatus {
-    /// The time when it was started, in milliseconds since 1970 (UTC).
+    /// The time when it was started, in Unix milliseconds.
     pub started: Timestamp,
     /// The number of replicas to move in total.
     pub moves: u32,

@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{CopyProgress, Stale, VolumeFault};
 
-/// The volumes on nodes' own disks: those that replicas use, and orphaned ones.
+/// The local volumes of all nodes, in use or orphaned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Volumes {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The volumes, by owner.
     pub volumes: Vec<VolumeStatus>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -35,13 +35,13 @@ pub struct VolumeStatus {
     pub epoch: Epoch,
     /// The node that it is on.
     pub node: Name,
-    /// Its use.
+    /// Its state.
     #[serde(flatten)]
     pub state: VolumeState,
     /// The reason why the node's disk does not have this copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<VolumeFault>,
-    /// The move to another node that is under way.
+    /// The move to another node in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<VolumeMoving>,
 }
@@ -51,7 +51,7 @@ pub struct VolumeStatus {
 pub struct VolumeMoving {
     /// The other node.
     pub to: Name,
-    /// The time when it began, in milliseconds since 1970 (UTC).
+    /// The time when it began, in Unix milliseconds.
     pub since: Timestamp,
     /// The progress; absent until the other node has begun to copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -68,7 +68,7 @@ pub struct VolumeOwner {
     pub index: Option<ReplicaIndex>,
 }
 
-/// The use of a volume.
+/// The state of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub enum VolumeState {
@@ -78,7 +78,7 @@ pub enum VolumeState {
     Waiting,
     /// Nothing uses the volume.
     Orphaned {
-        /// The time since when this is so, in milliseconds since 1970 (UTC).
+        /// The time when it was orphaned, in Unix milliseconds.
         since: Timestamp,
         /// The reason, which also decides whether its owner gets it back.
         reason: OrphanReason,
@@ -94,7 +94,7 @@ impl VolumeState {
     }
 }
 
-/// The reason why nothing uses a volume.
+/// The reason why a volume is orphaned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum OrphanReason {
@@ -104,7 +104,7 @@ pub enum OrphanReason {
     ScaledDown,
     /// The owner no longer declares this key. It gets the volume back with the key, unless it is pinned to another node by then.
     Detached,
-    /// An operator has given it up.
+    /// An operator released it.
     Released,
     /// Another node has a newer copy.
     Outdated,
@@ -139,10 +139,10 @@ pub struct VolumeSize {
     pub free: Bytes,
 }
 
-/// The facts about a move of volumes that is possible.
+/// The preview of a feasible volume move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeMovePreview {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The node that has the volumes.
     pub from: Name,
@@ -193,9 +193,9 @@ pub struct VolumeDetach {
     pub key: Name,
 }
 
-/// The error for a text that is not a [`VolumeOwner`].
+/// An error from parsing a [`VolumeOwner`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("volumes belong to a replica like db/0, or to a job like migrate")]
+#[error("invalid volume owner: expected a replica like db/0, or a job like migrate")]
 pub struct InvalidVolumeOwner;
 
 impl VolumeOwner {

@@ -19,11 +19,11 @@ pub struct VolumeCopy {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub enum CopyState {
-    /// It is under way.
+    /// It is in progress.
     Copying(CopyProgress),
     /// It is complete, equals the original, and is safely on disk.
     Done,
-    /// It was given up.
+    /// It was aborted.
     Failed {
         /// The reason.
         reason: CopyFailure,
@@ -43,16 +43,16 @@ pub struct CopyProgress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum CopyFailure {
-    /// The other node sent nothing for a long time, or the copy broke off again and again.
-    #[error("they could not be fetched from there; the log of its agent says why")]
+    /// The source node timed out, or the transfer was interrupted repeatedly.
+    #[error("cannot fetch the data from the source node; see the target's agent log")]
     Unreachable,
     /// The disk had too little space.
-    #[error("its disk has too little space")]
+    #[error("not enough disk space on the target node")]
     DiskFull,
     /// The disk has another copy of the volume, which only an operator may delete.
-    #[error("it has an older copy; `icefield volume remove` deletes that")]
+    #[error("the target node has an older copy; delete it with `icefield volume remove`")]
     Exists,
     /// A file could not be written.
-    #[error("a file could not be written there; the log of its agent names it")]
+    #[error("cannot write a file on the target node; see its agent log")]
     Unwritable,
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use icefield_placement::ReplicaId;
-use icefield_plan::{Epoch, NodePlan, PlannedVolume, Preparation, VolumeId, VolumeSend};
+use icefield_plan::{Epoch, NodeConfig, PlannedVolume, Preparation, VolumeId, VolumeSend};
 use icefield_spec::{Name, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,14 +14,14 @@ use crate::protocol::bounded;
 /// An agent's report of the data on its node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeInventory {
-    /// All volumes on the disk, also those that the node's plan does not name.
+    /// All volumes on the disk, also those that the node's config does not name.
     #[serde(
         default,
         skip_serializing_if = "BTreeMap::is_empty",
         deserialize_with = "bounded::map::<_, _, _, { VolumeInventory::MAX }>"
     )]
     pub volumes: BTreeMap<VolumeId, StoredVolume>,
-    /// The replicas with volumes of any kind in the plan that the agent follows.
+    /// The replicas with volumes of any kind in the agent's current node config.
     #[serde(
         default,
         skip_serializing_if = "BTreeMap::is_empty",
@@ -35,8 +35,8 @@ impl VolumeInventory {
     pub const MAX: usize = 10_000;
 
     /// Creates the report of a node that has `volumes` and follows `plan`.
-    pub fn new(volumes: BTreeMap<VolumeId, StoredVolume>, plan: Option<&NodePlan>) -> Self {
-        let stateful = plan.into_iter().flat_map(NodePlan::stateful_replicas);
+    pub fn new(volumes: BTreeMap<VolumeId, StoredVolume>, plan: Option<&NodeConfig>) -> Self {
+        let stateful = plan.into_iter().flat_map(NodeConfig::stateful_replicas);
         let replicas = stateful.map(|(id, planned)| {
             (id.clone(), StatefulReplica { revision: planned.revision, ports: planned.ports.clone() })
         });
@@ -57,7 +57,7 @@ pub struct StatefulReplica {
 /// A volume whose data directory exists on a node's disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredVolume {
-    /// The metadata beside the data; absent if it is missing or damaged.
+    /// The metadata beside the data; absent if it is missing or corrupt.
     pub metadata: Option<VolumeMetadata>,
     /// True if a file system is mounted on the data directory.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -91,7 +91,7 @@ pub enum VolumeFault {
     #[error("its directory is missing")]
     Missing,
     /// The data directory exists, but its metadata cannot be read.
-    #[error("its volume.json is missing or damaged")]
+    #[error("its volume.json is missing or corrupt")]
     Damaged,
     /// The file system with the data is not mounted.
     #[error("its file system is not mounted")]
@@ -131,7 +131,7 @@ impl VolumeFault {
 }
 
 impl StoredVolume {
-    /// Returns the epoch of this copy; `None` if its metadata is damaged.
+    /// Returns the epoch of this copy; `None` if its metadata is corrupt.
     pub fn epoch(&self) -> Option<Epoch> {
         self.metadata.as_ref().map(|metadata| metadata.epoch)
     }

@@ -1,8 +1,8 @@
-use icefield_spec::{DeclarationName, Revision, ServiceName, Spec, Timestamp};
+use icefield_spec::{StackName, Revision, ServiceName, Spec, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Declaration, PlanReport, Stale, StateVersion};
+use crate::{Stack, PlanReport, Stale, StateVersion};
 
 /// Applies a spec.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -10,45 +10,46 @@ use crate::{Declaration, PlanReport, Stale, StateVersion};
 pub struct ApplyRequest {
     /// The spec.
     pub spec: Spec,
-    /// True to apply the spec even if some replicas fit on no node. Otherwise such a spec is refused.
+    /// True to apply the spec even if some replicas fit on no node. Otherwise such a spec is rejected.
     #[serde(default)]
     pub allow_unplaced: bool,
-    /// The basis of the plan that was made for this spec. If the basis has changed, the apply is refused, and the
-    /// answer says what has changed. Without it, the spec is applied whatever has changed.
+    /// The precondition from the plan for this spec. If it no longer holds, the apply is rejected with what has changed. If absent, the
+    /// spec is applied unconditionally.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<PlanBasis>,
-    /// The declaration that the spec replaces. Without it, that is the fleet's. All others stay as they are.
+    /// The stack that the spec replaces. Without it, that is the fleet's. All others stay as they are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub declaration: Option<Declaration>,
-    /// True to take over services and jobs that another declaration has under the same names. Otherwise that is refused.
+    pub stack: Option<Stack>,
+    /// True to take over services and jobs that another stack has under the same names. Otherwise that is rejected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub take_over: bool,
 }
 
 impl ApplyRequest {
-    /// Creates a request that puts `spec` in force whatever is there now, even if some replicas fit on no node.
-    pub fn whatever_is_there(spec: Spec) -> Self {
-        Self { spec, allow_unplaced: true, expect: None, declaration: None, take_over: false }
+    /// Creates a request that applies `spec` without a precondition, even if some replicas cannot be placed.
+    pub fn unconditional(spec: Spec) -> Self {
+        Self { spec, allow_unplaced: true, expect: None, stack: None, take_over: false }
     }
 
-    /// Returns the name of the declaration; `None` for the fleet's.
-    pub fn part(&self) -> Option<&DeclarationName> {
-        self.declaration.as_ref().map(|declaration| &declaration.name)
+    /// Returns the name of the stack; `None` for the fleet's.
+    pub fn part(&self) -> Option<&StackName> {
+        self.stack.as_ref().map(|stack| &stack.name)
     }
 }
 
-/// The basis of a plan. An apply that carries it is refused if it would no longer do what the plan says.
+/// The state that a plan was computed from, for optimistic concurrency. An apply that carries it is rejected if it would no longer match
+/// the plan.
 ///
-/// The behaviour of replicas (crashes, restarts, health) is not part of it, and so never causes a refusal.
+/// The behaviour of replicas (crashes, restarts, health) is not part of it, and so never causes a rejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlanBasis {
-    /// The revision of the spec that was in force; none if there was none yet.
+    /// The revision of the spec that was applied; none if there was none yet.
     pub spec: Option<Revision>,
-    /// The hash of the plan's changes and of the replicas that fit on no node. Without it, the apply is refused only if
-    /// another spec was applied in between, and not for other changes of the plan, such as lost nodes or moved replicas.
+    /// The hash of the plan's changes and of the replicas that fit on no node. Without it, the apply is rejected only if another spec was
+    /// applied in between, and not for other changes of the plan, such as lost nodes or moved replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<Revision>,
-    /// The number of the last event at that time. A refusal lists the events since then.
+    /// The number of the last event at that time. A rejection lists the events since then.
     #[serde(default)]
     pub event: u64,
 }
@@ -56,30 +57,29 @@ pub struct PlanBasis {
 /// The result of an apply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ApplyResponse {
-    /// The version of the answer's format.
+    /// The schema version of the response.
     pub schema: u32,
-    /// The revision of the spec, now in force.
+    /// The revision of the applied spec.
     pub revision: Revision,
-    /// The version of the state that the apply led to. If the spec was in force already, this is the version of the earlier
-    /// apply.
+    /// The resulting state version. If the spec was already applied, this is the version of the earlier apply.
     pub version: StateVersion,
-    /// The changes. They are not stored: the answer to a repeated request shows what is still to change.
+    /// The changes. They are not stored, so the response to a retry shows only what remains to change.
     pub report: PlanReport,
-    /// The id of the apply's trace, if the cluster exports traces.
+    /// The ID of the apply's trace, if the cluster exports traces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trace: Option<String>,
 }
 
-/// The specs that were put in force, newest first.
+/// The specs that were applied, newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct History {
-    /// The version of the answer's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The entries; the cluster keeps the last hundred.
     pub entries: Vec<HistoryEntry>,
     /// The versions whose specs are kept and can be applied again, newest first.
     pub kept: Vec<StateVersion>,
-    /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -91,38 +91,38 @@ pub struct HistoryEntry {
     pub version: StateVersion,
     /// The spec's revision.
     pub revision: Revision,
-    /// The time of the apply, in milliseconds since 1970 (UTC).
+    /// The time of the apply, in Unix milliseconds.
     pub at: Timestamp,
-    /// The names of the services that it added, changed or removed; at most the first [`Self::NAMED`].
+    /// The names of the services that it added, changed or removed; at most the first [`Self::MAX_NAMED`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<ServiceName>,
     /// The number of further services that it added, changed or removed.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub more_changed: u64,
-    /// The number of replicas that `icefield scale` gave the one service in [`Self::changed`], if this entry is not from an apply.
+    /// The number of replicas that `icefield service scale` gave the one service in [`Self::changed`], if this entry is not from an apply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scaled_to: Option<u32>,
     /// The user who asked for it: `user anna`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
-    /// The declaration that it changed, if that is not the fleet's.
+    /// The stack that it changed, if that is not the fleet's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub declaration: Option<DeclarationName>,
+    pub stack: Option<StackName>,
 }
 
 impl HistoryEntry {
-    /// The most services that an entry names.
-    pub const NAMED: usize = 20;
+    /// The maximum number of services that an entry names.
+    pub const MAX_NAMED: usize = 20;
 
-    /// Returns true if all specs after the one with `revision` have changed other declarations than `part`. `entries` has the
+    /// Returns true if all specs after the one with `revision` have changed other stacks than `part`. `entries` has the
     /// newest one first. Returns false if that spec is not among them.
     pub fn only_others_since<'a>(
         entries: impl IntoIterator<Item = &'a Self>,
         revision: Revision,
-        part: Option<&DeclarationName>,
+        part: Option<&StackName>,
     ) -> bool {
         let mut entries = entries.into_iter();
-        let first = entries.find(|entry| entry.revision == revision || entry.declaration.as_ref() == part);
+        let first = entries.find(|entry| entry.revision == revision || entry.stack.as_ref() == part);
         first.is_some_and(|entry| entry.revision == revision)
     }
 }

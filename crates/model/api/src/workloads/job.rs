@@ -21,16 +21,16 @@ pub struct JobStatus {
     /// The schedule by which it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<Schedule>,
-    /// The time of its next scheduled run, in milliseconds since 1970 (UTC).
+    /// The time of its next scheduled run, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Timestamp>,
-    /// The condition that the run under way waits for.
+    /// The condition that the run in progress waits for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// True if the run waits for a service or another job that this job depends on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub follows: bool,
-    /// The run under way.
+    pub awaits_dependency: bool,
+    /// The run in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<JobRun>,
     /// The run that ended last.
@@ -47,12 +47,12 @@ pub struct JobRun {
     pub revision: Revision,
     /// The reason why it runs.
     pub cause: RunCause,
-    /// The time when the run was created, in milliseconds since 1970 (UTC).
-    pub asked: Timestamp,
-    /// The time when the first attempt began, in milliseconds since 1970 (UTC).
+    /// The time when the run was created, in Unix milliseconds.
+    pub requested: Timestamp,
+    /// The time when the first attempt began, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<Timestamp>,
-    /// The time when the run ended, in milliseconds since 1970 (UTC).
+    /// The time when the run ended, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Timestamp>,
     /// The outcome, once the run has ended.
@@ -75,15 +75,15 @@ pub struct JobAttempt {
     /// The node that it runs or ran on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Name>,
-    /// The time when it began, in milliseconds since 1970 (UTC).
+    /// The time when it began, in Unix milliseconds.
     pub began: Timestamp,
-    /// The time when the cluster learned that it had ended, in milliseconds since 1970 (UTC).
+    /// The time when the cluster learned that it had ended, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Timestamp>,
     /// The outcome, once the attempt has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<AttemptOutcome>,
-    /// The exit code, if the process ended by itself.
+    /// The exit code, unless the process was killed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i32>,
     /// The time that the process ran.
@@ -98,19 +98,19 @@ pub struct JobAttempt {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RunCause {
-    /// The job was declared, or its declaration has changed.
+    /// The job was created, or its spec changed.
     Declared,
     /// The schedule started it.
     Schedule,
-    /// A user asked for it.
-    Asked,
+    /// A user triggered it.
+    Manual,
 }
 
 /// The outcome of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RunOutcome {
-    /// An attempt ended with exit code 0.
+    /// An attempt exited with code 0.
     Succeeded,
     /// The last allowed attempt failed, or the deadline has passed.
     Failed,
@@ -122,11 +122,11 @@ pub enum RunOutcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum AttemptOutcome {
-    /// It ended with exit code 0.
+    /// It exited with code 0.
     Succeeded,
-    /// It ended in another way.
+    /// It terminated unsuccessfully.
     Failed,
-    /// Its node was lost, or it had to make room for others.
+    /// Its node was lost, or it was preempted.
     Lost,
     /// It was stopped together with its run.
     Stopped,
@@ -135,11 +135,11 @@ pub enum AttemptOutcome {
 /// All jobs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Jobs {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The jobs, by name.
     pub jobs: Vec<JobStatus>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -147,13 +147,13 @@ pub struct Jobs {
 /// A job and its past runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobHistory {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The job.
     pub job: JobStatus,
     /// The runs that have ended, newest first; the cluster keeps the last ten.
     pub runs: Vec<JobRun>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -166,7 +166,7 @@ pub struct JobRunRequest {}
 /// The response to a [`JobRunRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobRunResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The number of the run.
     pub run: u64,
@@ -184,7 +184,7 @@ impl fmt::Display for RunCause {
         f.pad(match self {
             Self::Declared => "declared",
             Self::Schedule => "schedule",
-            Self::Asked => "asked",
+            Self::Manual => "manual",
         })
     }
 }

@@ -12,11 +12,11 @@ use crate::Line;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum SessionRequest {
-    /// Runs a command beside the replica.
+    /// Runs a command in the replica's environment.
     Exec {
         /// The program and its arguments.
         command: Vec<String>,
-        /// True if the client sends standard input. Without it, the command has none.
+        /// True if the client sends stdin. Without it, the command has none.
         #[serde(default)]
         input: bool,
         /// The client's terminal, if the command gets one.
@@ -69,18 +69,18 @@ pub struct WindowSize {
     pub rows: u16,
 }
 
-/// The end of a session's command.
+/// The exit status of a session's command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionEnd {
-    /// The exit code; 128 + N if signal N ended the command.
+    /// The exit code; 128 + N if the command was killed by signal N.
     pub code: u8,
-    /// True if the replica has ended, and the command with it.
-    pub replica_ended: bool,
+    /// True if the replica exited, which also terminated the command.
+    pub replica_exited: bool,
 }
 
 impl SessionRequest {
-    /// The longest request, in bytes. The kernel accepts no longer argument.
-    pub const LONGEST: usize = 128 << 10;
+    /// The maximum request length, in bytes. The kernel accepts no longer argument.
+    pub const MAX_BYTES: usize = 128 << 10;
 }
 
 /// Formats the request as the audit log shows it, with the command as one would type it.
@@ -124,6 +124,6 @@ mod tests {
         assert_eq!(exec(&["ls", "-l", "/tmp"]), "exec ls -l /tmp");
         assert_eq!(exec(&["sh", "-c", "echo it's $HOME", ""]), r"exec sh -c 'echo it'\''s $HOME' ''");
         assert_eq!(exec(&["printf", "\u{1b}[2J\nx"]), "exec printf '\u{fffd}[2J x'");
-        assert!(exec(&["x".repeat(100_000).as_str()]).len() <= Line::LONGEST);
+        assert!(exec(&["x".repeat(100_000).as_str()]).len() <= Line::MAX_BYTES);
     }
 }

@@ -30,41 +30,43 @@ pub(crate) struct Auto {
 pub(crate) static AUTO: Function = Function {
     doc: FunctionDoc {
         name: "auto",
-        summary: "A number of replicas that follows the load, or their cpu or memory that follows their use. `icefield forecast` and \
+        summary: "Autoscaling: horizontal when used for replicas, vertical when used for cpu or memory. `icefield service forecast` and \
                   `icefield status` show what the cluster expects, and why it acts.",
         parameters: &[
-            optional("min", "2", "None", "The least: by default 1 replica, \"10m\" of cpu, or \"64MiB\" of memory."),
+            optional("min", "2", "None", "The minimum. Defaults to 1 replica, \"10m\" of cpu, or \"64MiB\" of memory."),
             optional(
                 "max",
                 "40",
                 "None",
-                "The most: by default 4 cores, or \"8GiB\" of memory. Required for replicas.",
+                "The maximum. Defaults to 4 cores or \"8GiB\" of memory. Required for replicas.",
             ),
             optional(
                 "start",
                 "\"1GiB\"",
                 "None",
-                "The cpu or memory of a new service: by default \"100m\" or \"256MiB\". Others begin with what they have.",
+                "The initial cpu or memory of a new service; defaults to \"100m\" or \"256MiB\". Existing services start from \
+                 their current size.",
             ),
             optional(
                 "target",
                 "{\"cpu\": 0.7}",
                 "{\"cpu\": 0.8}",
-                "The load of each replica: \"cpu\" as a share of the service's cpu, \"requests\" a second, \"latency\" of 99 % of them, the \
-                 name of an \"slo\", or the value of an own metric such as \"queue_length\". Of several, the one that needs most decides.",
+                "The target load per replica: \"cpu\" utilization as a fraction of the service's cpu, \"requests\" per second, p99 \
+                 \"latency\", the name of an \"slo\", or a custom metric such as \"queue_length\". With several targets, the \
+                 highest replica count wins.",
             ),
             optional(
                 "scale_down_delay",
                 "\"15m\"",
                 "\"5m\"",
-                "The longest time for which replicas stay after they were last needed.",
+                "The maximum time to keep replicas after they were last needed.",
             ),
-            optional("day", "\"1h\"", "\"24h\"", "The time after which the load repeats itself."),
+            optional("day", "\"1h\"", "\"24h\"", "The period of the load's seasonality, for forecasts."),
             optional(
                 "learn",
                 "False",
                 "True",
-                "False for the plain rule for replicas alone: no forecasts, and no other rule that would have done better.",
+                "False to scale replicas reactively only, without forecasts or switching to a better-performing policy.",
             ),
             optional("mode", "\"recommend\"", "\"act\"", "\"act\" makes changes; \"recommend\" only proposes them."),
         ],
@@ -92,8 +94,8 @@ fn written(arg: &Arg<'_, '_>) -> Option<String> {
     }
 }
 
-fn auto(arg: &Arg<'_, '_>, wanted: &str) -> Option<Auto> {
-    arg.component(&format!("{wanted}, or made by auto()"), |component| match component {
+fn auto(arg: &Arg<'_, '_>, expected: &str) -> Option<Auto> {
+    arg.component(&format!("{expected}, or auto()"), |component| match component {
         Component::Auto(auto) => Some(*auto),
         _ => None,
     })
@@ -101,17 +103,17 @@ fn auto(arg: &Arg<'_, '_>, wanted: &str) -> Option<Auto> {
 
 /// Reads `auto()` as a number of replicas.
 pub(super) fn replicas(arg: &Arg<'_, '_>) -> Option<Autoscale> {
-    let auto = auto(arg, "a whole number")?;
+    let auto = auto(arg, "an integer")?;
     let number = |name: &str, text: &str| {
         let number = text.parse().ok().filter(|number| (1..=Service::MAX_REPLICAS).contains(number));
         let refusal = format!("{name} of auto() must be a number of replicas from 1 to {}", Service::MAX_REPLICAS);
-        number.or_else(|| arg.refuse(refusal, None))
+        number.or_else(|| arg.reject(refusal, None))
     };
     if auto.start.is_some() {
-        return arg.refuse("start of auto() is for cpu and memory", "replicas begin at min".to_owned());
+        return arg.reject("start of auto() only applies to cpu and memory", "replicas begin at min".to_owned());
     }
     let Some(max) = &auto.max else {
-        return arg.refuse("auto() needs the most replicas", "write auto(max = 10)".to_owned());
+        return arg.reject("auto() requires max for replicas", "write auto(max = 10)".to_owned());
     };
     let usual = Autoscale::new(number("min", auto.min.as_deref().unwrap_or("1"))?, number("max", max)?);
     Some(Autoscale {
@@ -124,26 +126,26 @@ pub(super) fn replicas(arg: &Arg<'_, '_>) -> Option<Autoscale> {
     })
 }
 
-/// Reads `auto()` as an amount of a resource. Returns the amount to begin with, its bounds, and the length of a day. Defaults give way to
-/// what is written.
-pub(super) fn amount<T>(arg: &Arg<'_, '_>, [least, usual, most]: [T; 3]) -> Option<(T, Bounds<T>, Millis)>
+/// Reads `auto()` for CPU or memory. Returns the initial size, the bounds and the seasonality period. Default bounds widen to include
+/// explicit values.
+pub(super) fn amount<T>(arg: &Arg<'_, '_>, [default_min, default_start, default_max]: [T; 3]) -> Option<(T, Bounds<T>, Millis)>
 where
     T: FromStr<Err: Display> + Ord + Copy,
 {
     let auto = auto(arg, "an amount")?;
     if auto.target.is_some() || auto.scale_down_delay.is_some() || auto.learn.is_some() {
         return arg
-            .refuse("target, scale_down_delay and learn of auto() are for replicas", "leave them out here".to_owned());
+            .reject("target, scale_down_delay and learn of auto() only apply to replicas", "remove them here".to_owned());
     }
     let read = |name: &str, text: &Option<String>| match text.as_deref().map(T::from_str).transpose() {
         Ok(amount) => Some(amount),
-        Err(error) => arg.refuse(format!("{name} of auto(): {error}"), None),
+        Err(error) => arg.reject(format!("{name} of auto(): {error}"), None),
     };
     let written = [read("min", &auto.min)?, read("start", &auto.start)?, read("max", &auto.max)?];
-    let min = written[0].unwrap_or_else(|| written.into_iter().flatten().fold(least, T::min));
-    let max = written[2].unwrap_or_else(|| written.into_iter().flatten().fold(most, T::max));
+    let min = written[0].unwrap_or_else(|| written.into_iter().flatten().fold(default_min, T::min));
+    let max = written[2].unwrap_or_else(|| written.into_iter().flatten().fold(default_max, T::max));
     let bounds = Bounds { min, max, recommend: auto.recommend };
-    Some((written[1].unwrap_or_else(|| bounds.clamp(usual)), bounds, auto.day))
+    Some((written[1].unwrap_or_else(|| bounds.clamp(default_start)), bounds, auto.day))
 }
 
 fn target(arg: &Arg<'_, '_>) -> Option<LoadTarget> {
@@ -156,8 +158,8 @@ fn target(arg: &Arg<'_, '_>) -> Option<LoadTarget> {
             "latency" => target.latency = Some(value.millis()?),
             "slo" => target.slo = Some(value.name()?),
             "memory" => {
-                return value.refuse(
-                    "more replicas do not make each one need less memory",
+                return value.reject(
+                    "cannot scale on memory: adding replicas does not reduce per-replica usage",
                     "use \"cpu\" or \"requests\"".to_owned(),
                 );
             }
@@ -170,5 +172,5 @@ fn target(arg: &Arg<'_, '_>) -> Option<LoadTarget> {
 
 fn level(arg: &Arg<'_, '_>) -> Option<Level> {
     let Some(number) = arg.json()?.as_f64() else { return arg.mismatch("a number such as 0.7", None) };
-    Level::try_from(number).map_or_else(|error| arg.refuse(error.to_string(), None), Some)
+    Level::try_from(number).map_or_else(|error| arg.reject(error.to_string(), None), Some)
 }

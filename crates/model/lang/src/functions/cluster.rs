@@ -14,7 +14,7 @@ pub(crate) static CLUSTER: Function = Function {
                 "lease",
                 "\"10s\"",
                 "None",
-                "The time that a node may be silent before it is declared lost; by default 2s.",
+                "How long a node may miss heartbeats before it is marked lost; defaults to 2s.",
             ),
         ],
         example: "cluster(\"shop\")",
@@ -28,11 +28,11 @@ pub(crate) static CLUSTER: Function = Function {
 };
 
 fn lease(arg: &Arg<'_, '_>) -> Option<Millis> {
-    let least = Spec::MIN_LEASE;
-    let most = Spec::MAX_LEASE;
+    let min = Spec::MIN_LEASE;
+    let max = Spec::MAX_LEASE;
     let lease = arg.millis()?;
-    if (least..=most).contains(&lease) {
+    if (min..=max).contains(&lease) {
         return Some(lease);
     }
-    arg.refuse(format!("a lease is from {least} to {most} long, not {lease}"), None)
+    arg.reject(format!("lease must be from {min} to {max}, not {lease}"), None)
 }

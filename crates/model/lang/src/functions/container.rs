@@ -14,38 +14,38 @@ use crate::loader::{resolve, resolve_directory};
 pub(crate) static CONTAINER: Function = Function {
     doc: FunctionDoc {
         name: "container",
-        summary: "Runs a container. `icefield apply` pulls or builds its image, pins the digest, and gives it to the cluster. \
-                  Limits, a read-only root and the working directory are in process().",
+        summary: "Runs an OCI container. `icefield apply` pulls or builds the image, pins its digest, and uploads it to the cluster. Use \
+         process() for rlimits, a read-only root and the working directory.",
         parameters: &[
             positional(
                 "image",
                 "\"docker.io/library/nginx:1.29\"",
                 "The image: its name in a registry, archive(), dockerfile(), or nix() for a closure without an image.",
             ),
-            optional_positional("command", "[\"nginx\"]", "[]", "The command, instead of the image's own."),
-            optional("entrypoint", "[\"/bin/sh\", \"-c\"]", "None", "The entry point, instead of the image's own."),
-            optional("user", "\"1000:1000\"", "None", "The user within the container, instead of the image's own."),
+            optional_positional("command", "[\"nginx\"]", "[]", "Overrides the image's CMD."),
+            optional("entrypoint", "[\"/bin/sh\", \"-c\"]", "None", "Overrides the image's ENTRYPOINT."),
+            optional("user", "\"1000:1000\"", "None", "Overrides the image's USER."),
             optional(
                 "publish",
                 "{\"http\": 80}",
                 "{}",
-                "The numbers of the service's ports within the container, if they are not those on the node.",
+                "Container ports by port name, where they differ from the host ports.",
             ),
-            optional("network", "\"host\"", "\"own\"", "\"own\", or \"host\" for the network of the node."),
+            optional("network", "\"host\"", "\"own\"", "\"own\" for a private network namespace, or \"host\" for host networking."),
             optional(
                 "mounts",
                 "{\"/var/lib/data\": \"data\"}",
                 "{}",
                 "Directories by their path in the container: the name of a volume, directory(), fetch() or node_path().",
             ),
-            optional("tmpfs", "[\"/tmp\"]", "[]", "Empty directories in memory."),
-            optional("devices", "[\"/dev/fuse\"]", "[]", "Devices of the node. The service needs user = \"root\"."),
-            optional("init", "True", "False", "Start a small init first, which passes signals on and reaps orphans."),
+            optional("tmpfs", "[\"/tmp\"]", "[]", "Paths at which to mount an empty tmpfs."),
+            optional("devices", "[\"/dev/fuse\"]", "[]", "Host devices to pass through. Requires user = \"root\" on the service."),
+            optional("init", "True", "False", "Run a minimal init as PID 1 to forward signals and reap zombies."),
             optional(
                 "credentials",
                 "secret(\"registry\")",
                 "None",
-                "A secret with the login for the registry, as `podman login --authfile` writes it.",
+                "A secret with registry credentials, in the format of `podman login --authfile`.",
             ),
             optional(
                 "isolation",
@@ -71,21 +71,21 @@ pub(crate) static CONTAINER: Function = Function {
 pub(crate) static DOCKERFILE: Function = Function {
     doc: FunctionDoc {
         name: "dockerfile",
-        summary: "An image for container() that `podman build` makes, on the machine that runs `icefield apply`.",
+        summary: "Builds an image for container() with `podman build`, on the machine that runs `icefield apply`.",
         parameters: &[
             positional(
                 "context",
                 "\"app\"",
-                "The directory with the build's files, relative to the file that calls this.",
+                "The build context, relative to the calling file.",
             ),
             optional(
                 "file",
                 "\"app/Dockerfile.prod\"",
                 "None",
-                "The instructions, if they are not in `Containerfile` or `Dockerfile` of that directory.",
+                "The path of the Dockerfile; defaults to `Containerfile` or `Dockerfile` in the context.",
             ),
             optional("target", "\"release\"", "None", "The stage to build, if not the last one."),
-            optional("args", "{\"VERSION\": \"1.2\"}", "{}", "The values of the build's arguments."),
+            optional("args", "{\"VERSION\": \"1.2\"}", "{}", "Build arguments."),
         ],
         example: "container(dockerfile(\"app\"))",
     },
@@ -93,9 +93,9 @@ pub(crate) static DOCKERFILE: Function = Function {
         let from = call.site.call.filename().to_owned();
         let context = call.field("context", |arg| {
             let path = arg.text()?;
-            resolve_directory(&from, &path).map_err(|error| refuse_path(arg, &path, &error)).ok()
+            resolve_directory(&from, &path).map_err(|error| reject_path(arg, &path, &error)).ok()
         });
-        let file = call.field("file", |arg| file_beside(arg, &from));
+        let file = call.field("file", |arg| relative_file(arg, &from));
         let target = call.field("target", |arg| arg.text());
         let args = call.field_or("args", Vec::new(), |arg| arg.entries(|_, value| value.text()));
         let context = call.if_valid(context);
@@ -108,12 +108,12 @@ pub(crate) static ARCHIVE: Function = Function {
     doc: FunctionDoc {
         name: "archive",
         summary: "An image for container() in a file, as `podman save`, `docker save` or Nix's `dockerTools` write it.",
-        parameters: &[positional("path", "\"app.tar\"", "The file, relative to the file that calls this.")],
+        parameters: &[positional("path", "\"app.tar\"", "The file, relative to the calling file.")],
         example: "container(archive(\"app.tar\"))",
     },
     call: |call| {
         let from = call.site.call.filename().to_owned();
-        let path = call.field("path", |arg| file_beside(arg, &from));
+        let path = call.field("path", |arg| relative_file(arg, &from));
         Outcome::component(path.map(|archive| Component::Image(Image::Archive { archive })))
     },
 };
@@ -121,10 +121,10 @@ pub(crate) static ARCHIVE: Function = Function {
 pub(crate) static NODE_PATH: Function = Function {
     doc: FunctionDoc {
         name: "node_path",
-        summary: "A file or directory of the node, for the mounts of container(). The service needs user = \"root\".",
+        summary: "A host path to bind-mount into a container(). Requires user = \"root\" on the service.",
         parameters: &[
             positional("path", "\"/var/log\"", "Its path on the node."),
-            optional("writable", "True", "False", "Let the container change it."),
+            optional("writable", "True", "False", "Mount it read-write."),
         ],
         example: "mounts = {\"/node/log\": node_path(\"/var/log\")}",
     },
@@ -146,14 +146,14 @@ fn container(call: &mut Call<'_, '_>) -> Option<Box<Container>> {
     let tmpfs = call.field_or("tmpfs", Vec::new(), |arg| arg.items(|item| item.text()));
     let devices = call.field_or("devices", Vec::new(), |arg| arg.items(|item| item.text()));
     let init = call.field_or("init", false, |arg| arg.flag());
-    let credentials = call.field("credentials", |arg| arg.component("made by secret()", super::secret::secret));
+    let credentials = call.field("credentials", |arg| arg.component("a call to secret()", super::secret::secret));
     let is_vm = call.field_or("isolation", false, |arg| arg.choice(&[("namespaces", false), ("vm", true)]));
     let mut vm = vm_settings(call);
     vm.snapshot = call.field_or("snapshot", false, |arg| arg.flag());
     if !is_vm && vm != VmSettings::default() && call.broken.is_empty() {
         for name in ["vmm", "vcpus", "boot_timeout", "snapshot"] {
-            let help = "add isolation = \"vm\", or leave it out";
-            call.field(name, |arg| arg.refuse::<()>(format!("{name} is for a virtual machine"), help.to_owned()));
+            let help = "add isolation = \"vm\", or remove it";
+            call.field(name, |arg| arg.reject::<()>(format!("{name} only applies to VMs"), help.to_owned()));
         }
     }
     let (image, command) = image?;
@@ -181,7 +181,7 @@ fn image(arg: &Arg<'_, '_>) -> Option<(Image, Vec<String>)> {
     if let Some(name) = arg.value().unpack_str() {
         return Some((Image::Registry(name.to_owned()), Vec::new()));
     }
-    arg.component("the name of an image, or made by archive(), dockerfile() or nix()", |component| match component {
+    arg.component("the name of an image, or archive(), dockerfile() or nix()", |component| match component {
         Component::Image(image) => Some((image, Vec::new())),
         Component::Run(Run::Nix { package, command, .. }) => Some((Image::Nix { nix: package }, command)),
         _ => None,
@@ -191,15 +191,15 @@ fn image(arg: &Arg<'_, '_>) -> Option<(Image, Vec<String>)> {
 fn mount(target: &str, arg: &Arg<'_, '_>) -> Option<ContainerMount> {
     match arg.value().unpack_str() {
         Some(path) if path.starts_with('/') && !target.starts_with('/') => {
-            arg.refuse("the path in the container comes first", format!("write {path:?}: {target:?}"))
+            arg.reject("the path in the container comes first", format!("write {path:?}: {target:?}"))
         }
         Some(path) if path.starts_with(['/', '.']) => {
             let function = if path.starts_with('/') { "node_path" } else { "directory" };
-            arg.refuse("a text here is the name of a volume", format!("write {function}({path:?})"))
+            arg.reject("a string here must be a volume name", format!("write {function}({path:?})"))
         }
         Some(_) => arg.name().map(|volume| ContainerMount::Volume { volume }),
         None => {
-            arg.component("the name of a volume, or made by directory(), fetch() or node_path()", |made| match made {
+            arg.component("the name of a volume, or directory(), fetch() or node_path()", |made| match made {
                 Component::Package(package) => Some(ContainerMount::Package { package }),
                 Component::Mount(mount) => Some(mount),
                 _ => None,
@@ -208,19 +208,19 @@ fn mount(target: &str, arg: &Arg<'_, '_>) -> Option<ContainerMount> {
     }
 }
 
-/// Reads the numbers that ports have within a container or a virtual machine.
+/// Reads the container or guest port numbers.
 pub(super) fn published(arg: &Arg<'_, '_>) -> Option<BTreeMap<Name, u16>> {
-    let entries = arg.entries(|name, value| value.key(name).as_name(name).zip(value.whole(1, u16::MAX.into())))?;
+    let entries = arg.entries(|name, value| value.key(name).as_name(name).zip(value.integer(1, u16::MAX.into())))?;
     Some(entries.into_iter().map(|(_, port)| port).collect())
 }
 
 /// Reads the path of a file, which is relative to the file `from`. Returns it relative to the directory of the first file.
-pub(super) fn file_beside(arg: &Arg<'_, '_>, from: &str) -> Option<String> {
+pub(super) fn relative_file(arg: &Arg<'_, '_>, from: &str) -> Option<String> {
     let path = arg.text()?;
-    resolve(from, &path).map_err(|error| refuse_path(arg, &path, &error)).ok()
+    resolve(from, &path).map_err(|error| reject_path(arg, &path, &error)).ok()
 }
 
-fn refuse_path(arg: &Arg<'_, '_>, path: &str, error: &dyn std::fmt::Display) {
-    let help = "name something in the directory of the first file, or below it";
-    arg.refuse::<()>(format!("cannot use {path:?}: {error}"), help.to_owned());
+fn reject_path(arg: &Arg<'_, '_>, path: &str, error: &dyn std::fmt::Display) {
+    let help = "use a path inside the project directory";
+    arg.reject::<()>(format!("cannot use {path:?}: {error}"), help.to_owned());
 }

@@ -18,26 +18,26 @@ use crate::docs::{FunctionDoc, optional, positional, required};
 pub(crate) static GATEWAY: Function = Function {
     doc: FunctionDoc {
         name: "gateway",
-        summary: "Declares the way in for visitors: a proxy on some nodes that leads requests to services. It is a service itself, \
-                  with a status and logs.",
+        summary: "Declares an ingress gateway: a reverse proxy on selected nodes that routes external requests to services. It runs as a \
+         service, with its own status and logs.",
         parameters: &[
             positional("name", "\"public\"", "Its name: a-z, 0-9 and '-'."),
             required(
                 "routes",
                 "[route(\"shop.example.com\", to = \"front\")]",
-                "Its routes. The most specific one takes a request.",
+                "The routes. The most specific match wins.",
             ),
             optional(
                 "on",
                 "{\"zone\": \"a\"}",
                 "{}",
-                "The labels of the nodes that run it, like require of a service.",
+                "A node selector, like a service's require.",
             ),
             optional(
                 "tls",
                 "acme(\"ops@example.com\")",
                 "None",
-                "Its certificates: acme(), \"self-signed\", or a secret() or several with a chain and its key as PEM.",
+                "TLS certificates: acme(), \"self-signed\", or one or more secret() with a PEM chain and private key.",
             ),
             optional("http", "8080", "80", "The port for HTTP: a number or dynamic()."),
             optional("https", "8443", "443", "The port for HTTPS, if there is tls."),
@@ -46,25 +46,25 @@ pub(crate) static GATEWAY: Function = Function {
                 "trusted_proxies",
                 "[\"10.0.0.0/24\"]",
                 "[]",
-                "The load balancers in front of it, whose X-Forwarded-For and X-Forwarded-Proto count.",
+                "Load balancers whose X-Forwarded-For and X-Forwarded-Proto headers are trusted.",
             ),
             optional(
                 "connections",
                 "20000",
                 "5000",
-                "The most connections on each node. One client gets a quarter of them.",
+                "The connection limit per node. A single client may use a quarter of it.",
             ),
             optional(
                 "access_log",
                 "False",
                 "True",
-                "True to write a line for each request, which `icefield logs` shows.",
+                "True to write an access log, shown by `icefield logs`.",
             ),
             optional(
                 "proxy",
                 "\"envoy\"",
                 "\"icefield\"",
-                "\"envoy\" if your own Envoy serves the routes, by `icefield xds`. Then no node runs the gateway.",
+                "\"envoy\" if your own Envoy serves the routes, by `icefield cluster xds`. Then no node runs the gateway.",
             ),
             optional("cpu", "1", "\"100m\"", "The CPU time that is reserved on each node."),
             optional("memory", "\"1GiB\"", "\"256MiB\"", "The memory on each node, which is also its limit."),
@@ -80,7 +80,7 @@ pub(crate) static GATEWAY: Function = Function {
         let cpu = call.field_or("cpu", Cpu::from_millis(100), |arg| arg.cpu());
         let memory = call.field_or("memory", Bytes::new(256 << 20), |arg| arg.bytes());
         let port = ports.get_key_value(Gateway::HTTP).map(|(name, _)| name.clone());
-        // Nobody finds a gateway by discovery, so waiting for that would only make a restart longer.
+        // Clients do not reach gateways through service discovery, so a drain period would only slow down restarts.
         let health = port.map(|port| Health::new(Probe::Tcp { port }));
         let drain = Millis::new(0);
         let public = ports.keys().cloned().collect();
@@ -105,22 +105,22 @@ pub(crate) static GATEWAY: Function = Function {
 pub(crate) static ACME: Function = Function {
     doc: FunctionDoc {
         name: "acme",
-        summary: "Certificates for the host names of a gateway from Let's Encrypt or another authority, whose terms you accept by \
-                  this. The cluster orders, shares and renews them.",
+        summary: "Obtains a gateway's certificates from Let's Encrypt or another ACME CA; using it accepts the CA's terms of service. The \
+         cluster orders, distributes and renews them.",
         parameters: &[
-            positional("email", "\"ops@example.com\"", "The address that the authority may write to."),
+            positional("email", "\"ops@example.com\"", "The contact email of the ACME account."),
             optional(
                 "challenge",
                 "\"tls-alpn\"",
                 "\"http\"",
-                "The proof that a name is yours: \"http\" on port 80, \"tls-alpn\" on port 443, or a command() in \
-                 /etc/icefield/dns on the servers that sets a DNS record.",
+                "The challenge type: \"http\" (HTTP-01, port 80), \"tls-alpn\" (TLS-ALPN-01, port 443), or for DNS-01 a command() \
+                 in /etc/icefield/dns on the servers that sets the record.",
             ),
             optional(
                 "directory",
                 "\"https://ca.example.org/directory\"",
                 "None",
-                "The URL of another authority's directory.",
+                "The ACME directory URL of another CA.",
             ),
         ],
         example: "tls = acme(\"ops@example.com\")",
@@ -140,7 +140,7 @@ fn routes_and_ports(call: &mut Call<'_, '_>) -> (Gateway, BTreeMap<Name, Port>) 
         tls: call.field("tls", tls),
         allow_http: call.field_or("allow_http", false, |arg| arg.flag()),
         trusted_proxies: call.field_or("trusted_proxies", Vec::new(), ranges),
-        connections: call.field_or("connections", Gateway::CONNECTIONS, |arg| arg.whole(4, 1_000_000)),
+        connections: call.field_or("connections", Gateway::CONNECTIONS, |arg| arg.integer(4, 1_000_000)),
         access_log: call.field_or("access_log", true, |arg| arg.flag()),
         ..Gateway::default()
     };
@@ -168,7 +168,7 @@ fn routes_and_ports(call: &mut Call<'_, '_>) -> (Gateway, BTreeMap<Name, Port>) 
 
 fn routes(arg: &Arg<'_, '_>) -> Option<Vec<AnyRoute>> {
     let routes = arg.items(|item| {
-        item.component("made by route()", |component| match component {
+        item.component("a call to route()", |component| match component {
             Component::Route(route) => Some(route),
             _ => None,
         })
@@ -178,7 +178,7 @@ fn routes(arg: &Arg<'_, '_>) -> Option<Vec<AnyRoute>> {
         if let AnyRoute::Stream { name, .. } = route
             && !ports.insert(name)
         {
-            return arg.refuse(format!("two routes are for the port {name}"), None);
+            return arg.reject(format!("duplicate route for port {name}"), None);
         }
     }
     Some(routes)
@@ -188,7 +188,7 @@ fn tcp_port(arg: &Arg<'_, '_>) -> Option<Port> {
     match super::port::port(arg)? {
         Port::Fixed(number) | Port::Tcp(number) => Some(Port::Tcp(number)),
         Port::Dynamic => Some(Port::Dynamic),
-        Port::Udp(_) => arg.refuse("HTTP needs a port for TCP", None),
+        Port::Udp(_) => arg.reject("HTTP requires a TCP port", None),
     }
 }
 
@@ -197,10 +197,10 @@ fn tls(arg: &Arg<'_, '_>) -> Option<GatewayTls> {
         return arg.choice(&[("self-signed", ())]).map(|()| GatewayTls::SelfSigned {});
     }
     if arg.is_list() {
-        let secrets = arg.items(|item| item.component("made by secret()", super::secret::secret))?;
+        let secrets = arg.items(|item| item.component("a call to secret()", super::secret::secret))?;
         return Some(GatewayTls::Secrets { secrets });
     }
-    arg.component("made by acme() or secret(), or \"self-signed\"", |component| match component {
+    arg.component("a call to acme() or secret(), or \"self-signed\"", |component| match component {
         Component::Acme(acme) => Some(GatewayTls::Acme(acme)),
         Component::Secret(secret) => Some(GatewayTls::Secrets { secrets: vec![secret] }),
         _ => None,

@@ -7,12 +7,12 @@ use crate::call::Call;
 use crate::component::Component;
 use crate::docs::{FunctionDoc, ParameterDoc, optional, positional};
 
-const EVERY: ParameterDoc = optional("every", "\"2s\"", "\"2s\"", "The time between two checks.");
-const TIMEOUT: ParameterDoc = optional("timeout", "\"1s\"", "\"1s\"", "The time limit of a check.");
+const INTERVAL: ParameterDoc = optional("interval", "\"2s\"", "\"2s\"", "The time between two checks.");
+const TIMEOUT: ParameterDoc = optional("timeout", "\"1s\"", "\"1s\"", "The timeout of each check.");
 const THRESHOLD: ParameterDoc =
     optional("threshold", "3", "3", "The number of consecutive failures after which the check has failed.");
 const GRACE: ParameterDoc =
-    optional("grace", "\"30s\"", "\"30s\"", "The time limit from its start to its first successful check.");
+    optional("grace", "\"30s\"", "\"30s\"", "The startup grace period: the time a replica has to pass its first check.");
 const TLS: ParameterDoc = optional(
     "tls",
     "\"unverified\"",
@@ -24,11 +24,11 @@ const PORT: ParameterDoc = positional("port", "\"http\"", "The name of one of th
 pub(crate) static HTTP: Function = Function {
     doc: FunctionDoc {
         name: "http",
-        summary: "Checks that the replica answers an HTTP request with a status from 200 to 399.",
+        summary: "Checks that an HTTP request to the replica returns a status from 200 to 399.",
         parameters: &[
             positional("path", "\"/\"", "The path, starting with \"/\"."),
             PORT,
-            EVERY,
+            INTERVAL,
             TIMEOUT,
             THRESHOLD,
             GRACE,
@@ -46,12 +46,12 @@ pub(crate) static HTTP: Function = Function {
                 "None",
                 "The statuses that mean healthy: a number, a range, or a list of them.",
             ),
-            optional("contains", "\"ready\"", "None", "A text that the answer must contain."),
+            optional("contains", "\"ready\"", "None", "A string that the response body must contain."),
             optional(
-                "follow",
+                "follow_redirects",
                 "True",
                 "False",
-                "True to follow redirects within the replica. Others are judged by their own status.",
+                "True to follow redirects to the same replica. For other redirects, the redirect's status is checked.",
             ),
         ],
         example: "health = http(\"/healthz\", port = \"http\", headers = {\"Host\": \"shop.example\"}, status = 200)",
@@ -66,7 +66,7 @@ pub(crate) static HTTP: Function = Function {
                 .into_iter()
                 .collect(),
             tls: call.field("tls", tls),
-            follow: call.field_or("follow", false, |arg| arg.flag()),
+            follow: call.field_or("follow_redirects", false, |arg| arg.flag()),
             status: call.field_or("status", Vec::new(), |arg| match arg.is_list() {
                 true => arg.items(status),
                 false => Some(vec![status(arg)?]),
@@ -84,8 +84,8 @@ pub(crate) static GRPC: Function = Function {
         summary: "Checks by the gRPC health checking protocol (grpc.health.v1) that the replica is serving.",
         parameters: &[
             PORT,
-            optional("service", "\"shop.Orders\"", "\"\"", "The gRPC service to ask for; by default the whole server."),
-            EVERY,
+            optional("service", "\"shop.Orders\"", "\"\"", "The gRPC service name to check; defaults to the whole server."),
+            INTERVAL,
             TIMEOUT,
             THRESHOLD,
             GRACE,
@@ -112,7 +112,7 @@ pub(crate) static TCP: Function = Function {
     doc: FunctionDoc {
         name: "tcp",
         summary: "Checks that the replica accepts connections.",
-        parameters: &[PORT, EVERY, TIMEOUT, THRESHOLD, GRACE],
+        parameters: &[PORT, INTERVAL, TIMEOUT, THRESHOLD, GRACE],
         example: "health = tcp(\"redis\", timeout = \"500ms\")",
     },
     call: |call| {
@@ -127,12 +127,12 @@ pub(crate) static COMMAND: Function = Function {
         summary: "Checks that a command exits with status 0. It runs in the replica's environment.",
         parameters: &[
             positional("command", "[\"pg_isready\"]", "The program and its arguments."),
-            EVERY,
+            INTERVAL,
             TIMEOUT,
             THRESHOLD,
             GRACE,
         ],
-        example: "health = command([\"pg_isready\", \"-p\", \"$PORT_PG\"], every = \"5s\")",
+        example: "health = command([\"pg_isready\", \"-p\", \"$PORT_PG\"], interval = \"5s\")",
     },
     call: |call| {
         let probe = call.field("command", command).map(|command| Probe::Exec { command });
@@ -146,13 +146,13 @@ fn tls(arg: &Arg<'_, '_>) -> Option<CheckTls> {
 
 fn status(arg: &Arg<'_, '_>) -> Option<StatusRange> {
     let text = if arg.value().get_type() == "int" { arg.value().to_str() } else { arg.text()? };
-    text.parse().map_err(|error: InvalidStatus| arg.refuse::<()>(error.to_string(), None)).ok()
+    text.parse().map_err(|error: InvalidStatus| arg.reject::<()>(error.to_string(), None)).ok()
 }
 
 fn health<'v>(call: &mut Call<'_, 'v>, probe: Option<Probe>) -> Outcome<'v> {
-    let interval = call.field_or("every", Health::default_interval(), |arg| arg.millis());
+    let interval = call.field_or("interval", Health::default_interval(), |arg| arg.millis());
     let timeout = call.field_or("timeout", Health::default_timeout(), |arg| arg.millis());
-    let threshold = call.field_or("threshold", Health::default_threshold(), |arg| arg.whole(1, 1_000));
+    let threshold = call.field_or("threshold", Health::default_threshold(), |arg| arg.integer(1, 1_000));
     let grace = call.field_or("grace", Health::default_grace(), |arg| arg.millis());
     let probe = call.if_valid(probe);
     Outcome::component(probe.map(|probe| Component::Health(Health { probe, interval, timeout, threshold, grace })))

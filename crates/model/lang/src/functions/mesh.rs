@@ -16,20 +16,20 @@ use crate::session::Session;
 pub(crate) static MESH: Function = Function {
     doc: FunctionDoc {
         name: "mesh",
-        summary: "Encrypts the connections between services, and lets allow() say who may call whom. Its proxy runs on every node, as \
-                  the service mesh.",
+        summary: "Enables the service mesh: mTLS between services, and authorization with allow(). The proxy runs on every node, as a \
+         service named mesh.",
         parameters: &[
             optional(
                 "mtls",
                 "\"permissive\"",
                 "\"strict\"",
-                "\"strict\" closes the ports of services for all but the mesh; \"permissive\" leaves them open.",
+                "\"strict\" accepts only mesh traffic on service ports; \"permissive\" also accepts plaintext.",
             ),
             optional(
                 "rules",
                 "\"report\"",
                 "\"enforce\"",
-                "\"enforce\" refuses a call that is not allowed; \"report\" only makes an event of it.",
+                "\"enforce\" denies unauthorized calls; \"report\" only records an event.",
             ),
             optional(
                 "namespaces",
@@ -37,12 +37,12 @@ pub(crate) static MESH: Function = Function {
                 "[]",
                 "The namespaces whose services are in the mesh; by default all services.",
             ),
-            optional("exclude", "[\"db\"]", "[]", "Services that stay outside. They can still call those inside."),
+            optional("exclude", "[\"db\"]", "[]", "Services to exclude from the mesh. They can still call meshed services."),
             optional(
                 "locality",
                 "True",
                 "False",
-                "True to place services near those that they are measured to talk to.",
+                "True to co-locate services based on measured traffic.",
             ),
             optional("cpu", "1", "\"50m\"", "The CPU time that is reserved on each node."),
             optional(
@@ -78,15 +78,15 @@ pub(crate) static MESH: Function = Function {
             Unit { ports: ports.collect(), health, drain: Millis::new(0), ..Unit::new(Run::Mesh {}, cpu, memory) };
         let proxy = Service {
             daemon: true,
-            // The other replicas of a node are of no use without it.
+            // The node's other replicas depend on the proxy.
             priority: *Service::PRIORITIES.end(),
             update: Update { deadline: Update::default().deadline_for(&unit), ..Update::default() },
             ..Service::new(0, unit)
         };
         let mut declarations = call.session.declarations.borrow_mut();
         if declarations.spec.mesh.replace(Box::new(mesh)).is_some() {
-            let report = Report::new(Location::callee(&call.site), "mesh() was called already");
-            call.session.report(report.help("put all of it into one call".to_owned()));
+            let report = Report::new(Location::callee(&call.site), "mesh() was already called");
+            call.session.report(report.help("merge the calls".to_owned()));
         } else {
             declarations.insert(call, name, Declared::Service(Box::new(proxy)));
         }
@@ -97,18 +97,18 @@ pub(crate) static MESH: Function = Function {
 pub(crate) static ALLOW: Function = Function {
     doc: FunctionDoc {
         name: "allow",
-        summary: "Lets a service, job or gateway call a service of the mesh. A service with such rules refuses all other calls. One \
-                  without takes calls from its own namespace, and from services without a namespace.",
+        summary: "Authorizes a service, job or gateway to call a meshed service. A service with any rule denies all other calls. Without \
+         rules, it accepts calls from its own namespace and from services without a namespace.",
         parameters: &[
             positional("caller", "\"front\"", "The caller. One of another namespace is written like \"bank/web\"."),
             required("to", "\"front\"", "A service of the same file."),
-            optional("port", "\"http\"", "None", "The only port that it may call."),
-            optional("methods", "[\"GET\"]", "None", "The only methods of HTTP that it may use."),
+            optional("port", "\"http\"", "None", "Restricts the rule to this port."),
+            optional("methods", "[\"GET\"]", "None", "Restricts the rule to these HTTP methods."),
             optional(
                 "paths",
                 "[\"/v1/*\"]",
                 "None",
-                "The only paths that it may ask for. /* at the end means all below.",
+                "Restricts the rule to these paths. A trailing /* matches a prefix.",
             ),
         ],
         example: "mesh()\nservice(\"report\", run = exec([\"report\"]), uses = [\"front\"])\n\
@@ -118,7 +118,7 @@ pub(crate) static ALLOW: Function = Function {
         let caller = call.field("caller", |arg| arg.service_name());
         let to = call.field("to", |arg| Some((arg.service_name()?, arg.location())));
         let port = call.field("port", |arg| arg.name());
-        let [methods, paths] = ["methods", "paths"].map(|name| call.field_or(name, Vec::new(), some_texts));
+        let [methods, paths] = ["methods", "paths"].map(|name| call.field_or(name, Vec::new(), non_empty_strings));
         let mut declarations = call.session.declarations.borrow_mut();
         if let Some((caller, (service, place))) = caller.zip(to)
             && declarations.count(call)
@@ -133,15 +133,15 @@ pub(crate) static ALLOW: Function = Function {
 /// A rule whose service may not be declared yet.
 pub(crate) struct UnresolvedRule {
     service: ServiceName,
-    /// The place where its service is named.
+    /// The location where its service is named.
     place: Location,
     rule: Allow,
     origin: Origin,
 }
 
-/// Gives each rule to its service, and lets the proxy run on all machines.
+/// Attaches each rule to its service, and makes the proxy eligible forevery node.
 pub(crate) fn complete_mesh(session: &Session<'_>) {
-    /// The most rules that look through all services. A file with more must name their services in full.
+    /// The maximum number of rules with unqualified service names, each of which scans all services.
     const SEARCHES: usize = 2_000;
     let declarations = &mut *session.declarations.borrow_mut();
     let mut searches = 0;
@@ -163,10 +163,10 @@ pub(crate) fn complete_mesh(session: &Session<'_>) {
     }
 }
 
-/// Reads a list of texts. An empty one would look as if it allowed nothing.
-fn some_texts(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
+/// Reads a list of strings. An empty one would look as if it allowed nothing.
+fn non_empty_strings(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
     match arg.items(|item| item.text())? {
-        texts if texts.is_empty() => arg.refuse("the list is empty", "leave it out to allow all".to_owned()),
+        texts if texts.is_empty() => arg.reject("the list is empty", "remove it to allow all".to_owned()),
         texts => Some(texts),
     }
 }

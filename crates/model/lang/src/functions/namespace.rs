@@ -12,14 +12,13 @@ use crate::docs::{FunctionDoc, optional, positional};
 pub(crate) static NAMESPACE: Function = Function {
     doc: FunctionDoc {
         name: "namespace",
-        summary: "Declares a namespace, and limits for all its services and jobs together. Amounts that are not \
-                  given have no limit.",
+        summary: "Declares a namespace and the quota shared by its services and jobs. Omitted resources are unlimited.",
         parameters: &[
             positional("name", "\"team-a\"", "Its name: a-z, 0-9 and '-'."),
             optional("replicas", "100", "None", "The number of replicas."),
             optional("cpu", "20", "None", "CPU: cores, or \"500m\"."),
             optional("memory", "\"40GiB\"", "None", "Memory."),
-            optional("resources", "{\"gpu\": 2}", "{}", "Other resources that nodes declare."),
+            optional("resources", "{\"gpu\": 2}", "{}", "Quotas for extended resources."),
             optional(
                 "max_priority",
                 "10",
@@ -45,13 +44,13 @@ pub(crate) static NAMESPACE: Function = Function {
     },
     call: |call| {
         let name = call.field("name", |arg| arg.name());
-        let (least, most) = Service::PRIORITIES.into_inner();
+        let (min, max) = Service::PRIORITIES.into_inner();
         let quota = Quota {
-            replicas: call.field("replicas", |arg| arg.whole(0, i64::from(u32::MAX))),
+            replicas: call.field("replicas", |arg| arg.integer(0, i64::from(u32::MAX))),
             cpu: call.field("cpu", |arg| arg.cpu()),
             memory: call.field("memory", |arg| arg.bytes()),
             resources: call.field_or("resources", BTreeMap::new(), resources),
-            max_priority: call.field_or("max_priority", 0, |arg| arg.whole(least.into(), most.into())),
+            max_priority: call.field_or("max_priority", 0, |arg| arg.integer(min.into(), max.into())),
             packages: call.field("packages", |arg| arg.bytes()),
             taints: call.field("taints", |arg| arg.items(|item| item.text())).into_iter().flatten().collect(),
             volumes: call.field("volumes", |arg| arg.items(network_volume)).into_iter().flatten().collect(),
@@ -64,7 +63,7 @@ pub(crate) static NAMESPACE: Function = Function {
 };
 
 fn network_volume(arg: &Arg<'_, '_>) -> Option<VolumeSource> {
-    arg.component("made by nfs() or rbd()", |component| match component {
+    arg.component("a call to nfs() or rbd()", |component| match component {
         Component::Volume(volume, _) if !volume.source.is_host() => Some(volume.source),
         _ => None,
     })

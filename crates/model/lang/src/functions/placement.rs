@@ -30,8 +30,7 @@ pub(crate) static PLACEMENT: Function = Function {
                 "soft_reserve",
                 "{\"memory\": 3}",
                 "{}",
-                "Resources whose reserve on nodes may be used by replicas, with the cost of each core, GiB or piece \
-                 of it, from 0 to 10000.",
+                "Resources whose node reserve replicas may use, with the cost per core, GiB or item, from 0 to 10000.",
             ),
             optional(
                 "risks",
@@ -43,20 +42,19 @@ pub(crate) static PLACEMENT: Function = Function {
                 "rebalance",
                 "\"1h\"",
                 "None",
-                "The time after which the cluster makes a plan of moves and reservations as `icefield rebalance` does, and \
-                 carries it out.",
+                "The interval of automatic rebalancing, which plans and applies moves and reservations like `icefield cluster rebalance`.",
             ),
             optional(
                 "min_gain",
                 "25",
                 "None",
-                "With rebalance: the points that moves must save, unless they make room; 10 by default.",
+                "With rebalance: the minimum cost reduction in points, unless the moves free up needed capacity; defaults to 10.",
             ),
             optional(
                 "solver",
                 "\"auto\"",
                 "None",
-                "With rebalance: \"search\" (the default), \"bifurcation\", or \"auto\" for all side by side.",
+                "With rebalance: \"search\" (the default), \"bifurcation\", or \"auto\" to run all solvers in parallel.",
             ),
         ],
         example: "placement(transient = [\"disk\"], soft_reserve = {\"memory\": 3})",
@@ -79,21 +77,21 @@ pub(crate) static PLACEMENT: Function = Function {
 pub(crate) static BALANCE: Function = Function {
     doc: FunctionDoc {
         name: "balance",
-        summary: "A soft rule for placement(): a resource that is free on a node is worth little unless enough of \
-                  another resource is free there, too.",
+        summary: "A soft placement() rule against stranded resources: penalizes free capacity of one resource unless enough of another is \
+         free on the same node.",
         parameters: &[
-            positional("resource", "\"cpu\"", "The resource that is worth little alone."),
+            positional("resource", "\"cpu\"", "The resource that can become stranded."),
             positional("needs", "\"memory\"", "The resource that must be free along with it."),
             positional(
                 "amount",
                 "\"2GiB\"",
-                "How much of it should be free for each free core, GiB or piece of the first.",
+                "How much of it should be free per free core, GiB or item of the first resource.",
             ),
             optional(
                 "weight",
                 "5",
                 "1",
-                "The cost of each free core, GiB or piece of the first resource without any of the other, from 0 to 10000.",
+                "The cost per stranded core, GiB or item, from 0 to 10000.",
             ),
         ],
         example: "placement(balance = [balance(\"cpu\", \"memory\", \"2GiB\", weight = 5)])",
@@ -115,11 +113,11 @@ pub(crate) static BALANCE: Function = Function {
 };
 
 fn weight(arg: &Arg<'_, '_>) -> Option<u32> {
-    arg.whole(0, i64::from(Policy::MAX_WEIGHT))
+    arg.integer(0, i64::from(Policy::MAX_WEIGHT))
 }
 
 fn balance(arg: &Arg<'_, '_>) -> Option<Balance> {
-    arg.component("made by balance(\"cpu\", \"memory\", \"2GiB\")", |component| match component {
+    arg.component("a call to balance(\"cpu\", \"memory\", \"2GiB\")", |component| match component {
         Component::Balance(balance) => Some(balance),
         _ => None,
     })
@@ -132,15 +130,15 @@ fn soft_reserve(arg: &Arg<'_, '_>) -> Option<Vec<SoftReserve>> {
 
 /// Reads the rule for rebalancing. Reports settings that are given without it.
 fn rebalance(call: &mut Call<'_, '_>) -> Option<RebalanceRule> {
-    let every = call.field("rebalance", |arg| arg.millis());
-    let min_gain = call.field("min_gain", |arg| arg.whole(0, 1_000_000));
+    let interval = call.field("rebalance", |arg| arg.millis());
+    let min_gain = call.field("min_gain", |arg| arg.integer(0, 1_000_000));
     let solver = call.field("solver", |arg| arg.choice(&SolverChoice::ALL));
     for (name, _) in [("min_gain", min_gain.is_some()), ("solver", solver.is_some())]
         .into_iter()
-        .filter(|own| own.1 && every.is_none())
+        .filter(|own| own.1 && interval.is_none())
     {
         let report = Report::new(call.location(call.step(name)), format!("{name} has no effect without rebalance"));
         call.session.report(report.help("add rebalance = \"1h\"".to_owned()));
     }
-    Some(RebalanceRule { every: every?, min_gain: min_gain.unwrap_or(10), solver: solver.unwrap_or_default() })
+    Some(RebalanceRule { interval: interval?, min_gain: min_gain.unwrap_or(10), solver: solver.unwrap_or_default() })
 }

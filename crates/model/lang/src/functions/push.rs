@@ -11,16 +11,15 @@ use crate::report::Report;
 pub(crate) static PUSH: Function = Function {
     doc: FunctionDoc {
         name: "push",
-        summary: "Sets the rules for `git push` and for followed branches: quotas, the limits of builds, and the virtual \
-                  machines of flakes.",
+        summary: "Configures `git push` and GitOps deployments: quotas, build limits, and the VMs that run pushed flakes.",
         parameters: &[
-            optional("repositories", "5", "20", "The most repositories that one user may create."),
-            optional("storage", "\"200MiB\"", "\"1GiB\"", "The most space for one user's pushes."),
-            optional("declarations", "10", "50", "The most declarations of one team. Each branch has one."),
-            optional("build_time", "\"10m\"", "\"30m\"", "The longest time for the build of a branch."),
-            optional("build_memory", "\"2GiB\"", "\"4GiB\"", "The most memory of a build."),
-            optional("build_disk", "\"5GiB\"", "\"20GiB\"", "The most disk space for the builds of a team."),
-            optional("build_processes", "256", "1024", "The most processes and threads of a build."),
+            optional("repositories", "5", "20", "The maximum number of repositories per user."),
+            optional("storage", "\"200MiB\"", "\"1GiB\"", "The storage quota for each user's pushes."),
+            optional("stacks", "10", "50", "The maximum number of stacks per team. Each branch has one."),
+            optional("build_time", "\"10m\"", "\"30m\"", "The build timeout."),
+            optional("build_memory", "\"2GiB\"", "\"4GiB\"", "The memory limit of a build."),
+            optional("build_disk", "\"5GiB\"", "\"20GiB\"", "The disk quota for each team's builds."),
+            optional("build_processes", "256", "1024", "The maximum number of processes and threads in a build."),
             optional(
                 "customise",
                 "nix_text(\"vm\", \"{ }\")",
@@ -47,11 +46,11 @@ pub(crate) static PUSH: Function = Function {
     },
     call: |call| {
         let usual = PushPolicy::default();
-        let number = |arg: &Arg<'_, '_>| arg.whole(0, 1_000_000);
+        let number = |arg: &Arg<'_, '_>| arg.integer(0, 1_000_000);
         let policy = PushPolicy {
             repositories: call.field_or("repositories", usual.repositories, number),
             storage: call.field_or("storage", usual.storage, |arg| arg.bytes()),
-            declarations: call.field_or("declarations", usual.declarations, number),
+            stacks: call.field_or("stacks", usual.stacks, number),
             build_time: call.field_or("build_time", usual.build_time, |arg| arg.millis()),
             build_memory: call.field_or("build_memory", usual.build_memory, |arg| arg.bytes()),
             build_disk: call.field_or("build_disk", usual.build_disk, |arg| arg.bytes()),
@@ -64,8 +63,8 @@ pub(crate) static PUSH: Function = Function {
             vm_ports: call.field_or("vm_ports", usual.vm_ports, published),
         };
         if call.session.declarations.borrow_mut().spec.push.replace(Box::new(policy)).is_some() {
-            let report = Report::new(Location::callee(&call.site), "push() was called already");
-            call.session.report(report.help("put all of it into one call".to_owned()));
+            let report = Report::new(Location::callee(&call.site), "push() was already called");
+            call.session.report(report.help("merge the calls".to_owned()));
         }
         Outcome::Nothing
     },
@@ -76,6 +75,6 @@ fn option(arg: &Arg<'_, '_>) -> Option<String> {
     let text = arg.text()?;
     match text.parse::<AttributePath>() {
         Ok(_) => Some(text),
-        Err(error) => arg.refuse(format!("{text:?} is not the name of an option: {error}"), None),
+        Err(error) => arg.reject(format!("invalid option name {text:?}: {error}"), None),
     }
 }

@@ -23,7 +23,7 @@ pub(crate) static PREFER: Function = Function {
     call: |call| {
         let label = call.field("label", |arg| arg.text());
         let value = call.field("value", |arg| arg.text());
-        let weight = call.field_or("weight", 1, |arg| arg.whole(-100, 100));
+        let weight = call.field_or("weight", 1, |arg| arg.integer(-100, 100));
         let named = call.if_valid(label.zip(value));
         Outcome::component(named.map(|(label, value)| Component::Prefer(Prefer { label, value, weight })))
     },
@@ -34,7 +34,7 @@ pub(crate) static SPREAD: Function = Function {
         name: "spread",
         summary: "Spreads replicas evenly over the values of a label; \"node\" spreads them over all nodes.",
         parameters: &[
-            positional("label", "\"zone\"", "The label, whose values are the domains."),
+            positional("label", "\"zone\"", "The topology label; each of its values is a domain."),
             optional("max", "1", "None", "Hard: the maximum number of replicas in each domain."),
             optional(
                 "max_skew",
@@ -54,12 +54,12 @@ pub(crate) static SPREAD: Function = Function {
         example: "spread = [spread(\"zone\", max_skew = 1), spread(\"node\", max = 1)]",
     },
     call: |call| {
-        let most = i64::from(u32::MAX);
+        let limit = i64::from(u32::MAX);
         let label = call.field("label", |arg| arg.text());
-        let max = call.field("max", |arg| arg.whole(1, most));
-        let max_skew = call.field("max_skew", |arg| arg.whole(1, most));
-        let min_domains = call.field("min_domains", |arg| arg.whole(1, most));
-        let weight = call.field("weight", |arg| arg.whole(0, i64::from(Spread::MAX_WEIGHT)));
+        let max = call.field("max", |arg| arg.integer(1, limit));
+        let max_skew = call.field("max_skew", |arg| arg.integer(1, limit));
+        let min_domains = call.field("min_domains", |arg| arg.integer(1, limit));
+        let weight = call.field("weight", |arg| arg.integer(0, i64::from(Spread::MAX_WEIGHT)));
         let label = call.if_valid(label);
         Outcome::component(label.map(|label| Component::Spread(Spread { label, max, max_skew, min_domains, weight })))
     },
@@ -68,7 +68,7 @@ pub(crate) static SPREAD: Function = Function {
 pub(crate) static NEAR: Function = Function {
     doc: FunctionDoc {
         name: "near",
-        summary: "Another service that is near: on a node with the same value of a label.",
+        summary: "An affinity term: matches a service on any node with the same value of a topology label.",
         parameters: &[
             positional("service", "\"db\"", "The other service; it may be the same one."),
             optional_positional("label", "\"zone\"", "\"node\"", "The label; \"node\" means the same node."),
@@ -111,7 +111,7 @@ pub(super) const TALKS_TO: ParameterDoc = optional(
     "Soft: the traffic per second of all replicas with each of these services. Each MiB between nodes costs a point.",
 );
 pub(super) const TOLERATE: ParameterDoc =
-    optional("tolerate", "[\"gpu\"]", "[]", "Taints that do not keep it from a node.");
+    optional("tolerate", "[\"gpu\"]", "[]", "The node taints to tolerate.");
 
 /// Reads the placement rules from the arguments of a service or a job.
 pub(super) fn rules(call: &mut Call<'_, '_>) -> Rules {
@@ -119,27 +119,27 @@ pub(super) fn rules(call: &mut Call<'_, '_>) -> Rules {
         require: call.field_or("require", BTreeMap::new(), require),
         prefer: call.field_or("prefer", Vec::new(), |arg| arg.items(prefer)),
         spread: call.field_or("spread", Vec::new(), |arg| arg.items(spread)),
-        affinity: call.field_or("affinity", Vec::new(), |arg| arg.items(company)),
-        anti_affinity: call.field_or("anti_affinity", Vec::new(), |arg| arg.items(company)),
+        affinity: call.field_or("affinity", Vec::new(), |arg| arg.items(affinity)),
+        anti_affinity: call.field_or("anti_affinity", Vec::new(), |arg| arg.items(affinity)),
         talks_to: call.field_or("talks_to", BTreeMap::new(), traffic),
         tolerate: call.field_or("tolerate", Vec::new(), |arg| arg.items(|item| item.text())),
         layout: call.field_or("layout", Layout::default(), |arg| {
             arg.choice(&[("balanced", Layout::Balanced), ("packed", Layout::Packed), ("any", Layout::Any)])
         }),
-        move_cost: call.field("move_cost", |arg| arg.whole(0, i64::from(Rules::MAX_MOVE_COST))),
+        move_cost: call.field("move_cost", |arg| arg.integer(0, i64::from(Rules::MAX_MOVE_COST))),
         gang: call.field_or("gang", false, |arg| arg.flag()),
     }
 }
 
 fn prefer(arg: &Arg<'_, '_>) -> Option<Prefer> {
-    arg.component("made by prefer(\"label\", \"value\")", |component| match component {
+    arg.component("a call to prefer(\"label\", \"value\")", |component| match component {
         Component::Prefer(prefer) => Some(prefer),
         _ => None,
     })
 }
 
 fn spread(arg: &Arg<'_, '_>) -> Option<Spread> {
-    arg.component("made by spread(\"label\")", |component| match component {
+    arg.component("a call to spread(\"label\")", |component| match component {
         Component::Spread(spread) => Some(spread),
         _ => None,
     })
@@ -150,12 +150,12 @@ fn traffic(arg: &Arg<'_, '_>) -> Option<BTreeMap<ServiceName, Bytes>> {
     Some(entries.into_iter().map(|(_, entry)| entry).collect())
 }
 
-fn company(arg: &Arg<'_, '_>) -> Option<Affinity> {
+fn affinity(arg: &Arg<'_, '_>) -> Option<Affinity> {
     if arg.value().unpack_str().is_some() {
         return arg.service_name().map(|service| Affinity { service, label: Affinity::same_node() });
     }
-    arg.component("the name of a service, or made by near(\"service\", \"label\")", |component| match component {
-        Component::Affinity(company) => Some(company),
+    arg.component("the name of a service, or near(\"service\", \"label\")", |component| match component {
+        Component::Affinity(affinity) => Some(affinity),
         _ => None,
     })
 }

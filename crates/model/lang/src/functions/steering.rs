@@ -11,14 +11,13 @@ pub(super) const PRIORITY: ParameterDoc = optional(
     "priority",
     "10",
     "0",
-    "If there is not enough room for everything, lower priorities give way. From -1000 to 1000, and at most the \
-     max_priority of its namespace.",
+    "When capacity is short, higher priorities preempt lower ones. From -1000 to 1000, and at most the namespace's max_priority.",
 );
 pub(super) const NAMESPACE: ParameterDoc = optional(
     "namespace",
     "\"team-a\"",
     "None",
-    "The namespace that it belongs to, declared by namespace(). From others, \"team-a/web\" names its service \"web\".",
+    "The namespace, declared with namespace(). Other namespaces refer to its service \"web\" as \"team-a/web\".",
 );
 pub(super) const AFTER: ParameterDoc = optional(
     "after",
@@ -28,19 +27,19 @@ pub(super) const AFTER: ParameterDoc = optional(
 );
 
 pub(super) fn priority(call: &mut Call<'_, '_>) -> i32 {
-    let (least, most) = Service::PRIORITIES.into_inner();
-    call.field_or("priority", 0, |arg| arg.whole(least.into(), most.into()))
+    let (min, max) = Service::PRIORITIES.into_inner();
+    call.field_or("priority", 0, |arg| arg.integer(min.into(), max.into()))
 }
 
 pub(super) fn namespace(call: &mut Call<'_, '_>) -> Option<Name> {
     let Some(team) = call.session.team else { return call.field("namespace", |arg| arg.name()) };
     // The same file serves all of a team's environments.
     call.field("namespace", |arg| match arg.name()? {
-        name if team.declaration.may_use(name.as_str()) => Some(name),
+        name if team.stack.may_use(name.as_str()) => Some(name),
         name => {
             let message =
-                format!("{} declares only what is in {}, and not in {name}", team.declaration, team.namespace);
-            arg.refuse(message, "leave out the namespace".to_owned())
+                format!("stack {} is restricted to namespace {} and cannot use {name}", team.stack, team.namespace);
+            arg.reject(message, "remove the namespace".to_owned())
         }
     });
     Some(team.namespace.clone())

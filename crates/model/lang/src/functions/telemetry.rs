@@ -14,13 +14,13 @@ use crate::report::Report;
 pub(crate) static TELEMETRY: Function = Function {
     doc: FunctionDoc {
         name: "telemetry",
-        summary: "Sets where metrics, traces and alerts go. The cluster measures and keeps a history without it.",
+        summary: "Configures where metrics, traces and alerts are sent. The cluster collects and stores metrics even without it.",
         parameters: &[
             optional(
-                "every",
+                "interval",
                 "\"30s\"",
                 "\"10s\"",
-                "The time between two measurements. A large fleet is measured less often.",
+                "The scrape interval. Large fleets are scraped less often.",
             ),
             optional(
                 "export",
@@ -44,24 +44,24 @@ pub(crate) static TELEMETRY: Function = Function {
                 "dead_mans_switch",
                 "webhook(\"https://hc-ping.com/UUID\")",
                 "None",
-                "The webhook that the leader posts to every 30 s, so that a service outside notices when the whole cluster is gone.",
+                "A webhook that the leader calls every 30s, so that an external monitor can detect a total outage.",
             ),
         ],
         example: "telemetry(export = otlp(\"http://10.0.0.9:4318\"), alerts = [webhook(\"https://chat.example.org/hook\")])",
     },
     call: |call| {
         let telemetry = Telemetry {
-            every: call.field_or("every", Telemetry::default().every, |arg| arg.millis()),
+            interval: call.field_or("interval", Telemetry::default().interval, |arg| arg.millis()),
             export: call.field("export", collector),
             prometheus: call.field("prometheus", |arg| {
-                arg.component("made by prometheus()", |component| match component {
+                arg.component("a call to prometheus()", |component| match component {
                     Component::Prometheus(endpoint) => Some(endpoint),
                     _ => None,
                 })
             }),
             alerts: call.field_or("alerts", Vec::new(), |arg| arg.items(receiver)),
             dead_mans_switch: call.field("dead_mans_switch", |arg| {
-                arg.component("made by webhook()", |component| match component {
+                arg.component("a call to webhook()", |component| match component {
                     Component::Alerts(AlertReceiver::Webhook { endpoint }) => Some(endpoint),
                     _ => None,
                 })
@@ -70,8 +70,8 @@ pub(crate) static TELEMETRY: Function = Function {
         let mut declarations = call.session.declarations.borrow_mut();
         declarations.telemetry = Some(Origin::take(call));
         if declarations.spec.telemetry.replace(Box::new(telemetry)).is_some() {
-            let report = Report::new(Location::callee(&call.site), "telemetry() was called already");
-            call.session.report(report.help("put all of it into one call".to_owned()));
+            let report = Report::new(Location::callee(&call.site), "telemetry() was already called");
+            call.session.report(report.help("merge the calls".to_owned()));
         }
         Outcome::Nothing
     },
@@ -86,7 +86,7 @@ pub(crate) static PROMETHEUS: Function = Function {
     },
     call: |call| {
         let endpoint = endpoint(call);
-        whole(call, endpoint.map(Component::Prometheus))
+        component_if_valid(call, endpoint.map(Component::Prometheus))
     },
 };
 
@@ -102,7 +102,7 @@ pub(crate) static WEBHOOK: Function = Function {
     },
     call: |call| {
         let endpoint = endpoint(call);
-        whole(call, endpoint.map(|endpoint| Component::Alerts(AlertReceiver::Webhook { endpoint })))
+        component_if_valid(call, endpoint.map(|endpoint| Component::Alerts(AlertReceiver::Webhook { endpoint })))
     },
 };
 
@@ -129,12 +129,12 @@ pub(crate) static EMAIL: Function = Function {
         let login = call.field("login", secret_name);
         let email =
             to.zip(sender).zip(server).map(|((to, sender), server)| EmailReceiver { to, sender, server, login });
-        whole(call, email.map(|email| Component::Alerts(AlertReceiver::Email(email))))
+        component_if_valid(call, email.map(|email| Component::Alerts(AlertReceiver::Email(email))))
     },
 };
 
 /// Returns a component unless one of its arguments was invalid.
-fn whole<'v>(call: &Call<'_, 'v>, component: Option<Component>) -> Outcome<'v> {
+fn component_if_valid<'v>(call: &Call<'_, 'v>, component: Option<Component>) -> Outcome<'v> {
     Outcome::component(call.if_valid(component))
 }
 
@@ -143,11 +143,11 @@ fn texts(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
 }
 
 fn secret_name(arg: &Arg<'_, '_>) -> Option<Name> {
-    arg.component("made by secret()", secret)
+    arg.component("a call to secret()", secret)
 }
 
 fn collector(arg: &Arg<'_, '_>) -> Option<HttpEndpoint> {
-    arg.component("made by otlp()", |component| match component {
+    arg.component("a call to otlp()", |component| match component {
         Component::LogSink(SinkTarget::Otlp { endpoint }) => Some(endpoint),
         _ => None,
     })

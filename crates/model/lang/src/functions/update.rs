@@ -22,25 +22,26 @@ const HEALTHY_FOR: ParameterDoc = optional(
     "healthy_for",
     "\"5s\"",
     "None",
-    "The time that a new replica must be healthy to count. By default ten seconds for the first one, and one for the others.",
+    "How long a new replica must stay healthy to count as available. Defaults to ten seconds for the first replica and one second \
+     for the rest.",
 );
 const DEADLINE: ParameterDoc = optional(
     "deadline",
     "\"2m\"",
     "None",
-    "The time limit of a step. After that the update has failed. By default one minute, or longer if the grace of the health \
-     check, stop_grace or healthy_for need it.",
+    "The progress deadline: the update fails if a step takes longer. Defaults to one minute, or more if the health check's grace, \
+     stop_grace or healthy_for require it.",
 );
 const ROLLBACK: ParameterDoc =
-    optional("rollback", "True", "True", "True if a failed update returns to the last good revision.");
-const CONFIRM: ParameterDoc =
-    optional("confirm", "True", "False", "Wait for `icefield rollout confirm` instead of for a time.");
+    optional("rollback", "True", "True", "True to roll back to the last good revision if the update fails.");
+const MANUAL_PROMOTION: ParameterDoc =
+    optional("manual_promotion", "True", "False", "Wait for `icefield rollout promote` instead of bake_time.");
 
 pub(crate) static ROLLING: Function = Function {
     doc: FunctionDoc {
         name: "rolling",
-        summary: "Updates a few replicas at a time; each must be healthy before the next. Without max_unavailable and max_surge, a \
-                  stateless service starts an extra replica first, if there is room.",
+        summary: "Updates a few replicas at a time, waiting for each to become healthy. Without max_unavailable and max_surge, a stateless \
+         service surges by one replica if capacity allows.",
         parameters: &[MAX_UNAVAILABLE, MAX_SURGE, HEALTHY_FOR, DEADLINE, ROLLBACK],
         example: "update = rolling(max_unavailable = 0, max_surge = 1, healthy_for = \"5s\")",
     },
@@ -55,7 +56,7 @@ pub(crate) static ROLLING: Function = Function {
 pub(crate) static CANARY: Function = Function {
     doc: FunctionDoc {
         name: "canary",
-        summary: "Updates a few replicas first, which must prove themselves; then the others as rolling() does.",
+        summary: "Updates a few canary replicas first. If they stay healthy, the rest follow in a rolling update.",
         parameters: &[
             optional("count", "1", "1", "The number of replicas to update first."),
             optional("percent", "10", "None", "The percentage to update first, instead of a number; at least one."),
@@ -71,7 +72,7 @@ pub(crate) static CANARY: Function = Function {
                 "None",
                 "The percentage of requests that gateways and the mesh send to them; by default as many as to any replica.",
             ),
-            CONFIRM,
+            MANUAL_PROMOTION,
             MAX_UNAVAILABLE,
             MAX_SURGE,
             HEALTHY_FOR,
@@ -81,15 +82,15 @@ pub(crate) static CANARY: Function = Function {
         example: "update = canary(percent = 10, bake_time = \"10m\")",
     },
     call: |call| {
-        const DEFAULT_HOLD: Millis = Millis::new(30_000);
-        let count = call.field("count", |arg| arg.whole(1, i64::from(u32::MAX)));
-        let percent = call.field("percent", |arg| arg.whole(1, 100));
+        const DEFAULT_BAKE_TIME: Millis = Millis::new(30_000);
+        let count = call.field("count", |arg| arg.integer(1, i64::from(u32::MAX)));
+        let percent = call.field("percent", |arg| arg.integer(1, 100));
         if count.is_some() && percent.is_some() {
-            report_both(call, "percent", "count and percent both say how many are first");
+            report_both(call, "percent", "count and percent are mutually exclusive");
         }
         let share = percent.map(Share::Percent).or(count.map(Share::Count)).unwrap_or(Share::Count(1));
-        let wait = wait(call, DEFAULT_HOLD);
-        let traffic = call.field("traffic", |arg| arg.whole(0, 100));
+        let wait = wait(call, DEFAULT_BAKE_TIME);
+        let traffic = call.field("traffic", |arg| arg.integer(0, 100));
         let update = Update { traffic, ..rolling(call, Strategy::Canary { share, wait }) };
         outcome(call, update)
     },
@@ -98,7 +99,7 @@ pub(crate) static CANARY: Function = Function {
 pub(crate) static BLUE_GREEN: Function = Function {
     doc: FunctionDoc {
         name: "blue_green",
-        summary: "Starts all new replicas beside the old ones; once all have proved themselves, discovery switches to them.",
+        summary: "Starts a full set of new replicas alongside the old ones, and switches service discovery once all are ready.",
         parameters: &[
             optional(
                 "bake_time",
@@ -106,9 +107,9 @@ pub(crate) static BLUE_GREEN: Function = Function {
                 "\"0s\"",
                 "The time that the new ones must stay healthy before the switch.",
             ),
-            CONFIRM,
+            MANUAL_PROMOTION,
             optional(
-                "keep",
+                "scale_down_delay",
                 "\"5m\"",
                 "\"10s\"",
                 "The time that the old ones keep running after the switch, so that a rollback is just another switch.",
@@ -117,12 +118,12 @@ pub(crate) static BLUE_GREEN: Function = Function {
             DEADLINE,
             ROLLBACK,
         ],
-        example: "update = blue_green(confirm = True, keep = \"5m\")",
+        example: "update = blue_green(manual_promotion = True, scale_down_delay = \"5m\")",
     },
     call: |call| {
-        const DEFAULT_KEEP: Millis = Millis::new(10_000);
+        const DEFAULT_SCALE_DOWN_DELAY: Millis = Millis::new(10_000);
         let wait = wait(call, Millis::default());
-        let keep = call.field_or("keep", DEFAULT_KEEP, |arg| arg.millis());
+        let keep = call.field_or("scale_down_delay", DEFAULT_SCALE_DOWN_DELAY, |arg| arg.millis());
         let update = steps(call, Update { kind: Strategy::BlueGreen { wait, keep }, ..Update::default() });
         outcome(call, update)
     },
@@ -137,7 +138,7 @@ fn outcome<'v>(call: &Call<'_, 'v>, update: Update) -> Outcome<'v> {
 fn rolling(call: &mut Call<'_, '_>, kind: Strategy) -> Update {
     let default = Update::default();
     let count =
-        |call: &mut Call<'_, '_>, name, default| call.field_or(name, default, |arg| arg.whole(0, i64::from(u32::MAX)));
+        |call: &mut Call<'_, '_>, name, default| call.field_or(name, default, |arg| arg.integer(0, i64::from(u32::MAX)));
     let max_unavailable = count(call, "max_unavailable", default.max_unavailable);
     let max_surge = count(call, "max_surge", default.max_surge);
     steps(call, Update { kind, max_unavailable, max_surge, ..default })
@@ -162,16 +163,16 @@ fn steps(call: &mut Call<'_, '_>, update: Update) -> Update {
 
 fn wait(call: &mut Call<'_, '_>, default: Millis) -> Wait {
     let hold = call.field("bake_time", |arg| arg.millis());
-    let confirm = call.field_or("confirm", false, |arg| arg.flag());
-    if confirm && hold.is_some() {
-        report_both(call, "bake_time", "it waits either for a time or for someone who confirms");
+    let manual_promotion = call.field_or("manual_promotion", false, |arg| arg.flag());
+    if manual_promotion && hold.is_some() {
+        report_both(call, "bake_time", "bake_time and manual_promotion are mutually exclusive");
     }
-    if confirm { Wait::Confirm } else { Wait::Hold(hold.unwrap_or(default)) }
+    if manual_promotion { Wait::Promotion } else { Wait::Hold(hold.unwrap_or(default)) }
 }
 
 /// Reports two arguments that exclude each other.
 fn report_both(call: &mut Call<'_, '_>, name: &'static str, message: &str) {
     call.session
-        .report(Report::new(call.location(call.step(name)), message).help("leave out one of the two".to_owned()));
+        .report(Report::new(call.location(call.step(name)), message).help("remove one of the two".to_owned()));
     call.broken.push(name);
 }

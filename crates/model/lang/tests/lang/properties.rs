@@ -1,4 +1,4 @@
-//! Checks that any text can be evaluated: there is no panic, every place is in a file, and the result is a spec or an error.
+//! Checks that any text can be evaluated: there is no panic, every location is in a file, and the result is a spec or an error.
 
 use crate::common::{Texts, rendered, run};
 use icefield_lang::{Evaluation, Limits, evaluate};
@@ -7,8 +7,8 @@ use proptest::prelude::*;
 const EXAMPLES: [&str; 4] = [
     include_str!("../design.star"),
     include_str!("../placing.star"),
-    include_str!("../mistakes/load-mistake-inside.star"),
-    include_str!("../mistakes/failing-statements.star"),
+    include_str!("../errors/load-error-inside.star"),
+    include_str!("../errors/failing-statements.star"),
 ];
 
 fn sound(text: &str, evaluation: &Evaluation) {
@@ -83,5 +83,5 @@ fn small_limits_are_kept() {
     }
     let limits = Limits { declarations: 2, ..Limits::default() };
     let evaluation = evaluate("icefield.star", &Texts::split(text), &Default::default(), &limits);
-    assert!(rendered(&evaluation).contains("more than 2 things are declared"));
+    assert!(rendered(&evaluation).contains("more than 2 objects are declared"));
 }

@@ -5,23 +5,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Bytes, Cpu, Millis, Name, NixModule};
 
-/// The operator's rules for what is pushed to the cluster or pulled by it.
+/// Quotas and limits for `git push` and GitOps deployments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct PushPolicy {
-    /// The most repositories that one user may create.
+    /// The maximum number of repositories that one user may create.
     pub repositories: u32,
-    /// The most bytes that one user's pushes may take up, over all repositories.
+    /// The storage quota per user, across all repositories.
     pub storage: Bytes,
-    /// The most declarations of one team. Each branch has one.
-    pub declarations: u32,
-    /// The longest time that the build of a branch may take.
+    /// The maximum number of stacks per team. Each branch has one.
+    pub stacks: u32,
+    /// The build timeout.
     pub build_time: Millis,
-    /// The most memory of a build's processes together.
+    /// The memory limit of a build, across all its processes.
     pub build_memory: Bytes,
-    /// The most disk space of a repository's builds, with what they keep for the next one.
+    /// The disk quota for a repository's builds, including their cache.
     pub build_disk: Bytes,
-    /// The most processes and threads of a build.
+    /// The maximum number of processes and threads of a build.
     pub build_processes: u32,
     /// The NixOS module that is added to every pushed virtual machine.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -51,7 +51,7 @@ impl Default for PushPolicy {
         Self {
             repositories: 20,
             storage: Bytes::new(1 << 30),
-            declarations: 50,
+            stacks: 50,
             build_time: Millis::new(30 * 60_000),
             build_memory: Bytes::new(4 << 30),
             build_disk: Bytes::new(20 << 30),

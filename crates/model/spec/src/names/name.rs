@@ -12,19 +12,19 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Arc<str>);
 
-/// The error for a text that is not a [`Name`].
+/// An error parsing a [`Name`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a name: {reason}")]
+#[error("invalid name {text:?}: {reason}")]
 pub struct InvalidName {
     text: String,
     reason: &'static str,
 }
 
 impl Name {
-    /// The greatest length of a name, in bytes.
+    /// The maximum length of a name, in bytes.
     pub const MAX_LEN: usize = 63;
 
-    /// Checks `text` and makes a name of it.
+    /// Parses `text` as a name.
     pub fn new(text: &str) -> Result<Self, InvalidName> {
         let fail = |reason| {
             let text = text.chars().take(80).collect();
@@ -37,7 +37,7 @@ impl Name {
             return fail("it is longer than 63 characters");
         }
         if !text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-') {
-            return fail("only a-z, 0-9 and '-' may stand in it");
+            return fail("only a-z, 0-9 and '-' are allowed");
         }
         if text.starts_with('-') || text.ends_with('-') {
             return fail("it must start and end with a letter or digit");
@@ -51,7 +51,7 @@ impl Name {
     }
 
     /// Returns the name in the form used in environment variables: `raft-rpc` becomes `RAFT_RPC`.
-    pub(crate) fn in_capitals(&self) -> String {
+    pub(crate) fn to_env_name(&self) -> String {
         self.0.to_ascii_uppercase().replace('-', "_")
     }
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{InvalidName, Name, ServiceName};
 
-/// The way in which a declaration names a service: `web`, or `shop/web` for one of another namespace.
+/// A reference to a service, as written in a spec: `web`, or `shop/web` for another namespace.
 ///
 /// The meaning of `web` depends on the namespace of the declaration. [`ServiceIndex::find`] returns it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
@@ -26,11 +26,11 @@ impl ServiceRef {
     }
 
     /// Returns the form used in environment variables: `BANK_DB` for `bank/db`.
-    pub(crate) fn in_capitals(&self) -> String {
-        self.0.in_capitals()
+    pub(crate) fn to_env_name(&self) -> String {
+        self.0.to_env_name()
     }
 
-    /// Returns the service of exactly this name, which is the meaning wherever no nearer service has the name.
+    /// Returns the reference as a full name, without resolving it against a namespace.
     pub fn literal(&self) -> &ServiceName {
         &self.0
     }
@@ -68,14 +68,14 @@ impl fmt::Debug for ServiceRef {
     }
 }
 
-/// The error for a reference that stands for no service, or for several.
+/// The error for a reference that resolves to no service, or for several.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotFound {
     /// No service has the name.
-    #[error("there is none")]
+    #[error("not found")]
     Unknown,
     /// Several other namespaces have a service of this name.
-    #[error("several namespaces have one: {}", self.candidates())]
+    #[error("exists in several namespaces: {}", self.candidates())]
     Ambiguous(Vec<ServiceName>),
 }
 
@@ -106,18 +106,17 @@ impl<'a> ServiceIndex<'a> {
         index
     }
 
-    /// Finds what `written` stands for, seen from `namespace`. With a namespace in it, it stands for exactly that
-    /// service. Otherwise it is the one of the own namespace, else the one without a namespace. From outside all
-    /// namespaces, it may also be the only one of that name in any. A tenant's short name never leads to another tenant, who could
-    /// otherwise capture it or make it ambiguous.
+    /// Resolves `written` from within `namespace`. A qualified name matches exactly. A short name matches the same namespace first, then
+    /// services without a namespace. From outside any namespace, it also matches a name that is unique cluster-wide. A tenant's short name
+    /// never resolves to another tenant, who could otherwise hijack it or make it ambiguous.
     ///
     /// # Errors
     /// There is none, or several other namespaces have one.
     pub fn find(&self, written: &ServiceRef, namespace: Option<&str>) -> Result<&'a ServiceName, NotFound> {
         let candidates = self.by_name.get(written.0.name()).map_or(&[][..], Vec::as_slice);
-        let of = |wanted: Option<&str>| candidates.iter().copied().find(|name| name.namespace() == wanted);
-        if let Some(wanted) = written.0.namespace() {
-            return of(Some(wanted)).ok_or(NotFound::Unknown);
+        let of = |expected: Option<&str>| candidates.iter().copied().find(|name| name.namespace() == expected);
+        if let Some(expected) = written.0.namespace() {
+            return of(Some(expected)).ok_or(NotFound::Unknown);
         }
         if let Some(nearest) = namespace.and_then(|own| of(Some(own))).or_else(|| of(None)) {
             return Ok(nearest);
@@ -150,6 +149,6 @@ mod tests {
         assert_eq!(find("other/vault", None), Err(NotFound::Unknown));
         assert_eq!(find("web", None), Err(NotFound::Unknown));
         let several = find("api", None).unwrap_err();
-        assert_eq!(several.to_string(), "several namespaces have one: shop/api, bank/api");
+        assert_eq!(several.to_string(), "exists in several namespaces: shop/api, bank/api");
     }
 }

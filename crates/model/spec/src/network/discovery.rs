@@ -12,18 +12,18 @@ pub type FixedPorts = BTreeMap<ServiceRef, BTreeMap<Name, u16>>;
 
 /// Returns the name of the variable that contains the host name of `service`: `ORDER_LOG_HOST` for `order-log`.
 pub(crate) fn host_variable(service: &ServiceRef) -> String {
-    format!("{}_HOST", service.in_capitals())
+    format!("{}_HOST", service.to_env_name())
 }
 
 /// Returns the name of the variable that contains a port of `service`: `DB_PORT_HTTP` for the port `http` of `db`.
 pub(crate) fn port_variable(service: &ServiceRef, port: &Name) -> String {
-    format!("{}_PORT_{}", service.in_capitals(), port.in_capitals())
+    format!("{}_PORT_{}", service.to_env_name(), port.to_env_name())
 }
 
 impl Unit {
-    /// Returns the variables with the host names and fixed ports of the services that this unit uses, for a replica in
-    /// `cluster`. `names` has the services that the unit does not call by their full names. A variable that the unit
-    /// declares itself takes precedence and is left out.
+    /// Returns the variables with the host names and fixed ports of the services that this unit uses, for a replica in `cluster`. `names`
+    /// has the services that the unit does not call by their full names. A variable that the unit declares itself takes precedence and is
+    /// omitted.
     pub fn discovery_variables(
         &self,
         cluster: &str,
@@ -73,7 +73,8 @@ impl Spec {
             for used in &unit.uses {
                 let service = index.find(used, user.namespace()).ok();
                 let current = service.and_then(|service| all.get(service));
-                // One declaration's change must not restart another's replicas, so these stay as they were at the user's last apply.
+                // A change to one stack must not restart another's replicas, so these ports stay pinned until the dependent stack is
+                // applied again.
                 let is_pinned = part_of(user).is_some()
                     && service.is_none_or(|service| service.namespace().is_some() && part_of(service) != part_of(user));
                 let ports =

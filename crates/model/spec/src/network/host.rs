@@ -6,20 +6,20 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The IPv4 networks in which clouds hand out a machine's credentials: link-local for most, then Alibaba's and Azure's.
+/// The IPv4 networks of cloud metadata services, which expose instance credentials: link-local, Alibaba's and Azure's.
 pub const CLOUD_METADATA_NETWORKS: [&str; 3] = ["169.254.0.0/16", "100.100.100.200", "168.63.129.16"];
 
 /// The address of a machine: an IP address or a host name (RFC 1123, plus `_`, which some networks use).
 ///
-/// The address is written into other machines' configuration files, host lists and URLs. So it contains no port, scheme
-/// or white space. IP addresses are kept in their canonical form, IPv6 without brackets.
+/// The address is written into other machines' configuration files, host lists and URLs. So it contains no port, scheme or whitespace. IP
+/// addresses are kept in their canonical form, IPv6 without brackets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
 pub struct Host(String);
 
-/// The error for a text that is not a [`Host`].
+/// An error parsing a [`Host`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not the address of a machine: {reason}")]
+#[error("invalid host {text:?}: {reason}")]
 pub struct InvalidHost {
     text: String,
     reason: &'static str,
@@ -38,8 +38,8 @@ impl Host {
         let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         if let Ok(ip) = bare.unwrap_or(text).parse::<IpAddr>() {
             return match ip {
-                _ if ip.is_unspecified() || ip.is_multicast() => fail("it is not the address of one machine"),
-                IpAddr::V4(_) if bare.is_some() => fail("only an IPv6 address may stand in brackets"),
+                _ if ip.is_unspecified() || ip.is_multicast() => fail("not a unicast address"),
+                IpAddr::V4(_) if bare.is_some() => fail("brackets are only allowed around IPv6 addresses"),
                 _ => Ok(Self(ip.to_string())),
             };
         }
@@ -50,15 +50,15 @@ impl Host {
                 && !label.ends_with('-')
         };
         if text.len() > Self::MAX_LEN || !text.split('.').all(is_label) {
-            return fail("write an IP address or a host name, without a port");
+            return fail("expected an IP address or a host name, without a port");
         }
         // Resolvers read "10.1" and "0x7f000001" as IPv4 addresses, although they look like host names.
         let last = text.rsplit('.').next().unwrap_or(text);
         let is_number =
             |digits: &str, hex| digits.bytes().all(|b| b.is_ascii_digit() || (hex && b.is_ascii_hexdigit()));
         match last.strip_prefix("0x").or_else(|| last.strip_prefix("0X")) {
-            Some(digits) if is_number(digits, true) => fail("a host name does not end in a number"),
-            None if is_number(last, false) => fail("a host name does not end in a number"),
+            Some(digits) if is_number(digits, true) => fail("the last label of a host name cannot be a number"),
+            None if is_number(last, false) => fail("the last label of a host name cannot be a number"),
             _ => Ok(Self(text.to_owned())),
         }
     }
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_machine_or_more_than_one() {
+    fn rejects_invalid_and_non_unicast_addresses() {
         let attack = "127.0.2.66;\n}\nload_module /tmp/evil.so;\n#";
         let long = "a.".repeat(127) + "aa";
         for text in [

@@ -49,7 +49,7 @@ impl Port {
         }
     }
 
-    /// Returns what a replica takes for this port if it gets `number`.
+    /// Returns the claim for this port when it is assigned `number`.
     pub const fn claim(self, number: u16) -> PortClaim {
         let protocols = match self {
             Self::Dynamic | Self::Fixed(_) => Protocols::Both,
@@ -59,7 +59,7 @@ impl Port {
         PortClaim { number, protocols }
     }
 
-    /// Returns what a replica takes for this port, or `None` for a dynamic port.
+    /// Returns the claim for a fixed port; `None` for a dynamic one.
     pub fn fixed_claim(self) -> Option<PortClaim> {
         self.number().map(|number| self.claim(number))
     }
@@ -100,9 +100,9 @@ pub struct PortRange {
     last: u16,
 }
 
-/// The error for a text that is not a [`PortRange`].
+/// An error parsing a [`PortRange`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a range of ports; write it like \"20000-31999\"")]
+#[error("invalid port range {0:?}: expected one like \"20000-31999\"")]
 pub struct InvalidPortRange(String);
 
 impl PortRange {
@@ -177,7 +177,7 @@ impl JsonSchema for PortRange {
         schemars::json_schema!({
             "type": "string",
             "pattern": "^[0-9]+-[0-9]+$",
-            "description": "Ports, both ends included: \"20000-31999\".",
+            "description": "An inclusive port range: \"20000-31999\".",
         })
     }
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Name, SecretVersion, ServiceName, ServicePattern};
 
-/// A destination outside the cluster that gets the output of replicas.
+/// An external destination that replica logs are shipped to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LogSink {
@@ -47,7 +47,7 @@ pub enum SinkTarget {
         /// The transport.
         protocol: SyslogProtocol,
     },
-    /// A program on each node. It gets lines of JSON on its standard input.
+    /// A program on each node. It gets lines of JSON on stdin.
     Command {
         /// The program and its arguments.
         command: Vec<String>,
@@ -88,8 +88,8 @@ impl SyslogProtocol {
 impl LogSink {
     /// The labels that Icefield gives to lines in Loki.
     pub const OWN_LABELS: [&'static str; 4] = ["namespace", "node", "replica", "service"];
-    /// The most sinks of a namespace, and the most that belong to none. Each takes memory on the nodes.
-    pub const MOST: usize = 8;
+    /// The maximum number of sinks per namespace, and without a namespace. Each uses memory on the nodes.
+    pub const MAX_PER_NAMESPACE: usize = 8;
 
     /// True if it gets the output of this service or job. The names in [`Self::services`] must be full ones, as
     /// [`Spec::resolve`](crate::Spec::resolve) makes them.

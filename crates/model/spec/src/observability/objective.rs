@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Millis, Name};
 
-/// The place where each replica of a service serves its own metrics, in the text format of Prometheus or as OpenMetrics.
+/// The endpoint at which each replica serves Prometheus or OpenMetrics metrics.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MetricsEndpoint {
@@ -34,26 +34,26 @@ impl MetricsEndpoint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Objective {
-    /// The share that must be good, in percent.
+    /// The SLO target, in percent.
     pub objective: Percent,
-    /// The longest time that a good request takes. Without it, only errors and outages are bad.
+    /// The latency threshold. Without it, only errors and outages consume the error budget.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub latency: Option<Millis>,
-    /// The time over which the share is taken.
+    /// The rolling window.
     pub window: Millis,
 }
 
 impl Objective {
     /// The shortest window.
     pub const MIN_WINDOW: Millis = Millis::new(3_600_000);
-    /// The longest window, and the default. It is the length of the cluster's history.
+    /// The maximum and default window, which equals the metrics retention.
     pub const MAX_WINDOW: Millis = Millis::new(30 * 24 * 3_600_000);
-    /// The most objectives of one service.
+    /// The maximum number of SLOs of one service.
     pub const PER_SERVICE: usize = 8;
-    /// The most objectives of one namespace.
+    /// The maximum number of SLOs of one namespace.
     pub const PER_NAMESPACE: usize = 100;
-    /// The most objectives of all namespaces together, and of the services without one.
-    pub const MOST: usize = 1_000;
+    /// The maximum number of SLOs of all namespaces together, and of the services without one.
+    pub const MAX_TOTAL: usize = 1_000;
 
     /// Returns the error budget: the share that may be bad, from 0 to 1.
     pub fn budget(&self) -> f64 {
@@ -78,7 +78,7 @@ impl Percent {
     }
 }
 
-/// A number that is no [`Percent`].
+/// A number that is out of range for [`Percent`].
 #[derive(Debug, Clone, Copy, PartialEq, thiserror::Error)]
 #[error("{0} is not a percentage above 0 and below 100")]
 pub struct InvalidPercent(f64);

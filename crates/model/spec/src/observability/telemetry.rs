@@ -9,8 +9,8 @@ use crate::{HttpEndpoint, Millis, Name};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Telemetry {
-    /// The shortest time between two measurements. A large fleet is measured less often.
-    pub every: Millis,
+    /// The minimum scrape interval. Large fleets are scraped less often.
+    pub interval: Millis,
     /// The OpenTelemetry collector that gets metrics and traces.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub export: Option<HttpEndpoint>,
@@ -20,14 +20,14 @@ pub struct Telemetry {
     /// The receivers of alerts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub alerts: Vec<AlertReceiver>,
-    /// The URL that the leader posts to regularly. Its server raises the alarm when that stops.
+    /// The URL that the leader posts heartbeats to. The receiver alerts when they stop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_mans_switch: Option<HttpEndpoint>,
 }
 
 impl Default for Telemetry {
     fn default() -> Self {
-        Self { every: Millis::new(10_000), export: None, prometheus: None, alerts: Vec::new(), dead_mans_switch: None }
+        Self { interval: Millis::new(10_000), export: None, prometheus: None, alerts: Vec::new(), dead_mans_switch: None }
     }
 }
 
@@ -60,7 +60,7 @@ pub enum AlertReceiver {
     },
     /// Mailboxes.
     Email(EmailReceiver),
-    /// A program on the leading server that reads each alert as JSON.
+    /// A program on the leader that reads each alert as JSON.
     Command {
         /// The name of a program in the server's directory for alerts, and its arguments.
         command: Vec<String>,

@@ -8,7 +8,7 @@ use std::str::{Chars, FromStr};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AttributePath(Vec<String>);
 
-/// The error for a text that is not an [`AttributePath`].
+/// An error parsing an [`AttributePath`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAttributePath {
     /// There is nothing before, between or after the dots.
@@ -24,10 +24,10 @@ pub enum InvalidAttributePath {
     #[error("a dot is missing after a quoted name")]
     MissingDot,
     /// A quoted name contains `${`, which would insert the value of an expression.
-    #[error("\"${{\" would insert a value; write \"\\${{\" for the characters themselves")]
+    #[error("\"${{\" starts an interpolation; escape it as \"\\${{\"")]
     Interpolation,
     /// The text contains a NUL character, which Nix cannot read.
-    #[error("it holds a NUL character")]
+    #[error("it contains a NUL character")]
     Nul,
 }
 
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_the_rest_with_a_reason() {
+    fn rejects_invalid_input_with_a_reason() {
         use InvalidAttributePath::*;
         for (text, reason) in [
             ("", MissingName),

@@ -13,9 +13,9 @@ use crate::{NixSource, StorePath};
 pub enum Image {
     /// An image in a registry, with its tag or digest; see [`ImageReference`].
     Registry(String),
-    /// An archive beside the declaration, as `podman save` or `docker save` writes it.
+    /// An archive in the project directory, as `podman save` or `docker save` writes it.
     Archive {
-        /// The archive's path, relative to the directory of the declaration.
+        /// The archive's path, relative to the project directory.
         archive: String,
     },
     /// An image that `podman build` makes.
@@ -31,10 +31,9 @@ pub enum Image {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Dockerfile {
-    /// The directory whose files the build can use, relative to the directory of the declaration.
+    /// The build context, relative to the project directory.
     pub context: String,
-    /// The file with the instructions, relative to the directory of the declaration. By default, it is `Containerfile` or
-    /// `Dockerfile` in the context.
+    /// The file with the instructions, relative to the project directory. By default, it is `Containerfile` or `Dockerfile` in the context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
     /// The stage to build, if not the last one.
@@ -49,7 +48,7 @@ pub struct Dockerfile {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StoredImage {
-    /// The digest that the image's name stood for, such as `sha256:…`.
+    /// The digest that the image reference resolved to, such as `sha256:…`.
     pub digest: String,
     /// The image for each type of system, such as `x86_64-linux`.
     pub systems: BTreeMap<String, ImageFiles>,
@@ -68,8 +67,8 @@ pub struct ImageFiles {
 impl ImageFiles {
     /// The name of the file in each package.
     pub const BLOB: &str = "blob";
-    /// The most layers of an image. Overlay file systems allow no more.
-    pub const MOST_LAYERS: usize = 127;
+    /// The maximum number of layers of an image. Overlay file systems allow no more.
+    pub const MAX_LAYERS: usize = 127;
 
     /// Returns all packages.
     pub fn paths(&self) -> impl Iterator<Item = &StorePath> {
@@ -77,7 +76,7 @@ impl ImageFiles {
     }
 }
 
-/// The name of an image in a registry: `[REGISTRY/]REPOSITORY[:TAG][@sha256:DIGITS]`. Short names mean what they mean to Docker.
+/// An image reference: `[REGISTRY/]REPOSITORY[:TAG][@sha256:DIGITS]`. Short names are normalized as in Docker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImageReference {
     /// The registry's host, with its port if it has one.
@@ -90,9 +89,9 @@ pub struct ImageReference {
     pub digest: Option<String>,
 }
 
-/// The error for a text that is not an [`ImageReference`].
+/// An error parsing an [`ImageReference`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not the name of an image: {reason}")]
+#[error("invalid image reference {text:?}: {reason}")]
 pub struct InvalidImage {
     text: String,
     reason: &'static str,
@@ -102,7 +101,7 @@ impl ImageReference {
     /// The registry of names that have none.
     pub const DOCKER_HUB: &str = "docker.io";
 
-    /// True if a text is a SHA-256 digest in the notation of images.
+    /// True if a string is a SHA-256 digest in the notation of images.
     pub fn is_digest(text: &str) -> bool {
         let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         text.strip_prefix("sha256:").is_some_and(|digits| digits.len() == 64 && digits.bytes().all(is_digit))
@@ -128,13 +127,13 @@ impl FromStr for ImageReference {
             return invalid("it is too long");
         }
         if !is_word(registry, b".-:[]") {
-            return invalid("the registry is no host name");
+            return invalid("the registry is not a valid host name");
         }
         if !repository.split('/').all(|part| is_word(part, b"._-")) || repository.contains(char::is_uppercase) {
-            return invalid("a repository has only small letters, digits, '.', '_', '-' and '/'");
+            return invalid("a repository may only contain lowercase letters, digits, '.', '_', '-' and '/'");
         }
         if !is_word(tag, b"._-") {
-            return invalid("a tag has only letters, digits, '.', '_' and '-'");
+            return invalid("a tag may only contain letters, digits, '.', '_' and '-'");
         }
         if digest.is_some_and(|digest| !Self::is_digest(digest)) {
             return invalid("a digest is \"sha256:\" and 64 hexadecimal digits");

@@ -22,19 +22,19 @@ pub struct Microvm {
     /// The kernel, as a package of one file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kernel: Option<Package>,
-    /// The initial file system in memory, as a package of one file.
+    /// The initramfs, as a single-file package.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub initrd: Option<Package>,
     /// The root file system: a package of one file, which is a raw disk, or a package with the files of the root.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub root: Option<Package>,
-    /// Further words for the kernel's command line.
+    /// Extra kernel parameters.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cmdline: String,
     /// The text on the console that shows that the guest is ready, if not [`Microvm::READY`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready: Option<String>,
-    /// The number that a port has within the guest, if it is not the one that the port has on the node.
+    /// Guest ports by name, where they differ from the host ports.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub publish: BTreeMap<Name, u16>,
     /// The settings of the machine.
@@ -66,7 +66,7 @@ pub struct VmSettings {
     /// The number of vCPUs. By default, it is the unit's `cpu`, rounded up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vcpus: Option<u8>,
-    /// The longest time from the start until the guest is ready, if not [`VmSettings::BOOT_TIMEOUT`].
+    /// The maximum time from the start until the guest is ready, if not [`VmSettings::BOOT_TIMEOUT`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub boot_timeout: Option<Millis>,
     /// True if replicas resume a snapshot of the booted kernel. They then share the layout of its memory.
@@ -77,8 +77,8 @@ pub struct VmSettings {
 impl VmSettings {
     /// The default of [`Self::boot_timeout`]: two minutes, which is enough without KVM.
     pub const BOOT_TIMEOUT: Millis = Millis::new(120_000);
-    /// The most vCPUs. Firecracker allows no more.
-    pub const MOST_VCPUS: u8 = 32;
+    /// The maximum number of vCPUs. Firecracker allows no more.
+    pub const MAX_VCPUS: u8 = 32;
 
     fn is_default(&self) -> bool {
         *self == Self::default()
@@ -97,6 +97,6 @@ pub enum Vmm {
 }
 
 impl Vmm {
-    /// All monitors, each with the word that declares it.
+    /// All monitors, by name.
     pub const ALL: [(&'static str, Self); 2] = [("qemu", Self::Qemu), ("firecracker", Self::Firecracker)];
 }

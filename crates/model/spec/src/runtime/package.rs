@@ -5,27 +5,27 @@ use crate::StorePath;
 
 /// The files that come with a program.
 ///
-/// A declaration names a directory or an address. Before a spec is applied, `icefield` replaces them by the path under which the
-/// cluster stores the files, so that a service has a new revision if and only if a file has changed.
+/// A spec file gives a directory or a URL. Before applying, `icefield` replaces it with a content-addressed path, so a service gets a new
+/// revision if and only if a file changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 pub enum Package {
-    /// A directory beside the declaration.
+    /// A directory in the project directory.
     Directory {
-        /// The directory's path, relative to the directory of the declaration; `.` is that directory itself.
+        /// The directory's path, relative to the project directory; `.` is that directory itself.
         path: String,
-        /// Patterns of the names and paths that are left out.
+        /// Patterns of the names and paths that are omitted.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         exclude: Vec<String>,
     },
-    /// A single file beside the declaration, such as a kernel.
+    /// A single file in the project directory, such as a kernel.
     File {
-        /// The file's path, relative to the directory of the declaration.
+        /// The file's path, relative to the project directory.
         path: String,
     },
     /// An archive or a single program, which `icefield` downloads.
     Download {
-        /// Its address.
+        /// The URL.
         url: String,
         /// The SHA-256 hash of the downloaded file: hexadecimal, or `sha256-` and base 64.
         #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -31,7 +31,7 @@ pub enum LimitedResource {
 }
 
 impl LimitedResource {
-    /// All resources, each with the word that declares it. The order is that of the variants.
+    /// All resources, by name. The order is that of the variants.
     pub const ALL: [(&'static str, Self); 10] = [
         ("core", Self::Core),
         ("cpu", Self::Cpu),
@@ -45,7 +45,7 @@ impl LimitedResource {
         ("stack", Self::Stack),
     ];
 
-    /// Returns the word that declares it, such as `nofile`.
+    /// Returns its name, such as `nofile`.
     pub const fn word(self) -> &'static str {
         Self::ALL[self as usize].0
     }
@@ -95,7 +95,7 @@ impl<'de> Deserialize<'de> for Limit {
             type Value = Limit;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a whole number, or \"unlimited\"")
+                f.write_str("an integer, or \"unlimited\"")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Limit, E> {
@@ -120,7 +120,7 @@ impl JsonSchema for Limit {
 
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
-            "description": "The limit of a process: a number, or \"unlimited\".",
+            "description": "An rlimit: a number, or \"unlimited\".",
             "anyOf": [{ "type": "integer", "minimum": 0 }, { "const": Self::UNLIMITED }],
         })
     }

@@ -74,8 +74,8 @@ impl Run {
         }
     }
 
-    /// Returns what the agent of a node needs to have the driver with this name; `None` if every agent has it.
-    pub fn needs_of_driver(driver: &str) -> Option<&'static str> {
+    /// Describes the prerequisites of a driver; `None` if every agent has it.
+    pub fn driver_requirements(driver: &str) -> Option<&'static str> {
         Some(match driver {
             "gateway" | "mesh" => "a newer version",
             "nix" => "Nix",
@@ -102,8 +102,7 @@ impl Run {
         }
     }
 
-    /// Returns the numbers that ports have for the program if they are not those on the node. `None` if the program shares the
-    /// network of its node.
+    /// Returns the container or guest ports that differ from the host ports. `None` with host networking.
     pub fn published(&self) -> Option<&BTreeMap<Name, u16>> {
         match self {
             Self::Container(container) if !container.host_network => Some(&container.publish),
@@ -159,7 +158,7 @@ impl Run {
         }
     }
 
-    /// Returns the packages that the declaration names. The parts of an image are not among them.
+    /// Returns the packages that the spec refers to. The parts of an image are not among them.
     pub fn packages(&self) -> Vec<&Package> {
         match self {
             Self::Package { package, .. } => vec![package],

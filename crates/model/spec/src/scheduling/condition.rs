@@ -14,10 +14,10 @@ pub struct Condition {
     /// The node has the label (`true`), or does not have it (`false`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exists: Option<bool>,
-    /// The node has the label, and its value is a whole number of at least this.
+    /// The node has the label, and its value is an integer of at least this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_least: Option<i64>,
-    /// The node has the label, and its value is a whole number of at most this.
+    /// The node has the label, and its value is an integer of at most this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_most: Option<i64>,
 }
@@ -28,11 +28,11 @@ impl Condition {
         Self { any_of: Some(values.into_iter().map(Into::into).collect()), ..Self::default() }
     }
 
-    /// True if a node fulfils the condition. `value` is the value of the node's label, or `None` if the node lacks the label.
+    /// True if a node satisfies the condition. `value` is the value of the node's label, or `None` if the node lacks the label.
     pub fn admits(&self, value: Option<&str>) -> bool {
         let Some(value) = value else {
-            let wanted = self.any_of.is_some() || self.exists == Some(true);
-            return !wanted && self.at_least.is_none() && self.at_most.is_none();
+            let is_required = self.any_of.is_some() || self.exists == Some(true);
+            return !is_required && self.at_least.is_none() && self.at_most.is_none();
         };
         let is = |listed: &String| listed == value;
         self.exists != Some(false)
@@ -46,7 +46,7 @@ impl Condition {
             return true;
         }
         let within = |number: i64| {
-            self.at_least.is_none_or(|least| number >= least) && self.at_most.is_none_or(|most| number <= most)
+            self.at_least.is_none_or(|min| number >= min) && self.at_most.is_none_or(|max| number <= max)
         };
         value.parse().is_ok_and(within)
     }

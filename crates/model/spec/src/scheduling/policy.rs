@@ -18,21 +18,21 @@ pub struct Policy {
     /// Resources for which replicas may use a node's reserve, at a cost.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub soft_reserve: Vec<SoftReserve>,
-    /// The treatment of nodes that show signs of failing.
+    /// The policy for nodes that show signs of failing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub risks: Option<RiskPolicy>,
-    /// The rule by which the cluster rebalances itself.
+    /// Automatic rebalancing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<RebalanceRule>,
 }
 
-/// A rule that makes and accepts plans as `icefield rebalance` does.
+/// Settings for running `icefield cluster rebalance` automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceRule {
-    /// The time between two plans. Each reserves room for the load that is expected within twice this time.
-    pub every: Millis,
-    /// The points that the moves of a plan must save, unless they make room for its reservations.
+    /// The time between two plans. Each reserves capacity for the load that is expected within twice this time.
+    pub interval: Millis,
+    /// The minimum cost reduction in points, unless the moves free capacity for reservations.
     pub min_gain: u32,
     /// The solvers that look for the plan.
     pub solver: SolverChoice,
@@ -40,7 +40,7 @@ pub struct RebalanceRule {
 
 impl RebalanceRule {
     /// The shortest and the longest time between two plans.
-    pub const EVERY: std::ops::RangeInclusive<Millis> = Millis::new(10_000)..=Millis::new(12 * 3_600_000);
+    pub const INTERVAL: std::ops::RangeInclusive<Millis> = Millis::new(10_000)..=Millis::new(12 * 3_600_000);
 }
 
 /// The solvers that look for a better layout.
@@ -57,12 +57,12 @@ pub enum SolverChoice {
 }
 
 impl SolverChoice {
-    /// All choices, each with its word.
+    /// All choices, by name.
     pub const ALL: [(&'static str, Self); 3] =
         [("auto", Self::Auto), ("search", Self::Search), ("bifurcation", Self::Bifurcation)];
 }
 
-/// The treatment of nodes that show signs of failing.
+/// The policy for nodes that show signs of failing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RiskPolicy {
@@ -72,17 +72,17 @@ pub enum RiskPolicy {
     Avoid,
 }
 
-/// Soft rule: free `resource` on a node is worth little unless enough `with` is free there too.
+/// Soft rule against stranded resources: penalizes free `resource` on a node unless enough `with` is free there too.
 ///
 /// Amounts are measured in cores, GiB, or pieces for resources that are counted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Balance {
-    /// The resource that is worth little alone: `"cpu"`.
+    /// The resource that can become stranded: `"cpu"`.
     pub resource: String,
     /// The resource that must be free along with it: `"memory"`.
     pub with: String,
-    /// The amount of `with` that should be free for each free unit of `resource`. If `with` is `"cpu"`, in thousandths of a core.
+    /// The amount of `with` that should be free for each free unit of `resource`. If `with` is `"cpu"`, in millicores.
     pub amount: Amount,
     /// The cost, in points, of each free unit of `resource` that has no free `with` to go with it.
     pub weight: u32,

@@ -15,10 +15,10 @@ impl Spec {
     /// Returns a problem for each service and job whose priority exceeds the
     /// [`max_priority`](crate::Quota::max_priority) of its namespace.
     ///
-    /// `in_force` is the spec that this one would replace. Declarations that are unchanged since then, under an
-    /// unchanged limit, are exempt: people who deploy other services cannot change them, and nobody gains by them. This
-    /// check is not part of [`Spec::validate`], because a file does not tell which spec is in force.
-    pub fn excessive_priorities(&self, in_force: Option<&Self>) -> Problems {
+    /// `applied` is the spec that this one would replace. Declarations that are unchanged since then, under an unchanged limit, are exempt:
+    /// users who deploy other services cannot change them, and nobody gains by them. This check is not part of [`Spec::validate`], because
+    /// a file does not tell which spec is applied.
+    pub fn excessive_priorities(&self, applied: Option<&Self>) -> Problems {
         let services = self.services.iter().filter_map(|(name, service)| {
             let namespace = service.namespace.as_ref()?;
             Some(Declaration { field: "services", name, namespace, priority: service.priority })
@@ -31,15 +31,14 @@ impl Spec {
         for Declaration { field, name, namespace, priority } in services.chain(jobs) {
             // Validation reports unknown namespaces.
             let Some(quota) = self.namespaces.get(namespace) else { continue };
-            let most = quota.max_priority;
-            if priority <= most || in_force.is_some_and(|old| self.is_unchanged_since(old, name, namespace)) {
+            let max = quota.max_priority;
+            if priority <= max || applied.is_some_and(|old| self.is_unchanged_since(old, name, namespace)) {
                 continue;
             }
             let message =
-                format!("priority {priority} is above the highest of {:?}, which is {most}", namespace.as_str());
+                format!("priority {priority} exceeds the max_priority of namespace {:?}, which is {max}", namespace.as_str());
             let help = format!(
-                "write priority = {most} or less; a deployer of all namespaces can allow more: namespace({:?}, \
-                 max_priority = {priority})",
+                "use priority = {max} or less, or have a cluster-wide deployer raise it: namespace({:?}, max_priority = {priority})",
                 namespace.as_str()
             );
             problems.add(Problem::new(format!("{field}.{name}.priority"), message).help(help));
@@ -47,14 +46,14 @@ impl Spec {
         problems
     }
 
-    /// True if `in_force` has the same declaration of `name`, in a namespace with the same highest priority.
-    fn is_unchanged_since(&self, in_force: &Self, name: &ServiceName, namespace: &Name) -> bool {
+    /// True if `applied` has the same declaration of `name`, in a namespace with the same highest priority.
+    fn is_unchanged_since(&self, applied: &Self, name: &ServiceName, namespace: &Name) -> bool {
         let limit = |spec: &Self| spec.namespaces.get(namespace).map(|quota| quota.max_priority);
         let service = |spec: &Self| {
             spec.services.get(name).map(|service| Service { unit: as_written(&service.unit), ..service.clone() })
         };
         let job = |spec: &Self| spec.jobs.get(name).map(|job| Job { unit: as_written(&job.unit), ..job.clone() });
-        limit(self) == limit(in_force) && service(self) == service(in_force) && job(self) == job(in_force)
+        limit(self) == limit(applied) && service(self) == service(applied) && job(self) == job(applied)
     }
 }
 
@@ -84,22 +83,22 @@ mod tests {
         spec
     }
 
-    fn paths(spec: &Spec, in_force: Option<&Spec>) -> Vec<String> {
-        spec.excessive_priorities(in_force).iter().map(|problem| problem.path.clone()).collect()
+    fn paths(spec: &Spec, applied: Option<&Spec>) -> Vec<String> {
+        spec.excessive_priorities(applied).iter().map(|problem| problem.path.clone()).collect()
     }
 
     #[test]
     fn priorities_end_at_that_of_the_namespace() {
         assert!(paths(&shop(0, 0), None).is_empty() && paths(&shop(10, 10), None).is_empty());
         assert_eq!(paths(&shop(-5, 0), None), ["services.web.priority", "jobs.report.priority"]);
-        insta::assert_snapshot!(shop(0, 1).excessive_priorities(None)[0], @r#"services.web.priority: priority 1 is above the highest of "shop", which is 0 (write priority = 0 or less; a deployer of all namespaces can allow more: namespace("shop", max_priority = 1))"#);
+        insta::assert_snapshot!(shop(0, 1).excessive_priorities(None)[0], @r#"services.web.priority: priority 1 exceeds the max_priority of namespace "shop", which is 0 (use priority = 0 or less, or have a cluster-wide deployer raise it: namespace("shop", max_priority = 1))"#);
         let mut free = shop(0, 1_000);
         free.services.get_mut("web").unwrap().namespace = None;
         assert_eq!(paths(&free, None), ["jobs.report.priority"], "what is of no namespace has no limit");
     }
 
     #[test]
-    fn what_is_in_force_stays_until_it_changes() {
+    fn an_applied_priority_is_valid_until_it_changes() {
         let old = shop(0, 10);
         let mut next = old.clone();
         next.services.insert(name("api").into(), Service::new(1, old.services["web"].unit.clone()));

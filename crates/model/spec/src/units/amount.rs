@@ -6,11 +6,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{Bytes, InvalidQuantity};
 
-/// An amount of a resource that nodes declare besides CPU and memory: a number (`4`), or bytes (`"1TiB"`).
+/// A quantity of an extended resource: a count (`4`) or bytes (`"1TiB"`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(untagged)]
 pub enum Amount {
-    /// A number of pieces.
+    /// A count.
     Count(u64),
     /// A number of bytes.
     Bytes(Bytes),
@@ -58,12 +58,12 @@ impl<'de> Deserialize<'de> for Amount {
             type Value = Amount;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a whole number, or bytes like \"10GiB\"")
+                f.write_str("an integer, or bytes like \"10GiB\"")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Amount, E> {
                 let read = text.parse().map(Amount::Bytes);
-                read.map_err(|error: InvalidQuantity| E::custom(error.with_kind("an amount of a resource")))
+                read.map_err(|error: InvalidQuantity| E::custom(error.with_kind("a resource quantity")))
             }
 
             fn visit_u64<E: de::Error>(self, number: u64) -> Result<Amount, E> {
@@ -73,7 +73,7 @@ impl<'de> Deserialize<'de> for Amount {
             fn visit_i64<E: de::Error>(self, number: i64) -> Result<Amount, E> {
                 u64::try_from(number)
                     .map(Amount::Count)
-                    .map_err(|_| E::custom(format!("{number} is not an amount of a resource: it is negative")))
+                    .map_err(|_| E::custom(format!("{number} is not a resource quantity: it is negative")))
             }
         }
         deserializer.deserialize_any(Read)
@@ -88,7 +88,7 @@ impl schemars::JsonSchema for Amount {
     fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
         let bytes = generator.subschema_for::<Bytes>();
         schemars::json_schema!({
-            "description": "An amount of a resource: a number of pieces, or bytes (\"10GiB\").",
+            "description": "A resource quantity: a count, or bytes (\"10GiB\").",
             "anyOf": [{ "type": "integer", "minimum": 0, "maximum": Self::MAX }, bytes],
         })
     }
@@ -114,9 +114,9 @@ mod tests {
     #[test]
     fn what_is_neither_is_refused_with_a_reason() {
         let reason = |text: &str| read(text).unwrap_err();
-        assert!(reason("-1").contains("-1 is not an amount of a resource: it is negative"), "{}", reason("-1"));
-        assert!(reason("1.5").contains("expected a whole number, or bytes"), "{}", reason("1.5"));
+        assert!(reason("-1").contains("-1 is not a resource quantity: it is negative"), "{}", reason("-1"));
+        assert!(reason("1.5").contains("expected an integer, or bytes"), "{}", reason("1.5"));
         assert!(reason("\"4 cards\"").contains("unknown unit \"cards\""), "{}", reason("\"4 cards\""));
-        assert!(reason("null").contains("expected a whole number"), "{}", reason("null"));
+        assert!(reason("null").contains("expected an integer"), "{}", reason("null"));
     }
 }

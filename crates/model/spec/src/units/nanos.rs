@@ -38,7 +38,7 @@ impl Nanos {
         Duration::from_nanos(self.0)
     }
 
-    /// Writes the duration for people, rounded up to three digits: `"1.24ms"`.
+    /// Formats the duration for display, rounded up to three digits: `"1.24ms"`.
     pub fn rounded(self) -> String {
         let step = 10_u64.pow(self.0.checked_ilog10().unwrap_or(0).saturating_sub(2));
         let nanos = self.0.next_multiple_of(step);
@@ -58,7 +58,7 @@ impl FromStr for Nanos {
     type Err = InvalidQuantity;
 
     fn from_str(text: &str) -> Result<Self, InvalidQuantity> {
-        parse(text, "a length of time", "\"2ms\" or \"50us\"", Self::SUFFIXES, Self::MAX.0).map(Self)
+        parse(text, "a duration", "\"2ms\" or \"50us\"", Self::SUFFIXES, Self::MAX.0).map(Self)
     }
 }
 
@@ -88,7 +88,7 @@ impl schemars::JsonSchema for Nanos {
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
             "type": "string",
-            "description": "A short length of time: \"500ns\", \"20us\", \"1.5ms\", \"2s\".",
+            "description": "A short duration: \"500ns\", \"20us\", \"1.5ms\", \"2s\".",
             "pattern": r"^[0-9]+(\.[0-9]+)?(ns|us|µs|ms|s)$",
         })
     }

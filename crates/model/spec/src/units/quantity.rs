@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::suggest::likely_unit;
 
-/// The error for a text or number that is not a quantity.
+/// The error for a string or number that is not a quantity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{given} is not {kind}: {reason}")]
 pub struct InvalidQuantity {
@@ -26,7 +26,7 @@ impl InvalidQuantity {
     }
 }
 
-/// CPU time in thousandths of a core: `"500m"`, `0.5` and `"0.5"` are all half a core.
+/// CPU time in millicores: `"500m"`, `0.5` and `"0.5"` are all half a core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Cpu(u64);
 
@@ -70,8 +70,8 @@ pub(crate) fn parse(
         let known: Vec<_> = suffixes.iter().map(|s| s.text).filter(|t| !t.is_empty()).collect();
         let known_units = known.join(", ");
         match likely_unit(unit, &known) {
-            Some(likely) => fail(format!("there is no unit {unit:?}; did you mean \"{number}{likely}\"?")),
-            None => fail(format!("unknown unit {:?}; known are {known_units}", clip(unit))),
+            Some(likely) => fail(format!("unknown unit {unit:?}; did you mean \"{number}{likely}\"?")),
+            None => fail(format!("unknown unit {:?}; expected one of {known_units}", clip(unit))),
         }
     })?;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -130,12 +130,12 @@ impl Cpu {
     const KIND: &'static str = "an amount of CPU";
     const SUFFIXES: &'static [Suffix] = &[suffix("", 1000), suffix("m", 1)];
 
-    /// Creates an amount from thousandths of a core.
+    /// Creates an amount from millicores.
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis)
     }
 
-    /// Returns the amount in thousandths of a core.
+    /// Returns the amount in millicores.
     pub const fn millis(self) -> u64 {
         self.0
     }
@@ -211,7 +211,7 @@ impl fmt::Display for Bytes {
 impl Millis {
     /// The longest duration that can be declared: 366 days.
     pub const MAX: Self = Self(366 * 24 * 3_600_000);
-    const KIND: &'static str = "a length of time";
+    const KIND: &'static str = "a duration";
     const SUFFIXES: &'static [Suffix] = &[
         suffix("s", 1_000),
         suffix("ms", 1),
@@ -244,7 +244,7 @@ impl From<Duration> for Millis {
     }
 }
 
-/// Adds two durations. The sum ends at the largest number of milliseconds.
+/// Saturating addition.
 impl Add for Millis {
     type Output = Self;
 
@@ -259,7 +259,7 @@ impl AddAssign for Millis {
     }
 }
 
-/// Subtracts a duration. The difference to a longer one is zero.
+/// Saturating subtraction.
 impl Sub for Millis {
     type Output = Self;
 
@@ -298,7 +298,7 @@ impl fmt::Display for Millis {
     }
 }
 
-/// Implements serde and JSON Schema for a quantity, which is written as its canonical text and read from a text or a number.
+/// Implements serde and JSON Schema for a quantity, which is written as its canonical text and read from a string or a number.
 macro_rules! quantity_serde {
     ($type:ident, $number:expr, $pattern:literal, $description:literal) => {
         impl $type {
@@ -359,7 +359,7 @@ macro_rules! quantity_serde {
     };
 }
 
-quantity_serde!(Cpu, 1000, r"^[0-9]+(\.[0-9]+)?m?$", "CPU: cores (0.5), or thousandths of one (\"500m\").");
+quantity_serde!(Cpu, 1000, r"^[0-9]+(\.[0-9]+)?m?$", "CPU: cores (0.5) or millicores (\"500m\").");
 quantity_serde!(
     Bytes,
     1,
@@ -370,7 +370,7 @@ quantity_serde!(
     Millis,
     1000,
     r"^[0-9]+(\.[0-9]+)?(ms|s|m|min|h|d)$",
-    "A length of time: \"250ms\", \"2s\", \"1.5m\", \"1h\", or seconds."
+    "A duration: \"250ms\", \"2s\", \"1.5m\", \"1h\", or seconds."
 );
 
 #[cfg(test)]

@@ -5,10 +5,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::Millis;
 
-/// A point in time, in milliseconds since 1970 (UTC). In JSON it is that number.
+/// A point in time, in milliseconds since the Unix epoch (UTC). In JSON it is that number.
 ///
-/// A difference of two times is a duration. Arithmetic never overflows: it ends at [`Self::EPOCH`] and [`Self::MAX`], and the
-/// difference to a later time is zero, because the clocks of two machines may differ.
+/// Arithmetic saturates at [`Self::EPOCH`] and [`Self::MAX`]. Subtracting a later time gives a zero duration, to tolerate clock skew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Timestamp(u64);
@@ -19,12 +18,12 @@ impl Timestamp {
     /// The latest time.
     pub const MAX: Self = Self(u64::MAX);
 
-    /// Creates a time from the milliseconds since 1970.
+    /// Creates a time from the milliseconds since the Unix epoch.
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis)
     }
 
-    /// Returns the milliseconds since 1970.
+    /// Returns the milliseconds since the Unix epoch.
     pub const fn millis(self) -> u64 {
         self.0
     }

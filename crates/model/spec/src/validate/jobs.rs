@@ -7,12 +7,12 @@ impl<'a> Check<'a> {
         self.namespace = name.namespace();
         self.full_name(&path, name, job.namespace.as_ref().map(Name::as_str));
         if self.spec.services.contains_key(name) {
-            let message = format!("there is a service {:?} already", name.as_str());
-            self.report(format!("{path}.name"), message).help = Some("give one of them another name".into());
+            let message = format!("a service named {:?} already exists", name.as_str());
+            self.report(format!("{path}.name"), message).help = Some("rename one of them".into());
         }
         if !Service::PRIORITIES.contains(&job.priority) {
-            let (least, most) = Service::PRIORITIES.into_inner();
-            let message = format!("priority {} is not within {least} to {most}", job.priority);
+            let (min, max) = Service::PRIORITIES.into_inner();
+            let message = format!("priority {} is out of range: must be from {min} to {max}", job.priority);
             self.report(format!("{path}.priority"), message);
         }
         let service = job.as_service();
@@ -38,29 +38,29 @@ impl<'a> Check<'a> {
     /// Reports fields that a job's unit cannot have.
     fn job_unit(&mut self, path: &str, unit: &Unit) {
         if unit.health.is_some() || unit.liveness.is_some() {
-            let message = "a job has no health check: it is well when it ends with exit code 0";
+            let message = "a job cannot have a health check: it succeeds when it exits with code 0";
             self.report(format!("{path}.health"), message);
         }
         if !unit.restart.is_default() {
-            let message = "a job has no restart policy: it is repeated only if it fails";
-            self.report(format!("{path}.restart"), message).help = Some("use retries and pause".into());
+            let message = "a job cannot have a restart policy: it is only retried on failure";
+            self.report(format!("{path}.restart"), message).help = Some("use retries and backoff".into());
         }
     }
 
     fn job_limits(&mut self, path: &str, job: &Job) {
         if job.retries > Job::MAX_RETRIES {
-            let message = format!("{} retries; at most {} may be", job.retries, Job::MAX_RETRIES);
+            let message = format!("{} retries; the limit is {}", job.retries, Job::MAX_RETRIES);
             self.report(format!("{path}.retries"), message);
         }
         if job.deadline == Millis::default() {
-            self.report(format!("{path}.deadline"), "deadline is 0: no run could ever be in time");
+            self.report(format!("{path}.deadline"), "deadline must be greater than 0");
         } else if job.deadline > Job::MAX_DEADLINE {
             let message = format!("deadline ({}) is longer than {}", job.deadline, Job::MAX_DEADLINE);
             self.report(format!("{path}.deadline"), message);
         }
-        if job.pause > Job::MAX_PAUSE {
-            let message = format!("pause ({}) is longer than {}", job.pause, Job::MAX_PAUSE);
-            self.report(format!("{path}.pause"), message);
+        if job.backoff > Job::MAX_BACKOFF {
+            let message = format!("backoff ({}) is longer than {}", job.backoff, Job::MAX_BACKOFF);
+            self.report(format!("{path}.backoff"), message);
         }
     }
 }

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use super::Check;
 use crate::{Host, HttpEndpoint, LogSink, Name, ServiceName, ServicePattern, ServiceRef, SinkTarget};
 
-/// The longest URL, the longest value of a label, and the most labels. Loki accepts no more by default.
+/// The longest URL, the longest value of a label, and the maximum number of labels. Loki accepts no more by default.
 const MAX_URL: usize = 2_000;
 const MAX_LABEL: usize = 1_000;
 const MAX_LABELS: usize = 10;
@@ -19,10 +19,10 @@ impl<'a> Check<'a> {
         for (name, sink) in sinks.iter().filter(|(name, _)| is_checked(name)) {
             self.log_sink(name, sink);
             let own = &by_namespace[&name.namespace()];
-            if own.get(LogSink::MOST) == Some(&name) {
-                let message = format!("{} log sinks; at most {} may be", own.len(), LogSink::MOST);
+            if own.get(LogSink::MAX_PER_NAMESPACE) == Some(&name) {
+                let message = format!("{} log sinks; the limit is {}", own.len(), LogSink::MAX_PER_NAMESPACE);
                 self.report(format!("log_sinks.{name}.name"), message).help =
-                    Some("let one sink get the output of several services".into());
+                    Some("share one sink between several services".into());
             }
         }
     }
@@ -41,7 +41,7 @@ impl<'a> Check<'a> {
                 self.endpoint(&at, endpoint);
                 labels.iter().for_each(|(label, value)| self.sink_label(&at, label, value));
                 if labels.len() > MAX_LABELS {
-                    self.report(&at, format!("{} labels; at most {MAX_LABELS} may be", labels.len()));
+                    self.report(&at, format!("{} labels; the limit is {MAX_LABELS}", labels.len()));
                 }
             }
             SinkTarget::Otlp { endpoint } => self.endpoint(&at, endpoint),
@@ -59,7 +59,7 @@ impl<'a> Check<'a> {
         let namespaces = &self.spec.namespaces;
         if let Some(namespace) = namespace.filter(|name| !namespaces.contains_key(*name)) {
             let help = self.suggestion(namespace.as_str(), namespaces.keys().map(Name::as_str));
-            self.report(at, format!("there is no namespace {:?}", namespace.as_str())).help = help;
+            self.report(at, format!("namespace {:?} not found", namespace.as_str())).help = help;
         }
     }
 
@@ -85,8 +85,8 @@ impl<'a> Check<'a> {
         if let Some(own) = &sink.namespace
             && found != Some(own.as_str())
         {
-            let message = format!("{pattern} is not of the namespace {own}, to which the log sink belongs");
-            self.report(at, message).help = Some("leave out one of the two".into());
+            let message = format!("{pattern} is outside the log sink's namespace {own}");
+            self.report(at, message).help = Some("remove one of the two".into());
         }
     }
 
@@ -98,7 +98,7 @@ impl<'a> Check<'a> {
             url.len() <= MAX_URL && url.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
         if host.is_some_and(|host| host.contains('@')) {
             // The message does not repeat the URL, because that may contain a password.
-            self.report(at, "the URL contains a user, which everybody could read").help =
+            self.report(at, "the URL contains credentials, which every viewer could read").help =
                 Some("send it as a secret: headers = {\"Authorization\": secret(\"…\")}".into());
         } else if !is_plain || !host.is_some_and(|host| is_address(host, false)) {
             self.report(at, format!("{url:?} is not a URL like \"https://logs.example:3100\""));
@@ -107,7 +107,7 @@ impl<'a> Check<'a> {
         for name in secret_headers.keys() {
             self.header_name(at, "the log sink", name);
             if headers.contains_key(name) {
-                self.report(at, format!("the header {name} is there twice"));
+                self.report(at, format!("duplicate header {name}"));
             }
         }
     }
@@ -116,7 +116,7 @@ impl<'a> Check<'a> {
         let is_name = !label.starts_with(|first: char| first.is_ascii_digit())
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         if label.is_empty() || label.len() > MAX_LABEL || !is_name {
-            self.report(at, format!("{label:?} is not the name of a label in Loki: letters, digits and '_'"));
+            self.report(at, format!("invalid Loki label name {label:?}: use letters, digits and '_'"));
         } else if LogSink::OWN_LABELS.contains(&label) {
             self.report(at, format!("Icefield sets the label {label} itself"));
         }
@@ -130,8 +130,8 @@ impl<'a> Check<'a> {
             self.report(at, "the command is empty");
         }
         if sink.namespace.is_some() {
-            let message = "a command runs on the nodes, outside the limits of a namespace";
-            self.report(at, message).help = Some("send the output to a server, or leave out namespace".into());
+            let message = "a namespaced log sink cannot be a command: it would run on the nodes, outside the namespace's limits";
+            self.report(at, message).help = Some("send the output to a server, or remove namespace".into());
         }
     }
 }
@@ -180,7 +180,7 @@ mod tests {
         {
             assert_eq!(loki(url), [format!("{url:?} is not a URL like \"https://logs.example:3100\"")]);
         }
-        assert_eq!(loki("https://me:hunter2@a"), ["the URL contains a user, which everybody could read"]);
+        assert_eq!(loki("https://me:hunter2@a"), ["the URL contains credentials, which every viewer could read"]);
         let syslog =
             |address: &str| problems(json!({"to": {"kind": "syslog", "address": address, "protocol": "tcp"}})).len();
         assert_eq!(["10.0.0.9:514", "[::1]:514", "logs.example:6514"].map(syslog), [0; 3]);
@@ -197,14 +197,14 @@ mod tests {
         assert_eq!(of(json!({"services": ["web", "bank/web", "bank/*"]})), [""; 0]);
         assert_eq!(
             of(json!({"services": ["wep", "shop/*"]})),
-            ["there is no service \"wep\"", "there is no namespace \"shop\""]
+            ["service \"wep\" not found", "namespace \"shop\" not found"]
         );
         let labels =
             json!({"kind": "loki", "endpoint": {"url": "http://a"}, "labels": {"node": "x", "a-b": "x", "c": ""}});
         assert_eq!(
             of(json!({"to": labels})),
             [
-                "\"a-b\" is not the name of a label in Loki: letters, digits and '_'",
+                "invalid Loki label name \"a-b\": use letters, digits and '_'",
                 "the label c must have from 1 to 1000 bytes",
                 "Icefield sets the label node itself",
             ]

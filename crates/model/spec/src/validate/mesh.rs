@@ -2,7 +2,7 @@ use super::Check;
 use super::gateways::is_path_pattern;
 use crate::{Allow, Mesh, Name, Permission, Port, Run, Service, ServiceName, ServiceRef, nearest};
 
-/// The largest rules of one service as JSON, in bytes. They are part of the plan of each node that runs it.
+/// The maximum size of a service's rules as JSON, in bytes. They are copied into the config of every node that runs it.
 const MAX_SIZE: usize = 64 << 10;
 
 impl Check<'_> {
@@ -17,14 +17,14 @@ impl Check<'_> {
         for namespace in mesh.namespaces.iter().filter(|namespace| !spec.namespaces.contains_key(*namespace)) {
             let declared = spec.namespaces.iter().filter(|(_, quota)| quota.team.is_none());
             if let Some(help) = self.near_miss(namespace.as_str(), declared.map(|(name, _)| name.as_str())) {
-                self.report("services.mesh.namespaces", format!("there is no namespace {namespace}")).help = Some(help);
+                self.report("services.mesh.namespaces", format!("unknown namespace {namespace}")).help = Some(help);
             }
         }
         for name in mesh.exclude.iter().filter(|name| name.namespace().is_none() && !spec.services.contains_key(*name))
         {
             let help = self.near_miss(name.as_str(), spec.services.keys().map(ServiceName::as_str));
-            self.report("services.mesh.exclude", format!("there is no service {name}")).help =
-                help.or_else(|| Some("write the service of a namespace like \"shop/web\"".into()));
+            self.report("services.mesh.exclude", format!("unknown service {name}")).help =
+                help.or_else(|| Some("qualify namespaced services, like \"shop/web\"".into()));
         }
     }
 
@@ -36,7 +36,7 @@ impl Check<'_> {
         }
         if spec.mesh_member(name).is_some() {
             for (port, _) in service.unit.ports.iter().filter(|(_, port)| matches!(port, Port::Udp(_))) {
-                self.report(format!("{path}.ports.{port}"), "the mesh carries no UDP").help =
+                self.report(format!("{path}.ports.{port}"), "the mesh does not support UDP").help =
                     Some(how_to_exclude(name));
             }
         } else if !service.allow.is_empty() && spec.node_count() > 0 && !spec.declared_by.contains_key(name) {
@@ -47,7 +47,7 @@ impl Check<'_> {
                 Some(_) if service.unit.ports.is_empty() => "give it a port, or remove the rule",
                 Some(_) => "see namespaces and exclude of mesh(), or remove the rule",
             };
-            self.report(format!("{path}.allow.0"), format!("{name} is in no mesh, so anybody can call it")).help =
+            self.report(format!("{path}.allow.0"), format!("{name} is not in the mesh, so its rules cannot be enforced")).help =
                 Some(help.into());
         }
         if service.allow.len() > Mesh::MAX_RULES
@@ -73,7 +73,7 @@ impl Check<'_> {
             service.unit.ports.keys().filter(|port| rule.port.as_ref().is_none_or(|named| named == *port)).peekable();
         if rule.is_for_http() && ports.peek().is_some() && !ports.any(Mesh::is_http) {
             self.report(at, "methods and paths are only for ports that speak HTTP").help =
-                Some("call such a port http, grpc, http-… or grpc-…".into());
+                Some("name the port http, grpc, http-… or grpc-…".into());
         }
         if let Some(port) = rule.port.as_ref().filter(|port| !service.unit.ports.contains_key(*port)) {
             self.report(at, format!("{name} has no port {:?}", port.as_str())).help =
@@ -85,12 +85,12 @@ impl Check<'_> {
             self.report(at, format!("{method:?} is not a method like \"GET\""));
         }
         if let Some(path) = rule.paths.iter().find(|path| !is_path_pattern(path)) {
-            self.report(at, format!("{path:?} is not a path of a rule")).help =
-                Some("write one path like \"/health\", or all below one like \"/v1/*\"".into());
+            self.report(at, format!("invalid rule path {path:?}")).help =
+                Some("use an exact path like \"/health\", or a prefix like \"/v1/*\"".into());
         }
     }
 
-    /// Checks the caller in a rule of `service`. One of another declaration may come later, and is free to go or to stop calling.
+    /// Checks the caller in a rule of `service`. A caller in another stack may not exist yet, and may be removed or stop calling.
     fn caller(&mut self, at: &str, service: &ServiceName, caller: &ServiceName) {
         let spec = self.spec;
         let is_own = |name: &ServiceName| spec.declared_by.get(name) == spec.declared_by.get(service);
@@ -106,7 +106,7 @@ impl Check<'_> {
         }
         let known = || spec.services.keys().chain(spec.jobs.keys());
         let help = match known().find(|known| caller.namespace().is_none() && known.name() == caller.name()) {
-            Some(other) => Some(format!("name one of another namespace in full: \"{other}\"")),
+            Some(other) => Some(format!("qualify names from other namespaces: \"{other}\"")),
             None => {
                 let near = known().filter(|known| {
                     is_own(known) && (caller.namespace().is_none() || known.namespace() == caller.namespace())
@@ -116,7 +116,7 @@ impl Check<'_> {
         };
         let has_teams = spec.declared_by.keys().any(|name| !is_own(name) && name.namespace() == caller.namespace());
         if caller.namespace().is_none() || help.is_some() && !has_teams {
-            self.report(at, format!("there is no service or job {caller}")).help = help;
+            self.report(at, format!("unknown service or job {caller}")).help = help;
         }
     }
 
@@ -126,7 +126,7 @@ impl Check<'_> {
         Some(format!("did you mean {near:?}?"))
     }
 
-    /// Reports the routes of a gateway that the mesh would refuse. Services of other declarations may shut it out.
+    /// Reports gateway routes that the mesh would deny. Services in other stacks are free to deny the gateway.
     fn routes_are_allowed(&mut self, path: &str, name: &ServiceName, service: &Service) {
         let spec = self.spec;
         let mut refused = service.gateway.iter().flat_map(|gateway| gateway.backends()).filter_map(|backend| {
@@ -138,11 +138,11 @@ impl Check<'_> {
         });
         if let Some(found) = refused.next() {
             self.report(format!("{path}.routes"), format!("no rule allows {name} to call {found}")).help =
-                Some(format!("add {}", Allow::everything(name.clone()).declaration(found)));
+                Some(format!("add {}", Allow::everything(name.clone()).to_starlark(found)));
         }
     }
 }
 
 pub(super) fn how_to_exclude(service: &ServiceName) -> String {
-    format!("leave it out: mesh(exclude = [\"{service}\"])")
+    format!("exclude it: mesh(exclude = [\"{service}\"])")
 }

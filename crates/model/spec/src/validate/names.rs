@@ -1,4 +1,4 @@
-//! The names by which declarations call other services and jobs.
+//! Resolves references to services and jobs.
 
 use super::Check;
 use crate::{NotFound, ServiceName, ServiceRef};
@@ -7,20 +7,20 @@ impl<'a> Check<'a> {
     /// Reports a service or job whose name does not fit its namespace.
     pub(super) fn full_name(&mut self, path: &str, name: &'a ServiceName, namespace: Option<&str>) {
         if name.namespace() != namespace {
-            let message = format!("{name} says another namespace than the field \"namespace\"");
+            let message = format!("the namespace in {name} does not match the \"namespace\" field");
             self.report(format!("{path}.namespace"), message);
         } else if namespace.is_some() && name.name().bytes().all(|byte| byte.is_ascii_digit()) {
-            let message = format!("{name} would also be the name of a replica");
-            self.report(format!("{path}.name"), message).help = Some("give it a name with a letter".into());
+            let message = format!("{name} could be confused with a replica ID");
+            self.report(format!("{path}.name"), message).help = Some("include a letter in the name".into());
         }
     }
 
-    /// Returns the service that `written` stands for, seen from the declaration that is being checked.
+    /// Returns the service that `written` resolves to, seen from the declaration that is being checked.
     pub(super) fn find(&self, written: &ServiceRef) -> Option<&'a ServiceName> {
         self.services.find(written, self.namespace).ok()
     }
 
-    /// Returns the service that `written` stands for. Reports it at `path` if there is none, or if it is not clear which.
+    /// Returns the service that `written` resolves to. Reports it at `path` if there is none, or if it is not clear which.
     pub(super) fn find_or_report(&mut self, path: &str, written: &ServiceRef) -> Option<&'a ServiceName> {
         match self.services.find(written, self.namespace) {
             Ok(found) => Some(found),
@@ -32,7 +32,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Returns the message and the advice for a name that stands for no service or job, or for several.
+    /// Returns the message and the advice for a name that resolves to no service or job, or for several.
     pub(super) fn not_found(&self, kind: &str, written: &ServiceRef, error: &NotFound) -> (String, Option<String>) {
         let written = written.as_str();
         match error {
@@ -41,14 +41,14 @@ impl<'a> Check<'a> {
                 let known =
                     if kind == "job" { spec.jobs.keys().collect() } else { spec.services.keys().collect::<Vec<_>>() };
                 let help = match known.iter().find(|name| name.name() == written) {
-                    Some(other) => Some(format!("name one of another namespace in full: \"{other}\"")),
+                    Some(other) => Some(format!("qualify names from other namespaces: \"{other}\"")),
                     None => self.suggestion(written, known.iter().map(|name| name.as_str())),
                 };
-                (format!("there is no {kind} {written:?}"), help)
+                (format!("{kind} {written:?} not found"), help)
             }
             NotFound::Ambiguous(names) => {
-                let help = names.first().map(|first| format!("say which, like {:?}", first.as_str()));
-                (format!("{written:?} can be any of several namespaces: {}", error.candidates()), help)
+                let help = names.first().map(|first| format!("add the namespace, like {:?}", first.as_str()));
+                (format!("{written:?} is ambiguous; it exists in several namespaces: {}", error.candidates()), help)
             }
         }
     }

@@ -8,13 +8,13 @@ impl Check<'_> {
     pub(super) fn namespace(&mut self, name: &Name, quota: &Quota) {
         self.needs(&format!("namespaces.{name}.resources"), &quota.resources);
         if !Service::PRIORITIES.contains(&quota.max_priority) {
-            let (least, most) = Service::PRIORITIES.into_inner();
-            let message = format!("max_priority {} is not within {least} to {most}", quota.max_priority);
+            let (min, max) = Service::PRIORITIES.into_inner();
+            let message = format!("max_priority {} is out of range: must be from {min} to {max}", quota.max_priority);
             self.report(format!("namespaces.{name}.max_priority"), message);
         }
     }
 
-    /// Checks that the service's namespace is declared, and that its quota has room for at least one replica.
+    /// Checks that the service's namespace is declared, and that its quota has capacity for at least one replica.
     pub(super) fn service_namespace(&mut self, path: &str, namespace: &Name, service: &Service) {
         let at = format!("{path}.namespace");
         let Some(quota) = self.spec.namespaces.get(namespace) else {
@@ -22,25 +22,25 @@ impl Check<'_> {
             let help = self
                 .suggestion(namespace.as_str(), known)
                 .unwrap_or_else(|| format!("declare it: namespace({:?})", namespace.as_str()));
-            self.report(at, format!("there is no namespace {:?}", namespace.as_str())).help = Some(help);
+            self.report(at, format!("namespace {:?} not found", namespace.as_str())).help = Some(help);
             return;
         };
         if service.replicas == 0 && !service.daemon {
             return;
         }
-        for (all, needed) in too_little(quota, service) {
-            let message = format!("{:?} may have {all} in all, but one replica needs {needed}", namespace.as_str());
+        for (all, needed) in insufficient_quota(quota, service) {
+            let message = format!("namespace {:?} has a quota of {all}, but one replica needs {needed}", namespace.as_str());
             self.report(&at, message).help =
-                Some("raise the namespace's limit, or lower what the service needs".into());
+                Some("raise the namespace's quota, or lower the service's request".into());
         }
         if quota.replicas == Some(0) {
-            self.report(&at, format!("{:?} may have no replicas at all", namespace.as_str()));
+            self.report(&at, format!("namespace {:?} has a quota of 0 replicas", namespace.as_str()));
         }
     }
 }
 
 /// Returns the quota's limits that a single replica exceeds, each with the amount that the replica needs.
-fn too_little(quota: &Quota, service: &Service) -> Vec<(String, String)> {
+fn insufficient_quota(quota: &Quota, service: &Service) -> Vec<(String, String)> {
     let unit = &service.unit;
     let mut found = Vec::new();
     if let Some(all) = quota.cpu.filter(|all| unit.cpu > *all) {
@@ -59,7 +59,7 @@ fn too_little(quota: &Quota, service: &Service) -> Vec<(String, String)> {
     found
 }
 
-/// Returns a replica's needs of resources besides CPU and memory. Its volumes count as `disk`.
+/// Returns a replica's needs of extended resources. Its volumes count as `disk`.
 fn needs_of(service: &Service) -> BTreeMap<&str, u128> {
     let unit = &service.unit;
     let mut needs: BTreeMap<&str, u128> =

@@ -1,7 +1,7 @@
 use super::Check;
 use crate::Package;
 
-/// The most patterns of a package's files to leave out, and their greatest length in bytes.
+/// The maximum number of exclude patterns, and their maximum length in bytes.
 const PATTERNS: usize = 100;
 const PATTERN_LEN: usize = 1_000;
 
@@ -9,18 +9,18 @@ impl Check<'_> {
     pub(super) fn package(&mut self, at: &str, package: &Package) {
         match package {
             Package::Directory { path, exclude } => {
-                self.beside(at, path);
+                self.project_path(at, path);
                 if exclude.len() > PATTERNS || exclude.iter().any(|pattern| pattern.len() > PATTERN_LEN) {
                     let message =
-                        format!("it leaves out more than {PATTERNS} patterns, or one of more than {PATTERN_LEN} bytes");
+                        format!("exclude is limited to {PATTERNS} patterns of {PATTERN_LEN} bytes each");
                     self.report(at, message);
                 }
             }
-            Package::File { path } => self.beside(at, path),
+            Package::File { path } => self.project_path(at, path),
             Package::Download { url, sha256 } => {
                 let is_web = url.starts_with("https://") || url.starts_with("http://");
                 if !is_web || url.chars().any(|c| c.is_whitespace() || c.is_control()) {
-                    self.report(at, format!("{url:?} is not an address")).help =
+                    self.report(at, format!("invalid URL {url:?}")).help =
                         Some("write one that begins with https://".into());
                 }
                 if let Some(hash) = sha256.as_ref().filter(|hash| !is_sha256(hash)) {
@@ -30,24 +30,24 @@ impl Check<'_> {
             }
             Package::Stored { path } => {
                 if !path.is_package() {
-                    self.report(at, format!("{path} is not the path of a package")).help =
+                    self.report(at, format!("invalid package path {path}")).help =
                         Some("name a directory; `icefield apply` stores its files".into());
                 }
             }
         }
     }
 
-    /// Reports a path that leads out of the directory of the declaration.
-    pub(super) fn beside(&mut self, at: &str, path: &str) {
+    /// Reports a path outside the project directory.
+    pub(super) fn project_path(&mut self, at: &str, path: &str) {
         let leads_out = path.starts_with('/') || path.split('/').any(|part| part == "..");
         if path.is_empty() || path.contains('\0') || leads_out {
-            let problem = self.report(at, format!("{path:?} is not beside the declaration"));
-            problem.help = Some("name something in the directory of the declaration, or below it".into());
+            let problem = self.report(at, format!("{path:?} is outside the project directory"));
+            problem.help = Some("use a relative path inside the project directory".into());
         }
     }
 }
 
-/// True if a text has the form of a SHA-256 hash: 64 hexadecimal digits, or `sha256-` and 44 characters in base 64.
+/// True if a string has the form of a SHA-256 hash: 64 hexadecimal digits, or `sha256-` and 44 characters in base 64.
 fn is_sha256(text: &str) -> bool {
     match text.strip_prefix("sha256-") {
         Some(digits) => digits.len() == 44 && digits.bytes().all(|b| b.is_ascii_alphanumeric() || b"+/=".contains(&b)),

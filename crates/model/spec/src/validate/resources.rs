@@ -9,14 +9,14 @@ const COMMON: [&str; 2] = ["cpu", "memory"];
 /// A resource that every node has, but that is not declared as an amount.
 const PORTS: &str = "ports";
 
-/// The smallest amount of memory that makes sense. Below it, the unit was probably left out.
-const LEAST_MEMORY: Bytes = Bytes::new(1 << 20);
+/// The smallest amount of memory that makes sense. Below it, the unit was probably omitted.
+const MIN_MEMORY: Bytes = Bytes::new(1 << 20);
 
 impl Check<'_> {
     /// Reports an amount of memory that is too small for anything. Numbers without a unit are bytes, but in other tools
     /// they are megabytes.
     pub(super) fn tiny_memory(&mut self, at: &str, memory: Bytes, reason: &str) {
-        if memory == Bytes::default() || memory >= LEAST_MEMORY {
+        if memory == Bytes::default() || memory >= MIN_MEMORY {
             return;
         }
         let help = match memory.get() {
@@ -27,21 +27,21 @@ impl Check<'_> {
         self.report(at, format!("memory is {}: {reason}", in_bytes(memory))).help = Some(help);
     }
 
-    /// Checks the names and amounts of resources besides CPU and memory, both of nodes and of services.
+    /// Checks the names and amounts of extended resources, both of nodes and of services.
     pub(super) fn amounts(&mut self, path: &str, amounts: &BTreeMap<String, Amount>) {
         for (resource, amount) in amounts {
             if COMMON.contains(&resource.as_str()) {
-                let message = format!("{resource:?} does not belong among the other resources");
-                self.report(path, message).help = Some(format!("give it by itself: {resource} = …"));
+                let message = format!("{resource:?} is not an extended resource");
+                self.report(path, message).help = Some(format!("set it directly: {resource} = …"));
             } else if resource == PORTS {
-                let message = format!("{resource:?} is no resource of which there is an amount");
+                let message = format!("{resource:?} is not a countable resource");
                 self.report(path, message).help = Some("ports are declared by name: ports = …".into());
             } else if !is_label(resource) {
-                self.report(path, format!("{resource:?} is not the name of a resource")).help =
+                self.report(path, format!("invalid resource name {resource:?}")).help =
                     Some(format!("a name is {LABEL_HELP}"));
             } else if amount.get() > Amount::MAX {
                 let message =
-                    format!("{amount} is too large; at most {} may be declared", amount.with_value(Amount::MAX));
+                    format!("{amount} is too large; the limit is {}", amount.with_value(Amount::MAX));
                 self.report(format!("{path}.{resource}"), message);
             } else if let Some(first) = self.declared.resources.get(resource.as_str()).copied() {
                 self.is_same_kind(&format!("{path}.{resource}"), *amount, first);
@@ -54,7 +54,7 @@ impl Check<'_> {
         self.amounts(path, amounts);
         for resource in amounts.keys().filter(|resource| is_resource(resource)) {
             if self.declared.any && !self.declared.resources.contains_key(resource.as_str()) {
-                let help = self.unknown_help(resource, "other resources", self.declared.resources.keys().copied());
+                let help = self.unknown_help(resource, "extended resources", self.declared.resources.keys().copied());
                 self.report(path, format!("no node has the resource {resource:?}")).help = help;
             }
         }

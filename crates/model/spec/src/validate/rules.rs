@@ -11,7 +11,7 @@ impl Check<'_> {
                 self.clock_condition(path, condition);
                 continue;
             }
-            // A condition that nodes without the label fulfil is not a typo: the last node with the label may have been removed.
+            // A condition that nodes without the label satisfy is not a typo: the last node with the label may have been removed.
             if !condition.admits(None) {
                 self.label(path, "require", label);
             }
@@ -20,12 +20,12 @@ impl Check<'_> {
         for rule in prefer {
             self.label(path, "prefer", &rule.label);
             if !(-100..=100).contains(&rule.weight) {
-                self.report(format!("{path}.prefer"), format!("weight {} is not within -100 to 100", rule.weight));
+                self.report(format!("{path}.prefer"), format!("weight {} is out of range: must be from -100 to 100", rule.weight));
             }
         }
         self.spreads(path, service);
         if service.rules.gang && service.daemon {
-            self.report(format!("{path}.gang"), "a daemon runs on every node that fits, so it cannot be a gang");
+            self.report(format!("{path}.gang"), "a daemon runs on every eligible node, so it cannot be a gang");
         }
         for taint in tolerate {
             if self.declared.any && !self.declared.taints.contains(taint.as_str()) {
@@ -34,7 +34,7 @@ impl Check<'_> {
             }
         }
         if let Some(cost) = move_cost.filter(|cost| *cost > Rules::MAX_MOVE_COST) {
-            let message = format!("move_cost {cost} is too high; at most {} may be", Rules::MAX_MOVE_COST);
+            let message = format!("move_cost {cost} is too high; the limit is {}", Rules::MAX_MOVE_COST);
             self.report(format!("{path}.move_cost"), message);
         }
     }
@@ -57,25 +57,25 @@ impl Check<'_> {
             let this = format!("{at}.{number}");
             self.label(path, "spread", &rule.label);
             if !seen.insert(&rule.label) {
-                self.report(&at, format!("{:?} is spread over twice", rule.label));
+                self.report(&at, format!("duplicate spread over {:?}", rule.label));
             }
             if rule.max == Some(0) {
-                self.report(&at, format!("at most 0 replicas for each {:?} leaves none at all", rule.label));
+                self.report(&at, format!("the spread over {:?} has max = 0, so no replica could be placed", rule.label));
             }
             if rule.max_skew == Some(0) {
                 self.report(&this, "max_skew is 0, so not even a first replica could be placed");
             }
             if rule.min_domains == Some(0) {
-                self.report(&this, "min_domains is 0, which asks for nothing");
+                self.report(&this, "min_domains must be at least 1");
             }
             let replicas = service.replicas;
-            if !service.daemon && replicas > 0 && rule.min_domains.is_some_and(|least| least > replicas) {
-                let least = rule.min_domains.unwrap_or_default();
-                let message = format!("min_domains is {least}, but {replicas} replicas cannot be in so many");
-                self.report(&this, message).help = Some(format!("at least {least} replicas are needed for that"));
+            if !service.daemon && replicas > 0 && rule.min_domains.is_some_and(|min| min > replicas) {
+                let min = rule.min_domains.unwrap_or_default();
+                let message = format!("min_domains is {min}, but there are only {replicas} replicas");
+                self.report(&this, message).help = Some(format!("at least {min} replicas are needed for that"));
             }
             if let Some(weight) = rule.weight.filter(|weight| *weight > Spread::MAX_WEIGHT) {
-                self.report(&this, format!("weight {weight} is too high; at most {} may be", Spread::MAX_WEIGHT));
+                self.report(&this, format!("weight {weight} is too high; the limit is {}", Spread::MAX_WEIGHT));
             }
         }
     }

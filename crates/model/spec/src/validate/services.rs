@@ -7,15 +7,15 @@ impl<'a> Check<'a> {
         self.namespace = name.namespace();
         self.full_name(&path, name, service.namespace.as_ref().map(Name::as_str));
         if service.replicas > Service::MAX_REPLICAS {
-            let message = format!("{} replicas; at most {} may be", service.replicas, Service::MAX_REPLICAS);
+            let message = format!("{} replicas; the limit is {}", service.replicas, Service::MAX_REPLICAS);
             self.report(format!("{path}.replicas"), message);
         }
         if service.daemon {
             self.daemon(&path, service);
         }
         if !Service::PRIORITIES.contains(&service.priority) {
-            let (least, most) = Service::PRIORITIES.into_inner();
-            let message = format!("priority {} is not within {least} to {most}", service.priority);
+            let (min, max) = Service::PRIORITIES.into_inner();
+            let message = format!("priority {} is out of range: must be from {min} to {max}", service.priority);
             self.report(format!("{path}.priority"), message);
         }
         if let Some(namespace) = &service.namespace {
@@ -23,7 +23,7 @@ impl<'a> Check<'a> {
         }
         self.unit(&path, &service.unit);
         if service.unit.once {
-            self.report(format!("{path}.once"), "a service is restarted whenever it ends").help =
+            self.report(format!("{path}.once"), "a service is restarted whenever it exits").help =
                 Some("declare a program that runs to completion as a job".into());
         }
         self.exclusive_volumes(&path, service);
@@ -41,17 +41,17 @@ impl<'a> Check<'a> {
     /// Reports settings that do not fit a daemon, whose replicas depend on the nodes alone.
     fn daemon(&mut self, path: &str, service: &Service) {
         if service.replicas != 0 {
-            let message = "a daemon runs once on every node that fits, so it has no number of replicas";
-            self.report(format!("{path}.replicas"), message).help = Some("leave out one of the two".into());
+            let message = "a daemon runs once on every eligible node, so it cannot set replicas";
+            self.report(format!("{path}.replicas"), message).help = Some("remove one of the two".into());
         }
         if !service.rules.spread.is_empty() {
-            let message = "a daemon runs on every node that fits, so there is nothing to spread";
-            let help = "leave out the spread; require says which nodes fit";
+            let message = "a daemon runs on every eligible node, so it cannot set spread";
+            let help = "remove spread; select nodes with require";
             self.report(format!("{path}.spread"), message).help = Some(help.into());
         }
         if service.unit.singleton {
-            let message = "a daemon belongs to its nodes, so it cannot be a singleton";
-            let help = "leave out one of the two: no replica of a daemon ever moves to another node";
+            let message = "a daemon is pinned to its nodes, so it cannot be a singleton";
+            let help = "remove one of the two: no replica of a daemon ever moves to another node";
             self.report(format!("{path}.singleton"), message).help = Some(help.into());
         }
     }

@@ -3,14 +3,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Check;
 use crate::{Dependency, Machine, Rules, Service, ServiceName, SinkTarget, Spec, Unit};
 
-/// The largest number of entries in most lists of a declaration. It is far more than people write.
+/// The maximum number of entries in most lists of a declaration. It is far more than users write.
 const MAX_ENTRIES: usize = 1_000;
 
-/// The largest number of entries in lists of services and of label values, which may name a large part of the fleet.
+/// The maximum number of entries in lists of services and of label values, which may name a large part of the fleet.
 const MAX_NAMES: usize = 10_000;
 
-/// The largest number of ports of other services that all units together may receive. Each unit has its own copy of
-/// them, so a few services with many ports would use up all memory if thousands of services used them.
+/// The maximum number of ports of other services that all units together may receive. Each unit has its own copy of them, so a few services
+/// with many ports would use up all memory if thousands of services used them.
 const MAX_RECEIVED_PORTS: usize = 1_000_000;
 
 impl Check<'_> {
@@ -21,7 +21,7 @@ impl Check<'_> {
         let declared = spec.bases.len() + spec.pools.len() + spec.namespaces.len() + named;
         if declared > Spec::MAX_DECLARATIONS {
             let message =
-                format!("{declared} things are declared besides nodes; at most {} may be", Spec::MAX_DECLARATIONS);
+                format!("{declared} objects other than nodes are declared; the limit is {}", Spec::MAX_DECLARATIONS);
             self.report("", message);
         }
         for (name, base) in &spec.bases {
@@ -71,7 +71,7 @@ impl Check<'_> {
         }
         if received > MAX_RECEIVED_PORTS {
             let message = format!(
-                "the services get {received} ports of others as variables; at most {MAX_RECEIVED_PORTS} may be"
+                "the services receive {received} port variables in total; the limit is {MAX_RECEIVED_PORTS}"
             );
             self.report("services", message).help = Some("remove services from uses that are not called".into());
         }
@@ -113,7 +113,7 @@ impl Check<'_> {
 
     fn lists(&mut self, path: &str, lists: &[(&str, usize)], limit: usize) {
         for (field, length) in lists.iter().filter(|(_, length)| *length > limit) {
-            self.report(format!("{path}.{field}"), format!("{length} entries; at most {limit} may be"));
+            self.report(format!("{path}.{field}"), format!("{length} entries; the limit is {limit}"));
         }
     }
 }

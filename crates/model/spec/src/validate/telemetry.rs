@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use super::Check;
 use crate::{AlertReceiver, EmailReceiver, Millis, Name, Objective, Service, Telemetry, is_reserved_secret};
 
-/// The most receivers of alerts, and the most recipients of one e-mail.
+/// The maximum number of receivers of alerts, and the maximum number of recipients of one e-mail.
 const MAX_RECEIVERS: usize = 16;
 /// The longest path, name of a metric, or address.
 const MAX_TEXT: usize = 256;
@@ -18,7 +18,7 @@ impl Check<'_> {
                 self.report(&at, format!("the service has no port {:?}", metrics.port.as_str())).help = help;
             }
             if !metrics.path.starts_with('/') || !is_word(&metrics.path) || metrics.path.contains(['?', '#']) {
-                self.report(&at, "the path of metrics starts with \"/\", has at most 256 bytes, and has neither white space nor a query");
+                self.report(&at, "the metrics path must start with \"/\", be at most 256 bytes, and have no whitespace or query");
             }
             let is_name = |name: &str| {
                 is_word(name) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_:".contains(&byte))
@@ -26,13 +26,13 @@ impl Check<'_> {
             if !metrics.request_metric.as_deref().is_none_or(is_name) {
                 self.report(
                     format!("{path}.request_metric"),
-                    "the name of a metric has at most 256 letters, digits and \"_\"",
+                    "a metric name must be at most 256 letters, digits and \"_\"",
                 );
             }
         }
-        let help = "declare where it serves them: metrics = http(\"/metrics\", port = \"http\")";
+        let help = "add metrics = http(\"/metrics\", port = \"http\")";
         if service.deadline.is_some() && service.metrics.is_none() {
-            self.report(format!("{path}.deadline"), "a deadline is measured by the service's own metrics").help =
+            self.report(format!("{path}.deadline"), "a deadline requires a metrics endpoint").help =
                 Some(help.into());
         }
         if let Some(sender) = &service.deadline_from {
@@ -45,29 +45,29 @@ impl Check<'_> {
         let at = format!("{path}.name");
         let latencies = service.objectives.values().filter_map(|objective| objective.latency);
         if latencies.chain(service.deadline).any(|limit| limit.get() == 0) {
-            self.report(&at, "no request can keep a deadline or a latency of 0s");
+            self.report(&at, "deadlines and latency thresholds must be greater than 0s");
         }
         for (name, objective) in &service.objectives {
             if objective.latency.is_some() && service.metrics.is_none() {
                 self.report(
                     &at,
-                    format!("the latency of the objective {name} is measured by the service's own metrics"),
+                    format!("the latency threshold of SLO {name} requires a metrics endpoint"),
                 )
                 .help = Some(help.into());
             }
             if !(Objective::MIN_WINDOW..=Objective::MAX_WINDOW).contains(&objective.window) {
-                self.report(&at, format!("the window of the objective {name} is not within 1h to 30d"));
+                self.report(&at, format!("the window of SLO {name} must be from 1h to 30d"));
             }
         }
         if service.objectives.len() > Objective::PER_SERVICE {
             self.report(
                 &at,
-                format!("{} objectives; at most {} may be", service.objectives.len(), Objective::PER_SERVICE),
+                format!("{} SLOs; the limit is {}", service.objectives.len(), Objective::PER_SERVICE),
             );
         }
     }
 
-    /// Limits the objectives. Those of the fleet have room of their own, and no namespace can take that of all others.
+    /// Limits the number of SLOs. The fleet has a separate quota, and no namespace can exhaust the shared one.
     fn count_objectives(&mut self) {
         let mut counts: BTreeMap<Option<&str>, usize> = BTreeMap::new();
         for (name, service) in &self.spec.services {
@@ -75,19 +75,19 @@ impl Check<'_> {
         }
         let fleet = counts.remove(&None).unwrap_or(0);
         let mut limits = vec![
-            ("the services without a namespace have".to_owned(), fleet, Objective::MOST),
-            ("all namespaces together have".to_owned(), counts.values().sum(), Objective::MOST),
+            ("the services without a namespace have".to_owned(), fleet, Objective::MAX_TOTAL),
+            ("all namespaces together have".to_owned(), counts.values().sum(), Objective::MAX_TOTAL),
         ];
         let of_one = |(namespace, count): (Option<&str>, usize)| {
             (format!("the namespace {} has", namespace.unwrap_or_default()), count, Objective::PER_NAMESPACE)
         };
         limits.extend(counts.into_iter().map(of_one));
-        for (owner, count, most) in limits.into_iter().filter(|(_, count, most)| count > most) {
-            self.report("services", format!("{owner} {count} objectives; at most {most} may be"));
+        for (owner, count, max) in limits.into_iter().filter(|(_, count, max)| count > max) {
+            self.report("services", format!("{owner} {count} SLOs; the limit is {max}"));
         }
     }
 
-    /// Refuses a spec that would hand a key of the servers to a program or to another server.
+    /// Rejects a spec that would leak a server-only secret to a workload or an external endpoint.
     fn reserved_secret(&mut self) {
         let spec = self.spec;
         let services = spec.services.values().filter(|service| service.namespace.is_none());
@@ -98,7 +98,7 @@ impl Check<'_> {
             spec.log_sinks.values().filter(|sink| sink.namespace.is_none()).flat_map(|sink| sink.secret_names());
         let own = spec.telemetry.iter().flat_map(|telemetry| telemetry.secrets()).cloned();
         if let Some(name) = units.chain(gateways).chain(sinks).chain(own).find(is_reserved_secret) {
-            self.report("cluster", format!("the secret {name} belongs to the servers, and cannot be used"));
+            self.report("cluster", format!("secret {name} is reserved for the servers"));
         }
     }
 
@@ -106,18 +106,18 @@ impl Check<'_> {
     pub(super) fn telemetry(&mut self) {
         self.count_objectives();
         self.reserved_secret();
-        let Some(Telemetry { every, export, prometheus, alerts, dead_mans_switch }) = self.spec.telemetry.as_deref()
+        let Some(Telemetry { interval, export, prometheus, alerts, dead_mans_switch }) = self.spec.telemetry.as_deref()
         else {
             return;
         };
-        if !(Millis::new(1_000)..=Millis::new(300_000)).contains(every) {
-            self.report("telemetry.every", format!("{every} is not within 1s to 5m"));
+        if !(Millis::new(1_000)..=Millis::new(300_000)).contains(interval) {
+            self.report("telemetry.interval", format!("{interval} is out of range: must be from 1s to 5m"));
         }
         export.iter().for_each(|endpoint| self.endpoint("telemetry.export", endpoint));
         prometheus.iter().for_each(|endpoint| self.endpoint("telemetry.prometheus", endpoint));
         dead_mans_switch.iter().for_each(|endpoint| self.endpoint("telemetry.dead_mans_switch", endpoint));
         if alerts.len() > MAX_RECEIVERS {
-            self.report("telemetry.alerts", format!("{} receivers; at most {MAX_RECEIVERS} may be", alerts.len()));
+            self.report("telemetry.alerts", format!("{} receivers; the limit is {MAX_RECEIVERS}", alerts.len()));
         }
         for receiver in alerts {
             match receiver {
@@ -128,7 +128,7 @@ impl Check<'_> {
                         .first()
                         .is_some_and(|name| is_word(name) && !name.contains('/') && !name.starts_with('.'))
                     {
-                        self.report("telemetry.alerts", "the program of an alert is named without a directory").help =
+                        self.report("telemetry.alerts", "an alert command must be a file name without a directory").help =
                             Some("put it into /etc/icefield/alerts on each server".into());
                     }
                 }
@@ -153,7 +153,7 @@ impl Check<'_> {
             || server.contains('@')
             || !["smtp://", "smtps://"].iter().any(|start| server.starts_with(start))
         {
-            self.report(at, "a mail server is a URL without a user, like \"smtps://mail.example.org\"").help =
+            self.report(at, "the mail server must be a URL without credentials, like \"smtps://mail.example.org\"").help =
                 Some("give the user and the password as login = secret(\"…\")".into());
         }
     }

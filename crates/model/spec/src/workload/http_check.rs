@@ -6,7 +6,7 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The request of an HTTP check besides its path, and the answer that the check expects.
+/// The request of an HTTP check besides its path, and the response that the check expects.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HttpCheck {
@@ -16,7 +16,7 @@ pub struct HttpCheck {
     /// Headers to send. `Host` replaces the node's address.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
-    /// The treatment of the server's certificate. Without it, the check does not use TLS.
+    /// The certificate verification mode. If absent, the check does not use TLS.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<CheckTls>,
     /// True to follow redirects to the same replica, up to [`Self::MAX_REDIRECTS`].
@@ -25,7 +25,7 @@ pub struct HttpCheck {
     /// The statuses that mean healthy. By default, these are 200 to 399.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub status: Vec<StatusRange>,
-    /// A text that the first 64 KiB of the answer's body must contain.
+    /// A string that the first 64 KiB of the response's body must contain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub contains: Option<String>,
 }
@@ -37,7 +37,7 @@ pub enum HttpMethod {
     /// GET.
     #[default]
     Get,
-    /// HEAD. The answer has no body.
+    /// HEAD. The response has no body.
     Head,
     /// OPTIONS.
     Options,
@@ -45,30 +45,30 @@ pub enum HttpMethod {
     Post,
 }
 
-/// The treatment of a server's certificate.
+/// The certificate verification mode of a health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum CheckTls {
     /// A CA that the node trusts must have issued it, for the host that the check names or for the node's address.
     Verified,
-    /// Any certificate will do.
+    /// Skips certificate verification.
     Unverified,
 }
 
-/// A status of HTTP, or a range of them with both ends: `"200"`, `"200-299"`.
+/// An HTTP status or an inclusive range: `"200"`, `"200-299"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StatusRange {
     first: u16,
     last: u16,
 }
 
-/// The error for a text that is not a [`StatusRange`].
+/// An error parsing a [`StatusRange`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no status of HTTP; write it like 200 or \"200-299\"")]
+#[error("invalid HTTP status {0:?}: expected one like 200 or \"200-299\"")]
 pub struct InvalidStatus(String);
 
 impl HttpCheck {
-    /// The largest number of redirects that a check follows.
+    /// The maximum number of redirects that a check follows.
     pub const MAX_REDIRECTS: usize = 5;
 
     /// True if nothing but the path was declared.
@@ -76,7 +76,7 @@ impl HttpCheck {
         *self == Self::default()
     }
 
-    /// True if an answer with this status means healthy.
+    /// True if a response with this status means healthy.
     pub fn accepts(&self, status: u16) -> bool {
         if self.status.is_empty() {
             (200..400).contains(&status)
@@ -93,7 +93,7 @@ impl HttpCheck {
 }
 
 impl HttpMethod {
-    /// All methods, each with the word that declares it.
+    /// All methods, by name.
     pub const ALL: [(&'static str, Self); 4] =
         [("GET", Self::Get), ("HEAD", Self::Head), ("OPTIONS", Self::Options), ("POST", Self::Post)];
 
@@ -109,7 +109,7 @@ impl HttpMethod {
 }
 
 impl CheckTls {
-    /// Both treatments, each with the word that declares it.
+    /// Both modes, by name.
     pub const ALL: [(&'static str, Self); 2] = [("verified", Self::Verified), ("unverified", Self::Unverified)];
 }
 
@@ -164,7 +164,7 @@ impl JsonSchema for StatusRange {
         schemars::json_schema!({
             "type": "string",
             "pattern": "^[1-5][0-9]{2}(-[1-5][0-9]{2})?$",
-            "description": "A status of HTTP, or a range with both ends: \"200\", \"200-299\".",
+            "description": "An HTTP status or an inclusive range: \"200\", \"200-299\".",
         })
     }
 }

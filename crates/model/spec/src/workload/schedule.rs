@@ -6,11 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::Timestamp;
 
-/// The times at which a job runs, by the clock of a time zone.
+/// A cron schedule with a time zone.
 ///
-/// A time that the clock skips in spring comes right after the gap. A time that occurs twice in autumn comes once, the
-/// first time. Patterns that admit every hour (`30 * * * *`) describe intervals instead: they leave out skipped times and
-/// come again at repeated ones.
+/// A time skipped by daylight saving fires right after the gap. A repeated time fires on its first occurrence. Patterns that match every
+/// hour (`30 * * * *`) act as intervals instead: they miss skipped times and fire twice at repeated ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Schedule {
@@ -45,12 +44,12 @@ pub struct CalendarFields {
     pub weekdays: Vec<u16>,
 }
 
-/// The greatest number of days of each month.
+/// The maximum number of days of each month.
 const DAYS: [u16; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
 
 impl Schedule {
-    /// The greatest length of a pattern, in bytes. It is limited because the leader parses patterns again and again. A
-    /// pattern that lists every value has fewer than 400 bytes.
+    /// The maximum length of a pattern, in bytes. It is limited because the leader parses patterns again and again. A pattern that lists
+    /// every value has fewer than 400 bytes.
     const MAX_LEN: usize = 1_000;
 
     /// Returns the default time zone.
@@ -78,12 +77,12 @@ impl Schedule {
         // The library accepts more characters than the programs that schedules are converted for, such as systemd.
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '*' | ',' | '-' | '/');
         if let Some(sign) = self.cron.chars().find(|c| !c.is_whitespace() && !plain(*c)) {
-            return Err(pattern(format!("{sign:?} has no meaning there")));
+            return Err(pattern(format!("unexpected character {sign:?}")));
         }
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
         let cron = parser.parse(&self.cron).map_err(|error| pattern(error.to_string()))?;
         if [&cron.pattern.days, &cron.pattern.days_of_week].iter().any(|field| field.has_modifiers()) {
-            return Err(pattern("\"L\" and \"W\" have no meaning there".into()));
+            return Err(pattern("\"L\" and \"W\" are not supported".into()));
         }
         let zone = TimeZoneDatabase::bundled()
             .get(&self.timezone)
@@ -91,7 +90,7 @@ impl Schedule {
         let is_every_hour = cron.pattern.hours.values().len() == 24;
         let timetable = Timetable { cron, zone, is_every_hour };
         if !timetable.has_days() || timetable.after(Timestamp::EPOCH).is_none() {
-            return Err(pattern("no such day ever comes".into()));
+            return Err(pattern("it never matches a date".into()));
         }
         Ok(timetable)
     }
@@ -169,7 +168,7 @@ impl Timetable {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidSchedule {
     /// The pattern is malformed, or matches no day at all.
-    #[error("{pattern:?} is not a schedule: {reason}")]
+    #[error("{pattern:?} is not a cron schedule: {reason}")]
     Pattern {
         /// The pattern.
         pattern: String,
@@ -177,7 +176,7 @@ pub enum InvalidSchedule {
         reason: String,
     },
     /// The time zone does not exist.
-    #[error("{name:?} is not a time zone")]
+    #[error("unknown time zone {name:?}")]
     Timezone {
         /// The name that was given.
         name: String,
@@ -284,19 +283,19 @@ mod tests {
             ("", "it has 0 fields, not 5"),
             ("0 0 3 * * *", "it has 6 fields, not 5"),
             ("@daily", "it has 1 field, not 5"),
-            ("0 0 L * *", "have no meaning"),
-            ("0 0 * * 5#2", "'#' has no meaning"),
-            ("0 0 30 2 *", "no such day ever comes"),
-            ("0 0 31 feb,4,6,9,11 *", "no such day ever comes"),
-            ("1,".repeat(1_000_000).as_str(), "is not a schedule: it is longer than 1000 bytes"),
+            ("0 0 L * *", "are not supported"),
+            ("0 0 * * 5#2", "unexpected character '#'"),
+            ("0 0 30 2 *", "it never matches a date"),
+            ("0 0 31 feb,4,6,9,11 *", "it never matches a date"),
+            ("1,".repeat(1_000_000).as_str(), "is not a cron schedule: it is longer than 1000 bytes"),
         ] {
             assert!(wrong(cron, "UTC").contains(reason), "{cron}: {}", wrong(cron, "UTC"));
         }
         for bad in ["61 * * * *", "* 24 * * *", "a b c d e", "5-1 * * * *", "*/0 * * * *"] {
             assert!(schedule(bad, "UTC").timetable().is_err(), "{bad}");
         }
-        insta::assert_snapshot!(wrong("0 3 * * *", "Europe/Berlim"), @r#""Europe/Berlim" is not a time zone (did you mean "Europe/Berlin"?)"#);
-        insta::assert_snapshot!(wrong("0 3 * * *", "Mars"), @r#""Mars" is not a time zone (write its IANA name, like "Europe/Berlin" or "UTC")"#);
+        insta::assert_snapshot!(wrong("0 3 * * *", "Europe/Berlim"), @r#"unknown time zone "Europe/Berlim" (did you mean "Europe/Berlin"?)"#);
+        insta::assert_snapshot!(wrong("0 3 * * *", "Mars"), @r#"unknown time zone "Mars" (write its IANA name, like "Europe/Berlin" or "UTC")"#);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The request to end that a replica gets before it is killed.
+/// The graceful shutdown signal that a replica gets before SIGKILL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Stop {
@@ -13,7 +13,7 @@ pub struct Stop {
     pub to: StopTarget,
 }
 
-/// A signal that asks a program to end.
+/// A graceful shutdown signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum StopSignal {
@@ -38,15 +38,15 @@ pub enum StopSignal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum StopTarget {
-    /// All processes. The replica has ended when the last of them has.
+    /// All processes. The replica has stopped when the last one exits.
     #[default]
     All,
-    /// The main process alone, which ends the others itself. Those that are left after it are killed.
+    /// Only the main process, which must stop its children. Any that outlive it are killed.
     Main,
 }
 
 impl StopSignal {
-    /// All signals, each with the word that declares it.
+    /// All signals, by name.
     pub const ALL: [(&'static str, Self); 7] = [
         ("TERM", Self::Term),
         ("INT", Self::Int),
@@ -72,6 +72,6 @@ impl StopSignal {
 }
 
 impl StopTarget {
-    /// All targets, each with the word that declares it.
+    /// All targets, by name.
     pub const ALL: [(&'static str, Self); 2] = [("all", Self::All), ("main", Self::Main)];
 }

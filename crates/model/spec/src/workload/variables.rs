@@ -9,7 +9,7 @@ pub struct ReplicaContext<'a> {
     pub cluster: &'a Name,
     /// The service's name.
     pub service: &'a ServiceName,
-    /// The services that the unit uses and that have another name than the unit says.
+    /// The full names of the services that the unit refers to by short names.
     pub uses: &'a BTreeMap<ServiceRef, ServiceName>,
     /// The replica's index.
     pub index: ReplicaIndex,
@@ -33,11 +33,11 @@ pub struct ReplicaContext<'a> {
     pub credentials: Option<&'a str>,
 }
 
-/// The error for a text whose references cannot be expanded.
+/// The error for a string whose references cannot be expanded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidReference {
     /// A `$` without a name after it.
-    #[error("a lone \"$\"; write \"$$\" for the character itself")]
+    #[error("a lone \"$\"; write \"$$\" for a literal dollar sign")]
     Lone,
     /// A `${` without a closing `}`.
     #[error("\"${{\" without a closing \"}}\"")]
@@ -46,10 +46,10 @@ pub enum InvalidReference {
     #[error("unknown variable ${0}")]
     Unknown(String),
     /// The expanded text is longer than Linux can pass to a program.
-    #[error("it becomes longer than {} KiB, which no program can be given", MAX_TEXT_LEN >> 10)]
+    #[error("the expanded value exceeds the exec limit of {} KiB", MAX_TEXT_LEN >> 10)]
     TooLong,
-    /// All expanded texts together are longer than Linux can pass to a program.
-    #[error("together they become longer than {} MiB, which no program can be given", MAX_TOTAL_LEN >> 20)]
+    /// All expanded strings together are longer than Linux can pass to a program.
+    #[error("the expanded values exceed the total exec limit of {} MiB", MAX_TOTAL_LEN >> 20)]
     TooMany,
 }
 
@@ -62,7 +62,7 @@ const MAX_TOTAL_LEN: usize = 6 << 20;
 
 /// Returns the name of the variable for a port: `PORT_HTTP` for `http`, `PORT_RAFT_RPC` for `raft-rpc`.
 fn port_variable(port: &Name) -> String {
-    format!("PORT_{}", port.in_capitals())
+    format!("PORT_{}", port.to_env_name())
 }
 
 /// The name of the variable with the directory of a unit's package.
@@ -70,7 +70,7 @@ const PACKAGE: &str = "PACKAGE";
 
 /// Returns the name of the variable for a volume: `VOLUME_DATA` for `data`.
 fn volume_variable(volume: &Name) -> String {
-    format!("VOLUME_{}", volume.in_capitals())
+    format!("VOLUME_{}", volume.to_env_name())
 }
 
 /// Returns the name of the variable for a file: `FILE_CONF_APP_TOML` for `conf/app.toml`.
@@ -79,8 +79,8 @@ pub fn file_variable(path: &str) -> String {
     format!("FILE_{}", path.trim_start_matches('/').chars().map(word).collect::<String>())
 }
 
-/// Returns the name of a secret file in the directory that holds all of a unit's secret files. The names of a unit's files
-/// never collide, because validation refuses files with the same [`file_variable`].
+/// Returns the name of a secret file in the directory that holds all of a unit's secret files. The names of a unit's files never collide,
+/// because validation rejects files with the same [`file_variable`].
 pub fn credential_name(path: &str) -> String {
     path.trim_start_matches('/').replace('/', "_")
 }
@@ -144,7 +144,7 @@ pub fn replica_variables(
     Ok(given)
 }
 
-/// A part of a text with references.
+/// A part of a string with references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Piece<'a> {
     /// Literal text.
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_it_does_not_know() {
+    fn rejects_unknown_variables() {
         assert_eq!(expanded("$NOPE"), Err(InvalidReference::Unknown("NOPE".into())));
         assert_eq!(expanded("5$"), Err(InvalidReference::Lone));
         assert_eq!(expanded("$1"), Err(InvalidReference::Lone));

@@ -82,7 +82,7 @@ fn authority(bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn names_and_what_they_stand_for() {
+fn resolves_service_and_replica_names() {
     let all = vec!["10.0.0.0".to_owned(), "10.0.0.1".into(), "10.0.0.2".into()];
     for name in ["web.shop.icefield", "web.icefield", "WEB.Shop.iceField"] {
         assert_eq!(find(name, Rtype::A), (Rcode::NOERROR, all.clone()), "{name}");
@@ -94,7 +94,7 @@ fn names_and_what_they_stand_for() {
     assert_eq!(find("six.icefield", Rtype::AAAA).1, ["fd00::1"]);
     assert_eq!(find("shop.icefield", Rtype::A).1, ["10.7.7.7"], "a service may be called like the cluster");
     assert_eq!(find("0.shop.icefield", Rtype::A).1, ["10.7.7.7"]);
-    let nothing = (Rcode::NOERROR, Vec::new());
+    let negative_answer = (Rcode::NOERROR, Vec::new());
     for (name, rtype) in [
         ("web.icefield", Rtype::AAAA),
         ("web.icefield", Rtype::TXT),
@@ -103,7 +103,7 @@ fn names_and_what_they_stand_for() {
         ("_http._tcp.idle.icefield", Rtype::SRV),
         ("icefield", Rtype::A),
     ] {
-        assert_eq!(find(name, rtype), nothing, "{name} {rtype}");
+        assert_eq!(find(name, rtype), negative_answer, "{name} {rtype}");
     }
     for name in [
         "nope.icefield",
@@ -120,7 +120,7 @@ fn names_and_what_they_stand_for() {
 }
 
 #[test]
-fn services_of_namespaces() {
+fn resolves_namespaced_services() {
     let mut zone = zone(1);
     for (number, service) in ["bank/web", "bank/vault", "bank/db", "shop/db", "shop/api"].into_iter().enumerate() {
         zone.set(&service.parse().unwrap(), &[endpoint(0, &format!("10.1.0.{number}"))]);
@@ -134,7 +134,7 @@ fn services_of_namespaces() {
         ("vault.icefield", "10.1.0.1"),
         ("0.vault.shop.icefield", "10.1.0.1"),
         ("db.bank.icefield", "10.1.0.2"),
-        // The cluster is called like a namespace.
+        // The cluster has the same name as a namespace.
         ("web.shop.icefield", "10.0.0.0"),
         ("db.shop.shop.icefield", "10.1.0.3"),
         ("db.shop.icefield", "10.1.0.3"),
@@ -155,7 +155,7 @@ fn services_of_namespaces() {
 }
 
 #[test]
-fn what_is_not_there_may_be_kept_for_as_long_as_the_rest() {
+fn negative_answers_have_the_same_ttl() {
     for name in ["web.icefield", "nope.icefield"] {
         let bytes = answer_to(&zone(3), &query(name, Rtype::TXT, None), CONTEXT);
         let message = Message::from_octets(&bytes[..]).unwrap();
@@ -168,7 +168,7 @@ fn what_is_not_there_may_be_kept_for_as_long_as_the_rest() {
 }
 
 #[test]
-fn ports_come_with_their_hosts() {
+fn srv_answers_include_host_addresses() {
     let bytes = answer_to(&zone(2), &query("_http._tcp.web.shop.icefield", Rtype::SRV, None), CONTEXT);
     assert_eq!(response(&bytes).1, ["0 1 8000 0.web.shop.icefield", "0 1 8001 1.web.shop.icefield"]);
     let message = Message::from_octets(&bytes[..]).unwrap();
@@ -180,7 +180,7 @@ fn ports_come_with_their_hosts() {
 }
 
 #[test]
-fn a_question_comes_back_as_it_was_written() {
+fn the_question_is_echoed_verbatim() {
     let asked_for = query("wEb.SHOP.icefield", Rtype::A, None);
     let bytes = answer_to(&zone(1), &asked_for, CONTEXT);
     assert_eq!(&bytes[12..asked_for.len()], &asked_for[12..]);
@@ -188,7 +188,7 @@ fn a_question_comes_back_as_it_was_written() {
 }
 
 #[test]
-fn records_take_turns() {
+fn records_are_rotated() {
     let first = |rotation| {
         response(&answer_to(&zone(3), &query("web.icefield", Rtype::A, None), QueryContext { rotation, ..CONTEXT }))
             .1
@@ -198,12 +198,12 @@ fn records_take_turns() {
 }
 
 #[test]
-fn what_does_not_fit_is_asked_for_again_over_a_connection() {
+fn oversized_udp_answers_are_truncated() {
     let zone = zone(1_000);
-    for (size, most) in [(None, 512), (Some(100), 512), (Some(1_232), 1_232), (Some(65_535), 1_232)] {
+    for (size, max_length) in [(None, 512), (Some(100), 512), (Some(1_232), 1_232), (Some(65_535), 1_232)] {
         let bytes = answer_to(&zone, &query("web.icefield", Rtype::A, size), CONTEXT);
         let message = Message::from_octets(&bytes[..]).unwrap();
-        assert!(message.header().tc() && bytes.len() <= most, "{size:?}");
+        assert!(message.header().tc() && bytes.len() <= max_length, "{size:?}");
         assert_eq!(message.header_counts().ancount(), 0);
         assert_eq!(message.opt().is_some(), size.is_some());
     }
@@ -218,18 +218,18 @@ fn what_does_not_fit_is_asked_for_again_over_a_connection() {
 }
 
 #[test]
-fn strangers_get_short_answers_and_the_rest_over_a_connection() {
-    let stranger = QueryContext { client: Client::Remote, ..CONTEXT };
+fn remote_clients_get_long_answers_only_over_tcp() {
+    let remote_client = QueryContext { client: Client::Remote, ..CONTEXT };
     let question = query("web.icefield", Rtype::A, Some(1_232));
-    assert_eq!(response(&answer_to(&zone(3), &question, stranger)).1.len(), 3);
-    let cut = answer_to(&zone(40), &question, stranger);
+    assert_eq!(response(&answer_to(&zone(3), &question, remote_client)).1.len(), 3);
+    let cut = answer_to(&zone(40), &question, remote_client);
     assert!(Message::from_octets(&cut[..]).unwrap().header().tc() && cut.len() <= question.len());
-    let whole = answer_to(&zone(40), &question, QueryContext { transport: Transport::Tcp, ..stranger });
+    let whole = answer_to(&zone(40), &question, QueryContext { transport: Transport::Tcp, ..remote_client });
     assert_eq!(response(&whole).1.len(), 40);
 }
 
 #[test]
-fn refusals() {
+fn invalid_queries_get_error_codes() {
     let rcode = |query: &[u8]| response(&answer_to(&zone(1), query, CONTEXT)).0;
     assert_eq!(rcode(&query("icefield", Rtype::AXFR, None)), Rcode::REFUSED);
     let mut update = query("web.icefield", Rtype::A, None);
@@ -283,8 +283,8 @@ proptest! {
             prop_assert!(Message::from_octets(&out[..]).unwrap().header().qr());
             prop_assert_eq!(&out[..2], &packet[..2]);
         }
-        let stranger = QueryContext { rotation, client: Client::Remote, ..CONTEXT };
-        if answer(&zone, &packet, stranger, &mut out) == Verdict::Answered {
+        let remote_client = QueryContext { rotation, client: Client::Remote, ..CONTEXT };
+        if answer(&zone, &packet, remote_client, &mut out) == Verdict::Answered {
             prop_assert!(out.len() <= 3 * packet.len(), "{} bytes for {}", out.len(), packet.len());
         }
         refuse(&packet, Rcode::SERVFAIL, true, &mut out);
@@ -294,7 +294,7 @@ proptest! {
 }
 
 #[test]
-fn a_node_that_is_known_by_a_name_is_where_that_was_looked_up() {
+fn node_host_names_use_their_resolved_addresses() {
     let mut zone = zone(1);
     let mixed = [endpoint(0, "some-host"), endpoint(1, "10.0.0.1"), endpoint(2, "other-host")];
     zone.set(&"mixed".parse().unwrap(), &mixed);
@@ -327,7 +327,7 @@ async fn a_query_for_a_listed_service_has_its_endpoints_fetched_and_waits_for_th
     let mut listed = Zone::new();
     listed.set_cluster(&label("prod"));
     listed.list(&web);
-    let lacking = listed.lacking();
+    let cache_miss = listed.cache_miss();
     let zone = std::sync::Arc::new(parking_lot::RwLock::new(listed));
     let forward = crate::Forward::To(Vec::new());
     let resolver = crate::resolver::Resolver::new(zone.clone(), &forward, ([127, 0, 0, 1], 53).into(), 1);
@@ -336,9 +336,9 @@ async fn a_query_for_a_listed_service_has_its_endpoints_fetched_and_waits_for_th
     let query = query.finish();
     let mut out = Vec::new();
     let fetch = async {
-        lacking.notified().await;
+        cache_miss.notified().await;
         let mut zone = zone.write();
-        assert_eq!(zone.take_asked(), std::slice::from_ref(&web));
+        assert_eq!(zone.take_queried(), std::slice::from_ref(&web));
         zone.set(&web, &[endpoint(0, "10.0.0.1")]);
     };
     tokio::join!(resolver.answer(&query, Transport::Udp, Client::Local, &mut out), fetch);

@@ -1,24 +1,24 @@
-//! The check of a client's identity.
+//! Client authentication: basic auth and forward auth.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use data_encoding::BASE64;
+use data_encoding::{BASE64};
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderValue};
 use hyper::{HeaderMap, Request, Response};
 
-use super::body::{Content, Upload};
+use super::body::{Content, RequestBody};
 use super::headers::{self, FORWARDED_METHOD, FORWARDED_URI, FORWARDED_USER};
-use super::inflow::Inflow;
-use super::rejection::Rejection;
+use super::incoming::{IncomingBody};
+use super::rejection::{Rejection};
 use super::upstream::{self, Upstream};
-use crate::table::Auth;
+use crate::table::{Auth};
 
-/// The names of users by the hash of `USER:PASSWORD`. Comparing hashes takes a time that tells nothing of a password.
+/// User names by the hash of `USER:PASSWORD`. Comparing hashes avoids a timing side channel.
 pub(crate) struct Users(HashMap<blake3::Hash, HeaderValue>);
 
 impl Users {
-    /// Reads lines of `USER:PASSWORD`. Comments, lines without a password, and the hashes of htpasswd let nobody in.
+    /// Parses `USER:PASSWORD` lines. Comments, lines without a password and htpasswd hashes are ignored.
     pub(crate) fn of(text: &str) -> Self {
         let user = |line: &str| {
             let (name, password) = line.split_once(':')?;
@@ -43,10 +43,10 @@ impl Users {
     }
 }
 
-/// Checks a request, and adds the client's identity to its headers. Returns the response of a service that refuses it.
+/// Authenticates a request, and adds the client's identity to its headers. Returns the auth service's response if that denies it.
 pub(super) async fn check(
     auth: &Auth,
-    request: &mut Request<Inflow>,
+    request: &mut Request<IncomingBody>,
     timeout: Duration,
 ) -> Result<Option<Response<Content>>, Rejection> {
     match auth {
@@ -69,14 +69,14 @@ pub(super) async fn check(
                 request.uri().path_and_query().map_or("/", |target| target.as_str()),
             );
             let target = path.parse().map_err(|_| Rejection::BadResponse)?;
-            let question = upstream::request_for(question, target, Upload::default(), false)?;
-            let answer = Upstream { balancer, caller: None, timeout: Some(timeout) }.exchange(question).await?;
-            if answer.status().is_informational() {
+            let question = upstream::request_for(question, target, RequestBody::default(), false)?;
+            let reply = Upstream { balancer, caller: None, timeout: Some(timeout) }.exchange(question).await?;
+            if reply.status().is_informational() {
                 return Err(Rejection::BadResponse);
-            } else if !answer.status().is_success() {
-                return Ok(Some(answer));
+            } else if !reply.status().is_success() {
+                return Ok(Some(reply));
             }
-            for (name, value) in answer.headers().iter().filter(|(name, _)| given.contains(name)) {
+            for (name, value) in reply.headers().iter().filter(|(name, _)| given.contains(name)) {
                 request.headers_mut().append(name, value.clone());
             }
         }

@@ -1,4 +1,4 @@
-//! The bodies of requests and answers. They are streamed, and never held as a whole.
+//! Request and response bodies. They are streamed rather than buffered.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -6,39 +6,39 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
+use bytes::{Bytes};
 use hyper::body::{Body, Frame, SizeHint};
-use parking_lot::Mutex;
+use parking_lot::{Mutex};
 
-use super::BoxError;
-use super::compress::Gzip;
-use super::inflow::Inflow;
-use super::pool::Lease;
-use super::request::Exchange;
+use super::{BoxError};
+use super::compress::{Gzip};
+use super::incoming::{IncomingBody};
+use super::pool::{Lease};
+use super::request::{Exchange};
 
 pub(super) type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
 /// The body of a request on its way to a replica. The default is an empty one.
 #[derive(Default)]
-pub(super) enum Upload {
+pub(super) enum RequestBody {
     #[default]
     Empty,
-    Arriving(Inflow, Arc<UploadProgress>),
-    /// The rest of a body that is sent again.
-    Repeated(Bytes),
+    Streaming(IncomingBody, Arc<UploadProgress>),
+    /// The remainder of a buffered body that is replayed for a retry.
+    Replayed(Bytes),
 }
 
-/// The state of an [`Upload`], for the task that waits for the response.
+/// The state of an [`RequestBody`], for the task that waits for the response.
 #[derive(Default)]
 pub(super) struct UploadProgress {
-    /// The most bytes that are allowed.
+    /// The size limit, in bytes.
     limit: u64,
     pub(super) bytes: AtomicU64,
-    /// True if the client has broken off, or sent something malformed.
+    /// True if the client aborted the upload or sent malformed data.
     pub(super) has_failed: AtomicBool,
     /// True once the last byte was taken for sending.
     pub(super) is_complete: AtomicBool,
-    /// The length of the body and its bytes so far, if they are kept.
+    /// The body's length and its bytes so far, if it is buffered for retries.
     copy: Option<(u64, Mutex<Vec<u8>>)>,
 }
 
@@ -47,42 +47,42 @@ impl UploadProgress {
         self.bytes.load(Relaxed) > self.limit
     }
 
-    /// Returns the same body again, if all of it was kept.
-    pub(super) fn repeat(&self) -> Option<Upload> {
+    /// Returns a replay of the body, if it was buffered completely.
+    pub(super) fn repeat(&self) -> Option<RequestBody> {
         let (length, bytes) = self.copy.as_ref().map(|(length, bytes)| (*length, bytes.lock()))?;
-        (bytes.len() as u64 == length).then(|| Upload::Repeated(bytes.clone().into()))
+        (bytes.len() as u64 == length).then(|| RequestBody::Replayed(bytes.clone().into()))
     }
 }
 
-impl Upload {
-    /// The longest body of which a copy is kept, in bytes.
+impl RequestBody {
+    /// The maximum size of a body that is buffered for retries, in bytes.
     const MAX_COPY: u64 = 16 << 10;
 
-    /// Creates a body that fails after `limit` bytes. With `keeps_copy`, a short one can be repeated.
-    pub(super) fn new(body: Inflow, limit: u64, keeps_copy: bool) -> Self {
+    /// Creates a body that fails after `limit` bytes. With `keeps_copy`, a short body is buffered for retries.
+    pub(super) fn new(body: IncomingBody, limit: u64, keeps_copy: bool) -> Self {
         if body.is_end_stream() {
             return Self::Empty;
         }
         let length = body.size_hint().exact().filter(|length| keeps_copy && *length <= Self::MAX_COPY);
         let copy = length.map(|length| (length, Mutex::default()));
-        Self::Arriving(body, Arc::new(UploadProgress { limit, copy, ..UploadProgress::default() }))
+        Self::Streaming(body, Arc::new(UploadProgress { limit, copy, ..UploadProgress::default() }))
     }
 
-    /// Returns its state; `None` if nothing is to arrive.
+    /// Returns the upload's progress; `None` unless the body is streamed from the client.
     pub(super) fn progress(&self) -> Option<Arc<UploadProgress>> {
-        if let Self::Arriving(_, progress) = self { Some(Arc::clone(progress)) } else { None }
+        if let Self::Streaming(_, progress) = self { Some(Arc::clone(progress)) } else { None }
     }
 }
 
-impl Body for Upload {
+impl Body for RequestBody {
     type Data = Bytes;
     type Error = BoxError;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         let (body, progress) = match self.get_mut() {
             Self::Empty => return Poll::Ready(None),
-            Self::Repeated(bytes) => return take_frame(bytes),
-            Self::Arriving(body, progress) => (body, progress),
+            Self::Replayed(bytes) => return take_frame(bytes),
+            Self::Streaming(body, progress) => (body, progress),
         };
         let frame = ready!(Pin::new(&mut *body).poll_frame(context));
         match &frame {
@@ -96,7 +96,7 @@ impl Body for Upload {
             None => {}
         }
         if progress.is_too_large() {
-            return Poll::Ready(Some(Err("the body is too large".into())));
+            return Poll::Ready(Some(Err("request body too large".into())));
         }
         // Some servers merge trailers into the headers, which would let a client forge those of the gateway.
         let frame = frame.filter(|frame| !frame.as_ref().is_ok_and(Frame::is_trailers));
@@ -110,16 +110,16 @@ impl Body for Upload {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Empty => true,
-            Self::Arriving(body, _) => body.is_end_stream(),
-            Self::Repeated(bytes) => bytes.is_empty(),
+            Self::Streaming(body, _) => body.is_end_stream(),
+            Self::Replayed(bytes) => bytes.is_empty(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Empty => SizeHint::with_exact(0),
-            Self::Arriving(body, _) => body.size_hint(),
-            Self::Repeated(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Streaming(body, _) => body.size_hint(),
+            Self::Replayed(bytes) => SizeHint::with_exact(bytes.len() as u64),
         }
     }
 }
@@ -166,20 +166,20 @@ impl Body for Content {
 }
 
 /// The body of a response on its way to the client. The exchange ends when it is dropped.
-pub(super) struct Download {
+pub(super) struct ResponseBody {
     content: Content,
     exchange: Exchange,
     /// The error of the content, until the next poll.
     failure: Option<BoxError>,
 }
 
-impl Download {
+impl ResponseBody {
     pub(super) const fn new(content: Content, exchange: Exchange) -> Self {
         Self { content, exchange, failure: None }
     }
 }
 
-impl Body for Download {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -188,7 +188,7 @@ impl Body for Download {
             return Poll::Ready(Some(Err(failure)));
         }
         if matches!(self.content, Content::Replica(_)) && self.exchange.is_revoked() {
-            return Poll::Ready(Some(Err("the rules no longer allow the request".into())));
+            return Poll::Ready(Some(Err("the mesh policy no longer allows the request".into())));
         }
         let polled = Pin::new(&mut self.content).poll_frame(context);
         self.exchange.set_waiting(polled.is_pending());
@@ -198,7 +198,7 @@ impl Body for Download {
                 self.exchange.bytes += length(&frame);
                 Poll::Ready(Some(Ok(frame)))
             }
-            // At an error, the library drops what it has not sent yet. Clients repeat a request to which they got no byte.
+            // On an error, hyper drops its unsent data, and clients retry a request for which they received nothing.
             Some(Err(failure)) => {
                 self.failure = Some(failure);
                 context.waker().wake_by_ref();

@@ -18,11 +18,11 @@ use super::body::{Content, Polled};
 use super::headers::{has_token, set, tokens};
 
 /// The size below which compressing saves no packet, in bytes.
-const SMALL: u64 = 1_024;
-/// The room for responses that are compressed at once. Each takes about 300 KiB; further ones are sent as they are.
+const MIN_SIZE: u64 = 1_024;
+/// Limits concurrent compression. Each encoder takes about 300 KiB; further responses are sent uncompressed.
 static ENCODERS: Semaphore = Semaphore::const_new(128);
 
-/// A body that is compressed piece by piece.
+/// A body that is compressed as it streams.
 pub(super) struct Gzip {
     plain: Content,
     /// The encoder; `None` after the end.
@@ -39,7 +39,7 @@ pub(super) fn accepts_gzip(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Compresses a response if it is a text of some length, and the client `accepts` that.
+/// Compresses a response if it is text, is large enough, and the client `accepts` gzip.
 pub(super) fn compress(mut response: Response<Content>, accepts: bool) -> Response<Content> {
     let headers = response.headers();
     let kind =
@@ -51,13 +51,13 @@ pub(super) fn compress(mut response: Response<Content>, accepts: bool) -> Respon
         return response;
     }
     response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
-    let is_worth_it = accepts && response.body().size_hint().exact().is_none_or(|length| length >= SMALL);
+    let is_worth_it = accepts && response.body().size_hint().exact().is_none_or(|length| length >= MIN_SIZE);
     let Some(Ok(permit)) = is_worth_it.then(|| ENCODERS.try_acquire()) else { return response };
     let headers = response.headers_mut();
     headers.remove(CONTENT_LENGTH);
     headers.remove(ACCEPT_RANGES);
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    // A strong tag promises the same bytes.
+    // A strong ETag promises identical bytes.
     if let Some(weak) =
         headers.get(ETAG).filter(|tag| tag.as_bytes().starts_with(b"\"")).map(|tag| [b"W/", tag.as_bytes()].concat())
     {
@@ -70,13 +70,13 @@ pub(super) fn compress(mut response: Response<Content>, accepts: bool) -> Respon
 impl Gzip {
     pub(super) fn poll_frame(&mut self, context: &mut Context<'_>) -> Polled {
         let Some(encoder) = &mut self.encoder else { return Poll::Ready(None) };
-        let piece = match ready!(Pin::new(&mut self.plain).poll_frame(context)).transpose()?.map(Frame::into_data) {
-            // Each piece is flushed, because the next one may take long.
+        let chunk = match ready!(Pin::new(&mut self.plain).poll_frame(context)).transpose()?.map(Frame::into_data) {
+            // Each chunk is flushed, because the next one may take long.
             Some(Ok(data)) => {
                 encoder.write_all(&data).and_then(|()| encoder.flush()).map(|()| std::mem::take(encoder.get_mut()))
             }
             Some(Err(_)) | None => self.encoder.take().map_or(Ok(Vec::new()), GzEncoder::finish),
         };
-        Poll::Ready(Some(Ok(Frame::data(piece?.into()))))
+        Poll::Ready(Some(Ok(Frame::data(chunk?.into()))))
     }
 }

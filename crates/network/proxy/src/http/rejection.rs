@@ -1,4 +1,4 @@
-//! The responses that the proxy gives by itself.
+//! Error responses that the proxy generates itself.
 
 use std::time::Duration;
 
@@ -8,31 +8,31 @@ use hyper::{Response, StatusCode};
 use super::body::Content;
 use super::headers::set;
 
-/// The reason why a request gets no response from a replica. Strangers read its text, so that names nothing inside the cluster.
+/// The reason why a request gets no upstream response. Untrusted clients see the message, so it reveals no cluster internals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Rejection {
     #[error("the request's host, path or body is malformed or ambiguous")]
     Malformed,
-    #[error("a name and a password are needed")]
+    #[error("authentication required")]
     Unauthorized,
-    #[error("requests from this address are not served")]
+    #[error("access denied for this client address")]
     Forbidden,
-    #[error("no rule of the mesh allows this call")]
+    #[error("denied: no mesh rule allows this call")]
     Denied,
-    #[error("the mesh takes calls only from replicas that name the service in `uses`")]
+    #[error("unknown caller: the mesh accepts calls only from replicas that list the service in `uses`")]
     UnknownCaller,
-    #[error("there is no route for this host and path")]
+    #[error("no route matches this host and path")]
     NoRoute,
-    #[error("the body is too large")]
+    #[error("request body too large")]
     TooLarge,
-    /// The time until the next request is served.
+    /// Rate limited, with the time until the client may retry.
     #[error("too many requests")]
-    TooMany(Duration),
-    #[error("the service has given no valid answer")]
+    RateLimited(Duration),
+    #[error("invalid response from upstream")]
     BadResponse,
-    #[error("the service cannot be reached")]
+    #[error("upstream unreachable")]
     Unreachable,
-    #[error("the service has not answered in time")]
+    #[error("upstream timed out")]
     Timeout,
 }
 
@@ -44,7 +44,7 @@ impl Rejection {
             Self::Forbidden | Self::Denied | Self::UnknownCaller => 403,
             Self::NoRoute => 404,
             Self::TooLarge => 413,
-            Self::TooMany(_) => 429,
+            Self::RateLimited(_) => 429,
             Self::BadResponse => 502,
             Self::Unreachable => 503,
             Self::Timeout => 504,
@@ -54,14 +54,14 @@ impl Rejection {
             Self::Unauthorized => {
                 set(response.headers_mut(), WWW_AUTHENTICATE, "Basic realm=\"Login\", charset=\"UTF-8\"")
             }
-            Self::TooMany(wait) => set(response.headers_mut(), RETRY_AFTER, wait.as_secs() + 1),
+            Self::RateLimited(wait) => set(response.headers_mut(), RETRY_AFTER, wait.as_secs() + 1),
             _ => {}
         }
         response
     }
 }
 
-/// Returns a response with a text, which is HTML if it begins with `<`.
+/// Returns a response with `text` as its body, served as HTML if it starts with `<`.
 pub(super) fn page(status: u16, text: String) -> Response<Content> {
     let kind =
         if text.trim_start().starts_with('<') { "text/html; charset=utf-8" } else { "text/plain; charset=utf-8" };

@@ -1,4 +1,4 @@
-//! The way of one request through the rules of its route.
+//! Request handling in a gateway (ingress): applies the rules of the matching route.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -6,24 +6,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use hyper::body::Body as _;
+use hyper::body::{Body as _};
 use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
-use hyper::http::uri::Authority;
+use hyper::http::uri::{Authority};
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use icefield_spec::{Bytes, Route, RouteAction};
 
-use super::body::{Content, Download, Upload};
+use super::body::{Content, ResponseBody, RequestBody};
 use super::connection::{Connection, Role};
 use super::headers::{self, Client, FORWARDED_PREFIX};
-use super::http1::close_after;
-use super::inflow::Inflow;
+use super::http1::{close_after};
+use super::incoming::{IncomingBody};
 use super::rejection::{Rejection, page, redirect};
 use super::upstream::{self, Upstream};
 use super::{auth, compress, deadline, mesh, target};
-use crate::limits::Slot;
+use crate::limits::{Slot};
 use crate::table::{Rule, Table};
 
-/// The path below which an authority asks for the responses of HTTP-01 (RFC 8555, 8.3).
+/// The path prefix of ACME HTTP-01 challenges (RFC 8555, 8.3).
 const ACME_PATH: &str = "/.well-known/acme-challenge/";
 
 /// One request, from its head to the end of its response. Dropping it writes its line of the access log.
@@ -33,45 +33,45 @@ pub(super) struct Exchange {
     authority: Option<Authority>,
     /// The request, if it is to be logged.
     logged: Option<Box<(Method, Uri, Version)>>,
-    /// The request, if the rules of the mesh can take it back.
-    ruled: Option<Box<(Method, Uri)>>,
+    /// The request, if a mesh policy change can revoke it.
+    revocable: Option<Box<(Method, Uri)>>,
     start: Instant,
-    /// The status of the response; `None` if the client has not waited for one.
+    /// The response status; `None` if the client disconnected first.
     status: Option<StatusCode>,
     replica: Option<SocketAddr>,
     /// The bytes of the response's body so far.
     pub(super) bytes: u64,
     is_waiting: bool,
     is_unread: bool,
-    /// The room that a request over HTTP/2 takes.
+    /// The concurrency slot of an HTTP/2 request.
     stream: Option<Slot>,
 }
 
-/// Answers a request.
+/// Handles a request.
 pub(super) async fn handle(
     connection: Arc<Connection>,
-    request: Box<Request<Inflow>>,
-) -> Result<Response<Download>, Infallible> {
+    request: Box<Request<IncomingBody>>,
+) -> Result<Response<ResponseBody>, Infallible> {
     let table = connection.proxy.table();
     let version = request.version();
     let is_head = request.method() == Method::HEAD;
     let mut exchange = Exchange::new(connection, &table, &request);
     exchange.set_waiting(true);
-    let mut response = exchange.answer(table, request).await.unwrap_or_else(Rejection::into_response);
+    let mut response = exchange.respond(table, request).await.unwrap_or_else(Rejection::into_response);
     exchange.set_waiting(false);
     exchange.set_unread(true);
     exchange.status = Some(response.status());
     correct_length(&mut response, is_head);
-    // A replica's version and its own words for the status are not passed on.
+    // The upstream's HTTP version and reason phrase are not forwarded.
     *response.version_mut() = Version::HTTP_11;
     response.extensions_mut().clear();
     if version < Version::HTTP_2 && !response.status().is_informational() && exchange.connection.proxy.is_draining() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    Ok(response.map(|content| Download::new(content, exchange)))
+    Ok(response.map(|content| ResponseBody::new(content, exchange)))
 }
 
-/// Makes the length and the body of a response agree. Clients of HTTP/2 refuse what those of HTTP/1.1 put up with.
+/// Makes `Content-Length` consistent with the body. HTTP/2 clients reject mismatches that HTTP/1.1 clients tolerate.
 fn correct_length(response: &mut Response<Content>, is_head: bool) {
     let has_no_body = is_head || response.status() == StatusCode::NOT_MODIFIED;
     let is_fixed = matches!(response.body(), Content::Fixed(_));
@@ -89,12 +89,12 @@ fn correct_length(response: &mut Response<Content>, is_head: bool) {
 }
 
 impl Exchange {
-    fn new(connection: Arc<Connection>, table: &Table, request: &Request<Inflow>) -> Self {
+    fn new(connection: Arc<Connection>, table: &Table, request: &Request<IncomingBody>) -> Self {
         let method = request.method();
         let uri = request.uri();
         let peer = Client { address: connection.slot.address, is_secure: connection.is_secure };
         Self {
-            ruled: matches!(connection.role, Role::Inbound(_)).then(|| Box::new((method.clone(), uri.clone()))),
+            revocable: matches!(connection.role, Role::Inbound(_)).then(|| Box::new((method.clone(), uri.clone()))),
             connection,
             client: peer.behind(&table.gateway.trusted_proxies, request.headers()),
             authority: target::authority(request),
@@ -109,15 +109,15 @@ impl Exchange {
         }
     }
 
-    /// True if no more of the response may pass.
+    /// True if the request was revoked, so the response must be aborted.
     pub(super) fn is_revoked(&self) -> bool {
         let connection = &self.connection;
-        self.ruled
+        self.revocable
             .as_deref()
             .is_some_and(|(method, uri)| connection.is_revoked(&connection.proxy.table(), (method, uri)))
     }
 
-    /// Records progress, and who is to make the next step: a replica, or the client.
+    /// Records progress, and whether the exchange now waits for the upstream or for the client.
     pub(super) fn set_waiting(&mut self, for_replica: bool) {
         self.connection.progress.fetch_add(1, Relaxed);
         match (std::mem::replace(&mut self.is_waiting, for_replica), for_replica) {
@@ -136,18 +136,18 @@ impl Exchange {
         };
     }
 
-    async fn answer(
+    async fn respond(
         &mut self,
         table: Arc<Table>,
-        request: Box<Request<Inflow>>,
+        request: Box<Request<IncomingBody>>,
     ) -> Result<Response<Content>, Rejection> {
         if request.version() == Version::HTTP_2 {
-            // Each stream can hold a connection of the mesh. With a quarter, one visitor could take all that a service has there.
+            // Each stream can hold a mesh connection. With a quarter of the slots, one client could exhaust a service's share of the mesh.
             let parts = if matches!(self.connection.role, Role::Gateway) { 8 } else { 4 };
             let stream =
-                self.connection.proxy.streams.take_of_part(self.connection.slot.address, &table.gateway, parts);
+                self.connection.proxy.streams.take_with_share(self.connection.slot.address, &table.gateway, parts);
             if stream.is_none() || self.connection.is_abusive() {
-                return Err(Rejection::TooMany(Duration::ZERO));
+                return Err(Rejection::RateLimited(Duration::ZERO));
             }
             self.stream = stream;
         }
@@ -155,7 +155,7 @@ impl Exchange {
             return Err(Rejection::Malformed);
         }
         if !matches!(self.connection.role, Role::Gateway) {
-            return mesh::answer(&self.connection, table, request).await;
+            return mesh::respond(&self.connection, table, request).await;
         }
         if request.method() == Method::CONNECT {
             return Err(Rejection::Malformed);
@@ -163,10 +163,10 @@ impl Exchange {
         let authority = self.authority.as_ref().ok_or(Rejection::Malformed)?;
         let host = target::host(authority);
         let path = request.uri().path();
-        if let Some(answer) =
+        if let Some(respond) =
             path.strip_prefix(ACME_PATH).and_then(|token| table.certificates.http_challenges.get(token))
         {
-            return Ok(page(200, answer.clone()));
+            return Ok(page(200, respond.clone()));
         }
         let lenient = target::lenient_path(path).ok_or(Rejection::Malformed)?;
         let rule = Arc::clone(table.find(&host, path).ok_or(Rejection::NoRoute)?);
@@ -185,38 +185,39 @@ impl Exchange {
         drop(table);
         let accepts_gzip =
             rule.route.compress && request.method() != Method::HEAD && compress::accepts_gzip(request.headers());
-        let answer = match admitted {
-            Ok(()) => self.follow(&rule, request).await,
-            Err(refusal) => Err(refusal),
+        let respond = match admitted {
+            Ok(()) => self.dispatch(&rule, request).await,
+            Err(rejection) => Err(rejection),
         };
-        let is_unreachable = matches!(answer, Err(Rejection::Unreachable));
-        let mut response = match (answer, &rule.route.fallback) {
+        let is_unreachable = matches!(respond, Err(Rejection::Unreachable));
+        let mut response = match (respond, &rule.route.fallback) {
             (Err(Rejection::Unreachable), Some(fallback)) => page(fallback.status, fallback.text.clone()),
-            (answer, _) => answer.unwrap_or_else(Rejection::into_response),
+            (respond, _) => respond.unwrap_or_else(Rejection::into_response),
         };
-        // A fallback page may have any status, and its client is not served all the same.
+        // A fallback page can have any status, but still counts as an error.
         let status = if is_unreachable { StatusCode::SERVICE_UNAVAILABLE } else { response.status() };
         rule.counters.iter().for_each(|counter| counter.count(status));
         headers::change(response.headers_mut(), &rule.response_headers);
         Ok(if rule.route.compress { compress::compress(response, accepts_gzip) } else { response })
     }
 
-    /// Applies the rules that need nothing but the head. They come before the login, so that the rate also limits guesses of passwords.
-    fn admit(&self, table: &Table, rule: &Rule, request: &Request<Inflow>) -> Result<(), Rejection> {
+    /// Applies the rules that need only the request head. They run before authentication, so that the rate limit also covers password
+    /// guessing.
+    fn admit(&self, table: &Table, rule: &Rule, request: &Request<IncomingBody>) -> Result<(), Rejection> {
         if !rule.route.clients.admit(self.client.address) {
             return Err(Rejection::Forbidden);
         }
         if let Some(limit) = rule.route.rate_limit {
-            table.rates.count(rule.key, limit, self.client.address, self.start).map_err(Rejection::TooMany)?;
+            table.rates.count(rule.key, limit, self.client.address, self.start).map_err(Rejection::RateLimited)?;
         }
         match rule.route.max_body {
-            Some(most) if request.body().size_hint().lower() > most.get() => Err(Rejection::TooLarge),
+            Some(max_size) if request.body().size_hint().lower() > max_size.get() => Err(Rejection::TooLarge),
             _ => Ok(()),
         }
     }
 
-    /// Checks the login, and gets the response from where the route leads.
-    async fn follow(&mut self, rule: &Rule, mut request: Box<Request<Inflow>>) -> Result<Response<Content>, Rejection> {
+    /// Authenticates the request, and dispatches it to the route's target.
+    async fn dispatch(&mut self, rule: &Rule, mut request: Box<Request<IncomingBody>>) -> Result<Response<Content>, Rejection> {
         let route = &rule.route;
         let timeout = rule.route.timeout.unwrap_or(Route::TIMEOUT).duration();
         let websocket = upstream::websocket(&mut request);
@@ -228,7 +229,7 @@ impl Exchange {
             headers::remove_hop_by_hop(refused.headers_mut());
             return Ok(refused);
         }
-        if let Some(own) = own_answer(route, request.uri())? {
+        if let Some(own) = direct_response(route, request.uri())? {
             return Ok(own);
         }
         let mut request = rewrite(rule, *request, websocket.is_some())?;
@@ -244,8 +245,8 @@ impl Exchange {
     }
 }
 
-/// Returns the response of a route that leads to no service.
-fn own_answer(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>, Rejection> {
+/// Returns the direct response of a route without an upstream.
+fn direct_response(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>, Rejection> {
     let target = || stripped(uri, route.strip.as_deref()).ok_or(Rejection::Malformed);
     Ok(match &route.to {
         RouteAction::Page(own) => Some(page(own.status, own.text.clone())),
@@ -257,8 +258,8 @@ fn own_answer(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>, Rej
     })
 }
 
-/// Makes the request for a replica from that of a client.
-fn rewrite(rule: &Rule, request: Request<Inflow>, is_websocket: bool) -> Result<Box<Request<Upload>>, Rejection> {
+/// Builds the upstream request from the client's.
+fn rewrite(rule: &Rule, request: Request<IncomingBody>, is_websocket: bool) -> Result<Box<Request<RequestBody>>, Rejection> {
     let route = &rule.route;
     let (mut head, body) = request.into_parts();
     let target = stripped(&head.uri, route.strip.as_deref()).ok_or(Rejection::Malformed)?;
@@ -272,7 +273,7 @@ fn rewrite(rule: &Rule, request: Request<Inflow>, is_websocket: bool) -> Result<
     let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
     let is_grpc =
         head.version == Version::HTTP_2 && (kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));
-    let body = Upload::new(body, route.max_body.map_or(u64::MAX, Bytes::get), false);
+    let body = RequestBody::new(body, route.max_body.map_or(u64::MAX, Bytes::get), false);
     upstream::request_for(head, target, body, !is_websocket && (route.http2 || is_grpc))
 }
 
@@ -289,14 +290,14 @@ impl Drop for Exchange {
         };
         let _ = self.connection.cancelled.fetch_update(Relaxed, Relaxed, count);
         let Some((method, uri, version)) = self.logged.as_deref() else { return };
-        // The query is left out, because it often holds tokens.
+        // The query is omitted, because it often holds tokens.
         let method = method.as_str();
         let path = uri.path();
         let method = &method[..method.len().min(16)];
         let path = &path[..path.floor_char_boundary(512)];
         let client = self.client.address;
         let host = self.authority.as_ref().map_or("-", Authority::host);
-        // As in nginx, 499 says that the client has not waited.
+        // As in nginx, 499 means that the client closed the connection first.
         let status = self.status.map_or(499, |status| status.as_u16());
         let bytes = self.bytes;
         let time = self.start.elapsed().as_secs_f64() * 1e3;

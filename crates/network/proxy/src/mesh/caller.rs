@@ -1,4 +1,4 @@
-//! The service that has opened a connection.
+//! Identifies the service that opened a connection.
 //!
 //! A node's firewall redirects each user's connections to another local address, so that address names the caller. Without a firewall,
 //! the proxy asks the kernel for the user of the calling socket, and for its process if services share a user.
@@ -14,14 +14,14 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, 
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{Identities, Identity, LAG};
+use super::{Identities, Identity, CONFIG_LAG_TIMEOUT};
 use crate::table::Table;
 use crate::worker::Proxy;
 
-/// The processes that have called lately, the last one first. The next connection is likely to be from one of them.
-static RECENT: Mutex<Vec<u32>> = Mutex::new(Vec::new());
+/// The PIDs of recent callers, most recent first. The next connection is likely to be from one of them.
+static RECENT_CALLERS: Mutex<Vec<u32>> = Mutex::new(Vec::new());
 
-/// Returns the service at the other end of `socket`; `None` if it is none of this node.
+/// Returns the local service at the other end of `socket`, if any.
 pub(super) async fn identify(proxy: &Proxy, socket: &TcpStream) -> Option<Arc<Identity>> {
     let v4 = |address: SocketAddr| match address.ip().to_canonical() {
         IpAddr::V4(ip) => Some(SocketAddrV4::new(ip, address.port())),
@@ -39,10 +39,10 @@ pub(super) async fn identify(proxy: &Proxy, socket: &TcpStream) -> Option<Arc<Id
     }
     // The agent learns the address of a container only when that runs already.
     let find = |table: &Table| only(&table.mesh.identities, |identity| identity.local.containers.contains(peer.ip()));
-    timeout(LAG, proxy.table.until(find)).await.ok()
+    timeout(CONFIG_LAG_TIMEOUT, proxy.table.until(find)).await.ok()
 }
 
-/// Returns the service of which `condition` is true, unless it is true of several.
+/// Returns the only service that matches `condition`; `None` if several do.
 fn only(identities: &Identities, condition: impl Fn(&Identity) -> bool) -> Option<Arc<Identity>> {
     let mut found = identities.all.values().filter(|identity| condition(identity));
     let first = found.next()?;
@@ -61,12 +61,12 @@ fn by_socket(identities: &Identities, own: SocketAddrV4, peer: SocketAddrV4) -> 
 
 /// Returns the user and the inode of the TCP socket from `source` to `target`; see sock_diag(7).
 fn socket_owner(source: SocketAddrV4, target: SocketAddrV4) -> Option<(u32, u32)> {
-    const BY_FAMILY: u16 = 20;
+    const SOCK_DIAG_BY_FAMILY: u16 = 20;
     let address = |address: SocketAddrV4| [&address.ip().octets()[..], &[0; 12]].concat();
     let request = [
         // `nlmsghdr`: length, type, `NLM_F_REQUEST`, sequence number and port.
         &72_u32.to_ne_bytes()[..],
-        &BY_FAMILY.to_ne_bytes(),
+        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
         &1_u16.to_ne_bytes(),
         &[0; 8],
         // `inet_diag_req_v2`: IPv4, TCP, all states, the two ends, any device, and no cookie.
@@ -85,12 +85,12 @@ fn socket_owner(source: SocketAddrV4, target: SocketAddrV4) -> Option<(u32, u32)
         Some(netlink::SOCK_DIAG),
     );
     let kernel = kernel.ok()?;
-    let mut answer = [0; 88];
+    let mut response = [0; 88];
     rustix::net::send(&kernel, &request.concat(), SendFlags::empty()).ok()?;
-    rustix::net::recv(&kernel, &mut answer, RecvFlags::DONTWAIT).ok()?;
-    let number = |at: usize| u32::from_ne_bytes([answer[at], answer[at + 1], answer[at + 2], answer[at + 3]]);
+    rustix::net::recv(&kernel, &mut response, RecvFlags::DONTWAIT).ok()?;
+    let number = |at: usize| u32::from_ne_bytes([response[at], response[at + 1], response[at + 2], response[at + 3]]);
     // Without that connection, the kernel answers with a socket that listens at its port.
-    let is_found = answer[4..6] == BY_FAMILY.to_ne_bytes() && answer[22..24] == target.port().to_be_bytes();
+    let is_found = response[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes() && response[22..24] == target.port().to_be_bytes();
     is_found.then(|| (number(80), number(84)))
 }
 
@@ -101,13 +101,13 @@ fn holder(inode: u32) -> Option<u32> {
         let mut files = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
         files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == link.as_str()))
     };
-    let recent = RECENT.lock().clone();
+    let recent = RECENT_CALLERS.lock().clone();
     let found = recent.into_iter().find(holds).or_else(|| {
         let all = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        // Young processes are the likelier ones.
+        // Recently started processes are the most likely owners.
         all.collect::<Vec<u32>>().into_iter().rev().find(holds)
     })?;
-    let mut recent = RECENT.lock();
+    let mut recent = RECENT_CALLERS.lock();
     recent.retain(|process| *process != found);
     recent.truncate(31);
     recent.insert(0, found);

@@ -1,4 +1,4 @@
-//! The connections from other proxies to the replicas of this node, and the rules for them.
+//! Inbound mesh connections to local replicas, and their authorization.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,14 +12,14 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::MeshTable;
-use super::tunnel::{CONNECTED, DENIED, HANDSHAKE, UNREACHABLE, allow_pauses, relay};
+use super::tunnel::{CONNECTED, DENIED, HANDSHAKE_TIMEOUT, UNREACHABLE, allow_backpressure, relay};
 use crate::balancer::Balancer;
 use crate::http;
 use crate::limits::Slot;
 use crate::table::Table;
 use crate::worker::Proxy;
 
-/// A connection whose two ends have shown their certificates.
+/// A connection that has completed the mTLS handshake.
 pub(crate) struct InboundCall {
     caller: ServiceName,
     service: ServiceName,
@@ -28,34 +28,34 @@ pub(crate) struct InboundCall {
 }
 
 /// Serves a connection from the proxy of a node, which may be this one.
-pub(crate) async fn serve_inbound(proxy: Arc<Proxy>, socket: TcpStream, stranger: Slot) {
-    allow_pauses(&socket);
-    let Ok(Some((call, mut tunnel))) = timeout(HANDSHAKE, Box::pin(handshake(&proxy, socket))).await else { return };
+pub(crate) async fn serve_inbound(proxy: Arc<Proxy>, socket: TcpStream, last_unknown_caller: Slot) {
+    allow_backpressure(&socket);
+    let Ok(Some((call, mut tunnel))) = timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&proxy, socket))).await else { return };
     let table = proxy.table();
-    let slot = proxy.connections.take(stranger.address, &table.gateway);
-    drop(stranger);
-    let (Some(slot), Some(call)) = (slot, call) else { return refuse(tunnel, UNREACHABLE).await };
+    let slot = proxy.connections.take(last_unknown_caller.address, &table.gateway);
+    drop(last_unknown_caller);
+    let (Some(slot), Some(call)) = (slot, call) else { return reject(tunnel, UNREACHABLE).await };
     let permission = call.permission(&table.mesh);
     if permission == Permission::Nothing && !call.deny(&proxy, &table.mesh, None) {
-        return refuse(tunnel, DENIED).await;
+        return reject(tunnel, DENIED).await;
     }
     let load = call.replica(&table.mesh).and_then(|own| own.pick(&[], Instant::now()));
     drop(table);
     if permission == Permission::SomeRequests {
-        if tell(&mut tunnel, CONNECTED).await {
+        if send_status(&mut tunnel, CONNECTED).await {
             Box::pin(http::serve_tunnel(proxy, tunnel, slot, call)).await;
         }
         return;
     }
     let socket = if let Some(load) = &load { load.0.connect().await.ok() } else { None };
-    let Some(mut socket) = socket else { return refuse(tunnel, UNREACHABLE).await };
-    allow_pauses(&socket);
-    // A permission that is taken away ends the connections that it has allowed. Without a replica here, the service has no rules here.
+    let Some(mut socket) = socket else { return reject(tunnel, UNREACHABLE).await };
+    allow_backpressure(&socket);
+    // Revoking a permission closes the connections that it allowed. A service without local replicas has no rules on this node.
     let is_revoked = |Table { mesh, .. }: &Table| {
         let has_rules = !mesh.report_only && mesh.identity(&call.service).is_some();
         (has_rules && call.permission(mesh) < Permission::Everything).then_some(())
     };
-    if tell(&mut tunnel, CONNECTED).await {
+    if send_status(&mut tunnel, CONNECTED).await {
         relay(&mut socket, &mut tunnel, proxy.table.until(is_revoked)).await;
     }
 }
@@ -71,13 +71,13 @@ async fn handshake(proxy: &Proxy, socket: TcpStream) -> Option<(Option<InboundCa
     Some((port.map(|port| InboundCall { caller, service, port, number }), tunnel))
 }
 
-/// Sends the first byte of a tunnel. Returns false if the caller is gone.
-async fn tell(tunnel: &mut TlsStream<TcpStream>, status: u8) -> bool {
+/// Sends the tunnel's status byte. Returns false if the caller has disconnected.
+async fn send_status(tunnel: &mut TlsStream<TcpStream>, status: u8) -> bool {
     tunnel.write_u8(status).await.is_ok() && tunnel.flush().await.is_ok()
 }
 
-async fn refuse(mut tunnel: TlsStream<TcpStream>, status: u8) {
-    tell(&mut tunnel, status).await;
+async fn reject(mut tunnel: TlsStream<TcpStream>, status: u8) {
+    send_status(&mut tunnel, status).await;
 }
 
 impl InboundCall {
@@ -96,7 +96,7 @@ impl InboundCall {
         if has_port { mesh.own_replicas.get(&self.number) } else { None }
     }
 
-    /// True if a request may pass. `lenient` is its path as the most lenient server reads it, if that is unambiguous.
+    /// True if a request is allowed. `lenient` is its normalized path, if that is unambiguous.
     pub(crate) fn admits(
         &self,
         proxy: &Proxy,
@@ -111,14 +111,14 @@ impl InboundCall {
         };
         self.rules(mesh).is_some_and(|rules| rules.iter().any(allows))
             || self.permission(mesh) == Permission::Everything
-            || match lenient.filter(|lenient| *lenient == path || first_part(path).is_some()) {
+            || match lenient.filter(|lenient| *lenient == path || path_prefix_pattern(path).is_some()) {
                 Some(_) => self.deny(proxy, mesh, Some((method, path))),
                 // Only a rule for all paths would allow it, which nobody should be advised to add.
                 None => mesh.report_only,
             }
     }
 
-    /// True if a request that has passed would no longer pass.
+    /// True if a previously allowed request would now be denied.
     pub(crate) fn is_revoked(&self, mesh: &MeshTable, (method, path): (&str, &str)) -> bool {
         let is_unruled = |rules: &[Allow]| {
             !rules.iter().any(|rule| rule.is_for(&self.caller, &self.port) && rule.admits(method, path))
@@ -126,13 +126,13 @@ impl InboundCall {
         !mesh.report_only && self.rules(mesh).is_some_and(is_unruled) && self.permission(mesh) < Permission::Everything
     }
 
-    /// Reports a connection or a request that no rule allows. Returns true if it may pass all the same.
+    /// Reports a connection or request that no rule allows. Returns true if it may proceed anyway, in report-only mode.
     fn deny(&self, proxy: &Proxy, mesh: &MeshTable, request: Option<(&str, &str)>) -> bool {
         let mut rule = Allow::everything(self.caller.clone());
         if let Some((method, path)) = request {
             let is_plain = method.len() <= 20 && method.bytes().all(|byte| byte.is_ascii_uppercase());
             rule.methods.extend(is_plain.then(|| method.to_owned()));
-            rule.paths.extend(first_part(path));
+            rule.paths.extend(path_prefix_pattern(path));
         }
         let under = mesh.identity(&self.service).map_or(Revision::of(&()), |identity| identity.rules);
         proxy.denials.add(DeniedCall { service: self.service.clone(), rule, under }, mesh.report_only);
@@ -140,8 +140,8 @@ impl InboundCall {
     }
 }
 
-/// Returns a pattern for the first part of a path, if it is a plain word. The rest often holds ids and tokens.
-fn first_part(path: &str) -> Option<String> {
+/// Returns a pattern for the first path segment, if it is a plain word. Later segments often hold IDs and tokens.
+fn path_prefix_pattern(path: &str) -> Option<String> {
     let rest = path.strip_prefix('/')?;
     let (first, more) = rest.split_once('/').map_or((rest, ""), |(first, _)| (first, "/*"));
     let is_plain =

@@ -1,4 +1,4 @@
-//! The connections that the replicas of this node open.
+//! Outbound mesh connections from local replicas.
 
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
@@ -8,16 +8,16 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::traffic::CountedSocket;
-use super::tunnel::{allow_pauses, relay, reset};
-use super::{Identity, LAG, MeshTable, NotConnected, caller, open_tunnel};
-use crate::balancer::ATTEMPTS;
+use super::tunnel::{allow_backpressure, relay, reset};
+use super::{Identity, CONFIG_LAG_TIMEOUT, MeshTable, NotConnected, caller, open_tunnel};
+use crate::balancer::MAX_ATTEMPTS;
 use crate::http::{self, Role};
 use crate::limits::Slot;
 use crate::replica::Load;
 use crate::table::Table;
 use crate::worker::Proxy;
 
-/// Returns the address of the mesh that a program has connected to; `None` if it is no such address.
+/// Returns the original destination of a connection; `None` if it is not a mesh address.
 pub(crate) fn dialled_address(socket: &TcpStream, mesh: &MeshTable) -> Option<SocketAddrV4> {
     let address = match socket.local_addr().ok()? {
         _ if mesh.is_redirected => rustix::net::sockopt::ip_original_dst(socket).ok()?,
@@ -27,16 +27,16 @@ pub(crate) fn dialled_address(socket: &TcpStream, mesh: &MeshTable) -> Option<So
     mesh.is_balanced(address).map(|_| address)
 }
 
-/// Leads a connection to the replica or the replicas that `target` stands for.
+/// Forwards a connection to the replica or replicas behind `target`.
 pub(crate) async fn serve_outbound(proxy: Arc<Proxy>, socket: TcpStream, target: SocketAddrV4, slot: Slot) {
     let caller = caller::identify(&proxy, &socket).await;
     if caller.is_none()
         && let Some(service) = proxy.table().mesh.service_at(target)
     {
-        proxy.denials.add_stranger(service);
+        proxy.denials.add_unknown_caller(service);
     }
-    allow_pauses(&socket);
-    // Without the boxes, each connection would need room for both kinds.
+    allow_backpressure(&socket);
+    // Without boxing, each connection's future would be large enough for both branches.
     if proxy.table().mesh.is_balanced(target) == Some(true) {
         let role = Role::Outbound { caller: caller.map(|caller| caller.name.clone()), target };
         Box::pin(http::serve_plain(proxy, socket, slot, role)).await;
@@ -47,12 +47,12 @@ pub(crate) async fn serve_outbound(proxy: Arc<Proxy>, socket: TcpStream, target:
     }
 }
 
-/// Passes the bytes of a connection through a tunnel of its own.
+/// Relays a connection as opaque TCP through a dedicated tunnel.
 async fn serve_bytes(proxy: &Proxy, mut socket: TcpStream, caller: Arc<Identity>, target: SocketAddrV4) {
     let Some((load, mut tunnel)) = Box::pin(connect(proxy, &caller, target)).await else { return reset(&socket) };
     // A long connection must not keep old certificates in memory.
     drop(caller);
-    allow_pauses(&tunnel.get_ref().0.socket);
+    allow_backpressure(&tunnel.get_ref().0.socket);
     relay(&mut socket, &mut tunnel, async { *load.0.vanished.wait().await }).await;
 }
 
@@ -62,12 +62,12 @@ async fn connect(
     target: SocketAddrV4,
 ) -> Option<(Load, tokio_rustls::client::TlsStream<CountedSocket>)> {
     let mut tried = Vec::new();
-    while tried.len() < ATTEMPTS {
+    while tried.len() < MAX_ATTEMPTS {
         let pick = |table: &Table| match table.mesh.replicas_at(target) {
             Some(any) => any.pick(&tried, Instant::now()),
             None => table.mesh.replica_at(target).map(Load::of),
         };
-        let load = timeout(LAG, proxy.table.until(pick)).await.ok().filter(|load| !tried.contains(&load.0.address))?;
+        let load = timeout(CONFIG_LAG_TIMEOUT, proxy.table.until(pick)).await.ok().filter(|load| !tried.contains(&load.0.address))?;
         match open_tunnel(&load.0, caller).await {
             Ok(tunnel) => return Some((load, tunnel)),
             Err(NotConnected::Denied) => return None,

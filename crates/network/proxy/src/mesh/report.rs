@@ -1,4 +1,4 @@
-//! The proxy's response to its configuration: the sockets that it opens for it, and the file that tells the agent.
+//! Applies each mesh config: opens its listeners, and writes the status report for the agent.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,18 +14,18 @@ use tokio::task::JoinHandle;
 use super::sockets::OwnSockets;
 use crate::worker::Proxy;
 
-/// The time for which the same call is not reported again.
-const QUIET: Duration = Duration::from_secs(600);
-/// The most calls that are reported within that time, in all and of one caller to one service.
-const MOST: (usize, usize) = (500, 10);
+/// The window in which duplicate denials are suppressed.
+const DEDUP_WINDOW: Duration = Duration::from_secs(600);
+/// The maximum number of denials reported per window: in total, and per caller and service.
+const MAX_DENIALS: (usize, usize) = (500, 10);
 
-/// The calls that no rule has allowed lately.
+/// Recently denied calls.
 #[derive(Default)]
 pub(crate) struct Denials {
     calls: Mutex<VecDeque<(Instant, DeniedCall)>>,
     changed: Notify,
-    /// The time of the last line about a caller that is no service.
-    stranger: Mutex<Option<Instant>>,
+    /// The time of the last log line about an unidentified caller.
+    last_unknown_caller: Mutex<Option<Instant>>,
 }
 
 impl Denials {
@@ -34,26 +34,26 @@ impl Denials {
         calls.retain(|(_, known)| known.service != call.service || known.under == call.under);
         let mut alike =
             calls.iter().filter(|(_, known)| known.rule.caller == call.rule.caller && known.service == call.service);
-        if calls.len() < MOST.0 && alike.clone().count() < MOST.1 && alike.all(|(_, known)| *known != call) {
+        if calls.len() < MAX_DENIALS.0 && alike.clone().count() < MAX_DENIALS.1 && alike.all(|(_, known)| *known != call) {
             tracing::warn!("{}: {}", call.service, call.advice(report_only));
             calls.push_back((Instant::now(), call));
             self.changed.notify_one();
         }
     }
 
-    pub(super) fn add_stranger(&self, target: &ServiceName) {
-        let mut last = self.stranger.lock();
+    pub(super) fn add_unknown_caller(&self, target: &ServiceName) {
+        let mut last = self.last_unknown_caller.lock();
         if last.is_none_or(|last| last.elapsed() > Duration::from_secs(10)) {
             *last = Some(Instant::now());
             tracing::warn!(
-                "a call to {target} was refused: it is from no replica that names a service of the mesh in `uses`"
+                "denied a call to {target}: the caller is not a replica that lists a mesh service in `uses`"
             );
         }
     }
 
     fn recent(&self) -> parking_lot::MutexGuard<'_, VecDeque<(Instant, DeniedCall)>> {
         let mut calls = self.calls.lock();
-        while calls.pop_front_if(|(at, _)| at.elapsed() > QUIET).is_some() {}
+        while calls.pop_front_if(|(at, _)| at.elapsed() > DEDUP_WINDOW).is_some() {}
         calls
     }
 }
@@ -61,30 +61,30 @@ impl Denials {
 /// Starts the task that listens at the addresses of each table and writes the report, until the worker drains.
 ///
 /// The sockets of the current table are open when this returns, so the previous worker can then be told to stop.
-pub(crate) fn follow_table(proxy: Arc<Proxy>) -> JoinHandle<()> {
+pub(crate) fn watch_table(proxy: Arc<Proxy>) -> JoinHandle<()> {
     let mut sockets = OwnSockets::default();
-    sockets.follow(&proxy, &proxy.table().mesh);
+    sockets.sync(&proxy, &proxy.table().mesh);
     tokio::spawn(async move {
         tokio::select! {
-            () = keep_reporting(&proxy, &mut sockets) => {}
+            () = report_loop(&proxy, &mut sockets) => {}
             () = proxy.until_draining() => {}
         }
         sockets.until_closed().await;
     })
 }
 
-async fn keep_reporting(proxy: &Arc<Proxy>, sockets: &mut OwnSockets) {
+async fn report_loop(proxy: &Arc<Proxy>, sockets: &mut OwnSockets) {
     let mut changes = proxy.table.changes();
     let mut written = None;
     loop {
         let table = proxy.table();
-        let problem = sockets.follow(proxy, &table.mesh);
+        let problem = sockets.sync(proxy, &table.mesh);
         let denied = proxy.denials.recent().iter().map(|(_, call)| call.clone()).collect();
         let report = MeshReport { config: table.mesh.identities.config, problem, denied };
         drop(table);
         if written.as_ref() != Some(&report) {
             written = write(MeshReport::FILE, &report)
-                .inspect_err(|error| tracing::warn!("the agent cannot be told: {error}"))
+                .inspect_err(|error| tracing::warn!("cannot write the mesh report for the agent: {error}"))
                 .ok()
                 .map(|()| report);
         }
@@ -107,14 +107,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_hides_no_other_caller_and_new_rules_begin_anew() {
+    fn a_flood_hides_no_other_caller_and_new_rules_reset_the_count() {
         let denials = Denials::default();
         let deny = |caller: &str, path: u32, rules: u8| {
             let rule = Allow { paths: vec![format!("/{path}")], ..Allow::everything(caller.parse().unwrap()) };
             denials.add(DeniedCall { service: "api".parse().unwrap(), rule, under: Revision::of(&rules) }, false);
             denials.recent().len()
         };
-        assert_eq!((0..1_000).map(|path| deny("noisy", path, 1)).max(), Some(MOST.1));
-        assert_eq!([deny("web", 0, 1), deny("web", 0, 1), deny("web", 0, 2)], [MOST.1 + 1, MOST.1 + 1, 1]);
+        assert_eq!((0..1_000).map(|path| deny("noisy", path, 1)).max(), Some(MAX_DENIALS.1));
+        assert_eq!([deny("web", 0, 1), deny("web", 0, 1), deny("web", 0, 2)], [MAX_DENIALS.1 + 1, MAX_DENIALS.1 + 1, 1]);
     }
 }

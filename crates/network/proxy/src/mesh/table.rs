@@ -1,4 +1,4 @@
-//! The settings of the mesh in the form that connections use.
+//! The mesh config, indexed for lookups by connections.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -9,7 +9,7 @@ use icefield_spec::{Backend, LocalService, MeshAddresses, MeshConfig, ProxyConfi
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::balancer::{Balancer, Candidate};
-use crate::directory::Directory;
+use crate::directory::ReplicaRegistry;
 use crate::replica::Replica;
 
 /// The services of this node that have a certificate.
@@ -20,7 +20,7 @@ pub(crate) struct Identities {
     pub(super) config: Option<Revision>,
 }
 
-/// A service of this node, with the means to prove that.
+/// A local service with its mTLS credentials.
 pub(crate) struct Identity {
     pub(crate) name: ServiceName,
     pub(super) local: LocalService,
@@ -44,13 +44,13 @@ pub(crate) struct MeshTable {
 struct Target {
     service: ServiceName,
     addresses: MeshAddresses,
-    /// The replicas, by the port that stands for theirs.
+    /// The replicas, by virtual port.
     ports: BTreeMap<u16, Replicas>,
 }
 
 struct Replicas {
     any: Balancer,
-    /// Each one alone, by its address.
+    /// The individual replicas, by their own mesh address.
     single: BTreeMap<Ipv4Addr, Arc<Replica>>,
 }
 
@@ -72,7 +72,7 @@ impl Identities {
 }
 
 impl MeshTable {
-    pub(crate) fn new(config: &MeshConfig, identities: Arc<Identities>, directory: &mut Directory) -> Self {
+    pub(crate) fn new(config: &MeshConfig, identities: Arc<Identities>, directory: &mut ReplicaRegistry) -> Self {
         let own = config.local.values().flat_map(|local| local.ports.keys()).filter_map(|port| {
             let replica = directory.replica(&config.address, *port, None, false)?;
             Some((*port, Balancer::of([Candidate { replica, weight: 1, is_near: true }])))
@@ -104,12 +104,12 @@ impl MeshTable {
         is_own.then_some((&target.addresses, target.ports.get(&address.port())?))
     }
 
-    /// Returns the service that an address of the mesh stands for.
+    /// Returns the service behind a mesh address.
     pub(super) fn service_at(&self, address: SocketAddrV4) -> Option<&ServiceName> {
         self.targets.range(..=*address.ip()).next_back().map(|(_, target)| &target.service)
     }
 
-    /// Returns true if the requests for an address are balanced; `None` if it stands for no service.
+    /// Returns true if an address uses per-request load balancing; `None` if it belongs to no service.
     pub(super) fn is_balanced(&self, address: SocketAddrV4) -> Option<bool> {
         self.find(address).map(|(addresses, _)| addresses.is_balanced)
     }
@@ -127,15 +127,15 @@ impl MeshTable {
 
     /// Returns the addresses that the proxy must listen at by itself.
     pub(super) fn listening_addresses(&self) -> BTreeSet<SocketAddrV4> {
-        /// The addresses beyond those in use. A program may hear of a new replica a moment before the proxy does.
-        const SPARE: u32 = 2;
+        /// Extra addresses to listen on. A caller may discover a new replica just before the proxy does.
+        const SPARE_ADDRESSES: u32 = 2;
         let mut all = BTreeSet::new();
         if !self.is_redirected {
             for Target { addresses, ports, .. } in self.targets.values() {
                 let first = addresses.first.to_bits();
                 for (port, replicas) in ports {
                     let used = replicas.single.keys().next_back().map_or(0, |last| last.to_bits() - first);
-                    let count = if addresses.is_balanced { 0 } else { (used + SPARE).min(addresses.replicas) };
+                    let count = if addresses.is_balanced { 0 } else { (used + SPARE_ADDRESSES).min(addresses.replicas) };
                     all.extend((first..=first + count).map(|address| SocketAddrV4::new(address.into(), *port)));
                 }
             }

@@ -1,7 +1,7 @@
 use icefield_api::SystemState;
 use serde::{Deserialize, Serialize};
 
-/// A step in activating a system. It is saved to disk before its action is carried out, and the action can be repeated.
+/// A step in activating a system. It is persisted before its action is executed, and the action is idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Step {
@@ -9,27 +9,27 @@ pub(super) enum Step {
     Fetch,
     /// Verify the hashes of all its store paths.
     Verify,
-    /// Wait until the machine may be restarted.
+    /// Wait until the node is drained and may reboot.
     AwaitDrain,
     /// Set the profile to the system.
     SetProfile,
-    /// Switch to the system, or make the machine start with it the next time.
+    /// Switch to the system, or make it the boot default.
     Switch,
-    /// Restart the machine.
+    /// Reboot the machine.
     Reboot,
-    /// Wait until the node has been well for a while.
+    /// Wait until the node has been healthy for a while.
     Confirm,
     /// The system is active and confirmed.
     Active,
     /// Set the profile back to the previous system.
     RestoreProfile,
-    /// Switch back to the previous system, or make the machine start with it the next time.
+    /// Switch back to the previous system, or make it the boot default.
     SwitchBack,
-    /// Restart the machine to go back.
+    /// Reboot into the previous system.
     RebootBack,
     /// The previous system is active again.
     RolledBack,
-    /// The system was never switched to, or the node could not go back.
+    /// The system was never switched to, or the node could not roll back.
     Failed,
 }
 
@@ -55,26 +55,26 @@ impl Step {
     }
 
     /// True if the machine has been changed, but that is neither confirmed nor reverted yet.
-    pub(super) const fn is_open(self) -> bool {
+    pub(super) const fn is_unconfirmed(self) -> bool {
         matches!(self, Self::SetProfile | Self::Switch | Self::Reboot | Self::Confirm)
     }
 
     /// Returns a description of the step for messages.
-    pub(super) const fn words(self) -> &'static str {
+    pub(super) const fn description(self) -> &'static str {
         match self {
-            Self::Fetch => "fetching it",
-            Self::Verify => "verifying it",
+            Self::Fetch => "fetching the system",
+            Self::Verify => "verifying the system",
             Self::AwaitDrain => "waiting to be drained",
             Self::SetProfile => "setting the profile",
             Self::Switch => "switching",
-            Self::Reboot => "restarting the machine",
+            Self::Reboot => "rebooting",
             Self::Confirm => "confirming",
-            Self::Active => "running it",
-            Self::RestoreProfile => "setting the profile back",
+            Self::Active => "running the system",
+            Self::RestoreProfile => "restoring the profile",
             Self::SwitchBack => "switching back",
-            Self::RebootBack => "restarting the machine to go back",
-            Self::RolledBack => "having gone back",
-            Self::Failed => "having failed",
+            Self::RebootBack => "rebooting to roll back",
+            Self::RolledBack => "rolled back",
+            Self::Failed => "failed",
         }
     }
 }

@@ -17,7 +17,7 @@ fn system(letter: char) -> StorePath {
     StorePath::new(&format!("/nix/store/{}-nixos-system", String::from(letter).repeat(32))).unwrap()
 }
 
-fn wanted(letter: char) -> PlannedSystem {
+fn desired(letter: char) -> PlannedSystem {
     PlannedSystem {
         path: system(letter),
         asked: Timestamp::from_millis(u64::from(letter as u32)),
@@ -34,7 +34,7 @@ fn wanted(letter: char) -> PlannedSystem {
 struct Model {
     profile: Option<PreviousSystem>,
     running: StorePath,
-    /// The system that the machine starts with the next time.
+    /// The boot default.
     next: StorePath,
     has: BTreeSet<StorePath>,
     other_kernel: bool,
@@ -60,7 +60,7 @@ impl Model {
             profile: self.profile.clone(),
             running: Some(self.running.clone()),
             booted: None,
-            needs_restart: self.other_kernel,
+            requires_reboot: self.other_kernel,
             healthy: BTreeSet::new(),
         }
     }
@@ -79,7 +79,7 @@ impl Model {
         self.running = self.next.clone();
     }
 
-    fn carry_out(&mut self, action: &MachineChange) {
+    fn execute(&mut self, action: &MachineChange) {
         match action {
             MachineChange::Fetch(path) => {
                 self.has.insert(path.clone());
@@ -100,14 +100,14 @@ impl Model {
         }
     }
 
-    /// True if a system is completely active: in the profile, running, and used at the machine's next start.
-    fn is_whole(&self, letter: char) -> bool {
+    /// True if a system is completely active: in the profile, running, and used at the next boot.
+    fn is_fully_active(&self, letter: char) -> bool {
         let path = system(letter);
         self.running == path && self.next == path && self.profile.as_ref().is_some_and(|profile| profile.system == path)
     }
 }
 
-/// Carries out the actions of an attempt until it has none.
+/// Executes the actions of an attempt until it has none.
 fn run(model: &mut Model, attempt: &mut Attempt, mut fails: impl FnMut(Step) -> bool) {
     for _ in 0..100 {
         let Some(action) = attempt.action() else { return };
@@ -115,10 +115,10 @@ fn run(model: &mut Model, attempt: &mut Attempt, mut fails: impl FnMut(Step) -> 
         let boots = model.boots;
         let result = if fails(step) { Err("it broke".to_owned()) } else { Ok(()) };
         if result.is_ok() {
-            model.carry_out(&action);
+            model.execute(&action);
         }
         if model.boots != boots {
-            // The restart has ended the agent.
+            // The reboot terminated the agent.
             attempt.resume(&model.state(), &model.clock());
         } else {
             attempt.on_result(result, &model.state(), &model.clock());
@@ -128,43 +128,43 @@ fn run(model: &mut Model, attempt: &mut Attempt, mut fails: impl FnMut(Step) -> 
 }
 
 fn begin(model: &Model, letter: char) -> Attempt {
-    Attempt::begin(wanted(letter), GenerationNumber::new(7), &model.state(), &model.clock())
+    Attempt::begin(desired(letter), GenerationNumber::new(7), &model.state(), &model.clock())
 }
 
 fn confirm(model: &mut Model, attempt: &mut Attempt, well: bool) {
-    let answer = || if well { Ok(true) } else { Err("no server answers".to_owned()) };
+    let answer = || if well { Ok(true) } else { Err("no server is reachable".to_owned()) };
     attempt.on_health(answer(), &model.state(), &model.clock());
     model.uptime += 10_000;
     attempt.on_health(answer(), &model.state(), &model.clock());
 }
 
 #[test]
-fn what_does_well_stays() {
+fn a_healthy_system_stays_active() {
     let mut model = Model::new();
     let mut attempt = begin(&model, 'b');
     run(&mut model, &mut attempt, |_| false);
     assert_eq!(attempt.step, Step::Confirm);
     confirm(&mut model, &mut attempt, true);
-    assert!(attempt.step == Step::Active && model.is_whole('b'));
+    assert!(attempt.step == Step::Active && model.is_fully_active('b'));
     assert_eq!(begin(&model, 'b').step, Step::Active, "what is there already needs nothing");
 }
 
 #[test]
-fn what_is_not_confirmed_in_time_is_gone_back_from() {
+fn an_unconfirmed_system_is_rolled_back() {
     let mut model = Model::new();
     let mut attempt = begin(&model, 'b');
     run(&mut model, &mut attempt, |_| false);
-    attempt.on_health(Err("no server answers".into()), &model.state(), &model.clock());
+    attempt.on_health(Err("no server is reachable".into()), &model.state(), &model.clock());
     assert_eq!(attempt.step, Step::Confirm, "it has time yet");
     confirm(&mut model, &mut attempt, false);
     run(&mut model, &mut attempt, |_| false);
-    assert!(attempt.step == Step::RolledBack && model.is_whole('a'));
-    assert_eq!(attempt.reason, "not confirmed within 10s: no server answers");
+    assert!(attempt.step == Step::RolledBack && model.is_fully_active('a'));
+    assert_eq!(attempt.reason, "not confirmed within 10s: no server is reachable");
     assert_eq!(model.profile.unwrap().number, Some(1), "the generation before, by its own number");
 }
 
 #[test]
-fn each_step_that_fails_leaves_the_system_before() {
+fn a_failure_at_any_step_keeps_the_previous_system() {
     for (broken, end) in [
         (Step::Fetch, Step::Failed),
         (Step::Verify, Step::Failed),
@@ -174,34 +174,34 @@ fn each_step_that_fails_leaves_the_system_before() {
         let mut model = Model::new();
         let mut attempt = begin(&model, 'b');
         run(&mut model, &mut attempt, |step| step == broken);
-        assert!(attempt.step == end && model.is_whole('a'), "{broken:?}: {attempt:?}");
+        assert!(attempt.step == end && model.is_fully_active('a'), "{broken:?}: {attempt:?}");
         assert!(attempt.reason.contains("it broke"), "{}", attempt.reason);
     }
 }
 
 #[test]
-fn another_kernel_waits_until_the_machine_may_be_restarted() {
+fn a_new_kernel_waits_until_the_machine_may_reboot() {
     let mut model = Model { other_kernel: true, ..Model::new() };
     let mut attempt = begin(&model, 'b');
     run(&mut model, &mut attempt, |_| false);
-    assert!(attempt.step == Step::AwaitDrain && model.is_whole('a'));
-    attempt.wanted.drained = true;
+    assert!(attempt.step == Step::AwaitDrain && model.is_fully_active('a'));
+    attempt.desired.drained = true;
     attempt.advance(&model.state(), &model.clock());
     run(&mut model, &mut attempt, |_| false);
     assert!(attempt.step == Step::Confirm && model.boots == 2, "{attempt:?}");
     confirm(&mut model, &mut attempt, false);
     run(&mut model, &mut attempt, |_| false);
-    assert!(attempt.step == Step::RolledBack && model.is_whole('a') && model.boots == 3, "{attempt:?} {model:?}");
+    assert!(attempt.step == Step::RolledBack && model.is_fully_active('a') && model.boots == 3, "{attempt:?} {model:?}");
 }
 
 #[test]
-fn a_machine_that_comes_back_with_the_old_system_goes_back_without_another_restart() {
+fn booting_the_old_system_rolls_back_without_another_reboot() {
     let mut model = Model { other_kernel: true, ..Model::new() };
     let mut attempt = begin(&model, 'b');
-    attempt.wanted.drained = true;
+    attempt.desired.drained = true;
     while attempt.step != Step::Reboot {
         let action = attempt.action().unwrap();
-        model.carry_out(&action);
+        model.execute(&action);
         attempt.on_result(Ok(()), &model.state(), &model.clock());
     }
     model.next = system('a');
@@ -209,12 +209,12 @@ fn a_machine_that_comes_back_with_the_old_system_goes_back_without_another_resta
     attempt.resume(&model.state(), &model.clock());
     let boots = model.boots;
     run(&mut model, &mut attempt, |_| false);
-    assert!(attempt.step == Step::RolledBack && model.is_whole('a') && model.boots == boots, "{attempt:?}");
-    assert!(attempt.reason.starts_with("the machine came back with aaaaaaaa-"), "{}", attempt.reason);
+    assert!(attempt.step == Step::RolledBack && model.is_fully_active('a') && model.boots == boots, "{attempt:?}");
+    assert!(attempt.reason.starts_with("the machine booted into aaaaaaaa-"), "{}", attempt.reason);
 }
 
 #[test]
-fn a_system_that_keeps_ending_its_machine_is_gone_back_from() {
+fn a_system_in_a_reboot_loop_is_rolled_back() {
     let mut model = Model::new();
     let mut attempt = begin(&model, 'b');
     run(&mut model, &mut attempt, |_| false);
@@ -224,19 +224,19 @@ fn a_system_that_keeps_ending_its_machine_is_gone_back_from() {
         attempt.resume(&model.state(), &model.clock());
     }
     run(&mut model, &mut attempt, |_| false);
-    assert!(attempt.step == Step::RolledBack && model.is_whole('a'));
-    assert_eq!(attempt.reason, "the machine was restarted 3 times before it was confirmed");
+    assert!(attempt.step == Step::RolledBack && model.is_fully_active('a'));
+    assert_eq!(attempt.reason, "the machine rebooted 3 times before the system was confirmed");
 }
 
 #[test]
-fn what_is_asked_for_next_waits_until_what_is_open_is_gone_back_from() {
+fn the_next_activation_waits_for_an_unconfirmed_one_to_roll_back() {
     let mut model = Model::new();
     let mut attempt = begin(&model, 'b');
-    assert!(attempt.give_way(&model.state(), &model.clock()), "nothing was changed yet");
+    assert!(attempt.supersede(&model.state(), &model.clock()), "nothing was changed yet");
     run(&mut model, &mut attempt, |_| false);
-    assert!(!attempt.give_way(&model.state(), &model.clock()));
+    assert!(!attempt.supersede(&model.state(), &model.clock()));
     run(&mut model, &mut attempt, |_| false);
-    assert!(attempt.give_way(&model.state(), &model.clock()) && model.is_whole('a'));
+    assert!(attempt.supersede(&model.state(), &model.clock()) && model.is_fully_active('a'));
 }
 
 proptest! {
@@ -250,17 +250,17 @@ proptest! {
     ) {
         let mut model = Model { other_kernel, ..Model::new() };
         let mut attempt = begin(&model, 'b');
-        attempt.wanted.drained = true;
+        attempt.desired.drained = true;
         for (what, done, power) in cuts {
             let before = attempt.clone();
             let boots = model.boots;
             match attempt.action() {
                 Some(action) => {
-                    // Going back never fails here, because there is no other way out.
+                    // Rolling back never fails here, because there is no other way out.
                     let way_back = matches!(attempt.step, Step::RestoreProfile | Step::SwitchBack | Step::RebootBack);
                     let fails = what == 0 && !way_back;
                     if done && !fails {
-                        model.carry_out(&action);
+                        model.execute(&action);
                     }
                     // Either the agent records the result, or it is killed before that.
                     if what < 3 && model.boots == boots {
@@ -283,7 +283,7 @@ proptest! {
         }
         prop_assert!(attempt.step.state().is_final(), "{attempt:?}");
         let expected = if attempt.step == Step::Active { 'b' } else { 'a' };
-        prop_assert!(model.is_whole(expected), "{attempt:?} {model:?}");
+        prop_assert!(model.is_fully_active(expected), "{attempt:?} {model:?}");
         prop_assert!(well || expected == 'a');
     }
 }

@@ -19,19 +19,19 @@ use crate::volumes::{Oversized, Scan};
 
 /// An event that one of the agent's tasks reports to its loop.
 pub(crate) enum AgentEvent {
-    /// A replica has started or ended, or could not be started.
+    /// A replica has started, exited or failed to start.
     Run(NumberedRunEvent),
     /// A health check has a result.
     HealthChecked(CheckedRun),
     /// The templates of a replica's files were rendered.
     FilesRendered(RenderedFiles),
-    /// A server has answered a heartbeat with news.
-    HeartbeatAnswered(AckedHeartbeat),
-    /// A server has sent another generation than the agent's.
+    /// A heartbeat response contains changes.
+    HeartbeatAcked(AckedHeartbeat),
+    /// A server has sent a different generation.
     GenerationOffered(Box<TracedGeneration>),
     /// A server has sent secrets.
     SecretsReceived(NodeSecrets),
-    /// A request has changed volumes, or which replicas must not run for now.
+    /// A request has changed volumes or the set of held replicas.
     VolumesChanged,
     /// The volumes on the disk were prepared and listed.
     VolumesScanned(io::Result<Scan>),
@@ -43,11 +43,11 @@ pub(crate) enum AgentEvent {
     UnitPrepared(PreparedUnit),
     /// The volumes that exceed their sizes have changed.
     VolumesMeasured(Oversized),
-    /// The firewall has other rules, or cannot be written.
+    /// The firewall rules were updated, or the update failed.
     FirewallChanged(FirewallState),
-    /// The reason why the agent is not the machine's name server; `None` if it is again.
+    /// The error from registering the agent in `resolv.conf`; `None` once that succeeds again.
     ResolvConfChanged(Option<String>),
-    /// The mesh has progressed.
+    /// The mesh state has changed.
     MeshChanged(MeshState),
     /// Output was sent to a log sink, or could not be.
     LogSinkReported(SinkReport),
@@ -75,7 +75,7 @@ impl AgentLoop {
             AgentEvent::MeshChanged(state) => self.on_mesh_changed(state),
             AgentEvent::HealthChecked(check) => self.on_check_result(check),
             AgentEvent::FilesRendered(files) => self.on_files_rendered(files),
-            AgentEvent::HeartbeatAnswered(heartbeat) => self.on_heartbeat_answered(heartbeat, link),
+            AgentEvent::HeartbeatAcked(heartbeat) => self.on_heartbeat_acked(heartbeat, link),
             AgentEvent::GenerationOffered(offered) => {
                 let (generation, spans) = *offered;
                 self.meter.facts().set_spans(spans);
@@ -95,10 +95,10 @@ impl AgentLoop {
                 self.volume_scans.request();
             }
             AgentEvent::ClosureFetched(closure) => {
-                self.meter.facts().note_fetch(closure.result.is_err());
+                self.meter.facts().record_fetch(closure.result.is_err());
                 self.requirements.closures.record(closure);
                 self.request_missing();
-                // The plan may have changed while it was fetched.
+                // The node config may have changed while it was fetched.
                 self.release_closures();
             }
             AgentEvent::UnitPrepared(unit) => {

@@ -1,11 +1,11 @@
-//! The part of the agent's loop that updates the files of running replicas, and their units of systemd.
+//! Updates the config files and systemd units of running replicas.
 
 use std::fmt::Display;
 
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::StartError;
 use icefield_runtime::launch::LaunchSpec;
-use icefield_runtime::log::make_room;
+use icefield_runtime::log::copy_truncate;
 use icefield_spec::Reload;
 
 use super::renderer::RenderPurpose;
@@ -14,7 +14,7 @@ use crate::files::{RenderedFile, send_reload_signal, write_changed};
 use crate::replica::Run;
 
 impl AgentLoop {
-    /// Schedules a check of the files of all running replicas. Changes that come until then are written together.
+    /// Schedules a debounced check of the files of all running replicas.
     pub(super) fn schedule_file_check(&mut self) {
         self.reloads.schedule_check(self.now() + self.config.timings.file_debounce);
     }
@@ -30,18 +30,18 @@ impl AgentLoop {
             others.all(|(other, _)| self.state.is_healthy(other))
         };
         for id in self.reloads.due_restarts(now, others_are_healthy) {
-            tracing::info!(replica = %id, "started anew, because a file has changed");
+            tracing::info!(replica = %id, "restarting because a config file changed");
             self.state.restart(&id);
         }
     }
 
     /// Updates the files of running replicas. Templates are rendered in the background, and only if their input has changed.
     fn check_files(&mut self) {
-        let Some(plan) = self.generation.plan() else { return };
+        let Some(node_config) = self.generation.node_config() else { return };
         let mut drafted = Vec::new();
         let mut is_rendering = false;
         for (id, run) in self.runs.iter() {
-            if !has_current_files(id, run, plan) || self.state.waits_for(id).is_some() {
+            if !has_current_files(id, run, node_config) || self.state.waits_for(id).is_some() {
                 continue;
             }
             if self.renderer.is_busy(id) {
@@ -49,10 +49,10 @@ impl AgentLoop {
                 continue;
             }
             let drafts = {
-                let LaunchSpec { replica: started_as, incarnation, .. } = &*run.order;
-                self.launcher.draft_files(plan, id, started_as, incarnation, &self.requirements.secrets)
+                let LaunchSpec { replica: started_as, incarnation, .. } = &*run.spec;
+                self.launcher.draft_files(node_config, id, started_as, incarnation, &self.requirements.secrets)
             };
-            drafted.push((id.clone(), run.order.run, run.rendered_from, drafts));
+            drafted.push((id.clone(), run.spec.run, run.rendered_from, drafts));
         }
         if is_rendering {
             // The files that are being rendered may already be out of date.
@@ -75,10 +75,10 @@ impl AgentLoop {
         }
     }
 
-    /// Writes the changed files of a running replica, then signals or restarts it as its files ask for.
+    /// Writes the changed files of a running replica, then signals or restarts it according to their reload actions.
     fn write_files(&mut self, id: &ReplicaId, files: &[RenderedFile]) {
         let Some(run) = self.runs.get(id) else { return };
-        let reloads = match write_changed(id, files, run.order.access()) {
+        let reloads = match write_changed(id, files, run.spec.access()) {
             Ok(reloads) => reloads,
             Err(error) => return self.keep_files(id, &error),
         };
@@ -93,9 +93,9 @@ impl AgentLoop {
         }
     }
 
-    /// Reports the reason for which a running replica keeps the files that it has.
+    /// Reports why the files of a running replica were not updated.
     fn keep_files(&mut self, id: &ReplicaId, reason: &dyn Display) {
-        self.state.set_message(id, Some(format!("{reason}; the last good one stays")));
+        self.state.set_message(id, Some(format!("{reason}; keeping the last good version")));
     }
 
     /// Continues with a replica whose templates were rendered.
@@ -105,7 +105,7 @@ impl AgentLoop {
         match purpose {
             RenderPurpose::Start(incarnation) => {
                 let files = match self.stopping {
-                    true => Err(StartError::retryable("the agent ends")),
+                    true => Err(StartError::retryable("the agent is shutting down")),
                     false => files.map_err(StartError::retryable),
                 };
                 let launched = files.and_then(|files| self.launch(&id, incarnation, &files, Some(rendered_from)));
@@ -125,28 +125,28 @@ impl AgentLoop {
         }
     }
 
-    /// Periodically restores units that somebody changed, and rotates their logs, which systemd lets grow without limit.
+    /// Periodically corrects drift in systemd units, and rotates their logs, which systemd lets grow without limit.
     pub(super) fn check_units(&mut self) {
         let now = self.now();
-        let any = self.runs.iter().any(|(_, run)| run.order.units.is_some());
+        let any = self.runs.iter().any(|(_, run)| run.spec.units.is_some());
         if !self.drift.is_due(any, now) {
             return;
         }
         for (id, run) in self.runs.iter() {
-            let Some(units) = &run.order.units else { continue };
+            let Some(units) = &run.spec.units else { continue };
             if run.process.is_some() {
                 self.drift.restore(id, units, now);
             }
             // A unit writes to its log while it is still starting, too.
-            make_room(&run.home.log(), run.order.log);
+            copy_truncate(&run.dirs.log(), run.spec.log);
         }
     }
 }
 
-/// True if a replica runs with files, and as `plan` wants it.
-fn has_current_files(id: &ReplicaId, run: &Run, plan: &NodePlan) -> bool {
+/// True if a running replica has files and matches the node config.
+fn has_current_files(id: &ReplicaId, run: &Run, node_config: &NodeConfig) -> bool {
     let has_files =
-        plan.unit(id).is_some_and(|planned| !planned.unit.files.is_empty()) || plan.gateways.contains_key(&id.service);
-    let is_current = |revision| revision == run.order.incarnation.revision;
-    run.process.is_some() && has_files && plan.replicas.get(id).is_some_and(|replica| is_current(replica.revision))
+        node_config.unit(id).is_some_and(|planned| !planned.unit.files.is_empty()) || node_config.gateways.contains_key(&id.service);
+    let is_current = |revision| revision == run.spec.incarnation.revision;
+    run.process.is_some() && has_files && node_config.replicas.get(id).is_some_and(|replica| is_current(replica.revision))
 }

@@ -1,25 +1,24 @@
-//! The part of the agent's loop that notices when the kernel kills a single process of a replica for want of memory. The end of the
-//! main process is noticed anyway.
+//! Detects OOM kills of a replica's child processes. An exit of the main process is detected anyway.
 
 use std::time::Duration;
 
-use icefield_cgroup::{groups_of, killed_singly, last_killed, memory_kills, with_subgroups};
+use icefield_cgroup::{groups_of, without_group_oom, last_killed, oom_kills, with_subgroups};
 use icefield_runtime::time::{Moment, align_down};
 
 use super::AgentLoop;
 use crate::replica::Run;
 
-/// The interval between checks. Only machines where the kernel kills single processes need them: those with version 1 of control
-/// groups, and those where systemd runs replicas.
+/// The polling interval. Polling is only needed where the OOM killer kills single processes: with cgroup v1, and for replicas under
+/// systemd.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The times of these checks.
+/// The schedule of OOM checks.
 #[derive(Debug, Default)]
-pub(super) struct MemoryChecks {
+pub(super) struct OomChecks {
     next: Option<Moment>,
 }
 
-impl MemoryChecks {
+impl OomChecks {
     /// Returns the time of the next check, if there is anything to check.
     pub(super) const fn next(&self) -> Option<Moment> {
         self.next
@@ -30,24 +29,24 @@ impl AgentLoop {
     /// Checks all replicas if that is due.
     pub(super) fn check_memory(&mut self) {
         let now = self.now();
-        if !self.runs.iter().any(|(_, run)| !run.memory_kills.groups.is_empty()) {
-            self.memory_checks.next = None;
+        if !self.runs.iter().any(|(_, run)| !run.oom_kills.groups.is_empty()) {
+            self.oom_checks.next = None;
             return;
         }
         // Heartbeats and health checks are aligned, too, so the agent wakes up only once for all of them.
         let next = align_down(now + INTERVAL, INTERVAL);
-        if *self.memory_checks.next.get_or_insert(next) > now {
+        if *self.oom_checks.next.get_or_insert(next) > now {
             return;
         }
-        self.memory_checks.next = Some(next);
+        self.oom_checks.next = Some(next);
         let mut changed = Vec::new();
         for (id, run) in self.runs.iter_mut() {
-            let count = memory_kills(&run.memory_kills.groups);
-            if count > u64::from(run.memory_kills.count) {
-                self.meter.facts().note_memory_kills(id, count - u64::from(run.memory_kills.count));
-                run.memory_kills.count = u32::try_from(count).unwrap_or(u32::MAX);
-                self.sizes.note_kill(id, run, now);
-                run.memory_kills.message = Some(describe(run));
+            let count = oom_kills(&run.oom_kills.groups);
+            if count > u64::from(run.oom_kills.count) {
+                self.meter.facts().record_oom_kills(id, count - u64::from(run.oom_kills.count));
+                run.oom_kills.count = u32::try_from(count).unwrap_or(u32::MAX);
+                self.sizes.record_oom_kill(id, run, now);
+                run.oom_kills.message = Some(describe(run));
                 changed.push(id.clone());
             }
         }
@@ -57,19 +56,19 @@ impl AgentLoop {
     }
 }
 
-/// Finds the groups of a run that has just started, or was adopted.
+/// Finds the cgroups of a run that was just started or adopted.
 pub(super) fn watch_memory(run: &mut Run) {
-    run.memory_kills.groups = match (&run.order.units, run.process.as_ref().and_then(|process| process.pid())) {
-        (Some(_), Some(pid)) => killed_singly(&groups_of(pid)),
-        _ if run.order.sandbox.is_some() => killed_singly(&with_subgroups(&run.order.groups)),
-        _ => killed_singly(&run.order.groups),
+    run.oom_kills.groups = match (&run.spec.units, run.process.as_ref().and_then(|process| process.pid())) {
+        (Some(_), Some(pid)) => without_group_oom(&groups_of(pid)),
+        _ if run.spec.sandbox.is_some() => without_group_oom(&with_subgroups(&run.spec.groups)),
+        _ => without_group_oom(&run.spec.groups),
     };
 }
 
 fn describe(run: &Run) -> String {
-    let killed = match last_killed(&run.memory_kills.groups) {
-        Some((name, pid)) => format!("its process {name} ({pid}) was killed"),
-        None => "one of its processes was killed".to_owned(),
+    let killed = match last_killed(&run.oom_kills.groups) {
+        Some((name, pid)) => format!("process {name} ({pid}) was OOM-killed"),
+        None => "a process was OOM-killed".to_owned(),
     };
-    format!("{killed}: out of memory (limit {}); declare more memory", run.order.memory)
+    format!("{killed}: out of memory (limit {}); raise the memory limit", run.spec.memory)
 }

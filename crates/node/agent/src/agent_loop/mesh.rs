@@ -1,11 +1,11 @@
-//! The part of the agent's loop that derives the node's mesh from its plan and its running replicas.
+//! Derives the node's mesh config from its node config and its running replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use icefield_fs::untrusted::remove_tree;
-use icefield_plan::{NodePlan, PlannedMesh, PlannedReplica, ReplicaId};
+use icefield_plan::{NodeConfig, PlannedMesh, PlannedReplica, ReplicaId};
 use icefield_runtime::data::{DataDir, access, record};
 use icefield_runtime::driver::bridge_address;
 use icefield_spec::{LocalService, Mesh, MeshConfig, Name, Run, ServiceName, Unit};
@@ -20,18 +20,18 @@ use crate::replica::listening_addresses;
 pub(super) struct NodeMesh {
     /// The addresses; `None` without a mesh.
     book: Option<AddressBook>,
-    /// The mesh that the plan alone asks for.
+    /// The mesh config derived from the node config alone.
     planned: Option<MeshInput>,
-    /// The keeper's input: `planned`, plus the replicas that are still ending and the addresses of containers.
+    /// The certificate manager's input: `planned`, plus terminating replicas and container addresses.
     pub(super) input: watch::Sender<Option<MeshInput>>,
-    /// The addresses that discovery names.
+    /// The mesh addresses that service discovery publishes.
     pub(super) published: watch::Sender<Arc<MeshTargets>>,
     state: MeshState,
 }
 
 impl NodeMesh {
-    pub(super) fn open(home: &DataDir) -> Self {
-        let book = AddressBook::read(&home.mesh_addresses());
+    pub(super) fn open(dirs: &DataDir) -> Self {
+        let book = AddressBook::read(&dirs.mesh_addresses());
         let published = watch::Sender::new(published(book.as_ref()));
         Self { book, planned: None, input: watch::Sender::new(None), published, state: MeshState::default() }
     }
@@ -41,10 +41,10 @@ impl NodeMesh {
         let (is_ready, what) = match unit.run {
             Run::Mesh {} => (self.state.is_configured, "its configuration"),
             _ if !self.planned.as_ref()?.replicas.contains(id) => return None,
-            _ => (self.state.served.as_ref().is_some_and(|served| served.contains(id)), "the proxy of the mesh"),
+            _ => (self.state.served.as_ref().is_some_and(|served| served.contains(id)), "the mesh proxy"),
         };
         let reason = self.state.problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default();
-        (!is_ready).then(|| format!("waits for {what}{reason}"))
+        (!is_ready).then(|| format!("waiting for {what}{reason}"))
     }
 }
 
@@ -53,8 +53,8 @@ fn published(book: Option<&AddressBook>) -> Arc<MeshTargets> {
 }
 
 /// Returns the TCP ports of a replica. A team may have declared UDP ports before the cluster got its mesh.
-fn tcp_ports(plan: &NodePlan, id: &ReplicaId, replica: &PlannedReplica) -> impl Iterator<Item = (u16, Name)> {
-    let udp: Vec<&Name> = plan.unit(id).into_iter().flat_map(|planned| planned.unit.udp_ports()).collect();
+fn tcp_ports(node_config: &NodeConfig, id: &ReplicaId, replica: &PlannedReplica) -> impl Iterator<Item = (u16, Name)> {
+    let udp: Vec<&Name> = node_config.unit(id).into_iter().flat_map(|planned| planned.unit.udp_ports()).collect();
     replica.ports.iter().filter(move |(name, _)| !udp.contains(name)).map(|(name, number)| (*number, name.clone()))
 }
 
@@ -64,36 +64,36 @@ fn shares_machine(address: &str) -> bool {
 }
 
 impl AgentLoop {
-    /// Follows the mesh of the current plan, and updates the files of endpoints with it.
+    /// Applies the mesh settings of the current node config, and updates the endpoint files.
     pub(super) fn plan_mesh(&mut self) {
-        let (Some(plan), home) = (self.generation.plan(), &self.launcher.home) else { return };
-        let firewall = self.firewall(&plan.address);
-        let book = plan.mesh.as_ref().map(|mesh| {
+        let (Some(node_config), dirs) = (self.generation.node_config(), &self.launcher.dirs) else { return };
+        let firewall = self.firewall(&node_config.address);
+        let book = node_config.mesh.as_ref().map(|mesh| {
             let book = self.mesh.book.clone().unwrap_or_default().with(&mesh.targets, firewall.is_some());
             AddressBook { is_published: book.is_published || self.mesh.state.served.is_some(), ..book }
         });
         match &book {
             _ if book == self.mesh.book => {}
             Some(book) => {
-                book.write(&home.mesh_addresses());
+                book.write(&dirs.mesh_addresses());
                 // The proxy watches the directory from its start on.
-                let _ = access::ensure_listable_by_services(&home.mesh_endpoints());
+                let _ = access::ensure_listable_by_services(&dirs.mesh_endpoints());
             }
             None => self.mesh.state = MeshState::default(),
         }
-        let proxy = plan.replicas.keys().find(|id| id.service == *Mesh::NAME);
-        self.mesh.planned = plan.mesh.as_deref().zip(book.as_ref()).map(|(mesh, book)| MeshInput {
-            config: self.mesh_config(plan, mesh, book),
-            zone: plan.zone.clone(),
-            replicas: plan.replicas.keys().filter(|id| mesh.involves(&id.service)).cloned().collect(),
-            proxy: proxy.map(|id| (id.clone(), self.user_of(plan, id))),
+        let proxy = node_config.replicas.keys().find(|id| id.service == *Mesh::NAME);
+        self.mesh.planned = node_config.mesh.as_deref().zip(book.as_ref()).map(|(mesh, book)| MeshInput {
+            config: self.mesh_config(node_config, mesh, book),
+            zone: node_config.zone.clone(),
+            replicas: node_config.replicas.keys().filter(|id| mesh.involves(&id.service)).cloned().collect(),
+            proxy: proxy.map(|id| (id.clone(), self.user_of(node_config, id))),
             firewall,
-            listeners: self.listeners(plan, mesh),
-            memory: proxy.and_then(|id| plan.unit(id)).map(|planned| planned.unit.memory).unwrap_or_default(),
+            listeners: self.listeners(node_config, mesh),
+            memory: proxy.and_then(|id| node_config.unit(id)).map(|planned| planned.unit.memory).unwrap_or_default(),
             is_closed: !mesh.permissive && book.is_published,
         });
         set(&self.mesh.published, published(book.as_ref()));
-        self.requirements.use_endpoints(plan, Arc::clone(&self.mesh.published.borrow()));
+        self.requirements.use_endpoints(node_config, Arc::clone(&self.mesh.published.borrow()));
         self.update_mesh();
         if book.is_none() {
             self.remove_mesh();
@@ -107,8 +107,8 @@ impl AgentLoop {
         if let (true, Ok(program)) = (book.is_redirected, self.launcher.drivers.host.tool("nft")) {
             Firewall { program }.remove();
         }
-        let _ = remove_tree(&self.launcher.home.mesh());
-        let _ = record::delete(&self.launcher.home.mesh_addresses());
+        let _ = remove_tree(&self.launcher.dirs.mesh());
+        let _ = record::delete(&self.launcher.dirs.mesh_addresses());
     }
 
     /// Returns the firewall, if the node can have one.
@@ -118,38 +118,38 @@ impl AgentLoop {
         Some(Firewall { program: can.then(|| host.tool("nft").ok())?? })
     }
 
-    fn user_of(&self, plan: &NodePlan, id: &ReplicaId) -> Option<u32> {
-        self.launcher.accounts.user_of(&id.service, &plan.unit(id)?.unit)
+    fn user_of(&self, node_config: &NodeConfig, id: &ReplicaId) -> Option<u32> {
+        self.launcher.accounts.user_of(&id.service, &node_config.unit(id)?.unit)
     }
 
-    fn listeners(&self, plan: &NodePlan, mesh: &PlannedMesh) -> BTreeMap<u16, u32> {
+    fn listeners(&self, node_config: &NodeConfig, mesh: &PlannedMesh) -> BTreeMap<u16, u32> {
         let mut listeners = BTreeMap::new();
-        for (id, replica) in &plan.replicas {
-            let is_guarded = match plan.unit(id).map(|planned| &planned.unit.run) {
+        for (id, replica) in &node_config.replicas {
+            let is_guarded = match node_config.unit(id).map(|planned| &planned.unit.run) {
                 Some(Run::Mesh {}) => true,
                 // These choose their users themselves.
                 Some(Run::Container(container)) if container.host_network => false,
                 _ => mesh.members.contains_key(&id.service),
             };
-            let user = is_guarded.then(|| self.user_of(plan, id)).flatten();
-            listeners.extend(tcp_ports(plan, id, replica).filter_map(|(port, _)| Some((port, user?))));
+            let user = is_guarded.then(|| self.user_of(node_config, id)).flatten();
+            listeners.extend(tcp_ports(node_config, id, replica).filter_map(|(port, _)| Some((port, user?))));
         }
         listeners
     }
 
-    fn mesh_config(&self, plan: &NodePlan, mesh: &PlannedMesh, book: &AddressBook) -> MeshConfig {
+    fn mesh_config(&self, node_config: &NodeConfig, mesh: &PlannedMesh, book: &AddressBook) -> MeshConfig {
         let mut local: BTreeMap<ServiceName, LocalService> = BTreeMap::new();
         let mut users: BTreeMap<u32, BTreeSet<&ServiceName>> = BTreeMap::new();
-        for (id, replica) in &plan.replicas {
-            if let Some(user) = self.user_of(plan, id) {
+        for (id, replica) in &node_config.replicas {
+            if let Some(user) = self.user_of(node_config, id) {
                 users.entry(user).or_default().insert(&id.service);
             }
             if mesh.involves(&id.service) {
                 let own = local.entry(id.service.clone()).or_default();
-                own.directories.insert(self.launcher.home.replica(id).root().to_owned());
+                own.directories.insert(self.launcher.dirs.replica(id).root().to_owned());
                 if let Some(rules) = mesh.members.get(&id.service) {
                     own.allow.clone_from(rules);
-                    own.ports.extend(tcp_ports(plan, id, replica));
+                    own.ports.extend(tcp_ports(node_config, id, replica));
                 }
             }
         }
@@ -158,7 +158,7 @@ impl AgentLoop {
                 own.users.insert(user);
             }
         }
-        let address = plan.address.clone();
+        let address = node_config.address.clone();
         let targets = book.targets.clone();
         MeshConfig {
             address,
@@ -170,30 +170,30 @@ impl AgentLoop {
         }
     }
 
-    /// Gives the keeper the planned mesh, with the replicas that are still ending and with the addresses of containers.
+    /// Sends the certificate manager the desired mesh config, including terminating replicas and container addresses.
     pub(super) fn update_mesh(&self) {
-        let Some((mut input, plan)) = self.mesh.planned.clone().zip(self.generation.plan()) else {
+        let Some((mut input, node_config)) = self.mesh.planned.clone().zip(self.generation.node_config()) else {
             return set(&self.mesh.input, None);
         };
         let before = self.mesh.input.borrow().as_ref().map(|before| before.config.clone());
         let config = &mut input.config;
         let mut ports: BTreeSet<u16> =
-            plan.replicas.values().flat_map(|replica| replica.ports.values().copied()).collect();
+            node_config.replicas.values().flat_map(|replica| replica.ports.values().copied()).collect();
         for (id, run) in self.runs.iter().filter(|(_, run)| run.process.is_some()) {
-            let incarnation = &run.order.incarnation;
-            let is_ending = plan.replicas.get(id).is_none_or(|replica| replica.revision != incarnation.revision);
+            let incarnation = &run.spec.incarnation;
+            let is_ending = node_config.replicas.get(id).is_none_or(|replica| replica.revision != incarnation.revision);
             if let Some((before, known)) =
                 before.as_ref().and_then(|before| Some((before, before.local.get(&id.service)?)))
                 && is_ending
             {
-                // It finishes its requests, for which it may have to call others.
+                // A terminating replica may need to call other services to finish its requests.
                 let fresh = || LocalService {
                     allow: known.allow.clone(),
                     users: known.users.clone(),
                     ..LocalService::default()
                 };
                 let own = config.local.entry(id.service.clone()).or_insert_with(fresh);
-                own.directories.insert(run.home.root().to_owned());
+                own.directories.insert(run.dirs.root().to_owned());
                 let kept = incarnation
                     .ports
                     .iter()
@@ -206,21 +206,21 @@ impl AgentLoop {
             if let Some(own) = config.local.get_mut(&id.service)
                 && config.is_redirected
             {
-                own.containers.extend(bridge_address(&run.home));
+                own.containers.extend(bridge_address(&run.dirs));
             }
         }
-        self.leave_out_host_ports(&mut input, before.as_ref());
+        self.exclude_host_ports(&mut input, before.as_ref());
         set(&self.mesh.input, Some(input));
     }
 
-    /// Removes the ports of the machine's own programs, or a tenant could have sshd's closed by declaring it. A replica starts only
-    /// once the mesh has its ports, so whatever uses a new one is no replica.
-    fn leave_out_host_ports(&self, input: &mut MeshInput, before: Option<&MeshConfig>) {
+    /// Excludes the ports of host processes, or a tenant could block sshd by declaring its port. A replica starts only once the mesh has
+    /// its ports, so anything already bound to a new port is not a replica.
+    fn exclude_host_ports(&self, input: &mut MeshInput, before: Option<&MeshConfig>) {
         let ports = |config: &MeshConfig| -> BTreeSet<u16> {
             config.local.values().flat_map(|local| local.ports.keys().copied()).collect()
         };
         let running =
-            self.runs.iter().filter(|(_, run)| run.process.is_some()).flat_map(|(_, run)| run.order.tcp_ports());
+            self.runs.iter().filter(|(_, run)| run.process.is_some()).flat_map(|(_, run)| run.spec.tcp_ports());
         let known: BTreeSet<u16> =
             before.into_iter().flat_map(ports).chain(running.map(|(_, number)| number)).collect();
         let new = &ports(&input.config) - &known;
@@ -247,11 +247,11 @@ impl AgentLoop {
         self.request_missing();
     }
 
-    /// Returns the reason why the mesh does not do all that it should on this node.
+    /// Returns the reason why the mesh is degraded on this node.
     pub(super) fn mesh_problem(&self) -> Option<String> {
-        let (plan, planned) = self.generation.plan().zip(self.mesh.planned.as_ref())?;
-        let is_open = planned.is_closed && planned.firewall.is_none() && !shares_machine(&plan.address);
-        let open = "the ports of services are open beside the mesh: closing them needs root and nft (Debian: apt install nftables)";
+        let (node_config, planned) = self.generation.node_config().zip(self.mesh.planned.as_ref())?;
+        let is_open = planned.is_closed && planned.firewall.is_none() && !shares_machine(&node_config.address);
+        let open = "the mesh can be bypassed: firewalling service ports needs root and nft (Debian: apt install nftables)";
         self.mesh.state.problem.clone().or_else(|| is_open.then(|| open.into()))
     }
 }

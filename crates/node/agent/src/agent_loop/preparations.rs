@@ -1,19 +1,19 @@
-//! The part of the agent's loop that has drivers prepare units, such as by unpacking an image. Replicas wait for that as for their
-//! closures, so those of the previous revision run on meanwhile.
+//! Has drivers prepare units, for example by unpacking an image. Replicas wait for this as they do for closures, so the previous revision
+//! keeps running meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_runtime::driver::Drivers;
 use icefield_spec::{Revision, Unit};
 use tokio::sync::{Mutex, oneshot};
 
 use super::{AgentEvent, Tasks};
 
-/// The pause after the first failure, and the longest pause. An attempt can take minutes of the disk's time.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
+/// The initial and maximum backoff. An attempt can cost minutes of disk I/O.
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
 
 /// The result of preparing the unit with this revision.
 pub(crate) struct PreparedUnit {
@@ -25,8 +25,8 @@ pub(crate) struct PreparedUnit {
 #[derive(Default)]
 pub(super) struct Preparations {
     units: BTreeMap<Revision, Preparation>,
-    /// Held while a driver prepares or tidies.
-    turn: Arc<Mutex<()>>,
+    /// Serializes the drivers' `prepare` and `prune` calls.
+    driver_lock: Arc<Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -38,16 +38,16 @@ struct Preparation {
 }
 
 impl Preparations {
-    /// Starts to prepare the units of `plan` that need it. `has_files` is true for a unit whose packages and closures are there.
+    /// Starts to prepare the units of `node_config` that need it. `has_files` is true for a unit whose packages and closures are there.
     pub(super) fn request(
         &mut self,
-        plan: &NodePlan,
+        node_config: &NodeConfig,
         drivers: &Arc<Drivers>,
         has_files: impl Fn(&Unit) -> bool,
         tasks: &mut Tasks,
     ) {
-        self.units.retain(|revision, _| plan.units.contains_key(revision));
-        for (revision, planned) in &plan.units {
+        self.units.retain(|revision, _| node_config.units.contains_key(revision));
+        for (revision, planned) in &node_config.units {
             // A unit without a driver fails at its start, which says what is missing.
             let Some(driver) = planned.unit.run.is_sandboxed().then(|| drivers.of(&planned.unit).ok()).flatten() else {
                 continue;
@@ -57,18 +57,18 @@ impl Preparations {
                 continue;
             }
             state.is_running = true;
-            let pause = match state.failures {
+            let delay = match state.failures {
                 0 => Duration::ZERO,
-                failures => PAUSE.0.saturating_mul(1 << (failures - 1).min(16)).min(PAUSE.1),
+                failures => RETRY_BACKOFF.0.saturating_mul(1 << (failures - 1).min(16)).min(RETRY_BACKOFF.1),
             };
             let revision = *revision;
             let unit = Arc::clone(&planned.unit);
-            let system = plan.system.clone();
-            let turn = Arc::clone(&self.turn);
+            let system = node_config.system.clone();
+            let driver_lock = Arc::clone(&self.driver_lock);
             let drivers = Arc::clone(drivers);
             tasks.spawn(async move {
-                tokio::time::sleep(pause).await;
-                let result = in_turn(&turn, move || driver.prepare(&drivers.host, &unit, &system)).await;
+                tokio::time::sleep(delay).await;
+                let result = run_serialized(&driver_lock, move || driver.prepare(&drivers.host, &unit, &system)).await;
                 AgentEvent::UnitPrepared(PreparedUnit { revision, result })
             });
         }
@@ -85,7 +85,7 @@ impl Preparations {
     /// Returns what the replicas of a revision wait for, if it is not prepared yet.
     pub(super) fn missing_reason(&self, revision: &Revision) -> Option<String> {
         let state = self.units.get(revision).filter(|state| !state.is_done)?;
-        Some(state.last_error.clone().unwrap_or_else(|| "waits for its image, which is being unpacked".into()))
+        Some(state.last_error.clone().unwrap_or_else(|| "waiting for its image to be unpacked".into()))
     }
 
     /// Returns the last error of each unit that could not be prepared.
@@ -93,13 +93,13 @@ impl Preparations {
         self.units.values().filter_map(|state| state.last_error.clone())
     }
 
-    /// Has the drivers delete what they have made of packages that are gone.
-    pub(super) fn tidy(&self, drivers: &Arc<Drivers>) {
-        let turn = Arc::clone(&self.turn);
+    /// Has the drivers delete artifacts of packages that were removed.
+    pub(super) fn prune(&self, drivers: &Arc<Drivers>) {
+        let driver_lock = Arc::clone(&self.driver_lock);
         let drivers = Arc::clone(drivers);
         tokio::spawn(async move {
-            in_turn(&turn, move || {
-                drivers.tidy();
+            run_serialized(&driver_lock, move || {
+                drivers.prune();
                 Ok(())
             })
             .await
@@ -107,9 +107,9 @@ impl Preparations {
     }
 }
 
-/// Does blocking work when no other is being done. It gets a thread that does not keep the agent from ending.
-async fn in_turn(turn: &Mutex<()>, work: impl FnOnce() -> std::io::Result<()> + Send + 'static) -> std::io::Result<()> {
-    let _turn = turn.lock().await;
+/// Runs blocking work under the lock, on a detached thread that does not delay the agent's exit.
+async fn run_serialized(driver_lock: &Mutex<()>, work: impl FnOnce() -> std::io::Result<()> + Send + 'static) -> std::io::Result<()> {
+    let _turn = driver_lock.lock().await;
     let (sender, result) = oneshot::channel();
     std::thread::Builder::new().spawn(move || sender.send(work()))?;
     result.await.map_err(std::io::Error::other)?

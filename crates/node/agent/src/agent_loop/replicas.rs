@@ -1,4 +1,4 @@
-//! The part of the agent's loop that starts replicas, and handles the events of their runs.
+//! Starts replicas, and handles the events of their runs.
 
 use icefield_api::Heartbeat;
 use icefield_plan::ReplicaId;
@@ -14,10 +14,10 @@ use crate::files::RenderedFile;
 use crate::replica::{NumberedRunEvent, RunEvent, used_ports_from};
 
 impl AgentLoop {
-    /// Begins to start a replica: at once, or after its templates are rendered.
+    /// Begins to start a replica: immediately, or after its templates are rendered.
     pub(super) fn start(&mut self, id: &ReplicaId, incarnation: Incarnation) -> Result<(), StartError> {
-        let plan = self.generation.plan().ok_or_else(|| StartError::retryable("there is no plan"))?;
-        let drafts = self.launcher.draft_files(plan, id, id, &incarnation, &self.requirements.secrets)?;
+        let node_config = self.generation.node_config().ok_or_else(|| StartError::retryable("no node config has been received"))?;
+        let drafts = self.launcher.draft_files(node_config, id, id, &incarnation, &self.requirements.secrets)?;
         if drafts.have_templates() {
             self.renderer.render(id, drafts, RenderPurpose::Start(incarnation), &mut self.tasks);
             return Ok(());
@@ -28,6 +28,7 @@ impl AgentLoop {
 
     /// Starts a replica whose files are ready. `rendered_from` is the revision of the templates and data that they were rendered
     /// from.
+    #[tracing::instrument(name = "run_replica", skip_all, fields(replica = %id))]
     pub(super) fn launch(
         &mut self,
         id: &ReplicaId,
@@ -35,27 +36,27 @@ impl AgentLoop {
         files: &[RenderedFile],
         rendered_from: Option<Revision>,
     ) -> Result<(), StartError> {
-        let plan = self.generation.plan().ok_or_else(|| StartError::retryable("there is no plan"))?;
-        if !plan.replicas.get(id).is_some_and(|wanted| incarnation.is_of(plan, wanted)) {
-            return Err(StartError::retryable("the plan has changed while its files were made"));
+        let node_config = self.generation.node_config().ok_or_else(|| StartError::retryable("no node config has been received"))?;
+        if !node_config.replicas.get(id).is_some_and(|desired| incarnation.is_of(node_config, desired)) {
+            return Err(StartError::retryable("the node config changed while the replica's files were being rendered"));
         }
-        if let Some((replica, planned)) = plan.replicas.get(id).zip(plan.unit(id)) {
+        if let Some((replica, planned)) = node_config.replicas.get(id).zip(node_config.unit(id)) {
             self.check_volumes(&planned.unit, replica)?;
         }
         let parameters =
             self.runs.next_parameters(self.state.restarts(id), self.state.failures(id), self.meter.facts().span(id));
-        let order = self.launcher.prepare(plan, id, incarnation, (&self.requirements.secrets, files), parameters)?;
-        self.runs.start(order, self.launcher.home.replica(id), rendered_from, &mut self.tasks);
+        let spec = self.launcher.prepare(node_config, id, incarnation, (&self.requirements.secrets, files), parameters)?;
+        self.runs.start(spec, self.launcher.dirs.replica(id), rendered_from, &mut self.tasks);
         Ok(())
     }
 
     pub(super) fn on_not_started(&mut self, id: &ReplicaId, error: StartError) {
         let StartError { message, retry, used_port } = error;
-        tracing::warn!(replica = %id, "not started: {message}");
+        tracing::warn!(replica = %id, "failed to start: {message}");
         if let Some(port) = used_port.filter(|port| self.is_foreign(id, *port)) {
             // The servers would choose the next port. If that is in use as well, the replica would fail once for each.
             let used = used_ports_from(port).into_iter().filter(|used| !self.runs.use_port(*used));
-            for port in std::iter::once(port).chain(used).take(Heartbeat::FOREIGN_PORTS / 2) {
+            for port in std::iter::once(port).chain(used).take(Heartbeat::MAX_FOREIGN_PORTS / 2) {
                 self.foreign_ports.add(port, self.now());
             }
         }
@@ -65,8 +66,8 @@ impl AgentLoop {
     /// True if a port that `id` needs is a dynamic one, and no other replica on this node has it. A replica that is being stopped
     /// still has its port, though the servers may have given it to another one.
     fn is_foreign(&self, id: &ReplicaId, port: u16) -> bool {
-        let Some(plan) = self.generation.plan() else { return false };
-        let (Some(replica), Some(planned)) = (plan.replicas.get(id), plan.unit(id)) else { return false };
+        let Some(node_config) = self.generation.node_config() else { return false };
+        let (Some(replica), Some(planned)) = (node_config.replicas.get(id), node_config.unit(id)) else { return false };
         let mut names = replica.ports.iter().filter(|(_, number)| **number == port).map(|(name, _)| name);
         names.any(|name| planned.unit.ports.get(name) == Some(&Port::Dynamic)) && !self.runs.use_port(port)
     }
@@ -80,17 +81,17 @@ impl AgentLoop {
                 tracing::info!(replica = %id, pid, "started");
                 run.process = Some(process);
                 watch_memory(run);
-                if run.order.size.is_some() {
+                if run.spec.size.is_some() {
                     self.sizes.schedule(now);
                 }
-                for port in run.order.incarnation.ports.values() {
+                for port in run.spec.incarnation.ports.values() {
                     self.foreign_ports.remove(*port);
                 }
                 // The data behind its files may have changed while it was starting.
                 self.schedule_file_check();
                 self.state.set_message(&id, self.message_about(&id));
                 self.state.on_event(&id, Event::Started { pid }, now);
-                // If an earlier agent began this run, the firewall has taken its ports for another program's.
+                // If a previous agent began this run, the firewall has mistaken its ports for those of a host process.
                 self.request_firewall();
                 // The closure of the previous run may not be needed any more.
                 self.release_closures();
@@ -99,15 +100,15 @@ impl AgentLoop {
             RunEvent::Ended(mut outcome, exit) => {
                 if let Outcome::OutOfMemory { limit } = &mut outcome {
                     // Its supervisor knows only the limit that it began with.
-                    *limit = run.order.memory;
-                    self.sizes.note_kill(&id, run, now);
+                    *limit = run.spec.memory;
+                    self.sizes.record_oom_kill(&id, run, now);
                 }
                 tracing::info!(replica = %id, "{outcome}");
                 run.process = None;
-                self.meter.facts().note_end(&id, &outcome);
+                self.meter.facts().record_exit(&id, &outcome);
                 self.state.on_event(&id, Event::Ended { how: outcome.to_string(), exit }, now);
                 if matches!(outcome, Outcome::TookPort { .. }) {
-                    self.state.hold_back(&id, now + self.config.timings.after_theft);
+                    self.state.delay_restart(&id, now + self.config.timings.port_hijack_delay);
                 }
                 // Another replica may wait for its volumes or ports.
                 self.request_missing();
@@ -116,13 +117,13 @@ impl AgentLoop {
         }
     }
 
-    /// Handles an event if it is only a further good check of a healthy replica, and returns the time of the next check then.
+    /// Fast path for another passing check of a healthy replica. Returns the time of the next check, or `None` for any other event.
     pub(super) fn on_routine_check(&mut self, event: &AgentEvent) -> Option<Instant> {
         let AgentEvent::HealthChecked(CheckedRun { id, run, kind, result: CheckResult::Passed, health }) = event else {
             return None;
         };
         self.runs.get_numbered(id, *run)?;
-        Some(self.beginning + self.state.pass_again(id, *kind, health, self.now())?)
+        Some(self.beginning + self.state.record_repeat_pass(id, *kind, health, self.now())?)
     }
 
     pub(super) fn on_check_result(&mut self, CheckedRun { id, run, kind, result, health }: CheckedRun) {
@@ -133,9 +134,9 @@ impl AgentLoop {
 
     /// Returns a message about the user and the memory of a running replica, if there is anything to say.
     pub(super) fn message_about(&self, id: &ReplicaId) -> Option<String> {
-        let planned = self.generation.plan().and_then(|plan| plan.unit(id));
+        let planned = self.generation.node_config().and_then(|node_config| node_config.unit(id));
         let user = planned.and_then(|planned| self.launcher.accounts.message(&planned.unit));
-        let memory = self.runs.get(id).and_then(|run| run.memory_kills.message.clone());
+        let memory = self.runs.get(id).and_then(|run| run.oom_kills.message.clone());
         let all: Vec<String> = [memory, user].into_iter().flatten().collect();
         (!all.is_empty()).then(|| all.join("; "))
     }

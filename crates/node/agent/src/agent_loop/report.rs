@@ -1,4 +1,4 @@
-//! The part of the agent's loop that publishes the state of the node: to the servers, to the activation, and to the next agent.
+//! Publishes the node's state: to the servers, to the activation controller, and to disk.
 
 use icefield_api::Line;
 
@@ -8,17 +8,17 @@ use crate::activation::ActivationInput;
 use crate::servers::Report;
 
 impl AgentLoop {
-    /// Publishes the current state to the servers, to the activation, and to the next agent.
+    /// Publishes the current state to the servers and the activation controller, and persists replica health.
     pub(super) fn publish_state(&mut self, link: &ServerLink) {
         self.runs.mark_health(&self.state);
-        self.meter.facts().note_starts(&self.state);
+        self.meter.facts().record_starts(&self.state);
         if self.system.is_active() {
             self.system.update(self.activation_input());
         }
         self.publish_volumes();
         let mut replicas = self.state.report(self.now());
         for (_, report) in &mut replicas {
-            report.memory_kills = self.runs.get(&report.replica).map_or(0, |run| run.memory_kills.count);
+            report.oom_kills = self.runs.get(&report.replica).map_or(0, |run| run.oom_kills.count);
             report.oversized_volume = self.volume_scans.oversized.volumes.get(&report.replica).cloned();
         }
         let problems = self.problems();
@@ -31,10 +31,10 @@ impl AgentLoop {
             system: self.system.report(),
             foreign_ports: self.foreign_ports.current(self.now()),
             killed: self.sizes.killed(self.now()),
-            ended_logs: self.ended_logs.replicas().to_vec(),
+            archived_logs: self.archived_logs.replicas().to_vec(),
             inventory: self.inventory(),
             copies: self.copies.report(),
-            log_sinks: self.log_sinks.troubles(),
+            log_sinks: self.log_sinks.failures(),
         });
     }
 
@@ -43,8 +43,8 @@ impl AgentLoop {
         match self.generation.current() {
             Some(generation) => ActivationInput {
                 generation: generation.number,
-                wanted: generation.plan.nixos.clone(),
-                planned: generation.plan.replicas.keys().cloned().collect(),
+                desired: generation.config.nixos.clone(),
+                planned: generation.config.replicas.keys().cloned().collect(),
                 healthy: self.state.healthy().cloned().collect(),
             },
             None => ActivationInput::default(),
@@ -66,15 +66,15 @@ impl AgentLoop {
         problems
     }
 
-    /// Returns a message if the plan names a system but this agent activates none.
+    /// Returns a warning if the node config names a system but activation is disabled.
     fn without_activation(&self) -> Option<String> {
-        let wanted = self.generation.plan()?.nixos.as_ref()?;
+        let desired = self.generation.node_config()?.nixos.as_ref()?;
         if self.system.is_active() {
             return None;
         }
         Some(format!(
-            "this agent activates no systems, so {} is left to others; --system-profile has it do so",
-            wanted.path.short()
+            "cannot activate {}: system activation is disabled on this agent; enable it with --system-profile",
+            desired.path.short()
         ))
     }
 }

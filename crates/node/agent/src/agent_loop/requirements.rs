@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_nix::Nix;
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::data::{DataDir, is_under_pressure};
 use icefield_runtime::time::Moment;
 use icefield_spec::{SecretVersion, ServiceName, StorePath, Unit};
@@ -18,10 +18,10 @@ use crate::discovery::{EndpointFiles, used_services};
 use crate::mesh::MeshTargets;
 use crate::secrets::SecretStore;
 
-/// The time between two checks of the free space, while only past generations keep some closures.
-const COLLECTION_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval between disk pressure checks while some closures are retained only by past generations.
+const GC_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The things that replicas need before they can start: secrets, closures, unpacked images, and the endpoints of services.
+/// The prerequisites for starting replicas: secrets, closures, unpacked images and service endpoints.
 pub(super) struct Requirements {
     pub(super) secrets: SecretStore,
     pub(super) closures: Closures,
@@ -29,21 +29,21 @@ pub(super) struct Requirements {
     pub(super) preparations: Preparations,
     /// The time of the next check for disk pressure.
     pub(super) next_collection: Option<Moment>,
-    home: DataDir,
+    dirs: DataDir,
     /// The versions of secrets that are missing.
     pub(super) missing_secrets: watch::Sender<BTreeSet<SecretVersion>>,
     pub(super) missing_closures: watch::Sender<BTreeSet<StorePath>>,
 }
 
 impl Requirements {
-    pub(super) fn new(home: &DataDir) -> Self {
+    pub(super) fn new(dirs: &DataDir) -> Self {
         Self {
             secrets: SecretStore::default(),
-            closures: Closures::new(home.closures(), home.packages()),
-            endpoints: EndpointFiles::new(home.clone()),
+            closures: Closures::new(dirs.closures(), dirs.packages()),
+            endpoints: EndpointFiles::new(dirs.clone()),
             preparations: Preparations::default(),
             next_collection: None,
-            home: home.clone(),
+            dirs: dirs.clone(),
             missing_secrets: watch::Sender::default(),
             missing_closures: watch::Sender::default(),
         }
@@ -51,26 +51,26 @@ impl Requirements {
 
     /// Returns true if the disk is under pressure, or if a release did not fit.
     fn lacks_space(&self) -> bool {
-        let is_low = is_under_pressure(self.home.root());
+        let is_low = is_under_pressure(self.dirs.root());
         // Nix and Podman report their errors as text.
         let mut errors = self.closures.errors().chain(self.preparations.errors());
         is_low || errors.any(|error| error.to_lowercase().contains("no space left on device"))
     }
 
-    /// Ensures that there are files with the endpoints of the services that `plan` uses, and of no others.
-    pub(super) fn use_endpoints(&mut self, plan: &NodePlan, mesh: Arc<MeshTargets>) {
-        self.endpoints.use_only(used_services(&self.home, plan), mesh);
+    /// Ensures that there are files with the endpoints of the services that `node_config` uses, and of no others.
+    pub(super) fn use_endpoints(&mut self, node_config: &NodeConfig, mesh: Arc<MeshTargets>) {
+        self.endpoints.use_only(used_services(&self.dirs, node_config), mesh);
     }
 
-    /// Requests the secrets and closures that `plan` lacks. Returns the replicas that cannot start yet, each with what it waits for.
-    fn request_missing(&mut self, plan: &NodePlan) -> BTreeMap<ReplicaId, String> {
-        set(&self.missing_secrets, self.secrets.retain_planned(plan));
-        set(&self.missing_closures, self.closures.missing(&planned_closures(plan)));
+    /// Requests the secrets and closures that `node_config` lacks. Returns the replicas that cannot start yet, each with what it waits for.
+    fn request_missing(&mut self, node_config: &NodeConfig) -> BTreeMap<ReplicaId, String> {
+        set(&self.missing_secrets, self.secrets.retain_planned(node_config));
+        set(&self.missing_closures, self.closures.missing(&planned_closures(node_config)));
         let mut waiting = BTreeMap::new();
-        for (id, replica) in &plan.replicas {
-            let Some(planned) = plan.unit(id) else { continue };
-            let reason = self.missing_reason(id, &planned.unit, &plan.system);
-            let reason = reason.or_else(|| self.missing_of_gateway(id, plan));
+        for (id, replica) in &node_config.replicas {
+            let Some(planned) = node_config.unit(id) else { continue };
+            let reason = self.missing_reason(id, &planned.unit, &node_config.system);
+            let reason = reason.or_else(|| self.missing_of_gateway(id, node_config));
             if let Some(reason) = reason.or_else(|| self.preparations.missing_reason(&replica.revision)) {
                 waiting.insert(id.clone(), reason);
             }
@@ -78,16 +78,16 @@ impl Requirements {
         waiting
     }
 
-    /// Returns what the routes of a gateway wait for. Until then a running replica keeps its routes, so that none leads nowhere.
-    fn missing_of_gateway(&self, id: &ReplicaId, plan: &NodePlan) -> Option<String> {
-        let planned = plan.gateways.get(&id.service)?;
+    /// Returns what a gateway's routes are waiting for. A running replica keeps its old routes until then, so that none lacks an upstream.
+    fn missing_of_gateway(&self, id: &ReplicaId, node_config: &NodeConfig) -> Option<String> {
+        let planned = node_config.gateways.get(&id.service)?;
         if let Err(error) = self.secrets.values_for_gateway(planned) {
             return Some(error.to_string());
         }
         let is_known =
-            |used: &ServiceName| self.endpoints.is_known(&self.home.endpoints_of(&id.service, &used.clone().into()));
+            |used: &ServiceName| self.endpoints.is_known(&self.dirs.endpoints_of(&id.service, &used.clone().into()));
         let service = planned.gateway.services().into_iter().find(|service| !is_known(service))?;
-        Some(format!("waits for the endpoints of {service}: no server has told them yet"))
+        Some(format!("waiting for the endpoints of {service} from a server"))
     }
 
     /// Returns what a replica of `unit` waits for, if it cannot start yet.
@@ -102,54 +102,54 @@ impl Requirements {
             return Some(error.to_string());
         }
         let mut services = unit.files.values().flat_map(|file| file.peers());
-        let is_unknown = |used: &_| !self.endpoints.is_known(&self.home.endpoints_of(&id.service, used));
+        let is_unknown = |used: &_| !self.endpoints.is_known(&self.dirs.endpoints_of(&id.service, used));
         let service = services.find(is_unknown)?;
-        Some(format!("waits for the endpoints of {service}: no server has told them yet"))
+        Some(format!("waiting for the endpoints of {service} from a server"))
     }
 }
 
 impl AgentLoop {
     /// Finds the replicas that cannot start yet because closures, secrets or endpoints are missing, and requests those.
     pub(super) fn request_missing(&mut self) {
-        let Some(plan) = self.generation.plan() else { return };
+        let Some(node_config) = self.generation.node_config() else { return };
         let Requirements { closures, preparations, .. } = &mut self.requirements;
-        let has_files = |unit: &Unit| closures.missing_reason(unit, &plan.system).is_none();
-        preparations.request(plan, &self.launcher.drivers, has_files, &mut self.tasks);
-        let mut waiting = self.requirements.request_missing(plan);
+        let has_files = |unit: &Unit| closures.missing_reason(unit, &node_config.system).is_none();
+        preparations.request(node_config, &self.launcher.drivers, has_files, &mut self.tasks);
+        let mut waiting = self.requirements.request_missing(node_config);
         waiting.extend(self.request_firewall());
-        self.teams.extend(&plan.teams);
-        waiting.extend(self.runs.waiting_for_terminating(plan, &self.teams));
-        waiting.extend(self.runs.waiting_for_ports(plan));
+        self.teams.extend(&node_config.teams);
+        waiting.extend(self.runs.waiting_for_termination(node_config, &self.teams));
+        waiting.extend(self.runs.waiting_for_ports(node_config));
         waiting.extend(self.waiting_for_volumes());
-        if plan.mesh.is_some() {
-            for id in plan.replicas.keys() {
-                if let Some(reason) = plan.unit(id).and_then(|planned| self.mesh.missing_reason(id, &planned.unit)) {
+        if node_config.mesh.is_some() {
+            for id in node_config.replicas.keys() {
+                if let Some(reason) = node_config.unit(id).and_then(|planned| self.mesh.missing_reason(id, &planned.unit)) {
                     waiting.entry(id.clone()).or_insert(reason);
                 }
             }
         }
         for (id, reason) in &waiting {
             // After a restart of the agent, everything is missing for a moment, also for the replicas that run.
-            let runs = plan.replicas.get(id).is_some_and(|replica| self.state.runs(id, &replica.revision));
+            let runs = node_config.replicas.get(id).is_some_and(|replica| self.state.runs(id, &replica.revision));
             if !runs && self.state.waits_for(id) != Some(reason) {
-                tracing::info!(replica = %id, "cannot be started for now: {reason}");
+                tracing::info!(replica = %id, "cannot start yet: {reason}");
             }
         }
         self.state.set_waiting(waiting);
     }
 
-    /// Releases the closures that belong to no kept generation and to no running program. Under disk pressure, those of past
-    /// generations go, too: the servers still have them.
+    /// Removes the GC roots of closures that no retained generation or running replica uses. Under disk pressure, past generations lose
+    /// theirs too: the servers still have them.
     pub(super) fn release_closures(&mut self) {
-        let Some(plan) = self.generation.plan() else { return };
-        let mut wanted = planned_closures(plan);
-        let planned = wanted.len();
+        let Some(node_config) = self.generation.node_config() else { return };
+        let mut desired = planned_closures(node_config);
+        let planned = desired.len();
         let lacks_space = self.requirements.lacks_space();
         if !lacks_space {
-            wanted.extend(self.generation.past_closures().cloned());
+            desired.extend(self.generation.past_closures().cloned());
         }
-        self.requirements.next_collection = (wanted.len() > planned).then(|| self.now() + COLLECTION_INTERVAL);
-        let released = self.requirements.closures.release_others(&wanted, self.runs.programs());
+        self.requirements.next_collection = (desired.len() > planned).then(|| self.now() + GC_INTERVAL);
+        let released = self.requirements.closures.release_others(&desired, self.runs.programs());
         // Under `icefield dev`, the store is the developer's.
         if released.closures && lacks_space && self.config.security.keyring().is_some() {
             let nix = self.config.nix.clone();
@@ -161,10 +161,10 @@ impl AgentLoop {
             });
         }
         if released.packages {
-            let packages = self.launcher.home.packages();
+            let packages = self.launcher.dirs.packages();
             // A package may have many files. The agent need not wait, and whatever stays is deleted at the next start.
-            spawn_blocking(move || packages.delete_taken_out());
-            self.requirements.preparations.tidy(&self.launcher.drivers);
+            spawn_blocking(move || packages.empty_trash());
+            self.requirements.preparations.prune(&self.launcher.drivers);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use icefield_api::TraceParent;
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::StartError;
 use icefield_runtime::data::ReplicaDir;
 use icefield_runtime::driver::driver_of;
@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 use super::{AgentEvent, CheckedRun, Tasks};
 use crate::core::{CheckKind, CheckResult, NodeState};
 use crate::probe::{CheckedReplica, run_check};
-use crate::replica::{NumberedRunEvent, Run, RunEvent, RunParameters, RunWatch, Teams, await_end, await_ready, launch};
+use crate::replica::{NumberedRunEvent, Run, RunEvent, RunParameters, RunWatch, Teams, wait_for_exit, await_ready, launch};
 use crate::volumes::{Mounter, change_owner_of_directories};
 use crate::{AgentConfig, systemd};
 
@@ -26,12 +26,12 @@ use crate::{AgentConfig, systemd};
 pub(super) struct Runs {
     runs: BTreeMap<ReplicaId, Run>,
     last_number: u64,
-    /// The time until which singletons may run.
+    /// The fencing deadline of singletons.
     deadline: Uptime,
     mounter: Mounter,
     /// See [`AgentConfig::shim_command`].
     shim: Vec<OsString>,
-    /// A PEM file with the CAs that this node trusts.
+    /// The node's CA bundle, in PEM format.
     authorities: Arc<Path>,
 }
 
@@ -53,7 +53,7 @@ impl Runs {
 
     /// Returns the replica's run if that has this number.
     pub(super) fn get_numbered(&mut self, id: &ReplicaId, number: u64) -> Option<&mut Run> {
-        self.runs.get_mut(id).filter(|run| run.order.run == number)
+        self.runs.get_mut(id).filter(|run| run.spec.run == number)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&ReplicaId, &Run)> {
@@ -76,93 +76,93 @@ impl Runs {
     /// Returns the ports of the running replicas.
     pub(super) fn ports(&self) -> impl Iterator<Item = u16> {
         let running = self.runs.values().filter(|run| run.process.is_some());
-        running.flat_map(|run| run.order.incarnation.ports.values().copied())
+        running.flat_map(|run| run.spec.incarnation.ports.values().copied())
     }
 
-    /// Returns the replicas of `plan` with a port that a replica outside it still has, each with the reason to wait.
-    pub(super) fn waiting_for_ports(&self, plan: &NodePlan) -> BTreeMap<ReplicaId, String> {
-        let stopping = self.runs.iter().filter(|(id, run)| run.process.is_some() && !plan.replicas.contains_key(id));
+    /// Returns the replicas of `node_config` with a port that a replica outside it still has, each with the reason to wait.
+    pub(super) fn waiting_for_ports(&self, node_config: &NodeConfig) -> BTreeMap<ReplicaId, String> {
+        let stopping = self.runs.iter().filter(|(id, run)| run.process.is_some() && !node_config.replicas.contains_key(id));
         let holders: BTreeMap<u16, &ReplicaId> =
-            stopping.flat_map(|(id, run)| run.order.incarnation.ports.values().map(move |port| (*port, id))).collect();
-        let waiting = plan.replicas.iter().filter_map(|(id, replica)| {
+            stopping.flat_map(|(id, run)| run.spec.incarnation.ports.values().map(move |port| (*port, id))).collect();
+        let waiting = node_config.replicas.iter().filter_map(|(id, replica)| {
             let (port, holder) = replica.ports.values().find_map(|port| holders.get_key_value(port))?;
-            Some((id.clone(), format!("waits for port {port}, until {holder} has stopped")))
+            Some((id.clone(), format!("waiting for port {port}, until {holder} has stopped")))
         });
         waiting.collect()
     }
 
-    /// Returns the new replicas of teams whose terminating replicas hold more memory than `plan` gives the team, each with the reason
+    /// Returns the new replicas of teams whose terminating replicas hold more memory than `node_config` gives the team, each with the reason
     /// to wait. The leader has already released their quota, so a tenant could pile them up.
-    pub(super) fn waiting_for_terminating(&self, plan: &NodePlan, teams: &Teams) -> BTreeMap<ReplicaId, String> {
+    pub(super) fn waiting_for_termination(&self, node_config: &NodeConfig, teams: &Teams) -> BTreeMap<ReplicaId, String> {
         const SLOW_SHUTDOWN: Millis = Millis::new(15_000);
         let is_running = |id| self.runs.get(id).is_some_and(|run| run.process.is_some());
         let mut excess = BTreeMap::<String, i128>::new();
-        for (id, run) in self.runs.iter().filter(|(id, _)| is_running(*id) && !plan.replicas.contains_key(id)) {
+        for (id, run) in self.runs.iter().filter(|(id, _)| is_running(*id) && !node_config.replicas.contains_key(id)) {
             if let Some(team) = teams.of(&id.service)
-                && run.order.drain.max(run.order.stop_grace) > SLOW_SHUTDOWN
+                && run.spec.drain.max(run.spec.stop_grace) > SLOW_SHUTDOWN
             {
-                *excess.entry(team).or_default() += i128::from(run.order.memory.get());
+                *excess.entry(team).or_default() += i128::from(run.spec.memory.get());
             }
         }
-        for id in plan.replicas.keys() {
+        for id in node_config.replicas.keys() {
             if let Some(excess) = teams.of(&id.service).and_then(|team| excess.get_mut(&team)) {
-                *excess -= plan.unit(id).map_or(0, |planned| i128::from(planned.unit.memory.get()));
+                *excess -= node_config.unit(id).map_or(0, |planned| i128::from(planned.unit.memory.get()));
             }
         }
         let has_excess =
             |id: &ReplicaId| teams.of(&id.service).and_then(|team| excess.get(&team)).is_some_and(|bytes| *bytes > 0);
-        let waiting = plan.replicas.keys().filter(|id| has_excess(id) && !is_running(*id));
-        waiting.map(|id| (id.clone(), "waits for its team's terminating replicas on this node".into())).collect()
+        let waiting = node_config.replicas.keys().filter(|id| has_excess(id) && !is_running(*id));
+        waiting.map(|id| (id.clone(), "waiting for its team's terminating replicas on this node".into())).collect()
     }
 
     /// Returns the files of all programs, and the directories that they start in.
     pub(super) fn programs(&self) -> impl Iterator<Item = &Path> + Clone {
-        let programs = self.runs.values().map(|run| &run.order.program);
+        let programs = self.runs.values().map(|run| &run.spec.program);
         programs.flat_map(|program| [program.program.as_path(), program.directory.as_path()])
     }
 
     /// Adds a run of a replica, and returns the previous one.
     pub(super) fn insert(&mut self, id: ReplicaId, run: Run) -> Option<Run> {
-        self.last_number = self.last_number.max(run.order.run);
+        self.last_number = self.last_number.max(run.spec.run);
         self.runs.insert(id, run)
     }
 
-    /// Waits for the end of a run that an earlier agent has started, and reports it.
-    pub(super) fn await_end(&self, run: &Run, process: Process, mut watch: RunWatch, tasks: &mut Tasks) {
-        let order = Arc::clone(&run.order);
-        let home = run.home.clone();
+    /// Waits for an adopted run to exit, and reports it.
+    pub(super) fn wait_for_exit(&self, run: &Run, process: Process, mut watch: RunWatch, tasks: &mut Tasks) {
+        let spec = Arc::clone(&run.spec);
+        let dirs = run.dirs.clone();
         let mounter = self.mounter.clone();
         tasks.spawn(async move {
-            let (outcome, exit) = await_end(&home, &order, &process, &mut watch).await;
-            release(&mounter, &order, home).await;
-            event(&order, RunEvent::Ended(outcome, exit))
+            let (outcome, exit) = wait_for_exit(&dirs, &spec, &process, &mut watch).await;
+            release(&mounter, &spec, dirs).await;
+            event(&spec, RunEvent::Ended(outcome, exit))
         });
     }
 
-    /// Continues a run whose units an earlier agent began to start.
+    /// Continues a run whose units a previous agent began to start.
     pub(super) fn resume_start(&self, run: &Run, tasks: &mut Tasks) {
-        let Some(units) = run.order.units.clone() else { return };
-        let order = Arc::clone(&run.order);
-        let home = run.home.clone();
-        let started = async move { systemd::await_start(&home, &order, &units).await };
+        let Some(units) = run.spec.units.clone() else { return };
+        let spec = Arc::clone(&run.spec);
+        let dirs = run.dirs.clone();
+        let started = async move { systemd::await_start(&dirs, &spec, &units).await };
         self.follow(run, started, tasks);
     }
 
-    /// Continues a run whose container or virtual machine was not ready yet when an earlier agent ended.
+    /// Continues a run whose container or virtual machine was not ready yet when a previous agent exited.
     pub(super) fn resume_sandbox(&self, run: &Run, process: Process, watch: RunWatch, tasks: &mut Tasks) {
-        let order = Arc::clone(&run.order);
-        let home = run.home.clone();
-        self.follow(run, async move { await_ready(&home, &order, process, watch).await }, tasks);
+        let spec = Arc::clone(&run.spec);
+        let dirs = run.dirs.clone();
+        self.follow(run, async move { await_ready(&dirs, &spec, process, watch).await }, tasks);
     }
 
-    /// Cleans up after a run that has ended.
+    /// Cleans up after a run that has exited.
     pub(super) async fn release(&self, run: &Run) {
-        release(&self.mounter, &run.order, run.home.clone()).await;
+        release(&self.mounter, &run.spec, run.dirs.clone()).await;
     }
 
     /// Returns the parameters of a new run.
     pub(super) fn next_parameters(&mut self, restarts: u32, failures: u32, span: Option<TraceParent>) -> RunParameters {
-        // The clock gives the number, so it differs from those of earlier agents even if their records are lost.
+        // Run numbers are timestamps, so they stay unique across agent restarts even if the records are lost.
         self.last_number = unix_time().millis().max(self.last_number + 1);
         RunParameters { run: self.last_number, restarts, failures, deadline: self.deadline, span }
     }
@@ -170,63 +170,64 @@ impl Runs {
     /// Starts a run that was prepared. `rendered_from` is the revision of the templates and data that its files were rendered from.
     pub(super) fn start(
         &mut self,
-        order: LaunchSpec,
-        home: ReplicaDir,
+        spec: LaunchSpec,
+        dirs: ReplicaDir,
         rendered_from: Option<Revision>,
         tasks: &mut Tasks,
     ) {
-        let order = Arc::new(order);
-        let mut run = Run::new(Arc::clone(&order), home.clone());
+        let spec = Arc::new(spec);
+        let mut run = Run::new(Arc::clone(&spec), dirs.clone());
         run.rendered_from = rendered_from;
-        let before = self.runs.get(&order.replica).and_then(|run| run.order.units.clone());
-        if let (None, Some(before)) = (&order.units, &before) {
+        let before = self.runs.get(&spec.replica).and_then(|run| run.spec.units.clone());
+        if let (None, Some(before)) = (&spec.units, &before) {
             before.uninstall();
         }
         let mounter = self.mounter.clone();
         let shim = self.shim.clone();
-        let id = order.replica.clone();
+        let id = spec.replica.clone();
         let started = async move {
-            mounter.mount(&order.mounts).await.map_err(StartError::retryable)?;
-            change_owner_of_directories(&order).await.map_err(StartError::retryable)?;
-            let directory = home.clone();
-            let has_tmp = order.surroundings.private_tmp;
+            mounter.mount(&spec.mounts).await.map_err(StartError::retryable)?;
+            change_owner_of_directories(&spec).await.map_err(StartError::retryable)?;
+            let directory = dirs.clone();
+            let has_tmp = spec.exec_context.private_tmp;
             let renewed = spawn_blocking(move || renew_private_tmp(&directory, has_tmp)).await;
             renewed
                 .map_err(io::Error::other)
                 .flatten()
                 .map_err(|error| StartError::retryable(format!("cannot empty its private /tmp: {error}")))?;
-            launch(&home, &order, before.as_ref(), &shim).await
+            launch(&dirs, &spec, before.as_ref(), &shim).await
         };
         self.follow(&run, started, tasks);
         self.insert(id, run);
     }
 
-    /// Reports the result of a run's start, and then its end.
+    /// Reports the result of a run's start, and later its exit.
     fn follow(
         &self,
         run: &Run,
         started: impl Future<Output = Result<(Process, RunWatch), StartError>> + Send + 'static,
         tasks: &mut Tasks,
     ) {
-        let order = Arc::clone(&run.order);
-        let home = run.home.clone();
+        let spec = Arc::clone(&run.spec);
+        let dirs = run.dirs.clone();
         let mounter = self.mounter.clone();
         let events = tasks.events();
         tasks.spawn(async move {
             let last = match started.await {
                 Ok((process, mut watch)) => {
-                    // Sending fails only if the agent has ended.
-                    let _ = events.send(event(&order, RunEvent::Started(process.clone())));
-                    let (outcome, exit) = await_end(&home, &order, &process, &mut watch).await;
+                    // Sending fails only if the agent has exited.
+                    let _ = events.send(event(&spec, RunEvent::Started(process.clone())));
+                    let (outcome, exit) = wait_for_exit(&dirs, &spec, &process, &mut watch).await;
                     RunEvent::Ended(outcome, exit)
                 }
                 Err(error) => RunEvent::NotStarted(error),
             };
-            release(&mounter, &order, home).await;
-            event(&order, last)
+            release(&mounter, &spec, dirs).await;
+            event(&spec, last)
         });
     }
 
+    #[tracing::instrument(name = "stop_replica", skip_all, fields(replica = %id))]
     pub(super) fn terminate(&self, id: &ReplicaId) {
         if let Some(run) = self.runs.get(id) {
             tracing::info!(replica = %id, "stopping");
@@ -234,9 +235,10 @@ impl Runs {
         }
     }
 
+    #[tracing::instrument(name = "kill_replica", skip_all, fields(replica = %id))]
     pub(super) fn kill(&mut self, id: &ReplicaId) {
         if let Some(run) = self.runs.get_mut(id) {
-            tracing::warn!(replica = %id, "killed, because it did not end in the time it was given");
+            tracing::warn!(replica = %id, "grace period expired; sending SIGKILL");
             run.kill();
         }
     }
@@ -244,17 +246,17 @@ impl Runs {
     /// Starts a health check of a replica.
     pub(super) fn check_health(&self, id: &ReplicaId, kind: CheckKind, health: Health, tasks: &mut Tasks) {
         let Some(run) = self.runs.get(id) else { return };
-        let order = &run.order;
-        let mut replica = CheckedReplica::new(Arc::clone(order), Arc::clone(&self.authorities));
+        let spec = &run.spec;
+        let mut replica = CheckedReplica::new(Arc::clone(spec), Arc::clone(&self.authorities));
         let mut secrets = None;
-        let is_nixos = order.sandbox.as_ref().is_some_and(|sandbox| sandbox.driver == "nixos");
+        let is_nixos = spec.sandbox.as_ref().is_some_and(|sandbox| sandbox.driver == "nixos");
         let checks_units = is_nixos && kind == CheckKind::Readiness;
         if checks_units || matches!(health.probe, Probe::Exec { .. }) {
-            // An earlier agent may have started the process, so its secrets are read from its environment.
-            secrets = order.secret.as_ref().map(|secret| secret.names.clone()).zip(run.process.clone());
-            let with = |role: &str| [&self.shim[..], &[role.into(), run.home.root().into()]].concat();
+            // A previous agent may have started the process, so its secrets are read from its environment.
+            secrets = spec.secret.as_ref().map(|secret| secret.names.clone()).zip(run.process.clone());
+            let with = |role: &str| [&self.shim[..], &[role.into(), run.dirs.root().into()]].concat();
             replica.shim = with("check");
-            replica.enter = order.sandbox.as_ref().map(|_| with("command"));
+            replica.enter = spec.sandbox.as_ref().map(|_| with("command"));
         }
         let id = id.clone();
         tasks.spawn(async move {
@@ -270,7 +272,7 @@ impl Runs {
                 let is_default = checks_units && health == *NixosContainer::unit_check();
                 result = if is_default { check_ports(&replica).await } else { run_check(&health, &replica).await };
             }
-            AgentEvent::HealthChecked(CheckedRun { id, run: replica.order.run, kind, result, health })
+            AgentEvent::HealthChecked(CheckedRun { id, run: replica.spec.run, kind, result, health })
         });
     }
 
@@ -285,7 +287,7 @@ impl Runs {
         }
     }
 
-    /// Notes on disk which replicas are healthy, for the next agent.
+    /// Persists which replicas are healthy, so that this survives an agent restart.
     pub(super) fn mark_health(&mut self, state: &NodeState) {
         for (id, run) in &mut self.runs {
             if run.process.is_some() {
@@ -295,25 +297,25 @@ impl Runs {
     }
 }
 
-/// Returns the file with the CAs that this node trusts: the one for binary caches, else the usual one.
+/// Returns the node's CA bundle: the one configured for binary caches, or else the system's.
 pub(super) fn authorities(config: &AgentConfig) -> &Path {
     let usual = Path::new("/etc/ssl/certs/ca-certificates.crt");
     config.exchange.as_ref().map_or(usual, |exchange| &exchange.authorities)
 }
 
-fn event(order: &LaunchSpec, event: RunEvent) -> AgentEvent {
-    AgentEvent::Run(NumberedRunEvent { id: order.replica.clone(), run: order.run, event })
+fn event(spec: &LaunchSpec, event: RunEvent) -> AgentEvent {
+    AgentEvent::Run(NumberedRunEvent { id: spec.replica.clone(), run: spec.run, event })
 }
 
-/// Has the driver clean up after a run, and unmounts its volumes. A failure is only logged: the replica has ended all the same, and
-/// its next run uses the mount that is left.
-async fn release(mounter: &Mounter, order: &Arc<LaunchSpec>, home: ReplicaDir) {
-    if order.sandbox.is_some() {
-        let order = Arc::clone(order);
-        let _ = spawn_blocking(move || driver_of(&order).clean_up(&order, &home)).await;
+/// Has the driver clean up after a run, and unmounts its volumes. A failure is only logged: the replica has exited anyway, and its next run
+/// uses the mount that is left.
+async fn release(mounter: &Mounter, spec: &Arc<LaunchSpec>, dirs: ReplicaDir) {
+    if spec.sandbox.is_some() {
+        let spec = Arc::clone(spec);
+        let _ = spawn_blocking(move || driver_of(&spec).clean_up(&spec, &dirs)).await;
     }
-    for error in mounter.unmount(&order.mounts).await {
-        tracing::warn!(replica = %order.replica, "{error}");
+    for error in mounter.unmount(&spec.mounts).await {
+        tracing::warn!(replica = %spec.replica, "{error}");
     }
 }
 
@@ -329,9 +331,9 @@ async fn check_units(replica: &CheckedReplica) -> CheckResult {
 
 /// Checks that all TCP ports accept connections. Many NixOS modules listen only on localhost by default.
 async fn check_ports(replica: &CheckedReplica) -> CheckResult {
-    for (port, _) in replica.order.tcp_ports() {
+    for (port, _) in replica.spec.tcp_ports() {
         if let CheckResult::Failed(reason) = run_check(&Health::new(Probe::Tcp { port: port.clone() }), replica).await {
-            return CheckResult::Failed(format!("port {port}: {reason}; does `publish` have its number?"));
+            return CheckResult::Failed(format!("port {port}: {reason}; is its number listed in `publish`?"));
         }
     }
     CheckResult::Passed

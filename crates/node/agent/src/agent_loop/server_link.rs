@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
+use tracing::Instrument;
 use futures_util::FutureExt as _;
 use icefield_api::{AgentUrl, Heartbeat, HeartbeatReply, Line, TrustRevisions};
 use icefield_client::{CertRenewer, IdentityDirectory, Keyring};
@@ -20,11 +21,11 @@ use super::AgentLoop;
 use crate::api::{self, serve};
 use crate::closures::ClosureFetcher;
 use crate::exchange::Exchange;
-use crate::host::{FirewallReconciler, guard_metadata, keep_registered};
+use crate::host::{FirewallReconciler, block_metadata_service, keep_registered};
 use crate::mesh::MeshCertManager;
 use crate::metrics::{send_samples, serve_metrics};
 use crate::secrets::SecretFetcher;
-use crate::servers::{GenerationFollower, Heartbeats, NodeWatcher, Report, Servers, keep_servers_current};
+use crate::servers::{GenerationWatcher, Heartbeats, NodeWatcher, Report, Servers, refresh_server_list};
 use crate::{session, usage, volumes};
 
 /// The sockets on which an agent listens.
@@ -34,7 +35,7 @@ pub(crate) struct Listeners {
     pub(crate) api: SocketAddr,
     /// The socket from which other nodes fetch closures.
     pub(crate) cache: Option<TcpListener>,
-    /// The socket at which anybody can scrape metrics.
+    /// The socket of the unauthenticated metrics endpoint.
     pub(crate) metrics: Option<TcpListener>,
 }
 
@@ -44,19 +45,24 @@ pub(super) struct ServerLink {
     report: watch::Sender<Report>,
     /// The number of the generation that the agent has.
     generation: watch::Sender<GenerationNumber>,
-    /// The number of the newest generation, as a server tells.
+    /// The number of the newest generation, as reported by a server.
     newest: watch::Sender<GenerationNumber>,
-    /// The revisions of the cluster's trusted and revoked certificates, as a server tells.
+    /// The revisions of the cluster's trusted and revoked certificates, as reported by a server.
     trust: watch::Sender<Option<TrustRevisions>>,
-    /// The revision of the list of servers, as a server tells.
+    /// The revision of the list of servers, as reported by a server.
     server_list: watch::Sender<Option<Revision>>,
     /// The services whose endpoints the replicas use.
     used: watch::Sender<BTreeSet<ServiceName>>,
     /// Sends the last heartbeat.
-    farewell: Heartbeats,
+    final_heartbeat: Heartbeats,
 }
 
 impl ServerLink {
+    /// Spawns a background task in the agent's tracing span.
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(task.in_current_span());
+    }
+
     /// Publishes the state of the node to the servers.
     pub(super) fn publish(&self, report: Report) {
         set(&self.used, report.endpoints.keys().cloned().collect());
@@ -68,44 +74,44 @@ impl ServerLink {
         set(&self.generation, number);
     }
 
-    /// Passes on the news in the response to a heartbeat.
-    pub(super) fn pass_on(&self, reply: &HeartbeatReply) {
+    /// Dispatches the updates in a heartbeat response to the other tasks.
+    pub(super) fn dispatch_reply(&self, reply: &HeartbeatReply) {
         set(&self.newest, reply.generation);
         set(&self.trust, reply.trust);
         set(&self.server_list, reply.servers);
     }
 
-    /// Ends all tasks.
+    /// Aborts all tasks.
     pub(super) async fn disconnect(&mut self) {
         self.tasks.shutdown().await;
     }
 
-    /// Tells a server that the agent ends, and its replicas with it.
+    /// Tells a server that the agent is shutting down together with its replicas.
     pub(super) async fn send_leaving(&self) {
         let report = self.report.borrow().clone();
-        self.farewell.send_leaving(&report).await;
+        self.final_heartbeat.send_leaving(&report).await;
     }
 
-    /// Tells a server that another agent will follow. Returns the time until which singletons may run.
+    /// Tells a server that the agent is restarting. Returns the fencing deadline of singletons.
     pub(super) async fn send_returning(&self) -> Option<Uptime> {
         let report = self.report.borrow().clone();
-        self.farewell.send_returning(&report).await
+        self.final_heartbeat.send_returning(&report).await
     }
 
     /// Starts to keep the agent's certificate and the list of servers up to date.
-    fn follow_trust(
+    fn watch_trust(
         &mut self,
         keyring: Keyring,
         directory: IdentityDirectory,
         configured: Vec<String>,
         servers: &Servers,
     ) {
-        let keeper =
+        let task =
             CertRenewer { keyring: keyring.clone(), directory, client: servers.client(), mark: self.trust.subscribe() };
         let list = self.server_list.subscribe();
-        self.tasks.spawn(keep_servers_current(keyring, configured, servers.clone(), list));
+        self.spawn(refresh_server_list(keyring, configured, servers.clone(), list));
         let servers = servers.clone();
-        self.tasks.spawn(keeper.run_after(async move {
+        self.spawn(task.run_after(async move {
             // A certificate must be renewed in time even if heartbeats do not get through.
             let _ = tokio::time::timeout(std::time::Duration::from_secs(60), servers.connected()).await;
             tokio::time::sleep(icefield_client::HeartbeatBackoff::certificate_delay(servers.every())).await;
@@ -113,7 +119,7 @@ impl ServerLink {
     }
 }
 
-/// Sets the value of a channel. Receivers are only woken if it is another one.
+/// Sets the value of a channel, waking receivers only if it has changed.
 pub(super) fn set<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
     sender.send_if_modified(|old| {
         let is_changed = *old != new;
@@ -142,49 +148,49 @@ impl AgentLoop {
             trust: watch::Sender::new(None),
             server_list: watch::Sender::new(None),
             used: watch::Sender::default(),
-            farewell: self.heartbeats(&servers, &contact, api, cache_address),
+            final_heartbeat: self.heartbeats(&servers, &contact, api, cache_address),
         };
         self.system.start(self.activation_input(), Some(Arc::clone(&exchange)), contact.subscribe(), &mut link.tasks);
         self.publish_state(&link);
-        let home = self.launcher.home.clone();
+        let dirs = self.launcher.dirs.clone();
         if let Some(keyring) = security.keyring().cloned() {
-            link.follow_trust(keyring, IdentityDirectory::new(home.root()), configured, &servers);
+            link.watch_trust(keyring, IdentityDirectory::new(dirs.root()), configured, &servers);
         }
         let events = self.tasks.events();
         let node = self.config.node.clone();
         let address = self.config.address.clone();
-        link.tasks.spawn(
+        link.spawn(
             NodeWatcher { servers: servers.clone(), node, address, watched: heartbeats.watched.subscribe() }.run(),
         );
-        link.tasks.spawn(heartbeats.run(alarm, link.report.subscribe(), events.clone()));
-        link.tasks.spawn(servers.clone().move_to_leaders());
-        link.tasks.spawn(self.generation_follower(&servers, &link).run(events.clone()));
-        link.tasks.spawn(self.secret_fetcher(&servers).run(events.clone()));
+        link.spawn(heartbeats.run(alarm, link.report.subscribe(), events.clone()));
+        link.spawn(servers.clone().track_leader());
+        link.spawn(self.generation_watcher(&servers, &link).run(events.clone()));
+        link.spawn(self.secret_fetcher(&servers).run(events.clone()));
         if let Some(cache) = cache {
             let has_nix = self.launcher.drivers.names().iter().any(|kind| kind == "nix");
             let nix = has_nix.then(|| self.config.nix.clone());
-            link.tasks.spawn(Arc::clone(&exchange).serve(cache, nix));
+            link.spawn(Arc::clone(&exchange).serve(cache, nix));
         }
-        link.tasks.spawn(self.mesh_keeper(&servers).run(events.clone()));
-        self.manage_host(&servers, &mut link.tasks);
-        link.tasks.spawn(self.closure_fetcher(exchange).run(events));
-        link.tasks.spawn(send_samples(Arc::clone(&self.meter), servers.clone()));
+        link.spawn(self.mesh_cert_manager(&servers).run(events.clone()));
+        self.manage_host(&servers, &mut link);
+        link.spawn(self.closure_fetcher(exchange).run(events));
+        link.spawn(send_samples(Arc::clone(&self.meter), servers.clone()));
         if let Some(listener) = metrics {
-            link.tasks.spawn(serve_metrics(listener, Arc::clone(&self.meter)));
+            link.spawn(serve_metrics(listener, Arc::clone(&self.meter)));
         }
         if let Some(discovery) = self.discovery.take() {
-            link.tasks.spawn(discovery.run(servers, self.mesh.published.subscribe(), link.used.subscribe()));
+            link.spawn(discovery.run(servers, self.mesh.published.subscribe(), link.used.subscribe()));
         }
-        let limits = volumes::watch_limits(home.clone(), self.volume_scans.limits.subscribe(), self.tasks.events());
-        link.tasks.spawn(limits.map(drop));
+        let limits = volumes::watch_limits(dirs.clone(), self.volume_scans.limits.subscribe(), self.tasks.events());
+        link.spawn(limits.map(drop));
         let sessions =
-            session::router(home.clone(), self.config.shim_command.clone(), self.holds.clone(), self.teams.clone());
-        let usage = usage::router(home.clone(), self.config.node.clone());
+            session::router(dirs.clone(), self.config.shim_command.clone(), self.holds.clone(), self.teams.clone());
+        let usage = usage::router(dirs.clone(), self.config.node.clone());
         let sends = volumes::routes::for_nodes(self.holds.clone());
-        let router = api::router(home, self.config.system.clone()).merge(sessions).merge(usage);
+        let router = api::router(dirs, self.config.system.clone()).merge(sessions).merge(usage);
         let router = router.merge(volumes::routes::for_servers(self.holds.clone()));
         let router = router.merge(crate::metrics::router(Arc::clone(&self.meter)));
-        link.tasks.spawn(serve(
+        link.spawn(serve(
             listener,
             security,
             self.config.servers.clone(),
@@ -195,22 +201,22 @@ impl AgentLoop {
     }
 
     /// Starts the tasks that change the machine's own configuration.
-    fn manage_host(&self, servers: &Servers, tasks: &mut JoinSet<()>) {
+    fn manage_host(&self, servers: &Servers, link: &mut ServerLink) {
         if let (Some(path), Some(dns)) = (&self.config.host.resolv_conf, self.launcher.drivers.host.dns) {
-            tasks.spawn(keep_registered(path.clone(), dns, self.tasks.events()));
+            link.spawn(keep_registered(path.clone(), dns, self.tasks.events()));
         }
         if let Some(is_blocked) = self.config.host.blocks_metadata {
-            tasks.spawn(guard_metadata(Arc::clone(&self.launcher.drivers), is_blocked));
+            link.spawn(block_metadata_service(Arc::clone(&self.launcher.drivers), is_blocked));
         }
         if let Some(firewall) = &self.firewall {
-            let keeper = FirewallReconciler {
+            let task = FirewallReconciler {
                 servers: servers.clone(),
                 node: self.config.node.clone(),
                 drivers: Arc::clone(&self.launcher.drivers),
-                peers_file: self.launcher.home.peers(),
+                peers_file: self.launcher.dirs.peers(),
                 ports: firewall.ports.subscribe(),
             };
-            tasks.spawn(keeper.run(self.tasks.events()));
+            link.spawn(task.run(self.tasks.events()));
         }
     }
 
@@ -228,7 +234,7 @@ impl AgentLoop {
             AgentUrl::new(self.config.security.keyring().is_some(), host, at.port())
         };
         let drivers = [self.launcher.drivers.names(), self.launcher.accounts.drivers()].concat();
-        let drivers = drivers.iter().filter_map(|driver| driver.parse().ok()).take(Heartbeat::DRIVERS).collect();
+        let drivers = drivers.iter().filter_map(|driver| driver.parse().ok()).take(Heartbeat::MAX_DRIVERS).collect();
         Heartbeats {
             servers: servers.clone(),
             node: self.config.node.clone(),
@@ -238,11 +244,11 @@ impl AgentLoop {
             capacity: self.config.capacity,
             drivers,
             timings: self.config.timings.clone(),
-            data: self.launcher.home.root().to_owned(),
+            data: self.launcher.dirs.root().to_owned(),
             beginning: self.beginning,
             started: self.started,
             boot: boot_id().ok().map(Line::from),
-            directory: self.launcher.home.root().metadata().ok().map(|directory| [directory.dev(), directory.ino()]),
+            directory: self.launcher.dirs.root().metadata().ok().map(|directory| [directory.dev(), directory.ino()]),
             clock: self.clock.as_ref().map_or_else(|| watch::channel(None).1, |clock| clock.reports()),
             contact: contact.clone(),
             watched: watch::Sender::new(None),
@@ -255,11 +261,11 @@ impl AgentLoop {
         let sources = self.config.sources.clone();
         let security = self.config.security.clone();
         let config = self.config.exchange.as_ref();
-        Exchange::new(node, servers.clone(), sources, security, config, &self.launcher.home)
+        Exchange::new(node, servers.clone(), sources, security, config, &self.launcher.dirs)
     }
 
-    fn generation_follower(&self, servers: &Servers, link: &ServerLink) -> GenerationFollower {
-        GenerationFollower {
+    fn generation_watcher(&self, servers: &Servers, link: &ServerLink) -> GenerationWatcher {
+        GenerationWatcher {
             servers: servers.clone(),
             node: self.config.node.clone(),
             timings: self.config.timings.clone(),
@@ -277,7 +283,7 @@ impl AgentLoop {
         }
     }
 
-    fn mesh_keeper(&self, servers: &Servers) -> MeshCertManager {
+    fn mesh_cert_manager(&self, servers: &Servers) -> MeshCertManager {
         MeshCertManager {
             servers: servers.clone(),
             node: self.config.node.clone(),
@@ -291,10 +297,10 @@ impl AgentLoop {
     fn closure_fetcher(&self, exchange: Arc<Exchange>) -> ClosureFetcher {
         ClosureFetcher {
             exchange,
-            packages: self.launcher.home.packages(),
+            packages: self.launcher.dirs.packages(),
             nix: self.config.nix.clone(),
             sources: self.config.sources.clone(),
-            directory: self.launcher.home.closures(),
+            directory: self.launcher.dirs.closures(),
             retry: self.config.timings.retry,
             missing: self.requirements.missing_closures.subscribe(),
         }

@@ -1,11 +1,12 @@
 use std::future::pending;
 
+use tracing::Instrument;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::AgentEvent;
 
-/// The tasks that the loop has started for its replicas. They end with it.
+/// The tasks that the loop has spawned for its replicas. They are aborted when it is dropped.
 pub(super) struct Tasks {
     running: JoinSet<()>,
     events: mpsc::UnboundedSender<AgentEvent>,
@@ -25,13 +26,14 @@ impl Tasks {
     /// Starts a task whose result is reported to the loop.
     pub(super) fn spawn(&mut self, task: impl Future<Output = AgentEvent> + Send + 'static) {
         let events = self.events.clone();
+        let task = task.in_current_span();
         self.running.spawn(async move {
-            // Sending fails only if the agent has ended.
+            // Sending fails only if the agent has exited.
             let _ = events.send(task.await);
         });
     }
 
-    /// Returns when a task has ended; never if none is running.
+    /// Waits for any task to finish; forever if none is running.
     pub(super) async fn ended(&mut self) {
         if self.running.join_next().await.is_none() {
             pending().await

@@ -1,11 +1,11 @@
-//! The part of the agent's loop that compares the volumes on disk with the plan, and keeps replicas from running without theirs.
+//! Reconciles the volumes on disk with the node config, and keeps replicas from running without theirs.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 use icefield_api::{VolumeFault, VolumeInventory, VolumeOwner};
-use icefield_plan::{NodePlan, PlannedReplica, PlannedVolume, ReplicaId};
+use icefield_plan::{NodeConfig, PlannedReplica, PlannedVolume, ReplicaId};
 use icefield_runtime::StartError;
 use icefield_runtime::time::Moment;
 use icefield_spec::{Name, Unit};
@@ -17,10 +17,10 @@ use crate::volumes::{
     DesiredVolume, NodeVolumes, Oversized, ReplicaVolumes, Scan, SentVolume, VolumeLimit, VolumeStore,
 };
 
-/// The time between two scans of a node with volumes. A replica whose disk is mounted late starts after at most this.
+/// The interval between scans of a node with volumes. A replica whose disk is mounted late starts after at most this.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The agent's knowledge of the volumes on its disk.
+/// The result and the schedule of volume scans.
 pub(super) struct VolumeScans {
     last: io::Result<Scan>,
     /// The time of the next scan; `None` if nothing calls for one.
@@ -61,18 +61,18 @@ impl AgentLoop {
         }
         self.volume_scans.due = None;
         self.volume_scans.is_running = true;
-        let wanted = self.generation.plan().map(wanted_volumes).unwrap_or_default();
-        let limits = self.generation.plan().map(|plan| VolumeLimit::all(&self.launcher.home, plan));
+        let desired = self.generation.node_config().map(desired_volumes).unwrap_or_default();
+        let limits = self.generation.node_config().map(|node_config| VolumeLimit::all(&self.launcher.dirs, node_config));
         self.volume_scans.limits.send_replace(limits.unwrap_or_default());
         let store = self.holds.store().clone();
         self.tasks.spawn(async move {
-            let scan = spawn_blocking(move || store.sync(&wanted)).await;
+            let scan = spawn_blocking(move || store.sync(&desired)).await;
             AgentEvent::VolumesScanned(scan.map_err(io::Error::other).flatten())
         });
     }
 
     pub(super) fn on_volumes_scanned(&mut self, scan: io::Result<Scan>) {
-        let is_planned = self.generation.plan().is_some_and(|plan| !wanted_volumes(plan).is_empty());
+        let is_planned = self.generation.node_config().is_some_and(|node_config| !desired_volumes(node_config).is_empty());
         if is_planned || !scan.as_ref().is_ok_and(|scan| scan.volumes.is_empty()) {
             let due = self.now() + SCAN_INTERVAL;
             self.volume_scans.due.get_or_insert(due);
@@ -85,14 +85,14 @@ impl AgentLoop {
     /// Returns the report of the volumes; `None` if the disk cannot be read.
     pub(super) fn inventory(&self) -> Option<VolumeInventory> {
         let scan = self.volume_scans.last.as_ref().ok()?;
-        Some(VolumeInventory::new(scan.volumes.clone(), self.generation.plan()))
+        Some(VolumeInventory::new(scan.volumes.clone(), self.generation.node_config()))
     }
 
-    /// Finds out which replicas must not run for now.
+    /// Determines which replicas must be held stopped.
     pub(super) fn hold_replicas(&mut self) {
         let mut held = self.holds.reasons();
-        for send in self.generation.plan().into_iter().flat_map(|plan| plan.sends.values()) {
-            held.insert(send.replica.clone(), format!("waits until its volumes are copied to {}", send.to));
+        for send in self.generation.node_config().into_iter().flat_map(|node_config| node_config.sends.values()) {
+            held.insert(send.replica.clone(), format!("waiting for its volumes to be copied to {}", send.to));
         }
         for (id, key) in &self.volume_scans.oversized.stopped {
             held.insert(
@@ -103,34 +103,34 @@ impl AgentLoop {
         self.state.set_held(held);
     }
 
-    /// Tells those who copy volumes which ones are here, and whether their replicas have exited.
+    /// Publishes the local volumes to the transfer tasks, including whether their replicas have exited.
     pub(super) fn publish_volumes(&self) {
-        let Some(plan) = self.generation.plan() else { return self.holds.set_volumes(NodeVolumes::default()) };
-        let sends = plan
+        let Some(node_config) = self.generation.node_config() else { return self.holds.set_volumes(NodeVolumes::default()) };
+        let sends = node_config
             .sends
             .iter()
-            .map(|(id, send)| (*id, SentVolume { send: send.clone(), is_still: self.state.is_still(&send.replica) }));
-        let is_service = |id: &ReplicaId| plan.unit(id).is_some_and(|planned| !planned.unit.once);
-        let with_volumes = plan.replicas.iter().filter(|(id, replica)| !replica.volumes.is_empty() && is_service(id));
+            .map(|(id, send)| (*id, SentVolume { send: send.clone(), is_quiesced: self.state.is_quiesced(&send.replica) }));
+        let is_service = |id: &ReplicaId| node_config.unit(id).is_some_and(|planned| !planned.unit.once);
+        let with_volumes = node_config.replicas.iter().filter(|(id, replica)| !replica.volumes.is_empty() && is_service(id));
         let replicas = with_volumes.map(|(id, replica)| {
-            (id.clone(), ReplicaVolumes { ids: replica.volume_ids(), is_still: self.state.is_still(id) })
+            (id.clone(), ReplicaVolumes { ids: replica.volume_ids(), is_quiesced: self.state.is_quiesced(id) })
         });
         self.holds.set_volumes(NodeVolumes { replicas: replicas.collect(), sends: sends.collect() });
     }
 
     /// Returns the replicas that cannot start on their volumes yet, each with the reason.
     pub(super) fn waiting_for_volumes(&self) -> BTreeMap<ReplicaId, String> {
-        let Some(plan) = self.generation.plan() else { return BTreeMap::new() };
+        let Some(node_config) = self.generation.node_config() else { return BTreeMap::new() };
         let wait = |(id, replica): (&ReplicaId, &PlannedReplica)| {
-            let mut keys = plan.unit(id).into_iter().flat_map(|planned| planned.unit.local_volumes());
+            let mut keys = node_config.unit(id).into_iter().flat_map(|planned| planned.unit.local_volumes());
             Some((id.clone(), keys.find_map(|key| self.volume_wait(id, key, replica.volumes.get(key)))?))
         };
-        plan.replicas.iter().filter_map(wait).collect()
+        node_config.replicas.iter().filter_map(wait).collect()
     }
 
     fn volume_wait(&self, id: &ReplicaId, key: &Name, planned: Option<&PlannedVolume>) -> Option<String> {
-        let waits = |reason: &dyn std::fmt::Display| Some(format!("waits for its volume {key:?}: {reason}"));
-        let Some(planned) = planned else { return waits(&"the servers have assigned none") };
+        let waits = |reason: &dyn std::fmt::Display| Some(format!("waiting for its volume {key:?}: {reason}"));
+        let Some(planned) = planned else { return waits(&"not assigned yet") };
         let scan = match &self.volume_scans.last {
             Ok(scan) => scan,
             Err(error) => return waits(&format_args!("cannot read the node's volumes: {error}")),
@@ -141,9 +141,9 @@ impl AgentLoop {
         if planned.preparation.is_some() {
             return scan.errors.get(&planned.id).map_or_else(|| waits(&"it is being prepared"), |error| waits(error));
         }
-        let lock = self.launcher.home.volume(planned.id).lock();
+        let lock = self.launcher.dirs.volume(planned.id).lock();
         let mut others = self.runs.iter().filter(|(other, run)| *other != id && run.process.is_some());
-        let (other, _) = others.find(|(_, run)| run.order.locks.contains(&lock))?;
+        let (other, _) = others.find(|(_, run)| run.spec.locks.contains(&lock))?;
         waits(&format_args!("{other} still uses it"))
     }
 
@@ -163,13 +163,13 @@ impl AgentLoop {
     }
 }
 
-fn wanted_volumes(plan: &NodePlan) -> Vec<DesiredVolume> {
-    let mut wanted = Vec::new();
-    for (id, replica) in &plan.replicas {
+fn desired_volumes(node_config: &NodeConfig) -> Vec<DesiredVolume> {
+    let mut desired = Vec::new();
+    for (id, replica) in &node_config.replicas {
         for (key, planned) in &replica.volumes {
-            let owner = VolumeOwner::of(id, plan.unit(id).is_some_and(|planned| planned.unit.once));
-            wanted.push(DesiredVolume { planned: planned.clone(), owner, key: key.clone() });
+            let owner = VolumeOwner::of(id, node_config.unit(id).is_some_and(|planned| planned.unit.once));
+            desired.push(DesiredVolume { planned: planned.clone(), owner, key: key.clone() });
         }
     }
-    wanted
+    desired
 }

@@ -1,13 +1,13 @@
 use std::time::Duration;
 
 use icefield_api::KnownServer;
-use icefield_client::{Keyring, SurveyResult};
+use icefield_client::{Keyring, DiscoveryResult};
 use icefield_pki::{Chain, Identity};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// Tells the cluster's servers from others who have a server's certificate. Whoever has the CA's key can issue one in any
-/// name, so a server must also have the key that the cluster lists for it.
+/// Authenticates the cluster's servers. Anyone with the CA's key can issue a certificate in any name, so a server must also have the public
+/// key that the cluster has pinned for it.
 pub(super) struct KnownServers {
     keyring: Keyring,
     /// The URLs of servers that the user gave.
@@ -17,8 +17,8 @@ pub(super) struct KnownServers {
 }
 
 impl KnownServers {
-    /// The least time between two surveys, so that nobody can make agents flood their servers.
-    const APART: Duration = Duration::from_secs(1);
+    /// The minimum time between two surveys, so that nobody can make agents flood their servers.
+    const MIN_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 
     pub(super) fn new(keyring: Keyring, configured: Vec<String>) -> Self {
         Self { keyring, configured, surveyed: Mutex::default() }
@@ -41,9 +41,9 @@ impl KnownServers {
         // The server may have joined a moment ago, or may have been restored with a new key.
         let mut surveyed = self.surveyed.lock().await;
         let (_, current) = match &mut *surveyed {
-            Some(last) if last.0.elapsed() < Self::APART => last,
+            Some(last) if last.0.elapsed() < Self::MIN_SURVEY_INTERVAL => last,
             outdated => {
-                let result = SurveyResult::of_all(&self.keyring, &known, &self.configured).await;
+                let result = DiscoveryResult::of_all(&self.keyring, &known, &self.configured).await;
                 outdated.insert((Instant::now(), result.map(|result| result.servers).unwrap_or_default()))
             }
         };

@@ -3,19 +3,19 @@ use std::io;
 use std::path::PathBuf;
 
 use icefield_api::LogEntry;
-use icefield_runtime::log::LineTimes;
+use icefield_runtime::log::TimestampReader;
 use icefield_runtime::time::unix_time;
 use icefield_spec::Timestamp;
 use regex::bytes::{Regex, RegexBuilder};
 
 use super::logs::{Chunk, LogReader};
 
-/// The conditions for the lines of a log.
+/// A filter for log lines.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LineFilter {
     /// The earliest time. Lines without a time count as written when their file was last changed.
     pub(super) since: Option<Timestamp>,
-    /// The time before which a line must have been written. Lines without a time are admitted.
+    /// The exclusive upper time bound. Lines without a timestamp always match.
     pub(super) until: Option<Timestamp>,
     pub(super) grep: Option<Regex>,
 }
@@ -27,8 +27,8 @@ pub(super) struct LogLines {
     /// The logs that come after this one.
     later: VecDeque<PathBuf>,
     filter: LineFilter,
-    times: LineTimes,
-    /// The file of the last piece, and the position after that piece.
+    times: TimestampReader,
+    /// The file of the last chunk, and the position after that chunk.
     inode: u64,
     end: u64,
     /// The beginning of a line whose end has not been read yet.
@@ -64,33 +64,42 @@ struct LineStart {
     changed: Timestamp,
 }
 
+/// A `grep` pattern that cannot be compiled.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PatternError {
+    #[error("regular expression too long: the limit is {max} bytes")]
+    TooLong { max: usize },
+    #[error("invalid regular expression {pattern:?}: {reason}")]
+    Invalid { pattern: String, reason: String },
+}
+
 impl LineFilter {
     /// The maximum sizes of a regular expression, as text and compiled, in bytes. The time of a search depends on the latter.
-    const PATTERN: usize = 1000;
-    const COMPILED: usize = 1 << 20;
+    const MAX_PATTERN_BYTES: usize = 1000;
+    const MAX_COMPILED_BYTES: usize = 1 << 20;
 
     /// Compiles a regular expression.
     ///
     /// # Errors
     /// It is not valid or too large.
-    pub(super) fn compile(pattern: &str) -> Result<Regex, String> {
-        if pattern.len() > Self::PATTERN {
-            return Err(format!("a regular expression has at most {} bytes", Self::PATTERN));
+    pub(super) fn compile(pattern: &str) -> Result<Regex, PatternError> {
+        if pattern.len() > Self::MAX_PATTERN_BYTES {
+            return Err(PatternError::TooLong { max: Self::MAX_PATTERN_BYTES });
         }
-        let regex = RegexBuilder::new(pattern).size_limit(Self::COMPILED).dfa_size_limit(Self::COMPILED).build();
+        let regex = RegexBuilder::new(pattern).size_limit(Self::MAX_COMPILED_BYTES).dfa_size_limit(Self::MAX_COMPILED_BYTES).build();
         regex.map_err(|error| {
             let text = error.to_string();
             let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
-            format!("{pattern:?} is not a regular expression that can be used here: {reason}")
+            PatternError::Invalid { pattern: pattern.to_owned(), reason: reason.to_owned() }
         })
     }
 
-    /// True if every line is admitted.
-    pub(super) const fn is_open(&self) -> bool {
+    /// True if the filter matches every line.
+    pub(super) const fn matches_all(&self) -> bool {
         self.since.is_none() && self.until.is_none() && self.grep.is_none()
     }
 
-    fn admits(&self, begin: &LineStart, line: &[u8]) -> bool {
+    fn is_match(&self, begin: &LineStart, line: &[u8]) -> bool {
         self.since.is_none_or(|since| begin.at.unwrap_or(begin.changed) >= since)
             && self.until.is_none_or(|until| begin.at.is_none_or(|at| at < until))
             && self.grep.as_ref().is_none_or(|grep| grep.is_match(line))
@@ -98,12 +107,12 @@ impl LineFilter {
 }
 
 impl LogLines {
-    /// The number of pieces that one step reads at most.
-    const CHUNKS: usize = 16;
+    /// The number of chunks that one step reads at most.
+    const MAX_CHUNKS_PER_STEP: usize = 16;
     /// The size of the found lines in bytes at which a step ends.
-    const ENOUGH: usize = 64 << 10;
-    /// The most lines that can be asked for from the end of a filtered log.
-    const TAIL: usize = 1 << 16;
+    const MAX_BYTES_PER_STEP: usize = 64 << 10;
+    /// The maximum `tail` of a filtered log, in lines.
+    const MAX_TAIL_LINES: usize = 1 << 16;
 
     /// Reads the logs at `paths`, beginning with the oldest lines.
     pub(super) fn open(paths: impl IntoIterator<Item = PathBuf>, filter: LineFilter) -> io::Result<Self> {
@@ -112,14 +121,14 @@ impl LogLines {
         Ok(Self::begin(LogReader::open(first, None)?, later, filter))
     }
 
-    /// Reads the last `lines` lines that `filter` admits, and then those that follow.
+    /// Starts reading at the last `lines` lines that match `filter`.
     pub(super) fn open_tail(paths: Vec<PathBuf>, filter: LineFilter, lines: u64) -> io::Result<Self> {
         if let [path] = paths.as_slice()
-            && filter.is_open()
+            && filter.matches_all()
         {
             return Ok(Self::begin(LogReader::open(path.clone(), Some(lines))?, VecDeque::new(), filter));
         }
-        let lines = usize::try_from(lines).unwrap_or(Self::TAIL).min(Self::TAIL);
+        let lines = usize::try_from(lines).unwrap_or(Self::MAX_TAIL_LINES).min(Self::MAX_TAIL_LINES);
         let begun = unix_time();
         let mut last: VecDeque<LineStart> = VecDeque::new();
         let mut scan = Self::open(paths.clone(), filter.clone())?;
@@ -132,7 +141,7 @@ impl LogLines {
         // A program may write faster than its log can be searched.
         while scan.step(&mut note)? && scan.times.latest().is_none_or(|at| at <= begun) {}
         if let Some(PartialLine { begin, bytes }) = &scan.unfinished
-            && filter.admits(begin, bytes)
+            && filter.is_match(begin, bytes)
         {
             note(begin, bytes);
         }
@@ -143,26 +152,26 @@ impl LogLines {
     }
 
     fn begin(reader: LogReader, later: VecDeque<PathBuf>, filter: LineFilter) -> Self {
-        let times = LineTimes::default();
+        let times = TimestampReader::default();
         Self { reader, later, filter, times, inode: 0, end: 0, unfinished: None, caught_up: None }
     }
 
     /// Returns the next lines, each with its time if `timed` is true.
     pub(super) fn next(&mut self, timed: bool) -> io::Result<FoundLines> {
         let mut batch = FoundLines::default();
-        for _ in 0..Self::CHUNKS {
+        for _ in 0..Self::MAX_CHUNKS_PER_STEP {
             if !self.step(|begin, line| write(&mut batch.text, begin, line, timed))? {
                 batch.is_end = true;
                 break;
             }
-            if batch.text.len() >= Self::ENOUGH {
+            if batch.text.len() >= Self::MAX_BYTES_PER_STEP {
                 break;
             }
         }
         Ok(batch)
     }
 
-    /// Returns the last line, if it has no end and nothing will follow.
+    /// Flushes the last line if it has no trailing newline.
     pub(super) fn finish(&mut self, timed: bool) -> Vec<u8> {
         let mut text = Vec::new();
         self.end_line(|begin, line| write(&mut text, begin, line, timed));
@@ -171,16 +180,16 @@ impl LogLines {
 
     fn end_line(&mut self, mut found: impl FnMut(&LineStart, &[u8])) {
         if let Some(PartialLine { begin, bytes }) = self.unfinished.take()
-            && self.filter.admits(&begin, &bytes)
+            && self.filter.is_match(&begin, &bytes)
         {
             found(&begin, &bytes);
         }
     }
 
-    /// Reads one piece, and calls `found` for each line that the filter admits. Returns false if there is no more output yet.
+    /// Reads one chunk, and calls `found` for each matching line. Returns false if there is no more output yet.
     fn step(&mut self, mut found: impl FnMut(&LineStart, &[u8])) -> io::Result<bool> {
-        let piece = self.reader.next()?;
-        if piece.bytes.is_empty() {
+        let chunk = self.reader.next()?;
+        if chunk.bytes.is_empty() {
             let Some(next) = self.later.pop_front() else {
                 self.caught_up = Some(unix_time());
                 return Ok(false);
@@ -189,28 +198,28 @@ impl LogLines {
             self.reader = LogReader::open(next, None)?;
             return Ok(true);
         }
-        self.find_times(&piece);
-        let mut position = piece.start;
-        for part in piece.bytes.split_inclusive(|byte| *byte == b'\n') {
+        self.find_times(&chunk);
+        let mut position = chunk.start;
+        for part in chunk.bytes.split_inclusive(|byte| *byte == b'\n') {
             let begin = LineStart {
                 // Output that came after everything had been read is newer than that, also if its log has no exact times.
                 at: self.times.at(position).max(self.caught_up),
                 later: self.later.len(),
-                inode: piece.inode,
+                inode: chunk.inode,
                 position,
-                changed: piece.changed,
+                changed: chunk.changed,
             };
             position += part.len() as u64;
             match (part.strip_suffix(b"\n"), &mut self.unfinished) {
                 (Some(line), None) => {
-                    if self.filter.admits(&begin, line) {
+                    if self.filter.is_match(&begin, line) {
                         found(&begin, line);
                     }
                 }
                 (None, None) => self.unfinished = Some(PartialLine { begin, bytes: part.to_vec() }),
                 (end, Some(unfinished)) => {
                     unfinished.bytes.extend_from_slice(end.unwrap_or(part));
-                    if end.is_some() || unfinished.bytes.len() >= LogEntry::LONGEST {
+                    if end.is_some() || unfinished.bytes.len() >= LogEntry::MAX_BYTES {
                         self.end_line(&mut found);
                     }
                 }
@@ -219,15 +228,15 @@ impl LogLines {
         Ok(true)
     }
 
-    /// Reads the times of a piece.
-    fn find_times(&mut self, piece: &Chunk) {
+    /// Reads the times of a chunk.
+    fn find_times(&mut self, chunk: &Chunk) {
         // A log that systemd writes is truncated when it is full.
-        if piece.inode != self.inode || piece.start < self.end {
-            self.times = LineTimes::find(self.reader.path(), piece.inode);
+        if chunk.inode != self.inode || chunk.start < self.end {
+            self.times = TimestampReader::find(self.reader.path(), chunk.inode);
         }
-        self.inode = piece.inode;
-        self.end = piece.start + piece.bytes.len() as u64;
-        self.times.read(piece.start, self.end);
+        self.inode = chunk.inode;
+        self.end = chunk.start + chunk.bytes.len() as u64;
+        self.times.read(chunk.start, self.end);
     }
 }
 
@@ -255,9 +264,9 @@ mod tests {
     /// Writes a log whose lines `0`, `1`, `2` … are one second apart.
     fn written(directory: &Path, numbers: std::ops::Range<u64>) -> PathBuf {
         let path = directory.join("log");
-        let pieces = numbers.map(|number| (at(number * 1000), format!("{number}\n")));
+        let chunks = numbers.map(|number| (at(number * 1000), format!("{number}\n")));
         let mut log = RotatingLog::new(path.clone(), LogLimits { file_bytes: 20, files: 4 });
-        pieces.for_each(|(at, text)| log.write_at(at, text.as_bytes()));
+        chunks.for_each(|(at, text)| log.write_at(at, text.as_bytes()));
         drop(log);
         path
     }
@@ -290,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_chosen_by_time_and_text() {
+    fn lines_are_filtered_by_time_and_pattern() {
         let directory = tempfile::tempdir().unwrap();
         let path = written(directory.path(), 0..20);
         let of = |filter, tail: Option<u64>| {
@@ -329,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_without_times_is_shown_and_what_follows_gets_them() {
+    fn a_log_without_timestamps_is_shown_and_later_lines_get_them() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");
         fs::write(&path, "old\nunfin").unwrap();
@@ -348,18 +357,18 @@ mod tests {
     }
 
     #[test]
-    fn endless_lines_are_divided() {
+    fn overlong_lines_are_split() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");
-        fs::write(&path, vec![b'x'; LogEntry::LONGEST * 5 / 2]).unwrap();
+        fs::write(&path, vec![b'x'; LogEntry::MAX_BYTES * 5 / 2]).unwrap();
         let text = all(&mut LogLines::open([path], LineFilter::default()).unwrap(), false);
         assert_eq!(text.lines().map(str::len).collect::<Vec<_>>(), [1 << 20, 1 << 20, 1 << 19]);
     }
 
     #[test]
-    fn a_bad_pattern_is_refused() {
-        assert!(LineFilter::compile("(").unwrap_err().ends_with("unclosed group"));
-        assert!(LineFilter::compile("(a{1000}){1000}").unwrap_err().contains("can be used here"));
+    fn a_bad_pattern_is_rejected() {
+        assert!(LineFilter::compile("(").unwrap_err().to_string().ends_with("unclosed group"));
+        assert!(LineFilter::compile("(a{1000}){1000}").unwrap_err().to_string().contains("invalid regular expression"));
         assert!(LineFilter::compile(&"x".repeat(2000)).is_err());
     }
 }

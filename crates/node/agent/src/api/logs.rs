@@ -8,12 +8,12 @@ use icefield_fs::untrusted::nonblocking;
 use icefield_runtime::log::rotated;
 use icefield_spec::Timestamp;
 
-/// A piece of a log file.
+/// A chunk of a log file.
 #[derive(Debug, Default)]
 pub(super) struct Chunk {
     /// The inode of the file.
     pub(super) inode: u64,
-    /// The position of the piece in the file, in bytes.
+    /// The position of the chunk in the file, in bytes.
     pub(super) start: u64,
     /// The output; empty if there is none yet.
     pub(super) bytes: Vec<u8>,
@@ -57,7 +57,7 @@ impl LogReader {
         &self.path
     }
 
-    /// Returns the next piece of output; empty if there is none yet.
+    /// Returns the next chunk of output; empty if there is none yet.
     pub(super) fn next(&mut self) -> io::Result<Chunk> {
         loop {
             let Some(file) = &mut self.file else {
@@ -71,9 +71,9 @@ impl LogReader {
             if file.metadata()?.len() < file.stream_position()? {
                 file.seek(SeekFrom::Start(0))?;
             }
-            let piece = read(file)?;
-            if !piece.bytes.is_empty() {
-                return Ok(piece);
+            let chunk = read(file)?;
+            if !chunk.bytes.is_empty() {
+                return Ok(chunk);
             }
             let inode = file.metadata()?.ino();
             let mut files = self.files()?;
@@ -126,12 +126,12 @@ impl LogReader {
             while end > 0 {
                 let start = end.saturating_sub(CHUNK_SIZE as u64);
                 file.seek(SeekFrom::Start(start))?;
-                let mut piece = vec![0; usize::try_from(end - start).unwrap_or(CHUNK_SIZE)];
-                file.read_exact(&mut piece)?;
-                for (at, _) in piece.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
+                let mut chunk = vec![0; usize::try_from(end - start).unwrap_or(CHUNK_SIZE)];
+                file.read_exact(&mut chunk)?;
+                for (at, _) in chunk.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
                     let after = start + at as u64 + 1;
                     // The very last line end only ends a line. All others also begin one.
-                    if at_end && at + 1 == piece.len() {
+                    if at_end && at + 1 == chunk.len() {
                         at_end = false;
                         continue;
                     }
@@ -211,12 +211,12 @@ mod tests {
     }
 
     fn rest(reader: &mut LogReader) -> String {
-        let pieces = std::iter::from_fn(|| Some(reader.next().unwrap().bytes).filter(|piece| !piece.is_empty()));
-        String::from_utf8(pieces.flatten().collect()).unwrap()
+        let chunks = std::iter::from_fn(|| Some(reader.next().unwrap().bytes).filter(|chunk| !chunk.is_empty()));
+        String::from_utf8(chunks.flatten().collect()).unwrap()
     }
 
     #[test]
-    fn all_of_it_is_oldest_first() {
+    fn the_whole_log_is_read_oldest_first() {
         let written = Written::new(&["5\n", "3\n4\n", "1\n2\n"]);
         assert_eq!(rest(&mut LogReader::open(written.path(), None).unwrap()), "1\n2\n3\n4\n5\n");
     }
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn long_files_are_searched_in_pieces() {
+    fn long_files_are_searched_in_chunks() {
         let text: String = (0..50_000).map(|number| format!("line {number}\n")).collect();
         let written = Written::new(&[&text]);
         assert!(written.tail(20_000).starts_with("line 30000\n"));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_added_follows_across_rotations() {
+    fn new_output_is_followed_across_rotations() {
         let written = Written::new(&["1\n"]);
         let mut reader = LogReader::open(written.path(), Some(0)).unwrap();
         assert_eq!(rest(&mut reader), "");
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_written_yet_is_nothing() {
+    fn an_unwritten_log_is_empty() {
         let written = Written::new(&[]);
         let mut reader = LogReader::open(written.path(), Some(10)).unwrap();
         assert_eq!(rest(&mut reader), "");

@@ -1,22 +1,22 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use axum::Router;
-use axum::extract::Path;
-use axum::http::StatusCode;
+use axum::{Router};
+use axum::extract::{Path};
+use axum::http::{StatusCode};
 use axum::response::{IntoResponse, Json, Response};
-use axum::routing::get;
+use axum::routing::{get};
 use icefield_api::{ErrorBody, ErrorCode, PastGeneration};
-use icefield_runtime::data::DataDir;
+use icefield_runtime::data::{DataDir};
 
-use super::log_route::logs;
-use crate::SystemConfig;
-use crate::activation::closure;
-use crate::generation::past;
+use super::log_route::{logs};
+use crate::{SystemConfig};
+use crate::activation::{closure};
+use crate::generation::{history};
 
 /// Returns the routes of the agent's own API.
-pub(crate) fn router(home: DataDir, system: Option<SystemConfig>) -> Router {
-    let source = Arc::new((home.generations(), system));
+pub(crate) fn router(dirs: DataDir, system: Option<SystemConfig>) -> Router {
+    let source = Arc::new((dirs.generations(), system));
     Router::new()
         .route("/healthz", get(async || "ok\n"))
         .route("/v1/reach", get(try_handshake))
@@ -28,16 +28,16 @@ pub(crate) fn router(home: DataDir, system: Option<SystemConfig>) -> Router {
         .fallback(async || {
             error_response(
                 ErrorCode::NotFound,
-                "an agent serves /healthz, /v1/replicas/SERVICE/INDEX/logs, /v1/volumes/ID and /v1/generations/NUMBER",
+                "not found: an agent serves /healthz, /v1/replicas/SERVICE/INDEX/logs, /v1/volumes/ID and /v1/generations/NUMBER",
             )
         })
         .method_not_allowed_fallback(async || {
-            error_response(ErrorCode::MethodNotAllowed, "only GET, and DELETE for volumes")
+            error_response(ErrorCode::MethodNotAllowed, "method not allowed: use GET, or DELETE for volumes")
         })
-        .with_state(home)
+        .with_state(dirs)
 }
 
-/// The query of a request for a handshake.
+/// The query parameters of a TCP probe request.
 #[derive(serde::Deserialize)]
 struct Handshake {
     /// The host and the port.
@@ -46,7 +46,7 @@ struct Handshake {
     wait: u64,
 }
 
-/// Tries a TCP handshake with another node, which its watcher has reported.
+/// Probes a node with a TCP handshake, after its watcher has reported it as unreachable.
 async fn try_handshake(
     axum::extract::Query(handshake): axum::extract::Query<Handshake>,
 ) -> axum::Json<icefield_api::Reach> {
@@ -59,18 +59,18 @@ async fn try_handshake(
 async fn generation(source: Arc<(PathBuf, Option<SystemConfig>)>, number: String) -> Response {
     let (directory, system) = &*source;
     let Ok(number) = number.parse() else {
-        return error_response(ErrorCode::Invalid, "a generation is named like /v1/generations/41");
+        return error_response(ErrorCode::Invalid, "invalid generation: expected a path like /v1/generations/41");
     };
-    let generation = match past::find(directory, number) {
+    let generation = match history::find(directory, number) {
         Ok(Some(generation)) => generation,
         Ok(None) => {
-            let found: Vec<String> = past::numbers(directory).iter().map(ToString::to_string).collect();
-            let message = format!("this node has kept no generation {number}; those that it has: {}", found.join(", "));
+            let found: Vec<String> = history::numbers(directory).iter().map(ToString::to_string).collect();
+            let message = format!("generation {number} not found on this node; available: {}", found.join(", "));
             return error_response(ErrorCode::NotFound, message);
         }
         Err(error) => return error_response(ErrorCode::Internal, error.to_string()),
     };
-    let closure = match (system, &generation.plan.nixos) {
+    let closure = match (system, &generation.config.nixos) {
         (Some(system), Some(planned)) => closure(system, &planned.path).await,
         _ => None,
     };

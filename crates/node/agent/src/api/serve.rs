@@ -50,8 +50,8 @@ pub(crate) async fn serve(
     let (security, keyring, router) = match security {
         Security::Tls(keyring) => {
             let servers = Arc::new(KnownServers::new(keyring.clone(), servers));
-            let router = router.layer(from_fn_with_state(servers, admit_server));
-            let for_nodes = for_nodes.layer(from_fn_with_state(keyring.clone(), admit_node));
+            let router = router.layer(from_fn_with_state(servers, authenticate_server));
+            let for_nodes = for_nodes.layer(from_fn_with_state(keyring.clone(), authenticate_node));
             let router = router.merge(for_nodes);
             (icefield_listen::Security::Rotating(keyring.server_configs()), Some(keyring), router)
         }
@@ -65,24 +65,24 @@ pub(crate) async fn serve(
     icefield_listen::serve(listener, security, LIMITS, host, std::future::pending()).await;
 }
 
-/// Admits a server only if it still belongs to the cluster. It may have been removed after it had connected.
-async fn admit_server(State(servers): State<Arc<KnownServers>>, request: AxumRequest, next: Next) -> AxumResponse {
+/// Accepts a server only if it is still a cluster member. It may have been removed since it connected.
+async fn authenticate_server(State(servers): State<Arc<KnownServers>>, request: AxumRequest, next: Next) -> AxumResponse {
     let connection = request.extensions().get::<Arc<Connection>>();
     let certificate = match connection.and_then(|connection| connection.certificate.clone()) {
         Some(certificate) if servers.includes(&certificate).await => certificate,
-        _ => return error_response(ErrorCode::Forbidden, "an agent answers the servers of its cluster alone"),
+        _ => return error_response(ErrorCode::Forbidden, "permission denied: only the cluster's servers may call the agent API"),
     };
     let admits = move || servers.is_valid(&certificate);
-    let answer = next.run(request).await;
-    // A log may be followed for days, so this is checked again for every piece of it.
-    match hyper::body::Body::size_hint(answer.body()).exact() {
-        Some(_) => answer,
-        None => answer.map(|body| Body::from_stream(body.into_data_stream().take_while(move |_| ready(admits())))),
+    let response = next.run(request).await;
+    // A log may be followed for days, so this is checked again for every chunk of it.
+    match hyper::body::Body::size_hint(response.body()).exact() {
+        Some(_) => response,
+        None => response.map(|body| Body::from_stream(body.into_data_stream().take_while(move |_| ready(admits())))),
     }
 }
 
-/// Admits a node that belongs to the cluster, and says which one it is.
-async fn admit_node(State(keyring): State<Keyring>, mut request: AxumRequest, next: Next) -> AxumResponse {
+/// Authenticates a node of the cluster, and attaches its name to the request.
+async fn authenticate_node(State(keyring): State<Keyring>, mut request: AxumRequest, next: Next) -> AxumResponse {
     let connection = request.extensions().get::<Arc<Connection>>().cloned();
     let certificate = connection.as_ref().and_then(|connection| connection.certificate.as_ref());
     match certificate.and_then(|certificate| keyring.member(certificate)) {
@@ -90,20 +90,20 @@ async fn admit_node(State(keyring): State<Keyring>, mut request: AxumRequest, ne
             request.extensions_mut().insert(RequestingNode(Some(node)));
             next.run(request).await
         }
-        _ => error_response(ErrorCode::Forbidden, "this is for the nodes of the cluster"),
+        _ => error_response(ErrorCode::Forbidden, "permission denied: only the cluster's nodes may call this endpoint"),
     }
 }
 
 /// Admits only requests with the agent's token, in a cluster without TLS.
 async fn admit(State(token): State<LocalToken>, request: AxumRequest, next: Next) -> AxumResponse {
-    if let Err(refusal) = admit_local(&token, request.headers()) {
-        return error_response(refusal.code, refusal.message);
+    if let Err(rejection) = admit_local(&token, request.headers()) {
+        return error_response(rejection.code, rejection.message);
     }
     if let Some(connection) = request.extensions().get::<Arc<Connection>>()
         && connection.slot.authenticate(Some(&connection.owner)).is_err()
     {
         // The connection still counts as unauthenticated, and is closed soon.
-        tracing::debug!("there are too many connections to keep another one");
+        tracing::debug!("connection limit reached; the connection will be closed");
     }
     next.run(request).await
 }
@@ -123,7 +123,7 @@ struct Connection {
     certificate: Option<Chain>,
 }
 
-/// Answers the requests of one connection.
+/// Handles the requests of one connection.
 struct Requests {
     connection: Arc<Connection>,
     router: TowerToHyperService<Router>,
@@ -138,7 +138,7 @@ impl Host for ApiHost {
             Some(keyring) => {
                 let member = keyring.member(chain.as_ref()?)?.to_string();
                 if let Err(full) = slot.authenticate(Some(&member)) {
-                    tracing::warn!(member, slots = full.slots, "turned away: there are too many connections");
+                    tracing::warn!(member, slots = full.slots, "connection rejected: too many connections");
                     return None;
                 }
                 member
@@ -168,7 +168,7 @@ mod tests {
     use futures_util::stream::unfold;
     use icefield_api::KnownServer;
     use icefield_client::{HttpOptions, KeyringContent};
-    use icefield_pki::{Authority, Bundle, Credential, ExpectedPeer, KeyPair};
+    use icefield_pki::{CertificateAuthority, Bundle, Credential, ExpectedPeer, KeyPair};
     use icefield_spec::Timestamp;
 
     use super::*;
@@ -177,7 +177,7 @@ mod tests {
     async fn a_server_that_is_removed_loses_the_connections_that_it_has() {
         let name = |text| Name::new(text).unwrap();
         let now = Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH).unwrap().into();
-        let authority = Authority::create(&name("shop"), now).unwrap();
+        let authority = CertificateAuthority::create(&name("shop"), now).unwrap();
         let issue = |identity: Identity| {
             let key = KeyPair::generate().unwrap();
             let chain = authority.issue(&key.request().unwrap(), &identity, Duration::from_secs(600), now).unwrap();
@@ -209,13 +209,13 @@ mod tests {
         ));
         let client = Keyring::new(content(s3)).http(HttpOptions::default(), ExpectedPeer::Node(name("n1"))).client();
         let ask = async || {
-            let answer = client.get(&url).send().await.unwrap();
-            (answer.status().as_u16(), answer.text().await.unwrap().len())
+            let response = client.get(&url).send().await.unwrap();
+            (response.status().as_u16(), response.text().await.unwrap().len())
         };
         assert_eq!(ask().await, (200, 2));
         // The client needs time to return the connection to its pool.
         tokio::time::sleep(Duration::from_millis(50)).await;
-        let next = Bundle::from(&Authority::create(&name("shop"), now).unwrap());
+        let next = Bundle::from(&CertificateAuthority::create(&name("shop"), now).unwrap());
         keyring.update(|content| content.bundle = next);
         assert_eq!(ask().await.0, 403, "its authority is not trusted");
         keyring.update(|content| content.bundle = Bundle::from(&authority));
@@ -229,9 +229,9 @@ mod tests {
         assert_eq!(ask().await.0, 403, "over the connection that is there");
         let rest = async { while let Ok(Some(_)) = followed.chunk().await {} };
         tokio::time::timeout(Duration::from_secs(20), rest).await.expect("it still gets the log");
-        let anew =
+        let reconnected =
             Keyring::new(keyring.content()).http(HttpOptions::default(), ExpectedPeer::Node(name("n1"))).client();
-        assert_eq!(anew.get(&url).send().await.unwrap().status(), 403, "a node is no server");
+        assert_eq!(reconnected.get(&url).send().await.unwrap().status(), 403, "a node is no server");
         serving.abort();
     }
 }

@@ -12,8 +12,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::agent_loop::AgentEvent;
+use crate::exchange::packages::PackageError;
 use crate::exchange::Exchange;
-use crate::servers::retry_pause;
+use crate::servers::retry_delay;
 
 /// The result of fetching a closure.
 #[derive(Debug)]
@@ -24,10 +25,10 @@ pub(crate) struct FetchedClosure {
     pub(crate) peer_problems: Vec<String>,
 }
 
-/// An error of fetching a closure.
+/// An error while fetching a closure.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FetchError {
-    /// Nix failed. This is the line of its output that says most.
+    /// Nix failed, with the most informative line of its output.
     #[error("{0}")]
     Nix(String),
     /// A package could not be fetched or unpacked.
@@ -57,7 +58,7 @@ impl ClosureFetcher {
         let mut failures = 0;
         let packages = self.packages.clone();
         if let Ok(Err(error)) = spawn_blocking(move || packages.delete_unfinished()).await {
-            tracing::warn!(%error, "the rest of old packages stays");
+            tracing::warn!(%error, "cannot delete leftovers of old packages");
         }
         loop {
             if self.missing.wait_for(|missing| !missing.is_empty()).await.is_err() {
@@ -75,7 +76,7 @@ impl ClosureFetcher {
             }
             failures = if failed { failures + 1 } else { 0 };
             if failed {
-                let _ = timeout(retry_pause(self.retry, failures), self.missing.changed()).await;
+                let _ = timeout(retry_delay(self.retry, failures), self.missing.changed()).await;
             } else if self.missing.has_changed().is_ok_and(|changed| !changed) {
                 // The agent's loop has not updated the missing closures yet.
                 let _ = timeout(self.retry, self.missing.changed()).await;
@@ -85,9 +86,11 @@ impl ClosureFetcher {
     }
 
     /// Fetches a closure, if possible from other nodes. Also returns reports of invalid data that those have sent.
+    #[tracing::instrument(name = "fetch_closure", skip_all, fields(path = %path))]
     async fn fetch(&self, nix: &mut Option<Nix>, path: &StorePath) -> (Result<(), FetchError>, Vec<String>) {
         if path.is_package() {
-            return (self.fetch_package(path).await.map_err(FetchError::Package), Vec::new());
+            let result = self.fetch_package(path).await;
+return (result.map_err(|error| FetchError::Package(error.to_string())), Vec::new());
         }
         let mut came_from_peers = false;
         let mut peer_problems = Vec::new();
@@ -101,7 +104,7 @@ impl ClosureFetcher {
             peer_problems = cache.peer_problems();
             came_from_peers = fetched.is_ok();
             if let Err(error) = fetched {
-                tracing::warn!(%path, "fetching from other nodes failed, so only caches are asked: {error}");
+                tracing::warn!(%path, "cannot fetch from peers, falling back to binary caches: {error}");
             }
         }
         let fetched = if came_from_peers { Ok(()) } else { self.realise(nix, path, self.sources.clone()).await };
@@ -112,7 +115,7 @@ impl ClosureFetcher {
     }
 
     /// Fetches and unpacks a package, unless that has been done before.
-    async fn fetch_package(&self, path: &StorePath) -> Result<(), String> {
+    async fn fetch_package(&self, path: &StorePath) -> Result<(), PackageError> {
         let packages = self.packages.clone();
         let name = path.base_name().to_owned();
         if packages.path(&name).exists() {
@@ -126,11 +129,10 @@ impl ClosureFetcher {
                 packages.add(&name, nar)
             })
             .await
-            .map_err(|error| error.to_string())?
-            .map_err(|error| error.to_string()),
+            .map_err(PackageError::other)?.map_err(PackageError::other),
             Err(error) => Err(error),
         };
-        // After a failure too: the next attempt asks again who has it.
+        // Also after a failure, so that the retry looks up peers again.
         self.exchange.close(path);
         unpacked
     }
@@ -158,7 +160,7 @@ impl ClosureFetcher {
     }
 }
 
-/// Returns the last error line of Nix's output, which says most where there is room for one line only.
+/// Returns the last error line of Nix's output, which is the most informative one.
 fn one_line(error: &NixError) -> String {
     let text = error.to_string();
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
@@ -185,14 +187,14 @@ mod tests {
 
     #[tokio::test]
     async fn parts_from_other_nodes_are_deleted_when_the_closure_is_fetched_without_them() {
-        let home = tempfile::tempdir().unwrap();
-        let program = home.path().join("nix");
+        let dirs = tempfile::tempdir().unwrap();
+        let program = dirs.path().join("nix");
         // This program succeeds only with the binary cache, which must not be asked together with other nodes.
         let script =
             "#!/bin/sh\ncase \"$*\" in --version) echo 'nix (Nix) 2.26.3' ;; *cache.invalid*) ;; *) exit 1 ;; esac\n";
         fs::write(&program, script).unwrap();
         fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-        fs::hard_link(&program, home.path().join("nix-store")).unwrap();
+        fs::hard_link(&program, dirs.path().join("nix-store")).unwrap();
         let sources = Sources {
             substituters: vec!["http://cache.invalid".into()],
             trusted_keys: vec![SecretKey::generate("k").unwrap().public().to_string()],
@@ -202,7 +204,7 @@ mod tests {
         let node = "n1".parse().unwrap();
         let servers = Servers::new(&["http://127.0.0.1:1".into()], &security, &"n1".parse().unwrap());
         let config = ExchangeConfig { listen: ([127, 0, 0, 1], 0).into(), authorities: "/nowhere".into() };
-        let directories = DataDir::new(home.path());
+        let directories = DataDir::new(dirs.path());
         let parts = directories.fetching();
         let exchange = Exchange::new(node, servers, sources.clone(), security, Some(&config), &directories);
         drop(exchange.open(&path()).await.unwrap());
@@ -210,7 +212,7 @@ mod tests {
         let fetch = ClosureFetcher {
             nix: NixConfig { program: program.into(), store: None },
             sources,
-            directory: home.path().join("links"),
+            directory: dirs.path().join("links"),
             retry: Duration::from_secs(1),
             exchange,
             packages: directories.packages(),

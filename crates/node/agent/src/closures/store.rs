@@ -3,17 +3,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use icefield_cache::UnpackedPackages;
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_spec::{StorePath, Unit};
 
 use super::FetchedClosure;
 use super::fetch::FetchError;
 
-/// The closures that this node needs, and the packages, which are closures that the agent keeps itself. A link keeps each closure in
-/// the Nix store as long as something on this node uses it.
+/// The closures that this node needs, and the packages, which the agent stores itself. A GC root keeps each closure in the Nix store while
+/// the node uses it.
 #[derive(Debug)]
 pub(crate) struct Closures {
-    /// The directory with the links.
+    /// The directory with the GC roots.
     directory: PathBuf,
     packages: UnpackedPackages,
     present: BTreeSet<StorePath>,
@@ -23,7 +23,7 @@ pub(crate) struct Closures {
     peer_problems: Vec<String>,
 }
 
-/// The kinds of things that were released, and still take space.
+/// The kinds of released data that still need garbage collection.
 #[derive(Debug, Default)]
 pub(crate) struct Released {
     /// True if closures in the Nix store have lost their roots.
@@ -32,9 +32,9 @@ pub(crate) struct Released {
     pub(crate) packages: bool,
 }
 
-/// Returns the closures that `plan` needs.
-pub(crate) fn planned_closures(plan: &NodePlan) -> BTreeSet<StorePath> {
-    plan.units.values().flat_map(|planned| planned.unit.run.paths_on(&plan.system)).cloned().collect()
+/// Returns the closures that `node_config` needs.
+pub(crate) fn planned_closures(node_config: &NodeConfig) -> BTreeSet<StorePath> {
+    node_config.units.values().flat_map(|planned| planned.unit.run.paths_on(&node_config.system)).cloned().collect()
 }
 
 impl Closures {
@@ -45,9 +45,9 @@ impl Closures {
         Self { directory, packages, present, failures, peer_problems }
     }
 
-    /// Returns the closures of `wanted` that are not in the store yet.
-    pub(crate) fn missing(&self, wanted: &BTreeSet<StorePath>) -> BTreeSet<StorePath> {
-        wanted.difference(&self.present).cloned().collect()
+    /// Returns the closures of `desired` that are not in the store yet.
+    pub(crate) fn missing(&self, desired: &BTreeSet<StorePath>) -> BTreeSet<StorePath> {
+        desired.difference(&self.present).cloned().collect()
     }
 
     /// Returns the reason why a unit cannot start, if its closure is missing.
@@ -55,8 +55,8 @@ impl Closures {
         let path = unit.run.paths_on(system).find(|path| !self.present.contains(*path))?;
         let name = if path.is_package() { format!("its package {}", path.short()) } else { path.to_string() };
         Some(match self.failures.get(path) {
-            Some(error) => format!("waits for {name}, which cannot be fetched: {error}"),
-            None => format!("waits for {name}, which is being fetched"),
+            Some(error) => format!("waiting for {name}, which cannot be fetched: {error}"),
+            None => format!("waiting for {name}, which is being fetched"),
         })
     }
 
@@ -67,7 +67,7 @@ impl Closures {
 
     /// Returns messages about other nodes that sent invalid data. These matter even if all closures are there.
     pub(crate) fn peer_problems(&self) -> impl Iterator<Item = String> {
-        self.peer_problems.iter().map(|problem| format!("another node was passed over: {problem}"))
+        self.peer_problems.iter().map(|problem| format!("skipped a peer: {problem}"))
     }
 
     /// Records the result of a fetch.
@@ -75,27 +75,27 @@ impl Closures {
         self.peer_problems = peer_problems;
         match result {
             Ok(()) => {
-                tracing::info!(%path, "is in the store");
+                tracing::info!(%path, "closure is in the store");
                 self.failures.remove(&path);
                 self.present.insert(path);
             }
             Err(error) => {
-                tracing::warn!(%path, "cannot be fetched: {error}");
+                tracing::warn!(%path, "cannot fetch the closure: {error}");
                 self.failures.insert(path, error);
             }
         }
     }
 
-    /// Releases all closures and packages except the `wanted` ones and those that contain one of `programs`, which are still
+    /// Releases all closures and packages except the `desired` ones and those that contain one of `programs`, which are still
     /// running.
     pub(crate) fn release_others<'a>(
         &mut self,
-        wanted: &BTreeSet<StorePath>,
+        desired: &BTreeSet<StorePath>,
         programs: impl Iterator<Item = &'a Path> + Clone,
     ) -> Released {
         let is_needed = |name: &str| {
             let runs = || programs.clone().any(|program| program.iter().any(|part| *part == *name));
-            wanted.iter().any(|path| path.base_name() == name) || runs()
+            desired.iter().any(|path| path.base_name() == name) || runs()
         };
         let mut released = Released::default();
         let links = fs::read_dir(&self.directory).into_iter().flatten().flatten();
@@ -107,9 +107,9 @@ impl Closures {
             self.forget(&name);
         }
         for name in self.packages.names().into_iter().filter(|name| !is_needed(name)) {
-            match self.packages.take_out(&name) {
+            match self.packages.move_to_trash(&name) {
                 Ok(()) => released.packages = true,
-                Err(error) => tracing::warn!(name, %error, "a package that nothing needs stays"),
+                Err(error) => tracing::warn!(name, %error, "cannot delete an unused package"),
             }
             self.forget(&name);
         }
@@ -148,7 +148,7 @@ mod tests {
             peer_problems: vec!["n2: bad".into()],
         });
         assert!(closures.missing_reason(&unit, "x86_64-linux").unwrap().ends_with("cannot be fetched: no such cache"));
-        assert_eq!(closures.peer_problems().collect::<Vec<_>>(), ["another node was passed over: n2: bad"]);
+        assert_eq!(closures.peer_problems().collect::<Vec<_>>(), ["skipped a peer: n2: bad"]);
         closures.record(FetchedClosure { path: path("web"), result: Ok(()), peer_problems: Vec::new() });
         assert_eq!(closures.missing_reason(&unit, "x86_64-linux"), None);
         // It was not built for this system. The driver reports that.
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closure_that_is_neither_wanted_nor_runs_is_released() {
+    fn an_unused_closure_is_released() {
         let directory = tempfile::tempdir().unwrap();
         let mut closures =
             Closures::new(directory.path().into(), UnpackedPackages::new(directory.path().join("packages")));
@@ -169,7 +169,7 @@ mod tests {
         let mut left: Vec<_> = fs::read_dir(directory.path()).unwrap().map(|link| link.unwrap().file_name()).collect();
         left.sort();
         assert_eq!(left, [path("a").base_name(), path("b").base_name()]);
-        let wanted = BTreeSet::from([path("a"), path("c")]);
-        assert_eq!(closures.missing(&wanted), BTreeSet::from([path("c")]));
+        let desired = BTreeSet::from([path("a"), path("c")]);
+        assert_eq!(closures.missing(&desired), BTreeSet::from([path("c")]));
     }
 }

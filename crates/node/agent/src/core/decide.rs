@@ -1,4 +1,4 @@
-use icefield_plan::{NodePlan, PlannedReplica, ReplicaId};
+use icefield_plan::{NodeConfig, PlannedReplica, ReplicaId};
 use icefield_runtime::launch::Incarnation;
 use icefield_runtime::time::Moment;
 use icefield_spec::{Health, Unit};
@@ -6,17 +6,16 @@ use icefield_spec::{Health, Unit};
 use super::replica::{Phase, Replica};
 use super::{CheckKind, NodeState, Timings};
 
-/// A step that the agent must carry out.
+/// A step that the agent must execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Start a process; [`super::Event::Started`] or `StartError` must follow.
+    /// Start a process; [`super::Event::Started`] or `NotStarted` must follow.
     Start { id: ReplicaId, incarnation: Incarnation },
-    /// Ask a process to end, or cancel a start that is under way. [`super::Event::Ended`], `Started` or `StartError` must follow
-    /// sooner or later.
+    /// Stop a process gracefully, or cancel a start in progress. [`super::Event::Ended`], `Started` or `NotStarted` must eventually follow.
     Stop { id: ReplicaId },
     /// Kill a process.
     Kill { id: ReplicaId },
-    /// Run a check; [`super::Event::Checked`] must follow, if the process does not end first.
+    /// Run a check; [`super::Event::Checked`] must follow, if the process does not exit first.
     Probe { id: ReplicaId, kind: CheckKind, health: Health },
     /// Delete what is left of a replica that is no longer planned.
     Remove { id: ReplicaId },
@@ -25,10 +24,10 @@ pub(crate) enum Action {
 /// The target state of the whole node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum NodeTarget<'a> {
-    /// No plan is known: running replicas go on, and nothing is started.
+    /// No node config is known: existing replicas keep running, and nothing is started.
     Unknown,
-    /// The replicas of this plan run.
-    Plan(&'a NodePlan),
+    /// Run the replicas of this node config.
+    Plan(&'a NodeConfig),
     /// No process runs. The replicas' files stay.
     Stopped,
 }
@@ -38,9 +37,9 @@ pub(crate) enum NodeTarget<'a> {
 enum ReplicaTarget<'a> {
     Unknown,
     /// The replica runs as planned.
-    This(&'a NodePlan, &'a PlannedReplica, &'a Unit),
+    Run(&'a NodeConfig, &'a PlannedReplica, &'a Unit),
     Stopped,
-    /// The replica belongs here, and must not run for now.
+    /// The replica is assigned to this node, but is held stopped.
     Held,
     Gone,
 }
@@ -50,20 +49,20 @@ impl<'a> NodeTarget<'a> {
         match self {
             Self::Unknown => ReplicaTarget::Unknown,
             Self::Stopped => ReplicaTarget::Stopped,
-            Self::Plan(plan) => match (plan.replicas.get(id), plan.unit(id)) {
-                (Some(replica), Some(planned)) => ReplicaTarget::This(plan, replica, &planned.unit),
+            Self::Plan(node_config) => match (node_config.replicas.get(id), node_config.unit(id)) {
+                (Some(replica), Some(planned)) => ReplicaTarget::Run(node_config, replica, &planned.unit),
                 _ => ReplicaTarget::Gone,
             },
         }
     }
 }
 
-/// Returns the actions to carry out now, and the time to call this again if nothing happens before.
+/// Returns the actions to execute now, and the time to call this again if nothing happens before.
 ///
 /// It records its decisions in `state`, so it does not return the same action twice.
-pub(crate) fn decide(wanted: NodeTarget<'_>, state: &mut NodeState, now: Moment) -> (Vec<Action>, Option<Moment>) {
-    if let NodeTarget::Plan(plan) = wanted {
-        for id in plan.replicas.keys().filter(|id| plan.unit(id).is_some()) {
+pub(crate) fn decide(desired: NodeTarget<'_>, state: &mut NodeState, now: Moment) -> (Vec<Action>, Option<Moment>) {
+    if let NodeTarget::Plan(node_config) = desired {
+        for id in node_config.replicas.keys().filter(|id| node_config.unit(id).is_some()) {
             if !state.replicas.contains_key(id) {
                 state.replicas.insert(id.clone(), Replica::new(now));
             }
@@ -74,17 +73,17 @@ pub(crate) fn decide(wanted: NodeTarget<'_>, state: &mut NodeState, now: Moment)
     for (id, replica) in &mut state.replicas {
         let waits = state.waiting.contains_key(id);
         let is_held = state.held.contains_key(id);
-        let target = match wanted.target(id) {
-            ReplicaTarget::This(..) if is_held => ReplicaTarget::Held,
+        let target = match desired.target(id) {
+            ReplicaTarget::Run(..) if is_held => ReplicaTarget::Held,
             target => target,
         };
         let action = step(id, replica, target, waits, &state.timings, state.fence, now);
         if !matches!(action, Some(Action::Remove { .. })) {
-            let unit = if let ReplicaTarget::This(_, _, unit) = target { Some(unit) } else { None };
+            let unit = if let ReplicaTarget::Run(_, _, unit) = target { Some(unit) } else { None };
             // No timer is needed: the agent is woken when the lease is renewed.
             let is_fenced = unit.is_some_and(Unit::is_singleton) && state.fence <= now;
             let is_blocked = replica.is_down() && (waits || is_held || is_fenced);
-            let due = if is_blocked { None } else { due(replica, unit, wanted, &state.timings) };
+            let due = if is_blocked { None } else { due(replica, unit, desired, &state.timings) };
             next = [next, due, replica.recover(now)].into_iter().flatten().min();
         }
         actions.extend(action);
@@ -111,44 +110,45 @@ fn step(
     let has_begun = replica.has_begun();
     let other = match &target {
         // A job that has begun never runs again, even if its node's address changes.
-        ReplicaTarget::This(_, _, unit) if unit.once && has_begun => false,
-        // The running process goes on as long as its successor cannot be started.
-        ReplicaTarget::This(..) if waits && !replica.is_down() => false,
-        ReplicaTarget::This(plan, wanted, _) => replica.incarnation.as_ref().is_none_or(|own| !own.is_of(plan, wanted)),
+        ReplicaTarget::Run(_, _, unit) if unit.once && has_begun => false,
+        // The old process keeps running as long as its successor cannot be started.
+        ReplicaTarget::Run(..) if waits && !replica.is_down() => false,
+        ReplicaTarget::Run(node_config, desired, _) => replica.incarnation.as_ref().is_none_or(|own| !own.is_of(node_config, desired)),
         ReplicaTarget::Unknown => false,
         ReplicaTarget::Stopped | ReplicaTarget::Held | ReplicaTarget::Gone => true,
     };
-    if let ReplicaTarget::This(_, _, unit) = target
+    if let ReplicaTarget::Run(_, _, unit) = target
         && !other
     {
-        replica.follow(unit);
+        replica.apply_restart_policy(unit);
     }
     match (&mut replica.phase, target) {
         (Phase::Starting { again }, _) => {
-            // A cancelled start stays cancelled, whatever the plan says now. Only `Started` or `StartError` tells if it came too late.
+            // A cancelled start stays cancelled, whatever the node config says now. Only `Started` or `NotStarted` shows whether the
+            // cancellation was too late.
             let due = again.map_or(other, |again| again <= now);
             if !due {
                 return None;
             }
-            *again = Some(now + timings.kill_again);
+            *again = Some(now + timings.kill_retry_interval);
             Some(Action::Stop { id: id.clone() })
         }
-        (Phase::Ending { kill_at, .. }, _) => {
+        (Phase::Stopping { kill_at, .. }, _) => {
             if *kill_at > now {
                 return None;
             }
-            *kill_at = now + timings.kill_again;
+            *kill_at = now + timings.kill_retry_interval;
             Some(Action::Kill { id: id.clone() })
         }
         (Phase::Up { .. }, target) if other => {
-            // An agent that shuts down ends its replicas at once, without draining them.
+            // An agent that shuts down stops its replicas immediately, without draining them.
             if !matches!(target, ReplicaTarget::Stopped) && !replica.begin_drain(now) {
                 return None;
             }
             replica.stop(false, timings, now);
             Some(Action::Stop { id: id.clone() })
         }
-        (Phase::Up { .. }, ReplicaTarget::This(..)) if replica.must_restart && !waits => {
+        (Phase::Up { .. }, ReplicaTarget::Run(..)) if replica.must_restart && !waits => {
             replica.must_restart = false;
             replica.stop(false, timings, now);
             Some(Action::Stop { id: id.clone() })
@@ -157,24 +157,24 @@ fn step(
             replica.stop(true, timings, now);
             Some(Action::Stop { id: id.clone() })
         }
-        (Phase::Up { checks, .. }, ReplicaTarget::This(_, _, unit)) => {
+        (Phase::Up { checks, .. }, ReplicaTarget::Run(_, _, unit)) => {
             let due = checks.advance(unit, timings, now);
             replica.cancel_drain();
             due.map(|(kind, health)| Action::Probe { id: id.clone(), kind, health: health.clone() })
         }
-        (Phase::Down { .. }, ReplicaTarget::This(plan, wanted, unit)) if unit.once && has_begun => {
-            replica.fail_unknown_job(Incarnation::of(plan, wanted));
+        (Phase::Down { .. }, ReplicaTarget::Run(node_config, desired, unit)) if unit.once && has_begun => {
+            replica.fail_unknown_job(Incarnation::of(node_config, desired));
             None
         }
-        (Phase::Down { .. }, ReplicaTarget::This(plan, wanted, _)) if waits => {
-            replica.waiting_for = Some(Incarnation::of(plan, wanted));
+        (Phase::Down { .. }, ReplicaTarget::Run(node_config, desired, _)) if waits => {
+            replica.waiting_for = Some(Incarnation::of(node_config, desired));
             None
         }
-        (Phase::Down { due, .. }, ReplicaTarget::This(plan, wanted, unit)) => {
+        (Phase::Down { due, .. }, ReplicaTarget::Run(node_config, desired, unit)) => {
             if (!other && due.is_none_or(|due| due > now)) || (unit.is_singleton() && fence <= now) {
                 return None;
             }
-            let incarnation = Incarnation::of(plan, wanted);
+            let incarnation = Incarnation::of(node_config, desired);
             replica.start(incarnation.clone(), unit);
             Some(Action::Start { id: id.clone(), incarnation })
         }
@@ -184,14 +184,14 @@ fn step(
 }
 
 /// Returns when a replica needs the next step if no event comes before.
-fn due(replica: &Replica, unit: Option<&Unit>, wanted: NodeTarget<'_>, timings: &Timings) -> Option<Moment> {
+fn due(replica: &Replica, unit: Option<&Unit>, desired: NodeTarget<'_>, timings: &Timings) -> Option<Moment> {
     match &replica.phase {
         Phase::Starting { again } => *again,
-        Phase::Ending { kill_at, .. } => Some(*kill_at),
+        Phase::Stopping { kill_at, .. } => Some(*kill_at),
         Phase::Up { .. } if replica.drained_at().is_some() => replica.drained_at(),
         Phase::Up { checks, .. } => checks.due(unit?, timings),
         Phase::Down { .. } if replica.is_done() => None,
-        Phase::Down { due, .. } if matches!(wanted, NodeTarget::Plan(_)) => *due,
+        Phase::Down { due, .. } if matches!(desired, NodeTarget::Plan(_)) => *due,
         Phase::Down { .. } => None,
     }
 }

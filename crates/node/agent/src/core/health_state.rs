@@ -87,7 +87,7 @@ pub(super) struct HealthState {
     healthy_since: Option<Moment>,
     /// True if it was ever healthy.
     was_healthy: bool,
-    /// The number of failed checks in a row.
+    /// The number of consecutive failed checks.
     failures: u32,
     /// The time of the next check; `None` while a result is awaited.
     next_check: Option<Moment>,
@@ -99,9 +99,9 @@ pub(super) struct HealthState {
 }
 
 impl HealthState {
-    /// The shortest and the longest time between two checks before the first good one. In between, the gap is a tenth of the time
-    /// since the start: a slow start costs few checks, and a fast one is noticed quickly.
-    const FIRST_GAP: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+    /// The minimum and maximum probe interval until the first success. Within these bounds it is a tenth of the uptime, so a slow start
+    /// costs few probes, and a fast one is detected quickly.
+    const STARTUP_PROBE_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
     fn new(now: Moment, ran_before: Duration, was_healthy: bool) -> Self {
         Self {
@@ -198,8 +198,8 @@ impl HealthState {
         self.next_check = Some(self.next(health, now).max(now));
     }
 
-    /// Records a good check of a process whose last one was good too, and returns the time of the next. Does nothing for any other.
-    pub(super) fn pass_again(&mut self, health: &Health, now: Moment) -> Option<Moment> {
+    /// Records a pass that follows a pass, and returns the time of the next check. Does nothing in any other state.
+    pub(super) fn record_repeat_pass(&mut self, health: &Health, now: Moment) -> Option<Moment> {
         if self.state() != ReplicaState::Healthy || self.last_failure.is_some() {
             return None;
         }
@@ -220,7 +220,7 @@ impl HealthState {
         if self.was_healthy || self.failed {
             return interval;
         }
-        let (shortest, longest) = Self::FIRST_GAP;
+        let (shortest, longest) = Self::STARTUP_PROBE_INTERVAL;
         (self.age(now) / 10).clamp(shortest, longest).min(interval)
     }
 

@@ -35,17 +35,17 @@ impl NodeState {
         }
     }
 
-    /// Adds a replica in the state in which an earlier agent left it.
+    /// Adds a replica in the state in which a previous agent left it.
     pub(crate) fn adopt(&mut self, id: ReplicaId, found: InitialState, now: Moment) {
         self.replicas.insert(id, Replica::found(found, now));
     }
 
     /// Allows singletons to start until `until`.
-    pub(crate) fn permit_singletons(&mut self, until: Moment) {
+    pub(crate) fn allow_singletons_until(&mut self, until: Moment) {
         self.fence = self.fence.max(until);
     }
 
-    /// Sets the replicas that cannot be started for now, each with what it waits for. Running processes go on, even if they should
+    /// Sets the replicas that cannot be started for now, each with what it waits for. Existing processes keep running, even if they should
     /// be replaced.
     pub(crate) fn set_waiting(&mut self, waiting: BTreeMap<ReplicaId, String>) {
         self.waiting = waiting;
@@ -56,8 +56,8 @@ impl NodeState {
         self.held = held;
     }
 
-    /// Returns true if a replica must not run for now, and does not.
-    pub(crate) fn is_still(&self, id: &ReplicaId) -> bool {
+    /// Returns true if a replica is held and has stopped.
+    pub(crate) fn is_quiesced(&self, id: &ReplicaId) -> bool {
         self.held.contains_key(id) && self.replicas.get(id).is_none_or(Replica::is_down)
     }
 
@@ -83,8 +83,8 @@ impl NodeState {
         }
     }
 
-    /// Starts a replica that has failed not before `until`.
-    pub(crate) fn hold_back(&mut self, id: &ReplicaId, until: Moment) {
+    /// Delays the restart of a failed replica until at least `until`.
+    pub(crate) fn delay_restart(&mut self, id: &ReplicaId, until: Moment) {
         if let Some(Phase::Down { due: Some(due), .. }) = self.replicas.get_mut(id).map(|replica| &mut replica.phase) {
             *due = until.max(*due);
         }
@@ -109,9 +109,9 @@ impl NodeState {
         }
     }
 
-    /// Applies a good health check if that changes nothing but the time of the next one, and returns this time. No decision and no
-    /// report is needed then.
-    pub(crate) fn pass_again(
+    /// Fast path for a passing health check that only changes the time of the next one, which it returns. No reconciliation or report is
+    /// needed then.
+    pub(crate) fn record_repeat_pass(
         &mut self,
         id: &ReplicaId,
         kind: CheckKind,
@@ -119,7 +119,7 @@ impl NodeState {
         now: Moment,
     ) -> Option<Moment> {
         match &mut self.replicas.get_mut(id)?.phase {
-            Phase::Up { checks, .. } => checks.get_mut(kind).pass_again(check, now),
+            Phase::Up { checks, .. } => checks.get_mut(kind).record_repeat_pass(check, now),
             _ => None,
         }
     }
@@ -129,7 +129,7 @@ impl NodeState {
         self.replicas.get(id).map_or(0, |replica| replica.restarts)
     }
 
-    /// Returns how often in a row the replica has failed.
+    /// Returns the replica's number of consecutive failures.
     pub(crate) fn failures(&self, id: &ReplicaId) -> u32 {
         self.replicas.get(id).map_or(0, Replica::failures)
     }
@@ -145,7 +145,7 @@ impl NodeState {
         healthy.map(|(id, _)| id)
     }
 
-    /// True if all replicas are healthy or done. The mere passing of time then leads to nothing but health checks.
+    /// True if all replicas are healthy or completed, so that only health checks can become due.
     pub(crate) fn is_steady(&self) -> bool {
         let is_steady = |replica: &Replica| replica.state() == ReplicaState::Healthy && !replica.is_crash_looping();
         self.replicas.values().all(|replica| is_steady(replica) || replica.is_done())
@@ -178,7 +178,7 @@ impl NodeState {
                 crash_loop: replica.is_crash_looping(),
                 oversized_volume: None,
                 message: waits_for.or_else(|| messages.get(id)).cloned().or_else(|| replica.message()).map(Line::from),
-                memory_kills: 0,
+                oom_kills: 0,
                 exit: replica.exit(),
             };
             Some((since, report))

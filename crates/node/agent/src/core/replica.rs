@@ -20,7 +20,7 @@ use super::{CheckKind, Event, InitialState, Timings};
 /// ```
 #[derive(Debug, Clone)]
 pub(super) struct Replica {
-    /// The incarnation that runs or ran last; `None` if no usable record tells of one.
+    /// The current or last incarnation; `None` if there is no usable record of one.
     pub(super) incarnation: Option<Incarnation>,
     pub(super) phase: Phase,
     pub(super) restarts: u32,
@@ -28,18 +28,18 @@ pub(super) struct Replica {
     pub(super) waiting_for: Option<Incarnation>,
     /// True if the process must be restarted though its incarnation stays the same.
     pub(super) must_restart: bool,
-    /// The time that the process has to end before it is killed.
+    /// The grace period between the stop signal and SIGKILL.
     grace: Millis,
-    /// The time that the process runs on after it has left discovery.
+    /// The drain period: the time that the process keeps running after its removal from service discovery.
     drain: Millis,
-    /// The time to ask the process to end; `None` as long as the plan wants it.
+    /// The end of the drain period; `None` unless the replica is draining.
     drained_at: Option<Moment>,
     backoff: Backoff,
     crash_loop: CrashLoop,
-    /// The restart policy of the incarnation; see [`Self::follow`].
+    /// The restart policy of the incarnation; see [`Self::apply_restart_policy`].
     policy: RestartPolicy,
-    /// The way in which the last process ended, or the reason why none could be started.
-    last_end: Option<String>,
+    /// The exit reason of the last process, or the error that kept it from starting.
+    last_exit: Option<String>,
     /// The progress of a job, which runs only once. `None` for a job that has not begun, and for all other replicas.
     job: Option<JobProgress>,
     /// The state at the last report, and the moment at which it began.
@@ -52,8 +52,8 @@ enum JobProgress {
     /// Its directory exists without usable records, so it may have run already. This means nothing for replicas that are not jobs.
     Unknown,
     /// A process was started, or may have been.
-    Begun,
-    /// The job has ended, or could not be started.
+    Started,
+    /// The job has finished, or could not be started.
     Done(Exit),
 }
 
@@ -61,24 +61,24 @@ enum JobProgress {
 pub(super) enum Phase {
     /// No process runs, and none is being started.
     Down {
-        /// The time to start one; `None` for a job that has ended, and for a replica that this agent cannot run as planned
-        /// or that has failed too often.
+        /// The time to start one; `None` for a job that has finished, and for a replica that this agent cannot run as planned or that has
+        /// failed too often.
         due: Option<Moment>,
         failed: bool,
     },
     Starting {
-        /// The time to repeat the cancellation of this start; `None` as long as the replica is wanted.
+        /// The time to retry cancelling this start; `None` unless it is being cancelled.
         again: Option<Moment>,
     },
     Up {
         pid: Option<u32>,
         checks: Box<Checks>,
     },
-    Ending {
+    Stopping {
         pid: Option<u32>,
         /// The time to send SIGKILL.
         kill_at: Moment,
-        /// `None` if the process ends because it is no longer wanted. If it ends because it failed: true if it was healthy before.
+        /// `None` for a regular stop. If the process is stopped because it failed: true if it was healthy before.
         failed: Option<bool>,
     },
 }
@@ -97,7 +97,7 @@ impl Replica {
             backoff: Backoff::default(),
             crash_loop: CrashLoop::default(),
             policy: RestartPolicy::default(),
-            last_end: None,
+            last_exit: None,
             job: None,
             reported: (ReplicaState::Starting, now),
         }
@@ -123,7 +123,7 @@ impl Replica {
                 once,
             } => {
                 let phase = Phase::Up { pid, checks: Checks::new(now, ran_for, was_healthy).into() };
-                let job = once.then_some(JobProgress::Begun);
+                let job = once.then_some(JobProgress::Started);
                 let backoff = Backoff::after(failures);
                 Self { incarnation: Some(incarnation), phase, restarts, backoff, grace, drain, job, ..new }
             }
@@ -134,14 +134,14 @@ impl Replica {
             }
             InitialState::Ended { incarnation, how, exit, once: true, .. } => {
                 let job = Some(JobProgress::Done(exit));
-                Self { incarnation: Some(incarnation), last_end: Some(how), job, ..new }
+                Self { incarnation: Some(incarnation), last_exit: Some(how), job, ..new }
             }
             InitialState::Ended { incarnation, restarts, failures, how, .. } => {
                 let phase = Phase::Down { due: Some(now), failed: true };
                 let restarts = restarts.saturating_add(1);
                 let mut backoff = Backoff::after(failures);
                 backoff.fail(false, &RestartPolicy::default());
-                Self { incarnation: Some(incarnation), phase, restarts, backoff, last_end: Some(how), ..new }
+                Self { incarnation: Some(incarnation), phase, restarts, backoff, last_exit: Some(how), ..new }
             }
         }
     }
@@ -157,17 +157,17 @@ impl Replica {
             Phase::Starting { again: Some(_) } => ReplicaState::Stopping,
             Phase::Up { .. } if self.drained_at.is_some() => ReplicaState::Stopping,
             Phase::Up { checks, .. } => checks.readiness.state(),
-            Phase::Ending { failed: Some(_), .. } => ReplicaState::Unhealthy,
-            Phase::Ending { failed: None, .. } => ReplicaState::Stopping,
+            Phase::Stopping { failed: Some(_), .. } => ReplicaState::Unhealthy,
+            Phase::Stopping { failed: None, .. } => ReplicaState::Stopping,
         }
     }
 
-    /// Returns true if it is restarted again and again, and its present process has not outlived the others yet.
+    /// Returns true if the replica is in a crash loop and its current process has not recovered yet.
     pub(super) fn is_crash_looping(&self) -> bool {
         self.crash_loop.recovers_at().is_some() && !matches!(self.phase, Phase::Down { due: None, .. })
     }
 
-    /// Ends the crash loop if the present process has lasted. Otherwise returns the time at which it will have.
+    /// Clears the crash loop if the current process has run for long enough. Otherwise returns the time at which it will have.
     pub(super) fn recover(&mut self, now: Moment) -> Option<Moment> {
         let Phase::Up { checks, .. } = &self.phase else { return None };
         let left = self.crash_loop.recovers_at()?.saturating_sub(checks.readiness.age(now));
@@ -182,7 +182,7 @@ impl Replica {
     pub(super) fn fail_unknown_job(&mut self, incarnation: Incarnation) {
         if self.job == Some(JobProgress::Unknown) {
             self.incarnation = Some(incarnation);
-            self.last_end = Some("nobody knows whether it has run: there is no record of it".into());
+            self.last_exit = Some("state unknown: no record shows whether the job ran".into());
             self.job = Some(JobProgress::Done(Exit { code: None, took: Millis::default() }));
         }
     }
@@ -192,21 +192,21 @@ impl Replica {
         self.job.is_some()
     }
 
-    /// True if this is a job that has ended.
+    /// True if this is a job that has finished.
     pub(super) const fn is_done(&self) -> bool {
         matches!(self.job, Some(JobProgress::Done(_)))
     }
 
-    /// Returns how often in a row it has failed.
+    /// Returns the number of consecutive failures.
     pub(super) const fn failures(&self) -> u32 {
         self.backoff.failures()
     }
 
-    /// Returns how it ended, if this is a job that has.
+    /// Returns the exit status of a finished job.
     pub(super) const fn exit(&self) -> Option<Exit> {
         match self.job {
             Some(JobProgress::Done(exit)) => Some(exit),
-            Some(JobProgress::Begun | JobProgress::Unknown) | None => None,
+            Some(JobProgress::Started | JobProgress::Unknown) | None => None,
         }
     }
 
@@ -226,13 +226,13 @@ impl Replica {
 
     pub(super) const fn pid(&self) -> Option<u32> {
         match &self.phase {
-            Phase::Up { pid, .. } | Phase::Ending { pid, .. } => *pid,
+            Phase::Up { pid, .. } | Phase::Stopping { pid, .. } => *pid,
             Phase::Down { .. } | Phase::Starting { .. } => None,
         }
     }
 
     pub(super) fn message(&self) -> Option<String> {
-        let ended = self.last_end.as_deref();
+        let ended = self.last_exit.as_deref();
         match &self.phase {
             Phase::Up { checks, .. } => {
                 let failing = checks.readiness.message().or(checks.liveness.message());
@@ -242,9 +242,9 @@ impl Replica {
         }
     }
 
-    /// Follows the restart policy of `unit`, which the current incarnation has. A replica that has failed too often for
-    /// it stays down until another incarnation is planned.
-    pub(super) fn follow(&mut self, unit: &Unit) {
+    /// Applies the restart policy of the current incarnation's `unit`. A replica that has reached its restart limit stays down until it
+    /// gets a new incarnation.
+    pub(super) fn apply_restart_policy(&mut self, unit: &Unit) {
         self.policy = unit.restart;
         if let Phase::Down { due: due @ Some(_), failed: true } = &mut self.phase
             && !unit.once
@@ -252,10 +252,10 @@ impl Replica {
         {
             *due = None;
             let why = match self.policy.attempts {
-                Some(0) => "it is never restarted".to_owned(),
-                _ => format!("it has failed {} times in a row, and is not restarted any more", self.backoff.failures()),
+                Some(0) => "restarts are disabled".to_owned(),
+                _ => format!("restart limit reached after {} consecutive failures", self.backoff.failures()),
             };
-            self.last_end = Some(self.last_end.take().map_or(why.clone(), |how| format!("{how}; {why}")));
+            self.last_exit = Some(self.last_exit.take().map_or(why.clone(), |how| format!("{how}; {why}")));
         }
     }
 
@@ -265,38 +265,38 @@ impl Replica {
             self.restarts = 0;
             self.backoff.reset();
             self.crash_loop = CrashLoop::default();
-            self.last_end = None;
+            self.last_exit = None;
             self.incarnation = Some(incarnation);
         }
         self.grace = unit.stop_grace;
         self.policy = unit.restart;
         self.drain = drain(unit);
         self.drained_at = None;
-        self.job = unit.once.then_some(JobProgress::Begun);
+        self.job = unit.once.then_some(JobProgress::Started);
         self.waiting_for = None;
         self.must_restart = false;
         self.phase = Phase::Starting { again: None };
     }
 
-    /// Records that its process is no longer wanted. Returns true if it must be asked to end now. A process that serves first runs
-    /// on for `drain`, so that its callers learn that it has left discovery.
+    /// Starts draining the process. Returns true if it must be stopped now. A serving process first keeps running for `drain`, so that its
+    /// callers notice its removal from service discovery.
     pub(super) fn begin_drain(&mut self, now: Moment) -> bool {
         let serves = self.drained_at.is_some() || self.state() == ReplicaState::Healthy;
         let drain = if serves { self.drain.duration() } else { Duration::ZERO };
         *self.drained_at.get_or_insert(now + drain) <= now
     }
 
-    /// Records that its process is wanted, even if it was unwanted for a while.
+    /// Cancels draining, because the process is desired again.
     pub(super) const fn cancel_drain(&mut self) {
         self.drained_at = None;
     }
 
-    /// Returns when to ask the process to end, if it is no longer wanted.
+    /// Returns the end of the drain period, if the replica is draining.
     pub(super) const fn drained_at(&self) -> Option<Moment> {
         self.drained_at
     }
 
-    /// Begins to end the process, because it failed or is no longer wanted.
+    /// Begins to stop the process, because it failed or is no longer desired.
     pub(super) fn stop(&mut self, failed: bool, timings: &Timings, now: Moment) {
         if let Phase::Up { pid, checks } = &self.phase {
             let health = &checks.readiness;
@@ -309,13 +309,13 @@ impl Replica {
                 self.backoff.reset();
             }
             self.drained_at = None;
-            self.phase = Phase::Ending { pid, kill_at: now + self.grace.duration(), failed };
+            self.phase = Phase::Stopping { pid, kill_at: now + self.grace.duration(), failed };
         }
     }
 
     /// Applies an event.
     pub(super) fn on_event(&mut self, event: Event, timings: &Timings, now: Moment) {
-        if self.job == Some(JobProgress::Begun) && self.end_job(&event) {
+        if self.job == Some(JobProgress::Started) && self.finish_job(&event) {
             return;
         }
         match (event, &mut self.phase) {
@@ -327,7 +327,7 @@ impl Replica {
             }
             (Event::NotStarted { message, retry: false }, Phase::Starting { .. }) => {
                 self.phase = Phase::Down { due: None, failed: true };
-                self.last_end = Some(message);
+                self.last_exit = Some(message);
             }
             (Event::NotStarted { message, retry: true }, Phase::Starting { .. }) => {
                 self.fail(message, false, now);
@@ -338,17 +338,17 @@ impl Replica {
                     self.backoff.reset();
                 }
                 self.crash_loop.crash(health.age(now));
-                let proven = health.was_healthy() || health.age(now) >= timings.proven_after;
+                let proven = health.was_healthy() || health.age(now) >= timings.min_uptime;
                 self.restarts = self.restarts.saturating_add(1);
                 self.fail(how, proven, now);
             }
-            (Event::Ended { .. }, Phase::Ending { failed: Some(proven), .. }) => {
+            (Event::Ended { .. }, Phase::Stopping { failed: Some(proven), .. }) => {
                 let proven = *proven;
-                let why = self.last_end.take().unwrap_or_default();
+                let why = self.last_exit.take().unwrap_or_default();
                 self.restarts = self.restarts.saturating_add(1);
                 self.fail(why, proven, now);
             }
-            (Event::Ended { .. }, Phase::Ending { failed: None, .. }) => {
+            (Event::Ended { .. }, Phase::Stopping { failed: None, .. }) => {
                 self.phase = Phase::Down { due: Some(now), failed: false };
             }
             (Event::Checked { kind, result, health }, Phase::Up { checks, .. }) => {
@@ -356,26 +356,26 @@ impl Replica {
                 if kind == CheckKind::Liveness
                     && let Some(failure) = checks.liveness.failure(&health)
                 {
-                    self.last_end = Some(format!("liveness check {failure}"));
+                    self.last_exit = Some(format!("liveness check {failure}"));
                 }
             }
-            // The response came too late, or the event is of a process that is no longer this replica's.
+            // A stale check result, or an event of a previous process.
             _ => {}
         }
     }
 
-    /// Ends a job if `event` is its end, and returns true then. A job is over when its process has ended for any reason. It is also
-    /// over when it could not be started, because it may have run for a moment.
-    fn end_job(&mut self, event: &Event) -> bool {
+    /// Finishes a job if `event` terminates it, and returns true then. Any exit finishes a job. So does a failed start, because the job may
+    /// have run briefly.
+    fn finish_job(&mut self, event: &Event) -> bool {
         let (how, exit) = match (event, &self.phase) {
             (Event::NotStarted { message, .. }, Phase::Starting { .. }) => {
                 (message, Exit { code: None, took: Millis::default() })
             }
-            (Event::Ended { how, exit }, Phase::Up { .. } | Phase::Ending { .. }) => (how, *exit),
+            (Event::Ended { how, exit }, Phase::Up { .. } | Phase::Stopping { .. }) => (how, *exit),
             _ => return false,
         };
         self.job = Some(JobProgress::Done(exit));
-        self.last_end = Some(how.clone());
+        self.last_exit = Some(how.clone());
         self.phase = Phase::Down { due: None, failed: false };
         true
     }
@@ -384,12 +384,12 @@ impl Replica {
         let pause = self.backoff.fail(proven, &self.policy);
         self.drained_at = None;
         self.phase = Phase::Down { due: Some(now + pause), failed: true };
-        self.last_end = Some(why);
+        self.last_exit = Some(why);
     }
 }
 
-/// Returns how long a replica of `unit` runs on after it has left discovery. This is zero without ports, as nobody calls it, and
-/// for jobs, which are not in discovery.
+/// Returns the drain period for replicas of `unit`. It is zero without ports, since there are no callers, and for jobs, which are not in
+/// service discovery.
 pub(crate) fn drain(unit: &Unit) -> Millis {
     if unit.ports.is_empty() || unit.once { Millis::default() } else { unit.drain }
 }

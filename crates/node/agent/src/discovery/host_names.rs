@@ -8,7 +8,7 @@ use icefield_plan::Endpoint;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-/// Resolves the host names of nodes again and again, so that no DNS query has to wait for that.
+/// Periodically resolves the host names of nodes in the background, so that DNS queries never wait for it.
 #[derive(Debug, Default)]
 pub(super) struct HostNames {
     names: BTreeMap<String, HostName>,
@@ -19,7 +19,7 @@ pub(super) struct HostNames {
 #[derive(Debug)]
 struct HostName {
     /// The number of endpoints that have it.
-    users: usize,
+    ref_count: usize,
     /// The time of its next lookup; `None` while one is running.
     due: Option<Instant>,
     /// True if its last lookup failed.
@@ -28,23 +28,23 @@ struct HostName {
 
 impl HostNames {
     /// The time for which addresses are used before the next lookup.
-    const FRESH: Duration = Duration::from_secs(10);
+    const TTL: Duration = Duration::from_secs(10);
     /// The time until the next lookup after a failed one.
-    const AGAIN: Duration = Duration::from_secs(1);
+    const RETRY_DELAY: Duration = Duration::from_secs(1);
     /// The maximum number of simultaneous lookups: the system's resolver takes a thread for each.
-    const MOST: usize = 8;
+    const MAX_CONCURRENT_LOOKUPS: usize = 8;
 
     /// Replaces the endpoints `before` of a service by `after`. Returns the names that no endpoint has any more.
     pub(super) fn replace(&mut self, before: &[Endpoint], after: &[Endpoint]) -> Vec<String> {
         for name in names(after) {
-            let due = || HostName { users: 0, due: Some(Instant::now()), fails: false };
-            self.names.entry(name.to_owned()).or_insert_with(due).users += 1;
+            let due = || HostName { ref_count: 0, due: Some(Instant::now()), fails: false };
+            self.names.entry(name.to_owned()).or_insert_with(due).ref_count += 1;
         }
         let mut gone = Vec::new();
         for name in names(before) {
             let Some(host) = self.names.get_mut(name) else { continue };
-            host.users -= 1;
-            if host.users == 0 {
+            host.ref_count -= 1;
+            if host.ref_count == 0 {
                 self.names.remove(name);
                 gone.push(name.to_owned());
             }
@@ -52,8 +52,7 @@ impl HostNames {
         gone
     }
 
-    /// Returns the next name that was looked up, with its addresses. It waits while there is none, and may be cancelled at any
-    /// time.
+    /// Waits for the next completed lookup, and returns the name with its addresses. It is cancel-safe.
     pub(super) async fn next(&mut self) -> (String, Vec<IpAddr>) {
         loop {
             let next = self.start_lookups();
@@ -79,7 +78,7 @@ impl HostNames {
     fn start_lookups(&mut self) -> Option<Instant> {
         let now = Instant::now();
         for (name, host) in &mut self.names {
-            if self.lookups.len() >= Self::MOST {
+            if self.lookups.len() >= Self::MAX_CONCURRENT_LOOKUPS {
                 // The caller waits for the end of a running lookup.
                 return None;
             }
@@ -101,10 +100,10 @@ impl HostNames {
     fn record(&mut self, name: &str, found: io::Result<Vec<IpAddr>>) -> Option<Vec<IpAddr>> {
         let host = self.names.get_mut(name)?;
         let found = found.and_then(|addresses| match addresses.is_empty() {
-            true => Err(io::Error::other("it has no address")),
+            true => Err(io::Error::other("no addresses found")),
             false => Ok(addresses),
         });
-        host.due = Some(Instant::now() + if found.is_ok() { Self::FRESH } else { Self::AGAIN });
+        host.due = Some(Instant::now() + if found.is_ok() { Self::TTL } else { Self::RETRY_DELAY });
         let failed = std::mem::replace(&mut host.fails, found.is_err());
         match found {
             Ok(mut addresses) => {
@@ -114,7 +113,7 @@ impl HostNames {
             }
             Err(error) => {
                 if !failed {
-                    tracing::warn!(name, %error, "the address of a node is a name that cannot be looked up");
+                    tracing::warn!(name, %error, "cannot resolve a node's host name");
                 }
                 None
             }
@@ -148,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_is_looked_up_as_long_as_anything_has_it() {
+    async fn a_name_is_resolved_while_an_endpoint_uses_it() {
         let mut names = HostNames::default();
         let named = [endpoint("localhost"), endpoint("10.0.0.1"), endpoint("localhost")];
         assert!(names.replace(&[], &named).is_empty());

@@ -5,7 +5,7 @@ use icefield_cache::{CacheInfo, Fetcher, Limits, Security, Server, StoreDir};
 use icefield_nix::Sources;
 use tokio::task::AbortHandle;
 
-use super::peer_security::without_nix;
+use super::peer_security::direct_url;
 use super::read_only_cache::read_only_cache;
 
 /// A binary cache on a loopback address, from which `nix` gets a closure. It runs as long as this exists.
@@ -15,7 +15,7 @@ pub(crate) struct LocalCache {
     serving: AbortHandle,
 }
 
-/// The priority of this cache. With this one, `nix` asks it first.
+/// The substituter priority, which makes `nix` try this cache first.
 const PRIORITY: u32 = 1;
 
 impl LocalCache {
@@ -31,11 +31,10 @@ impl LocalCache {
             url.push_str(&format!("?store={dir}"));
         }
         let serving = tokio::spawn(server.run_until(Security::Plain, std::future::pending())).abort_handle();
-        // The caches that the fetcher itself asks are left out: if it cannot get a path from them, the next attempt is the one
-        // without this cache.
-        let others = sources.substituters.iter().filter(|url| without_nix(url).is_none()).cloned();
+        // Omit the caches that the fetcher already queries: if it cannot get a path from them, the next attempt bypasses this cache.
+        let others = sources.substituters.iter().filter(|url| direct_url(url).is_none()).cloned();
         let substituters = std::iter::once(url).chain(others).collect();
-        let sources = Sources { substituters, ignore_answer_cache: true, ..sources.clone() };
+        let sources = Sources { substituters, ignore_narinfo_cache: true, ..sources.clone() };
         Ok(Self { fetcher, sources, serving })
     }
 
@@ -47,7 +46,7 @@ impl LocalCache {
 
     /// Returns reports of invalid data that other nodes have sent.
     pub(crate) fn peer_problems(&self) -> Vec<String> {
-        self.fetcher.complaints()
+        self.fetcher.source_errors()
     }
 }
 

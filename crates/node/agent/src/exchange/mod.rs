@@ -1,10 +1,9 @@
-//! Exchanges closures and packages with other nodes. This node serves what its store has and what it is currently fetching. It fetches
-//! what it lacks from the nodes that the leading server names, nearest first. Whoever sends a closure, it must be signed by a key that
-//! is trusted here, or match the manifest that the servers have for it.
-//! Packages need no signature, because their hash proves their contents.
+//! Peer-to-peer distribution of closures and packages. This node serves what is in its store and what it is currently downloading. It
+//! fetches missing paths from the peers that the leader names, nearest first. A closure from any source must be signed by a trusted key, or
+//! match the servers' manifest. Packages need no signature, because they are content-addressed.
 
 mod local_cache;
-mod packages;
+pub(crate) mod packages;
 mod peer_security;
 mod read_only_cache;
 
@@ -45,20 +44,20 @@ pub struct ExchangeConfig {
 }
 
 /// The maximum number of NARs that are sent to others at once, and the maximum number of connections.
-const SENDING: usize = 16;
-const CONNECTIONS: usize = 256;
+const MAX_UPLOADS: usize = 16;
+const MAX_CONNECTIONS: usize = 256;
 /// The maximum number of NARs that are fetched at once.
-const AT_ONCE: usize = 4;
-/// The time that a server may take to say which nodes have a closure. Without a response, only the configured caches are asked.
-const ANSWER: Duration = Duration::from_secs(5);
-/// The same time for a package. It is longer, because without a response the package comes from the servers, which are busy then.
-const PACKAGE_ANSWER: Duration = Duration::from_secs(30);
-/// The pause before the servers are asked again.
-const RETRY: Duration = Duration::from_millis(500);
-/// The time for which servers are not asked again about a closure that this node does not need.
-const NOT_OURS: Duration = Duration::from_secs(5);
-/// The time for which a closure that others have asked for is kept, if this node does not come to need it.
-const UNUSED: Duration = Duration::from_secs(1800);
+const MAX_DOWNLOADS: usize = 4;
+/// The timeout for looking up the peers that have a closure. After it, only the configured binary caches are used.
+const PEER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The peer lookup timeout for a package. It is longer, because the fallback is to download from the servers, which are already busy then.
+const PACKAGE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The delay before a peer lookup is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The time to remember that this node does not need a closure, before checking with the servers again.
+const NEGATIVE_CACHE_TTL: Duration = Duration::from_secs(5);
+/// The time to keep a download that peers requested but this node has not used.
+const UNUSED_TTL: Duration = Duration::from_secs(1800);
 
 /// The exchange of closures with other nodes, and the closures that this node is fetching.
 pub(crate) struct Exchange {
@@ -73,17 +72,17 @@ pub(crate) struct Exchange {
     /// The packages that are unpacked here.
     packages: UnpackedPackages,
     downloads: Mutex<HashMap<PathHash, Download>>,
-    /// The closures that others have asked for and that this node does not need, each with the time when that was found out.
-    not_ours: Mutex<HashMap<PathHash, Instant>>,
-    /// Locked while the fetching of a closure begins.
-    beginning: tokio::sync::Mutex<()>,
+    /// Closures that peers requested but this node does not need, each with the time of that result.
+    negative_cache: Mutex<HashMap<PathHash, Instant>>,
+    /// Serializes the start of downloads.
+    start_lock: tokio::sync::Mutex<()>,
 }
 
 /// A closure that is being fetched.
 #[derive(Clone)]
 struct Download {
     fetcher: Arc<Fetcher>,
-    /// The packing of a package that is unpacked here. Until it has ended, the fetcher would download the package again.
+    /// The packing of a package that is unpacked here. Until it finishes, the fetcher would download the package again.
     packing: Option<Shared<BoxFuture<'static, ()>>>,
     since: Instant,
     /// The key for which `nix` accepts the paths of the manifest, if there is one.
@@ -91,26 +90,26 @@ struct Download {
 }
 
 impl Exchange {
-    /// Prepares the exchange with the nodes that `servers` know. What has been fetched is kept in the directory for that in `home` until
-    /// it is in the store. Without a `config`, this node takes no part, and gets packages from the servers alone.
+    /// Creates the exchange. Downloads are staged in `dirs` until they are in the store. Without a `config`, peer-to-peer distribution is
+    /// disabled, and packages come only from the servers.
     pub(crate) fn new(
         node: Name,
         servers: Servers,
         sources: Sources,
         security: Security,
         config: Option<&ExchangeConfig>,
-        home: &DataDir,
+        dirs: &DataDir,
     ) -> Arc<Self> {
-        let directory = home.fetching();
-        let packages = home.packages();
-        // Closures that an earlier agent was fetching are fetched from the beginning.
+        let directory = dirs.fetching();
+        let packages = dirs.packages();
+        // Closures that a previous agent was fetching are fetched from the beginning.
         if let Err(error) = remove_tree(&directory) {
-            tracing::warn!(%error, directory = %directory.display(), "the rest of fetched closures cannot be removed");
+            tracing::warn!(%error, directory = %directory.display(), "cannot delete partial closure downloads");
         }
         let parse = |key: &String| match key.parse() {
             Ok(key) => Some(key),
             Err(error) => {
-                tracing::warn!(key, "this key is ignored for closures from other nodes: {error}");
+                tracing::warn!(key, "ignoring this key for closures from peers: {error}");
                 None
             }
         };
@@ -118,8 +117,8 @@ impl Exchange {
         let authorities = config.map(|config| config.authorities.clone()).unwrap_or_default();
         let peer_security = PeerSecurity::new(security, authorities);
         let downloads = Mutex::default();
-        let not_ours = Mutex::default();
-        let beginning = tokio::sync::Mutex::default();
+        let negative_cache = Mutex::default();
+        let start_lock = tokio::sync::Mutex::default();
         Arc::new(Self {
             node,
             has_peers: config.is_some(),
@@ -130,8 +129,8 @@ impl Exchange {
             directory,
             packages,
             downloads,
-            not_ours,
-            beginning,
+            negative_cache,
+            start_lock,
         })
     }
 
@@ -144,11 +143,11 @@ impl Exchange {
         });
         let security = self.peer_security.serving(&self.node);
         let info = CacheInfo { store_dir: dir, ..CacheInfo::default() };
-        let limits = Limits { sending: SENDING, connections: CONNECTIONS, clear_when_idle: true, ..Limits::default() };
+        let limits = Limits { sending: MAX_UPLOADS, connections: MAX_CONNECTIONS, clear_when_idle: true, ..Limits::default() };
         let cache = Cache { store, closures: Some(self), ..read_only_cache(info, None, limits) };
         match Server::over(listener, cache) {
             Ok(server) => server.run_until(security, std::future::pending()).await,
-            Err(error) => tracing::error!(%error, "other nodes get no closures from here"),
+            Err(error) => tracing::error!(%error, "cannot serve closures to peers"),
         }
     }
 
@@ -157,9 +156,9 @@ impl Exchange {
     pub(crate) async fn open(&self, path: &StorePath) -> Option<LocalCache> {
         let hash = hash_of(path)?;
         let Download { fetcher, key, .. } = {
-            let _alone = self.beginning.lock().await;
-            let peers = self.find_peers(hash, ANSWER).await.unwrap_or_default();
-            let is_asked = |url: &String| peer_security::without_nix(url).is_some();
+            let _guard = self.start_lock.lock().await;
+            let peers = self.find_peers(hash, PEER_LOOKUP_TIMEOUT).await.unwrap_or_default();
+            let is_asked = |url: &String| peer_security::direct_url(url).is_some();
             let has_sources = !peers.peers.is_empty() || self.sources.substituters.iter().any(is_asked);
             if peers.manifest.is_none() && !(self.has_peers && has_sources) {
                 return None;
@@ -171,7 +170,7 @@ impl Exchange {
         match LocalCache::open(fetcher, &sources).await {
             Ok(cache) => Some(cache),
             Err(error) => {
-                tracing::warn!(%path, %error, "it cannot be got from other nodes");
+                tracing::warn!(%path, %error, "cannot fetch the closure from peers");
                 None
             }
         }
@@ -184,24 +183,24 @@ impl Exchange {
         self.clear(hash);
     }
 
-    /// Returns the nodes that have a closure, according to the leading server, or `None` if it does not answer within `patience`.
-    async fn find_peers(&self, hash: PathHash, patience: Duration) -> Option<ClosurePeers> {
+    /// Asks the leader which nodes have a closure. Returns `None` if it does not respond within `time_limit`.
+    async fn find_peers(&self, hash: PathHash, time_limit: Duration) -> Option<ClosurePeers> {
         let ask = async {
             loop {
                 match self.servers.client().closure_peers(&self.node, hash.as_str()).await {
                     Ok(peers) if self.has_peers => return Some(peers),
                     Ok(peers) => return Some(ClosurePeers { peers: Vec::new(), ..peers }),
                     Err(error) => {
-                        tracing::debug!(%hash, %error, "no server says who has it");
-                        if !error.is_passing() {
+                        tracing::debug!(%hash, %error, "cannot look up peers for the closure");
+                        if !error.is_transient() {
                             return None;
                         }
                     }
                 }
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
-        timeout(patience, ask).await.ok()?
+        timeout(time_limit, ask).await.ok()?
     }
 
     fn begin(&self, hash: PathHash, path: &StorePath, peers: &ClosurePeers) -> Option<Download> {
@@ -215,7 +214,7 @@ impl Exchange {
         let directory = match Directory::open(self.directory.join(hash.as_str()), Some(&dir)) {
             Ok(directory) => Arc::new(directory),
             Err(error) => {
-                tracing::warn!(%error, "closures cannot be got from other nodes");
+                tracing::warn!(%error, "cannot fetch closures from peers");
                 return None;
             }
         };
@@ -226,20 +225,20 @@ impl Exchange {
         } else {
             self.peer_security.upstreams(&self.sources)
         };
-        let options = FetchOptions { unpack: true, packages, at_once: AT_ONCE, ..FetchOptions::default() };
+        let options = FetchOptions { unpack: true, packages, at_once: MAX_DOWNLOADS, ..FetchOptions::default() };
         let fetcher = Fetcher::with(options, directory, Some(peers), upstreams, self.trusted.clone());
-        let packing = packages.then(|| self.pack_own(&fetcher, path).shared());
+        let packing = packages.then(|| self.repack_local(&fetcher, path).shared());
         let key = manifest.map(|manifest| pin(&fetcher, manifest)).transpose();
-        let key = key.inspect_err(|error| tracing::warn!(%path, %error, "its manifest cannot be used")).ok()?;
+        let key = key.inspect_err(|error| tracing::warn!(%path, %error, "cannot use the closure's manifest")).ok()?;
         let download = Download { key, fetcher, packing, since: Instant::now() };
         self.downloads().insert(hash, download.clone());
         Some(download)
     }
 
-    /// Deletes closures that others have asked for and that this node did not come to need.
+    /// Deletes downloads that peers requested but this node never used.
     fn delete_unused(&self) {
         let mut downloads = self.downloads();
-        let unused = |one: &Download| one.since.elapsed() > UNUSED && Arc::strong_count(&one.fetcher) == 1;
+        let unused = |one: &Download| one.since.elapsed() > UNUSED_TTL && Arc::strong_count(&one.fetcher) == 1;
         let unused: Vec<PathHash> = downloads.iter().filter(|(_, one)| unused(one)).map(|(hash, _)| *hash).collect();
         for hash in unused {
             downloads.remove(&hash);
@@ -250,7 +249,7 @@ impl Exchange {
     fn clear(&self, hash: PathHash) {
         // A file that is being sent is open, so the other node still gets all of it.
         if let Err(error) = remove_tree(&self.directory.join(hash.as_str())) {
-            tracing::warn!(%hash, %error, "the fetched parts of a closure stay until the next start");
+            tracing::warn!(%hash, %error, "cannot delete a closure download; will retry when the agent restarts");
         }
     }
 
@@ -265,20 +264,20 @@ impl Exchange {
         if let Some(download) = known() {
             return Some(download);
         }
-        let _alone = self.beginning.lock().await;
+        let _guard = self.start_lock.lock().await;
         if let Some(download) = known() {
             return Some(download);
         }
         {
-            let mut not_ours = self.not_ours.lock();
-            not_ours.retain(|_, since| since.elapsed() < NOT_OURS);
-            if not_ours.contains_key(&hash) {
+            let mut negative_cache = self.negative_cache.lock();
+            negative_cache.retain(|_, since| since.elapsed() < NEGATIVE_CACHE_TTL);
+            if negative_cache.contains_key(&hash) {
                 return None;
             }
         }
-        let peers = self.find_peers(hash, ANSWER).await?;
+        let peers = self.find_peers(hash, PEER_LOOKUP_TIMEOUT).await?;
         let Some(path) = &peers.path else {
-            self.not_ours.lock().insert(hash, Instant::now());
+            self.negative_cache.lock().insert(hash, Instant::now());
             return None;
         };
         self.begin(hash, path, &peers)

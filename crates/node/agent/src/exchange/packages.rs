@@ -6,40 +6,59 @@ use icefield_cache::{Fetcher, Packages, StoreDir};
 use icefield_spec::StorePath;
 use tokio::task::spawn_blocking;
 
-use super::{Exchange, PACKAGE_ANSWER};
+use super::{Exchange, PACKAGE_LOOKUP_TIMEOUT};
+
+/// An error while fetching or unpacking a package.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PackageError {
+    #[error("cannot store downloads on this node; see the agent's log")]
+    NoStorage,
+    #[error("not found on any server; run `icefield apply FILE` to upload them")]
+    NotFound,
+    #[error("the download was deleted before it was unpacked")]
+    Deleted,
+    #[error(transparent)]
+    Other(Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl PackageError {
+    pub(crate) fn other(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Other(error.into())
+    }
+}
 
 impl Exchange {
     /// Fetches a package, from other nodes if possible, and returns its NAR. [`Self::close`] deletes that again.
     ///
     /// # Errors
-    /// Nobody has the package, or it cannot be stored. The error is in words for people.
-    pub(crate) async fn fetch_package(&self, path: &StorePath) -> Result<File, String> {
-        let parsed = StoreDir::packages().path(path.as_str()).map_err(|error| error.to_string())?;
+    /// No peer or server has the package, or it cannot be stored.
+    pub(crate) async fn fetch_package(&self, path: &StorePath) -> Result<File, PackageError> {
+        let parsed = StoreDir::packages().path(path.as_str()).map_err(PackageError::other)?;
         let hash = parsed.hash();
         let fetcher = {
-            let _alone = self.beginning.lock().await;
+            let _guard = self.start_lock.lock().await;
             // Another node may have asked for it first.
             let known = self.downloads().get(&hash).map(|one| Arc::clone(&one.fetcher));
             match known {
                 Some(fetcher) => Some(fetcher),
                 None if !self.has_peers => self.begin(hash, path, &Default::default()).map(|download| download.fetcher),
                 None => {
-                    let peers = self.find_peers(hash, PACKAGE_ANSWER).await.unwrap_or_default();
+                    let peers = self.find_peers(hash, PACKAGE_LOOKUP_TIMEOUT).await.unwrap_or_default();
                     self.begin(hash, path, &peers).map(|download| download.fetcher)
                 }
             }
         };
-        let fetcher = fetcher.ok_or("this node cannot store what it fetches; its log says more")?;
-        let fetched = fetcher.fetch(hash).await.map_err(|error| error.to_string())?;
-        fetched.ok_or("no server has them; `icefield apply FILE` sends them")?;
+        let fetcher = fetcher.ok_or(PackageError::NoStorage)?;
+        let fetched = fetcher.fetch(hash).await.map_err(PackageError::other)?;
+        fetched.ok_or(PackageError::NotFound)?;
         let packages = Packages::over(Arc::clone(fetcher.directory()));
-        let opened = spawn_blocking(move || packages.open_nar(&parsed)).await.map_err(|error| error.to_string())?;
-        let (nar, _) = opened.map_err(|error| error.to_string())?.ok_or("they were deleted meanwhile")?;
+        let opened = spawn_blocking(move || packages.open_nar(&parsed)).await.map_err(PackageError::other)?;
+        let (nar, _) = opened.map_err(PackageError::other)?.ok_or(PackageError::Deleted)?;
         Ok(nar)
     }
 
-    /// Starts to pack a package again for other nodes, if it is unpacked here. The returned future waits for the end of that.
-    pub(super) fn pack_own(&self, fetcher: &Fetcher, path: &StorePath) -> BoxFuture<'static, ()> {
+    /// Starts repacking a locally unpacked package for peers. The returned future waits for it to finish.
+    pub(super) fn repack_local(&self, fetcher: &Fetcher, path: &StorePath) -> BoxFuture<'static, ()> {
         let directory = self.packages.path(path.base_name());
         let packages = Packages::over(Arc::clone(fetcher.directory()));
         let packed = spawn_blocking(move || {
@@ -50,8 +69,8 @@ impl Exchange {
             match packed.await {
                 Ok(Ok(())) => {}
                 // The other node gets it from somewhere else.
-                Ok(Err(error)) => tracing::warn!(%path, %error, "a package cannot be passed on"),
-                Err(error) => tracing::debug!(%error, "packing was ended"),
+                Ok(Err(error)) => tracing::warn!(%path, %error, "cannot pack a package for a peer"),
+                Err(error) => tracing::debug!(%error, "packing was aborted"),
             }
         })
     }

@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 
 use super::{FileError, RenderedFile};
 
-/// The data that files are made from, besides the unit and the replica.
+/// The inputs for rendering files, besides the unit and the replica.
 pub(crate) struct FileData<'a> {
     pub(crate) secrets: &'a BTreeMap<Name, SecretValue>,
     pub(crate) endpoints: BTreeMap<ServiceRef, Vec<Peer>>,
@@ -24,8 +24,8 @@ pub(crate) fn contain_secrets(unit: &Unit) -> bool {
     matches!(unit.run, Run::Gateway {}) || unit.files.values().any(|file| !file.secrets().is_empty())
 }
 
-/// The files of a replica, complete except for the texts of its templates.
-pub(crate) struct Drafts {
+/// The files of a replica before its templates are rendered.
+pub(crate) struct FileDrafts {
     files: Vec<RenderedFile>,
     templates: Vec<Template>,
     /// The data for rendering the templates.
@@ -41,7 +41,7 @@ struct Template {
     at: usize,
 }
 
-/// Collects everything that the files of a replica are made from. They are to be in `directory` on the node.
+/// Collects the inputs for a replica's files, which will be written to `directory`.
 ///
 /// # Errors
 /// Something is missing. The message names it, but reveals no content of the files.
@@ -50,7 +50,7 @@ pub(crate) fn draft(
     context: &ReplicaContext<'_>,
     directory: &Path,
     data: &FileData<'_>,
-) -> Result<Drafts, StartError> {
+) -> Result<FileDrafts, StartError> {
     let variables = replica_variables(unit, context).map_err(StartError::permanent)?;
     let is_container = matches!(unit.run, Run::Container(_) | Run::Nixos(_));
     let mut files = Vec::new();
@@ -65,22 +65,22 @@ pub(crate) fn draft(
             FileContent::Secret { secret } => {
                 let value = data.secrets.get(secret);
                 value
-                    .ok_or_else(|| StartError::retryable(format!("the secret {secret} is not there")))?
+                    .ok_or_else(|| StartError::retryable(format!("secret {secret} not found")))?
                     .reveal()
                     .to_vec()
             }
         };
-        let is_roots = matches!(unit.run, icefield_spec::Run::Nixos(_));
+        let is_root_owned = matches!(unit.run, icefield_spec::Run::Nixos(_));
         files.push(RenderedFile {
             path: directory.join(path.trim_start_matches('/')),
             content: Zeroizing::new(content),
             // Only the container sees the file, and which of its users needs it is not known here.
             mode: match file.mode {
-                mode if is_roots && mode.bits() & 0o111 != 0 => 0o555,
-                mode if is_roots || is_container && mode == FileMode::SECRET => 0o444,
+                mode if is_root_owned && mode.bits() & 0o111 != 0 => 0o555,
+                mode if is_root_owned || is_container && mode == FileMode::SECRET => 0o444,
                 mode => mode.bits(),
             },
-            is_roots,
+            is_root_owned,
             is_mounted: is_container,
             reload: file.reload,
         });
@@ -89,10 +89,10 @@ pub(crate) fn draft(
         true => TemplateData::default(),
         false => template_data(unit, context, data, &variables).map_err(StartError::retryable)?,
     };
-    Ok(Drafts { files, templates, data, size_limit: None })
+    Ok(FileDrafts { files, templates, data, size_limit: None })
 }
 
-impl Drafts {
+impl FileDrafts {
     /// Limits the total size of the files.
     pub(crate) const fn limit_size(&mut self, limit: Bytes) {
         self.size_limit = Some(limit);
@@ -165,11 +165,11 @@ fn is_template(content: &FileContent) -> bool {
 
 /// Returns the endpoints of the services that the templates of `unit` refer to, as a server last sent them. `user` is the
 /// unit's service.
-pub(crate) fn endpoints(home: &DataDir, user: &ServiceName, unit: &Unit) -> BTreeMap<ServiceRef, Vec<Peer>> {
+pub(crate) fn endpoints(dirs: &DataDir, user: &ServiceName, unit: &Unit) -> BTreeMap<ServiceRef, Vec<Peer>> {
     let services = unit.files.values().flat_map(|file| file.peers());
     let read = |service: ServiceRef| {
         // An unreadable file counts as empty here. `EndpointFiles` replaces it.
-        let known: Vec<Endpoint> = record::read(&home.endpoints_of(user, &service)).ok().flatten().unwrap_or_default();
+        let known: Vec<Endpoint> = record::read(&dirs.endpoints_of(user, &service)).ok().flatten().unwrap_or_default();
         let peer = |endpoint: Endpoint| Peer {
             index: endpoint.index,
             node: endpoint.node,
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_made_whole_with_their_modes() {
+    fn files_are_written_atomically_with_their_modes() {
         let directory = tempfile::tempdir().unwrap();
         let unit = unit(&[
             ("conf/app", templated("{{ index }} {{ secrets.key }} {{ endpoints.api.http | join }}")),
@@ -271,16 +271,16 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_made_is_named_and_tells_no_secret() {
+    fn render_errors_name_the_file_and_leak_no_secret() {
         let directory = tempfile::tempdir().unwrap();
         let bytes =
             unit(&[("app", templated("{{ secrets.key }}")), ("key", FileContent::Secret { secret: name("key") })]);
         let error = rendered(&bytes, directory.path(), b"hunter2\xff").err().unwrap();
-        assert!(error.contains("the secret key is no text") && !error.contains("hunter2"), "{error}");
+        assert!(error.contains("cannot use the secret key in a template: it is not UTF-8 text") && !error.contains("hunter2"), "{error}");
         let alone = unit(&[("key", FileContent::Secret { secret: name("key") })]);
         assert!(rendered(&alone, directory.path(), b"hunter2\xff").is_ok(), "a file of its own takes any bytes");
         let wrong = unit(&[("app", templated("\n{{ secrets.key | int }}"))]);
         let error = rendered(&wrong, directory.path(), b"hunter2").err().unwrap();
-        assert!(error.starts_with("the file app cannot be made: line 2: ") && !error.contains("hunter2"), "{error}");
+        assert!(error.starts_with("cannot render the file app: line 2: ") && !error.contains("hunter2"), "{error}");
     }
 }

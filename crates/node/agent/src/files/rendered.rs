@@ -15,10 +15,10 @@ pub(crate) struct RenderedFile {
     pub(crate) path: PathBuf,
     pub(crate) content: Zeroizing<Vec<u8>>,
     pub(crate) mode: u32,
-    /// True if the file is mounted into a container, which would not see another file at the same path.
+    /// True if the file is bind-mounted into a container, which would not see a replacement by rename.
     pub(crate) is_mounted: bool,
     /// True if the file stays root's, because its container could remount it writable.
-    pub(crate) is_roots: bool,
+    pub(crate) is_root_owned: bool,
     pub(crate) reload: Option<Reload>,
 }
 
@@ -27,13 +27,12 @@ impl RenderedFile {
     pub(crate) fn differs(&self) -> bool {
         let mut found = Zeroizing::new(Vec::with_capacity(self.content.len() + 1));
         // The program may have made the file arbitrarily large.
-        let most = self.content.len() as u64 + 1;
-        let read = nonblocking().read(true).open(&self.path).and_then(|file| file.take(most).read_to_end(&mut found));
+        let max_size = self.content.len() as u64 + 1;
+        let read = nonblocking().read(true).open(&self.path).and_then(|file| file.take(max_size).read_to_end(&mut found));
         read.is_err() || *found != *self.content
     }
 
-    /// Writes the file for those with `access`. A reader sees the previous file or this one, never a part, unless the file is
-    /// mounted.
+    /// Writes the file with the permissions of `access`. The write is atomic unless the file is bind-mounted.
     pub(crate) fn write(&self, access: Access) -> Result<(), FileError> {
         self.replace(access).map_err(|source| FileError::Write { path: self.path.clone(), source })
     }
@@ -65,7 +64,7 @@ impl RenderedFile {
         let mut file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&draft)?;
         file.write_all(&self.content)?;
         if let Access::Of { uid, gid } = access
-            && !self.is_roots
+            && !self.is_root_owned
         {
             fchown(&file, Some(uid), Some(gid))?;
         }

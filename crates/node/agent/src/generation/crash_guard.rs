@@ -4,23 +4,22 @@ use icefield_plan::GenerationNumber;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::time::Moment;
 
-/// Records on disk that a generation is being applied, until the agent has run well with it for a while.
+/// Keeps a marker on disk while a generation is being applied, until the agent has been stable with it for a while.
 ///
-/// If the agent ends before that, the next one finds the record: something in that generation may have crashed the agent, and would
-/// crash the next one as well.
+/// If the agent dies before that, the next one finds the marker: the generation may have caused the crash, and could cause a crash loop.
 #[derive(Debug)]
 pub(super) struct CrashGuard {
     path: PathBuf,
     due: Option<(Moment, GuardEvent)>,
 }
 
-/// An event that is due at a time.
+/// A timer event of the crash guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GuardEvent {
-    /// The agent has run with the newest generation for so long that it will not crash on it.
+    /// The agent has run the newest generation for long enough to consider it safe.
     Stable,
-    /// The newest generation is in doubt, and no server has said whether there is a newer one.
-    NoAnswer,
+    /// The newest generation is quarantined, and the wait for a newer one has timed out.
+    ServerTimeout,
 }
 
 impl CrashGuard {
@@ -35,13 +34,13 @@ impl CrashGuard {
     pub(super) fn begin(&mut self, number: GenerationNumber, stable: Moment) {
         self.due = Some((stable, GuardEvent::Stable));
         if let Err(error) = record::write(&self.path, &number, Durability::ThisBoot) {
-            tracing::warn!(%error, "the next agent will not know if this one crashes on its generation");
+            tracing::warn!(%error, "cannot write the crash marker; a crash on this generation will go undetected");
         }
     }
 
     /// Waits until `until` for a newer generation from the servers. The record on disk stays.
     pub(super) const fn wait_for_newer(&mut self, until: Moment) {
-        self.due = Some((until, GuardEvent::NoAnswer));
+        self.due = Some((until, GuardEvent::ServerTimeout));
     }
 
     /// Returns the event that is due now, if any.
@@ -54,10 +53,10 @@ impl CrashGuard {
         self.due.map(|(at, _)| at)
     }
 
-    /// Lets the next agent apply the generation at once, because this one ends normally. If the generation is still in doubt, the
-    /// record stays.
+    /// Removes the marker on a clean shutdown, so that the next agent applies the generation immediately. It stays if the generation is
+    /// still quarantined.
     pub(super) fn shut_down(&mut self) {
-        if !matches!(self.due, Some((_, GuardEvent::NoAnswer))) {
+        if !matches!(self.due, Some((_, GuardEvent::ServerTimeout))) {
             self.clear();
         }
     }
@@ -66,7 +65,7 @@ impl CrashGuard {
     pub(super) fn clear(&mut self) {
         self.due = None;
         if let Err(error) = record::delete(&self.path) {
-            tracing::warn!(%error, "the next agent will ask for a newer generation first");
+            tracing::warn!(%error, "cannot delete the crash marker; after a restart, the agent will wait for a newer generation");
         }
     }
 }

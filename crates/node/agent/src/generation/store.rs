@@ -2,12 +2,12 @@ use std::cmp::Ordering;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use icefield_plan::{Generation, GenerationNumber, PLAN_SCHEMA};
-use icefield_runtime::data::DataDir;
+use icefield_plan::{Generation, GenerationNumber, NODE_CONFIG_SCHEMA};
+use icefield_runtime::data::{DataDir};
 use icefield_runtime::data::record::{self, Durability, RecordError};
-use icefield_spec::Name;
+use icefield_spec::{Name};
 
-use super::refusal::{GenerationRejection, RejectionReason};
+use super::rejection::{GenerationRejection, RejectionReason};
 
 /// The newest generation that the node has accepted, kept on disk.
 #[derive(Debug)]
@@ -16,11 +16,11 @@ pub(super) struct GenerationStore {
     node: Name,
     newest: Option<Generation>,
     /// True if the previous agent crashed on it, so that it must not be applied for now.
-    doubted: bool,
+    quarantined: bool,
 }
 
-/// Makes the agent with this data directory accept any next generation, because the node has joined a cluster again, which may count
-/// from another number. Running replicas go on until then.
+/// Makes the agent with this data directory accept any next generation, because the node has joined a cluster again, which may count from
+/// another number. Existing replicas keep running until then.
 ///
 /// # Errors
 /// The newest generation cannot be read or written.
@@ -40,61 +40,62 @@ pub(super) enum Offer {
     /// The node already has it.
     Known,
     /// The generation must not be applied.
-    Refused(GenerationRejection),
+    Rejected(GenerationRejection),
 }
 
 impl GenerationStore {
     /// Reads the generation at `path`. If it is unusable, the reason is returned as well.
     pub(super) fn open(path: PathBuf, node: Name) -> (Self, Option<String>) {
         let (newest, problem) = match record::read::<Generation>(&path) {
-            Ok(Some(read)) if read.hash != read.plan.hash() => {
-                (None, Some(format!("{} was changed by someone else", path.display())))
+            Ok(Some(read)) if read.hash != read.config.hash() => {
+                (None, Some(format!("{} was modified outside of Icefield", path.display())))
             }
             Ok(newest) => (newest, None),
             Err(error) => (None, Some(error.to_string())),
         };
-        (Self { path, node, newest, doubted: false }, problem)
+        (Self { path, node, newest, quarantined: false }, problem)
     }
 
-    /// Returns the newest generation, unless it is in doubt.
+    /// Returns the newest generation, unless it is quarantined.
     pub(super) fn newest(&self) -> Option<&Generation> {
-        if self.doubted { None } else { self.newest.as_ref() }
+        if self.quarantined { None } else { self.newest.as_ref() }
     }
 
-    /// Puts the newest generation in doubt: it is not applied until a newer one is accepted or [`GenerationStore::trust`] is called.
-    pub(super) const fn doubt(&mut self) {
-        self.doubted = self.newest.is_some();
+    /// Quarantines the newest generation: it is not applied until a newer one is accepted or [`GenerationStore::lift_quarantine`] is
+    /// called.
+    pub(super) const fn quarantine(&mut self) {
+        self.quarantined = self.newest.is_some();
     }
 
-    pub(super) const fn is_doubted(&self) -> bool {
-        self.doubted
+    pub(super) const fn is_quarantined(&self) -> bool {
+        self.quarantined
     }
 
-    pub(super) const fn trust(&mut self) {
-        self.doubted = false;
+    pub(super) const fn lift_quarantine(&mut self) {
+        self.quarantined = false;
     }
 
-    /// Returns the number of the newest generation, even if that is in doubt; 0 if there is none.
+    /// Returns the number of the newest generation, even if it is quarantined; 0 if there is none.
     pub(super) fn number(&self) -> GenerationNumber {
         self.newest.as_ref().map_or(GenerationNumber::NONE, |newest| newest.number)
     }
 
-    /// Accepts a generation that a server offers, if it is newer. It is safely on disk before anybody applies it.
+    /// Accepts a generation from a server if it is newer. It is persisted before it is applied.
     ///
     /// While the servers recover from a restore, the replicas with volumes stay those of the previous generation.
     pub(super) fn offer(&mut self, mut offered: Generation) -> Result<Offer, RecordError> {
-        if offered.plan.recovering && offered.hash == offered.plan.hash() {
-            offered.plan.keep_stateful_replicas(self.newest.as_ref().map(|own| &own.plan));
-            offered.hash = offered.plan.hash();
+        if offered.config.recovering && offered.hash == offered.config.hash() {
+            offered.config.keep_stateful_replicas(self.newest.as_ref().map(|own| &own.config));
+            offered.hash = offered.config.hash();
         }
         match self.is_newer(&offered) {
             Ok(true) => {}
             Ok(false) => return Ok(Offer::Known),
-            Err(reason) => return Ok(Offer::Refused(GenerationRejection { number: offered.number, reason })),
+            Err(reason) => return Ok(Offer::Rejected(GenerationRejection { number: offered.number, reason })),
         }
         record::write(&self.path, &offered, Durability::PowerLoss)?;
         self.newest = Some(offered);
-        self.doubted = false;
+        self.quarantined = false;
         Ok(Offer::Accepted)
     }
 
@@ -103,23 +104,23 @@ impl GenerationStore {
     /// # Errors
     /// The generation must not be applied.
     fn is_newer(&self, offered: &Generation) -> Result<bool, RejectionReason> {
-        let plan = &offered.plan;
-        if plan.schema != PLAN_SCHEMA {
-            return Err(RejectionReason::UnknownSchema(plan.schema));
+        let node_config = &offered.config;
+        if node_config.schema != NODE_CONFIG_SCHEMA {
+            return Err(RejectionReason::UnknownSchema(node_config.schema));
         }
-        if plan.node != self.node {
-            return Err(RejectionReason::OtherNode { offered: plan.node.clone(), own: self.node.clone() });
+        if node_config.node != self.node {
+            return Err(RejectionReason::OtherNode { offered: node_config.node.clone(), own: self.node.clone() });
         }
-        if offered.hash != plan.hash() {
+        if offered.hash != node_config.hash() {
             return Err(RejectionReason::WrongHash);
         }
-        if let Some(id) = plan.replicas.keys().find(|id| plan.unit(id).is_none()) {
+        if let Some(id) = node_config.replicas.keys().find(|id| node_config.unit(id).is_none()) {
             return Err(RejectionReason::NoUnit(id.clone()));
         }
         let Some(own) = &self.newest else { return Ok(true) };
-        if plan.cluster != own.plan.cluster {
-            let offered = plan.cluster.clone();
-            let own = own.plan.cluster.clone();
+        if node_config.cluster != own.config.cluster {
+            let offered = node_config.cluster.clone();
+            let own = own.config.cluster.clone();
             return Err(RejectionReason::OtherCluster { offered, own });
         }
         match offered.number.cmp(&own.number) {
@@ -135,7 +136,7 @@ impl GenerationStore {
 mod tests {
     use std::collections::BTreeMap;
 
-    use icefield_plan::{NodePlan, PlannedReplica};
+    use icefield_plan::{NodeConfig, PlannedReplica};
     use icefield_spec::Revision;
 
     use super::*;
@@ -145,8 +146,8 @@ mod tests {
     }
 
     fn generation(number: u64, address: &str) -> Generation {
-        let plan = NodePlan {
-            schema: PLAN_SCHEMA,
+        let node_config = NodeConfig {
+            schema: NODE_CONFIG_SCHEMA,
             cluster: name("shop"),
             node: name("n1"),
             address: address.into(),
@@ -165,7 +166,7 @@ mod tests {
             zone: None,
             receiver: None,
         };
-        Generation::new(GenerationNumber::new(number), plan)
+        Generation::new(GenerationNumber::new(number), node_config)
     }
 
     #[test]
@@ -175,7 +176,7 @@ mod tests {
         let path = DataDir::new(directory.path()).generation();
         let (mut store, _) = GenerationStore::open(path.clone(), name("n1"));
         assert_eq!(store.offer(generation(1_000, "a")).unwrap(), Offer::Accepted);
-        assert!(refused(store.offer(generation(3, "b")).unwrap()).contains("already taken up generation 1000"));
+        assert!(refused(store.offer(generation(3, "b")).unwrap()).contains("already applied generation 1000"));
         accept_any_generation(directory.path()).unwrap();
         let (mut store, problem) = GenerationStore::open(path, name("n1"));
         assert!(problem.is_none() && store.newest().is_some(), "what runs goes on");
@@ -184,13 +185,13 @@ mod tests {
 
     fn refused(offer: Offer) -> String {
         match offer {
-            Offer::Refused(refusal) => refusal.to_string(),
+            Offer::Rejected(rejection) => rejection.to_string(),
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn numbers_only_rise_also_after_a_restart() {
+    fn generation_numbers_are_monotonic_across_restarts() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("generation.json");
         let open = || GenerationStore::open(path.clone(), name("n1"));
@@ -200,42 +201,42 @@ mod tests {
         assert_eq!(store.offer(generation(5, "a")).unwrap(), Offer::Known);
         for mut store in [store, open().0] {
             let older = refused(store.offer(generation(4, "b")).unwrap());
-            assert_eq!(older, "generation 4 is refused: this node has already taken up generation 5");
+            assert_eq!(older, "generation 4 rejected: this node has already applied generation 5");
             let other = refused(store.offer(generation(5, "b")).unwrap());
-            assert_eq!(other, "generation 5 is refused: this node has another one of that number");
+            assert_eq!(other, "generation 5 rejected: this node has a different generation with that number");
             assert_eq!(store.newest(), Some(&generation(5, "a")));
         }
         assert_eq!(open().0.offer(generation(6, "b")).unwrap(), Offer::Accepted);
     }
 
     #[test]
-    fn a_doubted_generation_is_not_applied_until_a_newer_one_comes() {
+    fn a_quarantined_generation_is_not_applied_until_a_newer_one_arrives() {
         let directory = tempfile::tempdir().unwrap();
         let (mut store, _) = GenerationStore::open(directory.path().join("generation.json"), name("n1"));
-        store.doubt();
-        assert!(!store.is_doubted(), "there is none");
+        store.quarantine();
+        assert!(!store.is_quarantined(), "there is none");
         store.offer(generation(5, "a")).unwrap();
-        store.doubt();
+        store.quarantine();
         assert_eq!((store.newest(), store.number()), (None, GenerationNumber::new(5)));
         assert_eq!(store.offer(generation(5, "a")).unwrap(), Offer::Known);
         refused(store.offer(generation(4, "a")).unwrap());
-        assert!(store.is_doubted());
+        assert!(store.is_quarantined());
         store.offer(generation(6, "a")).unwrap();
         assert_eq!(store.newest(), Some(&generation(6, "a")));
     }
 
     #[test]
-    fn what_is_not_this_nodes_is_refused() {
+    fn foreign_and_invalid_generations_are_rejected() {
         let directory = tempfile::tempdir().unwrap();
         let (mut store, _) = GenerationStore::open(directory.path().join("generation.json"), name("n1"));
-        let changed = |change: &dyn Fn(&mut NodePlan)| {
-            let mut plan = generation(9, "a").plan;
-            change(&mut plan);
-            Generation::new(GenerationNumber::new(9), plan)
+        let changed = |change: &dyn Fn(&mut NodeConfig)| {
+            let mut node_config = generation(9, "a").config;
+            change(&mut node_config);
+            Generation::new(GenerationNumber::new(9), node_config)
         };
-        assert!(refused(store.offer(changed(&|plan| plan.node = name("n2"))).unwrap()).contains("for the node n2"));
-        assert!(refused(store.offer(changed(&|plan| plan.schema = 99)).unwrap()).contains("its schema is 99"));
-        let unknown = changed(&|plan| {
+        assert!(refused(store.offer(changed(&|node_config| node_config.node = name("n2"))).unwrap()).contains("for node n2"));
+        assert!(refused(store.offer(changed(&|node_config| node_config.schema = 99)).unwrap()).contains("it has schema 99"));
+        let unknown = changed(&|node_config| {
             let replica = PlannedReplica {
                 revision: Revision::of("unknown"),
                 ports: BTreeMap::new(),
@@ -244,23 +245,23 @@ mod tests {
                 uses: BTreeMap::new(),
                 size: None,
             };
-            plan.replicas.insert("web/0".parse().unwrap(), replica);
+            node_config.replicas.insert("web/0".parse().unwrap(), replica);
         });
-        assert!(refused(store.offer(unknown).unwrap()).contains("what web/0 is to run"));
-        let forged = Generation { plan: generation(9, "b").plan, ..generation(9, "a") };
+        assert!(refused(store.offer(unknown).unwrap()).contains("no unit for web/0"));
+        let forged = Generation { config: generation(9, "b").config, ..generation(9, "a") };
         assert!(refused(store.offer(forged).unwrap()).contains("hash"));
         store.offer(generation(1, "a")).unwrap();
-        let moved = refused(store.offer(changed(&|plan| plan.cluster = name("other"))).unwrap());
+        let moved = refused(store.offer(changed(&|node_config| node_config.cluster = name("other"))).unwrap());
         assert!(moved.contains("give it an empty data directory"), "{moved}");
     }
 
     #[test]
-    fn junk_is_reported_and_replaced() {
+    fn a_corrupt_generation_is_reported_and_replaced() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("generation.json");
         std::fs::write(&path, b"{\"number\": 5, \xff").unwrap();
         let (mut store, problem) = GenerationStore::open(path.clone(), name("n1"));
-        assert!(problem.unwrap().contains("does not hold what it should"));
+        assert!(problem.unwrap().contains("is corrupt"));
         assert_eq!(store.offer(generation(2, "a")).unwrap(), Offer::Accepted);
         let text =
             std::fs::read_to_string(&path).unwrap().replace("\"number\": 2", "\"number\": 2, \"address\": \"b\"");

@@ -1,7 +1,7 @@
 //! The firewall of a node with a public address. Only other nodes can connect to replicas, except at public ports.
 //!
-//! It drops connections to the declared ports of replicas, and responses from any other port on which a service user listens. The
-//! machine's own programs are left alone, so it cannot lock an operator out. The table stays when the agent exits.
+//! It drops connections to the declared ports of replicas, and responses from any other port on which a service user listens. Host
+//! processes are left alone, so it cannot lock an operator out. The table stays when the agent exits.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_runtime::accounts::SERVICE_UIDS;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::driver::Drivers;
@@ -28,7 +28,7 @@ use crate::servers::Servers;
 /// The name of the nftables table, in the family `inet`. It has the sets `private_tcp`, `private_udp`, `public_tcp` and `public_udp`.
 pub const FIREWALL_TABLE: &str = "icefield";
 
-/// The time between two requests for the addresses of the other nodes.
+/// The interval between requests for the addresses of the other nodes.
 const PEER_INTERVAL: Duration = Duration::from_secs(5);
 /// The time after which the table is written again, since a reload of the machine's own firewall deletes all tables.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
@@ -76,11 +76,11 @@ impl PortSets {
 }
 
 impl NodePorts {
-    /// Collects the ports of `plan`. Those of `running` replicas that it no longer has are private.
-    pub(crate) fn of(plan: &NodePlan, running: impl Iterator<Item = u16>) -> Self {
+    /// Collects the ports of `node_config`. Those of `running` replicas that it no longer has are private.
+    pub(crate) fn of(node_config: &NodeConfig, running: impl Iterator<Item = u16>) -> Self {
         let mut ports = Self::default();
-        for (id, replica) in &plan.replicas {
-            let Some(planned) = plan.unit(id) else { continue };
+        for (id, replica) in &node_config.replicas {
+            let Some(planned) = node_config.unit(id) else { continue };
             let protocols = planned.unit.port_protocols();
             for (name, port) in &replica.ports {
                 let sets = if planned.unit.public.contains(name) { &mut ports.public } else { &mut ports.private };
@@ -96,9 +96,9 @@ impl NodePorts {
         ports
     }
 
-    /// Removes and returns the ports that belong to the machine's own programs, such as sshd.
+    /// Removes and returns the ports that belong to host processes, such as sshd.
     ///
-    /// A replica starts only once the table has its ports. So whatever else uses a port that is not in `applied` is no replica.
+    /// A replica starts only once the table has its ports, so anything bound to a port outside `applied` is not a replica.
     fn remove_occupied(&mut self, applied: Option<&Self>, used: impl Iterator<Item = SocketAddr>) -> BTreeSet<u16> {
         let is_applied =
             |port: u16| applied.is_some_and(|table| table.private.contains(port) || table.public.contains(port));
@@ -125,7 +125,7 @@ impl NodePorts {
 pub(crate) struct FirewallState {
     /// The ports that the table has; `None` until this agent has written it.
     applied: Option<NodePorts>,
-    /// The ports that were left out of the table because the machine's own programs use them.
+    /// The ports that were omitted of the table because host processes use them.
     occupied: BTreeSet<u16>,
     error: Option<String>,
 }
@@ -136,18 +136,18 @@ impl FirewallState {
         self.error.as_ref().map(|error| format!("cannot set up the firewall for the node's public address: {error}"))
     }
 
-    /// Returns the reason why a replica with these ports cannot start yet, if the table does not have them as in `wanted`.
-    pub(crate) fn missing_reason(&self, wanted: &NodePorts, mut ports: impl Iterator<Item = u16>) -> Option<String> {
+    /// Returns the reason why a replica with these ports cannot start yet, if the table does not have them as in `desired`.
+    pub(crate) fn missing_reason(&self, desired: &NodePorts, mut ports: impl Iterator<Item = u16>) -> Option<String> {
         if let Some(applied) = &self.applied {
             let missing = ports.find(|port| {
-                applied.private.contains(*port) != wanted.private.contains(*port)
-                    || applied.public.contains(*port) != wanted.public.contains(*port)
+                applied.private.contains(*port) != desired.private.contains(*port)
+                    || applied.public.contains(*port) != desired.public.contains(*port)
             })?;
             if self.occupied.contains(&missing) {
-                return Some(format!("port {missing} is in use by another program of this machine"));
+                return Some(format!("port {missing} is in use by another process on this machine"));
             }
         }
-        Some(self.error().unwrap_or_else(|| "waits for the firewall".into()))
+        Some(self.error().unwrap_or_else(|| "waiting for the firewall".into()))
     }
 }
 
@@ -158,22 +158,22 @@ pub(crate) struct FirewallReconciler {
     pub(crate) drivers: Arc<Drivers>,
     /// The file with the last known addresses of the nodes, for a boot while no server responds.
     pub(crate) peers_file: PathBuf,
-    /// The ports of the present plan; `None` until there is one.
+    /// The ports of the current node config; `None` until there is one.
     pub(crate) ports: watch::Receiver<Option<NodePorts>>,
 }
 
 impl FirewallReconciler {
-    /// Runs until the agent's loop ends, and reports each change of the table's state to it.
+    /// Runs until the agent's loop exits, and reports each change of the table's state to it.
     pub(crate) async fn run(self, events: mpsc::UnboundedSender<AgentEvent>) {
         let saved = record::read(&self.peers_file).ok().flatten().unwrap_or_default();
         let (peers, known) = watch::channel(saved);
         tokio::select! {
-            () = self.follow_peers(peers) => {}
-            () = self.keep_table(known, events) => {}
+            () = self.poll_peers(peers) => {}
+            () = self.reconcile_table(known, events) => {}
         }
     }
 
-    async fn follow_peers(&self, peers: watch::Sender<BTreeSet<IpAddr>>) {
+    async fn poll_peers(&self, peers: watch::Sender<BTreeSet<IpAddr>>) {
         loop {
             match self.servers.connected().await.node_addresses(&self.node).await {
                 Ok(response) => {
@@ -189,20 +189,20 @@ impl FirewallReconciler {
                 }
                 Err(error) => tracing::debug!(%error, "cannot get the addresses of the other nodes"),
             }
-            sleep(self.servers.paced(PEER_INTERVAL)).await;
+            sleep(self.servers.scale_interval(PEER_INTERVAL)).await;
         }
     }
 
-    async fn keep_table(
+    async fn reconcile_table(
         &self,
         mut peers: watch::Receiver<BTreeSet<IpAddr>>,
         events: mpsc::UnboundedSender<AgentEvent>,
     ) {
-        let mut wanted = self.ports.clone();
+        let mut desired = self.ports.clone();
         let mut state = FirewallState::default();
         loop {
-            // Until there is a plan, the table of the previous agent protects the replicas that it has left.
-            let Ok(Some(mut ports)) = wanted.wait_for(Option::is_some).await.map(|ports| ports.clone()) else { return };
+            // Until there is a node config, the table of the previous agent protects the replicas that it has left.
+            let Ok(Some(mut ports)) = desired.wait_for(Option::is_some).await.map(|ports| ports.clone()) else { return };
             let survey = || (used_addresses().collect::<Vec<_>>(), sshd_ports(Path::new("/etc/ssh")));
             let Ok((used, ssh)) = spawn_blocking(survey).await else { return };
             // Also while sshd is down: a replica that took its port would lock the operator out.
@@ -224,7 +224,7 @@ impl FirewallReconciler {
             }
             let changed = async {
                 tokio::select! {
-                    _ = wanted.changed() => {}
+                    _ = desired.changed() => {}
                     _ = peers.changed() => {}
                 }
             };
@@ -308,34 +308,34 @@ mod tests {
     }
 
     #[test]
-    fn a_port_of_the_machines_own_programs_is_not_closed() {
-        let [mut wanted, mut applied] = [NodePorts::default(), NodePorts::default()];
+    fn ports_of_host_processes_are_not_blocked() {
+        let [mut desired, mut applied] = [NodePorts::default(), NodePorts::default()];
         for port in [22, 53, 5432, 6379] {
-            wanted.private.insert(port, Protocols::Both);
+            desired.private.insert(port, Protocols::Both);
         }
         // Once in the table, it could be made private.
-        wanted.public.insert(25, Protocols::Udp);
-        wanted.running.insert(5432);
+        desired.public.insert(25, Protocols::Udp);
+        desired.running.insert(5432);
         applied.private.insert(6379, Protocols::Both);
         let used = ["[::]:22", "127.0.0.53:53", "0.0.0.0:5432", "0.0.0.0:6379", "0.0.0.0:25"];
-        let occupied = wanted.remove_occupied(Some(&applied), used.iter().map(|text| text.parse().unwrap()));
+        let occupied = desired.remove_occupied(Some(&applied), used.iter().map(|text| text.parse().unwrap()));
         assert_eq!(occupied, [22, 25].into());
-        assert_eq!(wanted.private.tcp, [53, 5432, 6379].into());
+        assert_eq!(desired.private.tcp, [53, 5432, 6379].into());
     }
 
     #[test]
     fn a_replica_waits_until_the_table_has_its_ports() {
-        let mut wanted = NodePorts::default();
-        wanted.private.insert(5432, Protocols::Both);
+        let mut desired = NodePorts::default();
+        desired.private.insert(5432, Protocols::Both);
         let mut state = FirewallState::default();
         assert!(
-            state.missing_reason(&wanted, [].into_iter()).is_some(),
+            state.missing_reason(&desired, [].into_iter()).is_some(),
             "it may listen on a port that it does not declare"
         );
         state.applied = Some(NodePorts::default());
-        assert_eq!(state.missing_reason(&wanted, [].into_iter()), None);
-        assert_eq!(state.missing_reason(&wanted, [5432].into_iter()).unwrap(), "waits for the firewall");
-        state.applied = Some(wanted.clone());
-        assert_eq!(state.missing_reason(&wanted, [5432].into_iter()), None);
+        assert_eq!(state.missing_reason(&desired, [].into_iter()), None);
+        assert_eq!(state.missing_reason(&desired, [5432].into_iter()).unwrap(), "waiting for the firewall");
+        state.applied = Some(desired.clone());
+        assert_eq!(state.missing_reason(&desired, [5432].into_iter()), None);
     }
 }

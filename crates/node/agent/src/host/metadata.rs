@@ -1,4 +1,4 @@
-//! Keeps services from the metadata service of their cloud, which has the machine's credentials and its join token.
+//! Blocks services from the cloud metadata service (IMDS), which holds the machine's credentials and its join token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::nftables;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps the table `icefield_metadata` in place, or deletes it unless `is_blocked`. It stays when the agent exits.
-pub(crate) async fn guard_metadata(drivers: Arc<Drivers>, is_blocked: bool) {
+pub(crate) async fn block_metadata_service(drivers: Arc<Drivers>, is_blocked: bool) {
     let mut has_failed = false;
     loop {
         let drivers = Arc::clone(&drivers);
@@ -25,7 +25,7 @@ pub(crate) async fn guard_metadata(drivers: Arc<Drivers>, is_blocked: bool) {
         if let Ok(Err(error)) = written
             && !std::mem::replace(&mut has_failed, true)
         {
-            tracing::warn!(%error, "services can reach the cloud's metadata service");
+            tracing::warn!(%error, "cannot block the cloud metadata service; services can reach it");
         }
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }

@@ -1,7 +1,7 @@
-//! Keeps the agent first in the machine's `resolv.conf`, so that plain programs resolve the names of services.
+//! Keeps the agent first in the host's `resolv.conf`, so that processes outside sandboxes can resolve service names.
 //!
-//! The other name servers stay. While no agent runs, the kernel refuses queries to its loopback address at once, and resolvers go on
-//! to the next one.
+//! The other name servers stay. While the agent is down, queries to its loopback address fail immediately, and resolvers fall back to the
+//! next server.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 
 use crate::agent_loop::AgentEvent;
 
-/// The time between two checks. DHCP clients rewrite the file at each renewal of their lease.
+/// The interval between checks. DHCP clients rewrite the file at each renewal of their lease.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps `own` the first name server in the file at `path`, and tells the agent's loop whenever that begins or ceases to fail.
@@ -23,7 +23,7 @@ pub(crate) async fn keep_registered(path: PathBuf, own: SocketAddr, events: mpsc
         let file = path.clone();
         let Ok(registered) = spawn_blocking(move || register(&file, own)).await else { return };
         let problem = registered.err().map(|error| {
-            format!("plain programs cannot resolve service names: cannot add {own} to {}: {error}", path.display())
+            format!("host processes cannot resolve service names: cannot add {own} to {}: {error}", path.display())
         });
         if problem != reported {
             reported = problem;

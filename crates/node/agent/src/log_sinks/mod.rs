@@ -1,13 +1,13 @@
-//! The output of replicas for log sinks.
+//! Ships the logs of replicas to log sinks.
 //!
-//! A task for each sink reads the log files and sends what is new. The files are its buffer: it keeps no output in memory that the
-//! sink has not accepted, only its place in the files. So a sink that is slow or away costs nothing but its own output.
+//! One worker per sink tails the log files. The files are its buffer: it keeps only its position in them, and no unacknowledged output in
+//! memory. So a slow or unreachable sink affects nothing but its own delivery.
 //!
-//! - `log_file` finds the files of a replica's log, and tells them apart after rotations.
-//! - `progress` is the place in these files that a sink has reached, also on disk.
-//! - `reader` takes the next lines of all replicas in turn.
-//! - `worker` sends them, and tries again after failures.
-//! - `destination` has a file for each protocol.
+//! - `log_file` finds a replica's log files, and identifies them across rotations.
+//! - `progress` is a sink's persistent checkpoint in these files.
+//! - `reader` reads the next lines of all replicas, round-robin.
+//! - `worker` sends them, and retries with backoff.
+//! - `destination` has one module per protocol.
 
 mod destination;
 mod failures;
@@ -20,15 +20,16 @@ mod worker;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tracing::Instrument;
 use icefield_api::LogSinkFailure;
-use icefield_plan::NodePlan;
+use icefield_plan::NodeConfig;
 use icefield_runtime::data::DataDir;
 use icefield_spec::{LogSink, ServiceName};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 pub(crate) use self::destination::NodeContext;
-use self::progress::Progress;
+use self::progress::Checkpoint;
 use self::reader::Reader;
 pub(crate) use self::worker::SinkReport;
 use self::worker::{Worker, WorkerConfig};
@@ -38,17 +39,17 @@ use crate::secrets::SecretStore;
 
 /// The tasks that send output to log sinks.
 pub(crate) struct LogSinks {
-    home: DataDir,
+    dirs: DataDir,
     context: Arc<NodeContext>,
     events: mpsc::UnboundedSender<AgentEvent>,
     sinks: BTreeMap<ServiceName, RunningSink>,
-    /// False until the first plan.
+    /// False until the first node config.
     has_plan: bool,
 }
 
 struct RunningSink {
-    order: watch::Sender<WorkerConfig>,
-    trouble: LogSinkFailure,
+    config: watch::Sender<WorkerConfig>,
+    status: LogSinkFailure,
     task: JoinHandle<()>,
 }
 
@@ -60,102 +61,102 @@ impl Drop for RunningSink {
 
 impl LogSinks {
     /// Creates this without any task. They report to `events`.
-    pub(crate) fn new(home: DataDir, context: NodeContext, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
-        Self { home, context: Arc::new(context), events, sinks: BTreeMap::new(), has_plan: false }
+    pub(crate) fn new(dirs: DataDir, context: NodeContext, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
+        Self { dirs, context: Arc::new(context), events, sinks: BTreeMap::new(), has_plan: false }
     }
 
-    /// Starts, changes and ends tasks as `plan` says. `is_used` is true for a sink that gets the output of a running replica.
+    /// Starts, reconfigures and stops workers to match the node config. `is_used` is true for a sink that covers a running replica.
     pub(crate) fn update(
         &mut self,
-        plan: &NodePlan,
+        node_config: &NodeConfig,
         secrets: &SecretStore,
         teams: &Teams,
         is_used: impl Fn(&LogSink) -> bool,
     ) {
         if !std::mem::replace(&mut self.has_plan, true) {
-            self.resume_others(plan);
+            self.resume_others(node_config);
         }
-        for (name, sink) in &plan.log_sinks {
-            let secrets = secrets.values_for_sink(sink).map_err(|error| error.to_string());
-            let order = WorkerConfig { sink: sink.clone(), secrets, is_last: false };
+        for (name, sink) in &node_config.log_sinks {
+            let secrets = secrets.values_for_sink(sink);
+            let config = WorkerConfig { sink: sink.clone(), secrets, is_draining: false };
             match self.sinks.get(name) {
-                Some(running) => set(&running.order, order),
+                Some(running) => set(&running.config, config),
                 None => {
-                    self.sinks.insert(name.clone(), self.start(name, order));
+                    self.sinks.insert(name.clone(), self.start(name, config));
                 }
             }
         }
-        // The plan has no sink whose replicas have all left this node, but the end of their output must still be sent.
-        let is_removed = |sink: &LogSink| plan.replicas.keys().any(|replica| sink.covers(&replica.service));
-        let home = &self.home;
+        // The node config drops a sink once all of its replicas have left this node, but their remaining output must still be flushed.
+        let is_removed = |sink: &LogSink| node_config.replicas.keys().any(|replica| sink.covers(&replica.service));
+        let dirs = &self.dirs;
         let mut draining = BTreeMap::<Option<String>, usize>::new();
         self.sinks.retain(|name, running| {
-            if plan.log_sinks.contains_key(name) {
+            if node_config.log_sinks.contains_key(name) {
                 return true;
             }
-            let order = running.order.borrow().clone();
+            let config = running.config.borrow().clone();
             // Otherwise a tenant could leave any number of sinks behind that never finish.
             let count = draining.entry(teams.of(name)).or_default();
             *count += 1;
-            if is_removed(&order.sink) || *count > 2 * LogSink::MOST {
-                progress::delete(home, name);
+            if is_removed(&config.sink) || *count > 2 * LogSink::MAX_PER_NAMESPACE {
+                progress::delete(dirs, name);
                 return false;
             }
-            let is_last = !is_used(&order.sink);
-            set(&running.order, WorkerConfig { is_last, ..order });
+            let is_draining = !is_used(&config.sink);
+            set(&running.config, WorkerConfig { is_draining, ..config });
             true
         });
     }
 
-    /// Goes on with the sinks that an earlier agent had and `plan` does not have. Those with secrets cannot go on, because the
-    /// servers give a node only the secrets of its plan.
-    fn resume_others(&mut self, plan: &NodePlan) {
-        for (name, sink) in progress::others(&self.home, plan) {
+    /// Resumes draining the sinks of a previous agent that are no longer in the node config. Those with secrets cannot be resumed, because
+    /// a node only gets the secrets of its current config.
+    fn resume_others(&mut self, node_config: &NodeConfig) {
+        for (name, sink) in progress::others(&self.dirs, node_config) {
             if sink.secret_names().is_empty() {
-                let order = WorkerConfig { sink, secrets: Ok(BTreeMap::new()), is_last: false };
-                self.sinks.insert(name.clone(), self.start(&name, order));
+                let config = WorkerConfig { sink, secrets: Ok(BTreeMap::new()), is_draining: false };
+                self.sinks.insert(name.clone(), self.start(&name, config));
             } else {
-                progress::delete(&self.home, &name);
+                progress::delete(&self.dirs, &name);
             }
         }
     }
 
-    fn start(&self, name: &ServiceName, order: WorkerConfig) -> RunningSink {
-        let progress = Progress::open(&self.home, name, &order.sink);
-        let (order, orders) = watch::channel(order);
+    fn start(&self, name: &ServiceName, config: WorkerConfig) -> RunningSink {
+        let progress = Checkpoint::open(&self.dirs, name, &config.sink);
+        let (config, configs) = watch::channel(config);
         let worker = Worker {
             name: name.clone(),
-            orders,
-            reader: Reader::new(self.home.clone(), name.clone(), progress),
+            configs,
+            reader: Reader::new(self.dirs.clone(), name.clone(), progress),
             context: Arc::clone(&self.context),
             events: self.events.clone(),
         };
-        RunningSink { order, trouble: LogSinkFailure::none(name.clone()), task: tokio::spawn(worker.run()) }
+        RunningSink { config, status: LogSinkFailure::none(name.clone()), task: tokio::spawn(worker.run().in_current_span()) }
     }
 
-    /// Takes a report of a task, and ends the task if it has sent everything.
-    pub(crate) fn on_report(&mut self, SinkReport { trouble, has_ended }: SinkReport) {
-        let Some(running) = self.sinks.get_mut(&trouble.sink) else { return };
-        // A new plan may have changed this meanwhile.
-        if has_ended && running.order.borrow().is_last {
-            progress::delete(&self.home, &trouble.sink);
-            self.sinks.remove(&trouble.sink);
+    /// Handles a worker's report, and stops the worker once it has drained.
+    pub(crate) fn on_report(&mut self, SinkReport { status, is_drained }: SinkReport) {
+        let Some(running) = self.sinks.get_mut(&status.sink) else { return };
+        // A new node config may have changed this meanwhile.
+        if is_drained && running.config.borrow().is_draining {
+            progress::delete(&self.dirs, &status.sink);
+            self.sinks.remove(&status.sink);
         } else {
-            running.trouble = trouble;
+            running.status = status;
         }
     }
 
-    /// Returns the sinks that do not get everything.
-    pub(crate) fn troubles(&self) -> Vec<LogSinkFailure> {
-        let troubles = self.sinks.values().map(|running| &running.trouble);
-        troubles.filter(|trouble| **trouble != LogSinkFailure::none(trouble.sink.clone())).cloned().collect()
+    /// Returns the status of the sinks that are failing or losing lines.
+    pub(crate) fn failures(&self) -> Vec<LogSinkFailure> {
+        let failures = self.sinks.values().map(|running| &running.status);
+        failures.filter(|status| **status != LogSinkFailure::none(status.sink.clone())).cloned().collect()
     }
 }
 
-fn set(sender: &watch::Sender<WorkerConfig>, order: WorkerConfig) {
+fn set(sender: &watch::Sender<WorkerConfig>, config: WorkerConfig) {
     sender.send_if_modified(|old| {
-        let is_changed = *old != order;
-        *old = order;
+        let is_changed = *old != config;
+        *old = config;
         is_changed
     });
 }

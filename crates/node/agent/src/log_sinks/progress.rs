@@ -3,7 +3,7 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::data::DataDir;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::time::unix_time;
@@ -12,53 +12,54 @@ use serde::{Deserialize, Serialize};
 
 use super::log_file::LogFile;
 
-/// The output that a log sink has accepted from this node. It is kept on disk, so that the next agent continues there.
+/// The positions up to which a log sink has acknowledged this node's output. They are persisted, so that delivery resumes after an agent
+/// restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Progress {
+pub(super) struct Checkpoint {
     /// The time when this node got the log sink. Earlier output is not sent.
     since: Timestamp,
-    /// The log sink, for an agent that starts when the node's plan does not have it any more.
+    /// The log sink, for an agent that starts when the node's config does not have it any more.
     pub(super) sink: LogSink,
     pub(super) replicas: BTreeMap<ReplicaId, Position>,
 }
 
-/// A place in the log of a replica.
+/// A position in a replica's log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Position {
     /// The file, as [`LogFile::begun`].
     pub(super) file: Timestamp,
-    /// The place in the file, in bytes.
+    /// The byte offset in the file.
     pub(super) offset: u64,
     /// The files from there on, and how much of each was still to be sent. They show how much is lost when files are deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) unsent: Vec<(Timestamp, u64)>,
 }
 
-impl Progress {
-    /// Reads the progress of a log sink. A new one begins now.
-    pub(super) fn open(home: &DataDir, name: &ServiceName, sink: &LogSink) -> Self {
+impl Checkpoint {
+    /// Reads the checkpoint of a log sink. A new sink starts at the current time.
+    pub(super) fn open(dirs: &DataDir, name: &ServiceName, sink: &LogSink) -> Self {
         let begin = |since| Self { since, sink: sink.clone(), replicas: BTreeMap::new() };
-        match record::read(&path(home, name)) {
+        match record::read(&path(dirs, name)) {
             Ok(Some(progress)) => progress,
             Ok(None) => {
                 let progress = begin(unix_time());
-                progress.save(home, name);
+                progress.save(dirs, name);
                 progress
             }
             Err(error) => {
-                tracing::warn!(sink = %name, %error, "the whole log is sent again");
+                tracing::warn!(sink = %name, %error, "cannot read the checkpoint; resending the whole log");
                 begin(Timestamp::EPOCH)
             }
         }
     }
 
-    pub(super) fn save(&self, home: &DataDir, sink: &ServiceName) {
-        let directory = DirBuilder::new().recursive(true).mode(0o700).create(home.log_sinks());
+    pub(super) fn save(&self, dirs: &DataDir, sink: &ServiceName) {
+        let directory = DirBuilder::new().recursive(true).mode(0o700).create(dirs.log_sinks());
         let written = directory.map_err(|error| error.to_string()).and_then(|()| {
-            record::write(&path(home, sink), self, Durability::ThisBoot).map_err(|error| error.to_string())
+            record::write(&path(dirs, sink), self, Durability::ThisBoot).map_err(|error| error.to_string())
         });
         if let Err(error) = written {
-            tracing::warn!(%sink, %error, "the next agent will send some output again");
+            tracing::warn!(%sink, %error, "cannot save the checkpoint; some lines will be resent after a restart");
         }
     }
 
@@ -97,28 +98,28 @@ impl Position {
     }
 }
 
-/// Deletes the progress of a log sink.
-pub(super) fn delete(home: &DataDir, sink: &ServiceName) {
-    if let Err(error) = record::delete(&path(home, sink)) {
-        tracing::warn!(%sink, %error, "its progress stays on disk");
+/// Deletes the checkpoint of a log sink.
+pub(super) fn delete(dirs: &DataDir, sink: &ServiceName) {
+    if let Err(error) = record::delete(&path(dirs, sink)) {
+        tracing::warn!(%sink, %error, "cannot delete the checkpoint");
     }
 }
 
-/// Returns the log sinks that an earlier agent had and `plan` does not have.
-pub(super) fn others(home: &DataDir, plan: &NodePlan) -> Vec<(ServiceName, LogSink)> {
+/// Returns the log sinks that a previous agent had and `node_config` does not have.
+pub(super) fn others(dirs: &DataDir, node_config: &NodeConfig) -> Vec<(ServiceName, LogSink)> {
     let mut others = Vec::new();
-    for entry in fs::read_dir(home.log_sinks()).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(dirs.log_sinks()).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let name = name.to_str().and_then(|name| ServiceName::from_file_name(name.strip_suffix(".json")?).ok());
-        let Some(name) = name.filter(|name| !plan.log_sinks.contains_key(name)) else { continue };
-        match record::read::<Progress>(&entry.path()) {
+        let Some(name) = name.filter(|name| !node_config.log_sinks.contains_key(name)) else { continue };
+        match record::read::<Checkpoint>(&entry.path()) {
             Ok(Some(progress)) => others.push((name, progress.sink)),
-            _ => delete(home, &name),
+            _ => delete(dirs, &name),
         }
     }
     others
 }
 
-fn path(home: &DataDir, sink: &ServiceName) -> PathBuf {
-    home.log_sinks().join(format!("{}.json", sink.file_name()))
+fn path(dirs: &DataDir, sink: &ServiceName) -> PathBuf {
+    dirs.log_sinks().join(format!("{}.json", sink.file_name()))
 }

@@ -25,11 +25,11 @@ pub(super) const REDIRECTED: AddressRange =
 /// The range in which any user can listen.
 const LOOPBACK: AddressRange = AddressRange { first: Ipv4Addr::new(127, 128, 0, 0), prefix: 9, block: 1 << 8 };
 
-/// The addresses in use. They are on disk, because running programs know them.
+/// The allocated virtual addresses. They are persisted, because running replicas have them cached.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AddressBook {
     pub(crate) targets: MeshTargets,
-    /// True if they are for the firewall.
+    /// True if they are in the range that the firewall redirects.
     pub(crate) is_redirected: bool,
     /// True once the proxy has run. Before that, replicas that were there before the mesh keep calling each other directly.
     pub(crate) is_published: bool,
@@ -38,17 +38,17 @@ pub(crate) struct AddressBook {
 impl AddressBook {
     /// Reads the book; `None` if the node has had no mesh.
     pub(crate) fn read(path: &Path) -> Option<Self> {
-        record::read(path).inspect_err(|error| tracing::warn!(%error, "the mesh gets new addresses")).ok()?
+        record::read(path).inspect_err(|error| tracing::warn!(%error, "cannot read the mesh addresses; allocating new ones")).ok()?
     }
 
     pub(crate) fn write(&self, path: &Path) {
         if let Err(error) = record::write(path, self, Durability::ThisBoot) {
-            tracing::warn!(%error, "the next agent will give the mesh other addresses");
+            tracing::warn!(%error, "cannot save the mesh addresses; they will change when the agent restarts");
         }
     }
 
-    /// Returns the book for `wanted`. Services keep their addresses. Those for which the range has no room are left out.
-    pub(crate) fn with(&self, wanted: &BTreeMap<ServiceName, MeshTarget>, is_redirected: bool) -> Self {
+    /// Allocates addresses for `desired`. Existing services keep theirs. Services are skipped if the range is exhausted.
+    pub(crate) fn with(&self, desired: &BTreeMap<ServiceName, MeshTarget>, is_redirected: bool) -> Self {
         let range = if is_redirected { REDIRECTED } else { LOOPBACK };
         let blocks = (1 << (32 - range.prefix)) / range.block;
         let known = |service| if self.is_redirected == is_redirected { self.targets.get(service) } else { None };
@@ -64,11 +64,11 @@ impl AddressBook {
             let addresses = MeshAddresses { first, replicas: range.block - 3, ports, is_balanced, prefers_own_node };
             Some((ServiceName::clone(service), addresses))
         };
-        Self { targets: wanted.iter().filter_map(addresses).collect(), is_redirected, is_published: self.is_published }
+        Self { targets: desired.iter().filter_map(addresses).collect(), is_redirected, is_published: self.is_published }
     }
 }
 
-/// Returns the numbers of a service's ports at its addresses. Fixed ones stay, unless the proxy could not listen there.
+/// Returns a service's virtual port numbers. Fixed ports keep their number, unless the proxy could not bind it.
 fn ports(target: &MeshTarget, first: Ipv4Addr, is_redirected: bool) -> BTreeMap<Name, u16> {
     let fixed = |number: &Option<u16>| number.filter(|number| is_redirected || *number >= 1_024);
     let mut taken: BTreeSet<u16> = target.ports.values().filter_map(fixed).collect();
@@ -109,13 +109,13 @@ mod tests {
     fn services_keep_their_addresses_and_share_none() {
         let ports = [("http", None), ("sql", Some(5_432))].map(|(name, number)| (Name::new(name).unwrap(), number));
         let target = MeshTarget { ports: ports.into(), is_balanced: false, prefers_own_node: false };
-        let wanted = |count| (0..count).map(|at| (format!("s{at}").parse().unwrap(), target.clone())).collect();
-        let few = AddressBook::default().with(&wanted(10), true);
-        let full = few.with(&wanted(4_100), true);
+        let desired = |count| (0..count).map(|at| (format!("s{at}").parse().unwrap(), target.clone())).collect();
+        let few = AddressBook::default().with(&desired(10), true);
+        let full = few.with(&desired(4_100), true);
         assert!(few.targets.iter().all(|(service, addresses)| full.targets[service] == *addresses));
         let firsts: BTreeSet<Ipv4Addr> = full.targets.values().map(|addresses| addresses.first).collect();
         assert_eq!((firsts.len(), full.targets.len()), (4_096, 4_096));
         assert_eq!(few.targets["s0"].ports.values().copied().collect::<Vec<_>>(), [80, 5_432]);
-        assert!(few.with(&wanted(1), false).targets["s0"].first.is_loopback());
+        assert!(few.with(&desired(1), false).targets["s0"].first.is_loopback());
     }
 }

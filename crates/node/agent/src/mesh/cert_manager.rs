@@ -21,23 +21,23 @@ use tokio::time::{Instant, timeout};
 
 use super::Firewall;
 use crate::agent_loop::AgentEvent;
-use crate::files::proxy_file;
+use crate::files::{FileError, proxy_file};
 use crate::servers::Servers;
 
-/// The memory that the proxy must have for each connection, in bytes. Refusing one is better than being killed with all.
-const CONNECTION: u64 = 64 << 10;
-/// The time after which the firewall gets its rules again. Reloading a machine's own rules often deletes all others.
-const REAPPLY: Duration = Duration::from_secs(10);
-/// The longest wait for a server.
-const ANSWER: Duration = Duration::from_secs(3);
+/// The proxy's memory budget per connection, in bytes. Rejecting one connection is better than losing all to an OOM kill.
+const MEMORY_PER_CONNECTION: u64 = 64 << 10;
+/// The interval at which the firewall rules are reapplied. Reloading the host's firewall often flushes all tables.
+const REAPPLY_INTERVAL: Duration = Duration::from_secs(10);
+/// The timeout for a request to a server.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The mesh that a node is to have.
+/// The desired mesh state of a node.
 #[derive(Clone, PartialEq)]
 pub(crate) struct MeshInput {
     /// The configuration of the proxy, without certificates.
     pub(crate) config: MeshConfig,
     pub(crate) zone: Option<String>,
-    /// The replicas that it is made for.
+    /// The replicas that the configuration covers.
     pub(crate) replicas: BTreeSet<ReplicaId>,
     /// The proxy's replica and its user, if it has one of its own.
     pub(crate) proxy: Option<(ReplicaId, Option<u32>)>,
@@ -51,7 +51,7 @@ pub(crate) struct MeshInput {
     pub(crate) is_closed: bool,
 }
 
-/// The progress of the mesh on this node.
+/// The observed mesh state of this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct MeshState {
     /// True if the proxy has a configuration to start with.
@@ -61,7 +61,7 @@ pub(crate) struct MeshState {
     pub(crate) problem: Option<String>,
 }
 
-/// The task that makes the proxy and the firewall follow the [`MeshInput`].
+/// The task that renews the mesh certificates, and reconciles the proxy and the firewall with the [`MeshInput`].
 pub(crate) struct MeshCertManager {
     pub(crate) servers: Servers,
     pub(crate) node: Name,
@@ -71,13 +71,13 @@ pub(crate) struct MeshCertManager {
     pub(crate) input: watch::Receiver<Option<MeshInput>>,
 }
 
-/// The things that the keeper has done so far.
+/// The working state of a [`MeshCertManager`].
 #[derive(Default)]
 struct MeshProgress {
     /// The certificate and key of each service, with the [`MeshCertManager::trust`] that the node had when it was issued.
     credentials: BTreeMap<ServiceName, (String, Option<Revision>)>,
     authorities: String,
-    /// The input that the firewall has, and since when.
+    /// The input that was last applied to the firewall, and when.
     applied: Option<(MeshInput, Instant)>,
     reported: BTreeSet<DeniedCall>,
     /// The reason why a certificate is missing or old, and the time of the next attempt.
@@ -85,9 +85,24 @@ struct MeshProgress {
     state: MeshState,
 }
 
+/// An error while configuring the mesh proxy or its firewall.
+#[derive(Debug, thiserror::Error)]
+enum ConfigureError {
+    #[error("the mesh proxy has no replica on this node")]
+    NoProxy,
+    #[error("{0}")]
+    Render(icefield_runtime::StartError),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    SecretsDirectory(#[from] private::PrivateDirectoryError),
+    #[error("cannot apply the nftables rules of the mesh: {0}")]
+    Firewall(std::io::Error),
+}
+
 impl MeshCertManager {
     pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
-        let mut progress = MeshProgress::resumed(&self.drivers.host.home, self.trust());
+        let mut progress = MeshProgress::resumed(&self.drivers.host.dirs, self.trust());
         let mut changed = Instant::now();
         loop {
             let input = self.input.borrow_and_update().clone();
@@ -108,7 +123,7 @@ impl MeshCertManager {
             }
             let refused = progress.refused.as_ref().map(|(reason, _)| reason.clone());
             progress.state.problem =
-                configured.err().or(refused).or(report.problem.map(|text| Line::from(text).into()));
+                configured.err().map(|error| error.to_string()).or(refused).or(report.problem.map(|text| Line::from(text).into()));
             if progress.state != before && events.send(AgentEvent::MeshChanged(progress.state.clone())).is_err() {
                 return;
             }
@@ -118,7 +133,7 @@ impl MeshCertManager {
             }
             self.report(report.denied, &mut progress).await;
             // Replicas wait for the proxy's report, which follows a change within milliseconds.
-            let pause = if is_current || changed.elapsed() > REAPPLY { 1_000 } else { 25 };
+            let pause = if is_current || changed.elapsed() > REAPPLY_INTERVAL { 1_000 } else { 25 };
             if timeout(Duration::from_millis(pause), self.input.changed()).await.is_ok() {
                 changed = Instant::now();
             }
@@ -133,27 +148,25 @@ impl MeshCertManager {
     }
 
     /// Updates the proxy's file and the firewall. Returns the hash that the proxy will report.
-    async fn configure(&self, input: &MeshInput, progress: &mut MeshProgress) -> Result<Revision, String> {
-        let (_, user) = input.proxy.as_ref().ok_or("the proxy of the mesh has no replica on this node")?;
+    async fn configure(&self, input: &MeshInput, progress: &mut MeshProgress) -> Result<Revision, ConfigureError> {
+        let (_, user) = input.proxy.as_ref().ok_or(ConfigureError::NoProxy)?;
         progress.credentials.retain(|service, _| input.config.local.contains_key(service));
         let mut mesh = MeshConfig { authorities: progress.authorities.clone(), ..input.config.clone() };
         for (service, local) in &mut mesh.local {
             local.credential = progress.credentials.get(service).map(|(pem, _)| pem.clone()).unwrap_or_default();
         }
         let revision = Revision::of(&mesh);
-        let connections = u32::try_from(input.memory.get() / CONNECTION).unwrap_or(u32::MAX);
+        let connections = u32::try_from(input.memory.get() / MEMORY_PER_CONNECTION).unwrap_or(u32::MAX);
         let gateway = Arc::new(Gateway { connections, access_log: false, ..Gateway::default() });
         let config = ProxyConfig { gateway, mesh: Some(mesh), zone: input.zone.clone(), ..ProxyConfig::default() };
-        let file = proxy_file(config, &self.drivers.host, &self.drivers.host.home.mesh())
-            .map_err(|error| error.to_string())?;
+        let file = proxy_file(config, &self.drivers.host, &self.drivers.host.dirs.mesh()).map_err(ConfigureError::Render)?;
         if file.differs() {
-            private::open(&self.drivers.host.home, self.secrets_on_disk).map_err(|error| error.to_string())?;
-            file.write(user.map_or(Access::Agent, |uid| Access::Of { uid, gid: uid }))
-                .map_err(|error| error.to_string())?;
+            private::open(&self.drivers.host.dirs, self.secrets_on_disk)?;
+            file.write(user.map_or(Access::Agent, |uid| Access::Of { uid, gid: uid }))?;
         }
         progress.state.is_configured = true;
         let is_applied =
-            progress.applied.as_ref().is_some_and(|(applied, at)| applied == input && at.elapsed() < REAPPLY);
+            progress.applied.as_ref().is_some_and(|(applied, at)| applied == input && at.elapsed() < REAPPLY_INTERVAL);
         if let Some(firewall) = input.firewall.clone()
             && !is_applied
         {
@@ -162,7 +175,7 @@ impl MeshCertManager {
             let applied = spawn_blocking(move || firewall.apply(&own, user)).await;
             applied
                 .unwrap_or_else(|error| Err(error.into()))
-                .map_err(|error| format!("nft refuses the rules of the mesh: {error}"))?;
+                .map_err(ConfigureError::Firewall)?;
             progress.applied = Some((input.clone(), Instant::now()));
         }
         Ok(revision)
@@ -170,10 +183,10 @@ impl MeshCertManager {
 
     /// Reads the proxy's report.
     fn read_report(&self, input: &MeshInput) -> Option<MeshReport> {
-        read_from_proxy(&self.drivers.host.home.replica(&input.proxy.as_ref()?.0).work().join(MeshReport::FILE))
+        read_from_proxy(&self.drivers.host.dirs.replica(&input.proxy.as_ref()?.0).work().join(MeshReport::FILE))
     }
 
-    /// Gets the certificates that are missing or due. Returns true if there are new ones.
+    /// Requests the certificates that are missing or due for renewal. Returns true if any were issued.
     async fn renew(&self, input: &MeshInput, progress: &mut MeshProgress) -> bool {
         if progress.refused.as_ref().is_some_and(|(_, next)| Instant::now() < *next) {
             return false;
@@ -184,25 +197,25 @@ impl MeshCertManager {
             *issued_with == trust && ServiceCredential::from_pem(pem).is_ok_and(|own| own.renew_at() > unix_time())
         };
         progress.refused = None;
-        // A service that has left the plan keeps its certificate while its last replica ends, and gets no other one.
+        // A service that has left the node config keeps its certificate while its last replica terminates, but gets no renewal.
         for service in input.replicas.iter().map(|id| &id.service).collect::<BTreeSet<_>>() {
             if progress.credentials.get(service).is_some_and(is_fresh) {
                 continue;
             }
-            match timeout(ANSWER, self.issue(service)).await.unwrap_or_else(|_| Err("no server answers".into())) {
+            match timeout(REQUEST_TIMEOUT, self.issue(service)).await.unwrap_or_else(|_| Err("no server is reachable".into())) {
                 Ok((pem, authorities)) => {
                     let credential = (pem, trust);
-                    // A node whose clock is far ahead would ask again at once, for ever.
+                    // A node whose clock is far ahead would otherwise renew in a tight loop.
                     if !is_fresh(&credential) {
                         progress.refused =
-                            Some(("the node's clock is hours ahead of the servers'".into(), Instant::now() + REAPPLY));
+                            Some(("the node's clock is hours ahead of the servers'".into(), Instant::now() + REAPPLY_INTERVAL));
                     }
                     progress.authorities = authorities;
                     has_news = true;
                     progress.credentials.insert(service.clone(), credential);
                 }
                 Err(error) => {
-                    let reason = format!("{service} gets no certificate for the mesh: {error}");
+                    let reason = format!("cannot get a mesh certificate for {service}: {error}");
                     progress.refused = Some((reason, Instant::now() + Duration::from_secs(1)));
                     break;
                 }
@@ -219,14 +232,14 @@ impl MeshCertManager {
         Ok((answer.certificate + &key.to_pem(), answer.bundle.to_pem()))
     }
 
-    /// Tells the servers of the calls that they have not heard of.
+    /// Reports new denied calls to the servers.
     async fn report(&self, denied: Vec<DeniedCall>, progress: &mut MeshProgress) {
         progress.reported.retain(|call| denied.contains(call));
         let new = denied.into_iter().filter(|call| !progress.reported.contains(call));
-        let request = DeniedCalls { calls: new.take(DeniedCalls::MOST).collect() };
+        let request = DeniedCalls { calls: new.take(DeniedCalls::MAX_CALLS).collect() };
         let client = self.servers.client();
         if !request.calls.is_empty()
-            && let Ok(Ok(_)) = timeout(ANSWER, client.call(ReportDeniedCalls, [&self.node], &request)).await
+            && let Ok(Ok(_)) = timeout(REQUEST_TIMEOUT, client.call(ReportDeniedCalls, [&self.node], &request)).await
         {
             progress.reported.extend(request.calls);
         }
@@ -234,21 +247,21 @@ impl MeshCertManager {
 }
 
 impl MeshProgress {
-    /// Takes over the certificates of an earlier agent, so that its successor needs no server.
-    fn resumed(home: &DataDir, trust: Option<Revision>) -> Self {
-        let text = fs::read(home.mesh().join(ProxyConfig::FILE)).ok().map(zeroize::Zeroizing::new);
+    /// Loads the certificates of the previous agent, so that a restart works without a server.
+    fn resumed(dirs: &DataDir, trust: Option<Revision>) -> Self {
+        let text = fs::read(dirs.mesh().join(ProxyConfig::FILE)).ok().map(zeroize::Zeroizing::new);
         let Some(mesh) = text.and_then(|text| serde_json::from_slice::<ProxyConfig>(&text).ok()?.mesh) else {
             return Self::default();
         };
         let issued = mesh.local.into_iter().filter(|(_, local)| !local.credential.is_empty());
-        // The CA may have changed meanwhile, so with one they are renewed as soon as a server answers.
+        // The CA may have changed meanwhile, so with one they are renewed as soon as a server responds.
         let unknown = trust.map(|_| Revision::of(&()));
         let credentials = issued.map(|(service, local)| (service, (local.credential, unknown))).collect();
         Self { credentials, authorities: mesh.authorities, ..Self::default() }
     }
 }
 
-/// Reads a file that the proxy has written. Its user could put anything there.
+/// Reads a file that the proxy has written. Its content is untrusted.
 pub(crate) fn read_from_proxy<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
     let file = rustix::fs::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).ok()?;
     serde_json::from_reader(io::BufReader::new(File::from(file).take(1 << 20))).ok()

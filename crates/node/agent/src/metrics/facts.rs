@@ -1,4 +1,4 @@
-//! The facts about replicas that are in none of their files.
+//! Metrics state that only the agent's loop knows.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use icefield_api::{LastExit, TraceParent};
 use icefield_openmetrics::exposition::image_of;
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::data::DataDir;
 use icefield_runtime::launch::Outcome;
 use icefield_spec::{Bytes, Millis, Name, Revision};
@@ -14,76 +14,76 @@ use icefield_spec::{Bytes, Millis, Name, Revision};
 use crate::core::NodeState;
 use crate::volumes::VolumeDirectories;
 
-/// The facts about the planned replicas, and the node's own counts.
+/// In-memory metrics of the desired replicas and of the node.
 #[derive(Debug, Default)]
-pub(crate) struct Facts {
-    /// The cluster's name; `None` before the first plan.
+pub(crate) struct MetricsState {
+    /// The cluster's name; `None` before the first node config.
     pub(super) cluster: Option<Name>,
-    pub(super) replicas: BTreeMap<ReplicaId, ReplicaFacts>,
+    pub(super) replicas: BTreeMap<ReplicaId, ReplicaInfo>,
     /// The closures and packages that were fetched, and the attempts that failed.
     pub(super) fetches: [u64; 2],
-    /// The time that the last start of each replica took, until a sample has it.
+    /// The startup duration of each replica, until it is included in a sample.
     pub(super) starts: BTreeMap<ReplicaId, Millis>,
-    /// The replicas that have not been healthy with their revision yet, each with the time of its order.
+    /// The replicas that have not become ready with their revision yet, each with the time at which it was assigned.
     starting: BTreeMap<ReplicaId, (Revision, Instant)>,
-    /// The spans in which replicas are to start.
+    /// The trace context for each replica's start.
     spans: BTreeMap<ReplicaId, TraceParent>,
 }
 
-/// The facts about one replica.
+/// The labels and counters of one replica.
 #[derive(Debug, Clone)]
-pub(super) struct ReplicaFacts {
+pub(super) struct ReplicaInfo {
     revision: Revision,
     pub(super) image: String,
     /// The directory and the declared size of each volume.
     pub(super) volumes: BTreeMap<Name, (PathBuf, Option<Bytes>)>,
-    pub(super) memory_kills: u64,
+    pub(super) oom_kills: u64,
     pub(super) last_exit: Option<LastExit>,
 }
 
-impl Facts {
-    /// Follows a new plan. What `state` has running with its planned revision is not starting.
-    pub(crate) fn follow(&mut self, plan: &NodePlan, home: &DataDir, state: &NodeState) {
-        self.cluster = Some(plan.cluster.clone());
+impl MetricsState {
+    /// Applies a new node config. Replicas that already run their desired revision in `state` do not count as starting.
+    pub(crate) fn sync(&mut self, node_config: &NodeConfig, dirs: &DataDir, state: &NodeState) {
+        self.cluster = Some(node_config.cluster.clone());
         let mut before = std::mem::take(&mut self.replicas);
-        for (id, planned) in &plan.replicas {
-            let Some(unit) = plan.unit(id).map(|planned| &planned.unit) else { continue };
+        for (id, planned) in &node_config.replicas {
+            let Some(unit) = node_config.unit(id).map(|planned| &planned.unit) else { continue };
             let known = before.remove(id);
             let revision = planned.revision;
             if known.as_ref().is_none_or(|known| known.revision != revision) && !unit.once && !state.runs(id, &revision)
             {
                 self.starting.insert(id.clone(), (revision, Instant::now()));
             }
-            let directories = VolumeDirectories::of(home, id, unit, &planned.volume_ids());
+            let directories = VolumeDirectories::of(dirs, id, unit, &planned.volume_ids());
             let volumes = directories.paths.into_iter().map(|(key, path)| {
                 let size = unit.volumes.get(&key).and_then(|volume| volume.size);
                 (key, (path, size))
             });
-            let (memory_kills, last_exit) = known.map_or((0, None), |known| (known.memory_kills, known.last_exit));
-            let facts = ReplicaFacts {
+            let (oom_kills, last_exit) = known.map_or((0, None), |known| (known.oom_kills, known.last_exit));
+            let facts = ReplicaInfo {
                 revision,
                 image: image_of(&unit.run),
                 volumes: volumes.collect(),
-                memory_kills,
+                oom_kills,
                 last_exit,
             };
             self.replicas.insert(id.clone(), facts);
         }
         self.starting
-            .retain(|id, (revision, _)| plan.replicas.get(id).is_some_and(|planned| planned.revision == *revision));
-        self.starts.retain(|id, _| plan.replicas.contains_key(id));
+            .retain(|id, (revision, _)| node_config.replicas.get(id).is_some_and(|planned| planned.revision == *revision));
+        self.starts.retain(|id, _| node_config.replicas.contains_key(id));
     }
 
-    /// Notes the replicas that have become healthy.
-    pub(crate) fn note_starts(&mut self, state: &NodeState) {
+    /// Records the replicas that have become healthy.
+    pub(crate) fn record_starts(&mut self, state: &NodeState) {
         let started = self
             .starting
             .extract_if(.., |id, (revision, _)| state.is_healthy(id) && state.revision(id) == Some(*revision));
         self.starts.extend(started.map(|(id, (_, since))| (id, since.elapsed().into())));
     }
 
-    /// Notes the end of a replica's process.
-    pub(crate) fn note_end(&mut self, id: &ReplicaId, outcome: &Outcome) {
+    /// Records the exit of a replica's process.
+    pub(crate) fn record_exit(&mut self, id: &ReplicaId, outcome: &Outcome) {
         const KILLED: i32 = 128 + 9;
         let out_of_memory = matches!(outcome, Outcome::OutOfMemory { .. });
         let code = match outcome {
@@ -94,23 +94,23 @@ impl Facts {
         };
         if let Some(replica) = self.replicas.get_mut(id) {
             replica.last_exit = Some(LastExit { code, out_of_memory });
-            replica.memory_kills += u64::from(out_of_memory);
+            replica.oom_kills += u64::from(out_of_memory);
         }
     }
 
-    /// Notes that the kernel has killed `count` processes of a replica that goes on.
-    pub(crate) fn note_memory_kills(&mut self, id: &ReplicaId, count: u64) {
+    /// Records `count` OOM kills in a replica that is still running.
+    pub(crate) fn record_oom_kills(&mut self, id: &ReplicaId, count: u64) {
         if let Some(replica) = self.replicas.get_mut(id) {
-            replica.memory_kills += count;
+            replica.oom_kills += count;
         }
     }
 
-    /// Notes the end of an attempt to fetch a closure or a package.
-    pub(crate) fn note_fetch(&mut self, has_failed: bool) {
+    /// Records the result of fetching a closure or a package.
+    pub(crate) fn record_fetch(&mut self, has_failed: bool) {
         self.fetches[usize::from(has_failed)] += 1;
     }
 
-    /// Replaces the spans in which replicas are to start.
+    /// Replaces the trace contexts for replica starts.
     pub(crate) fn set_spans(&mut self, spans: BTreeMap<ReplicaId, TraceParent>) {
         self.spans = spans;
     }

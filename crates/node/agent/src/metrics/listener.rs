@@ -1,4 +1,4 @@
-//! The port at which anybody can scrape this node, by plain HTTP. Only an operator's option opens it.
+//! The opt-in, unauthenticated Prometheus endpoint of this node, over plain HTTP.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use tokio::sync::Mutex;
 
 use super::Meter;
 
-/// The limits for connections. No client proves who it is, so each connection is closed after a while.
+/// The connection limits. Clients are unauthenticated, so every connection is closed after a while.
 const LIMITS: Limits = Limits {
     connections: 64,
     authentication_timeout: Duration::from_secs(10),
@@ -27,8 +27,8 @@ const LIMITS: Limits = Limits {
     write_timeout: Duration::from_secs(10),
     http2: None,
 };
-/// The time for which all get the same answer, so that strangers cannot keep the agent measuring.
-const FRESH: Duration = Duration::from_millis(500);
+/// The time for which a response is cached, so that unauthenticated clients cannot keep the agent busy.
+const CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// Serves `/metrics` until it is cancelled.
 pub(crate) async fn serve_metrics(listener: TcpListener, meter: Arc<Meter>) {
@@ -37,7 +37,7 @@ pub(crate) async fn serve_metrics(listener: TcpListener, meter: Arc<Meter>) {
         let mut last = Arc::clone(&last).lock_owned().await;
         let meter = Arc::clone(&meter);
         let measuring = tokio::task::spawn_blocking(move || {
-            if last.as_ref().is_none_or(|(at, _)| at.elapsed() > FRESH) {
+            if last.as_ref().is_none_or(|(at, _)| at.elapsed() > CACHE_TTL) {
                 *last = text(&meter).map(|text| (Instant::now(), text.into()));
             }
             last.as_ref().map(|(_, text)| text.clone())

@@ -1,4 +1,4 @@
-//! Reads the own metrics of a replica. The replica may send anything, at any pace.
+//! Scrapes the application metrics of a replica. The response is untrusted: it can be arbitrarily large or slow.
 
 use std::time::Duration;
 
@@ -16,41 +16,41 @@ use tokio::task::JoinSet;
 
 use crate::probe::Target;
 
-/// The time for a whole scrape.
+/// The timeout for a whole scrape.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The most bytes that are read at once, and so parsed without a pause for the agent's other work.
+/// The maximum number of bytes to read and parse before yielding to other tasks.
 const CHUNK_SIZE: usize = 16 << 10;
 
 /// The reason why a replica's metrics were not read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ScrapeError {
-    #[error("its metrics do not come: {0}")]
-    NoAnswer(String),
-    #[error("the request for its metrics has the status {0}")]
+    #[error("metrics scrape failed: {0}")]
+    NoResponse(String),
+    #[error("metrics scrape returned status {0}")]
     Status(StatusCode),
-    #[error("its metrics are not complete after {} s", SCRAPE_TIMEOUT.as_secs())]
-    Slow,
-    #[error("its metrics have more than {} MiB", TextReader::BYTES_OF_REPLICA >> 20)]
-    Large,
-    #[error("its metrics cannot be read: {0}")]
+    #[error("metrics scrape timed out after {} s", SCRAPE_TIMEOUT.as_secs())]
+    TimedOut,
+    #[error("metrics response exceeds {} MiB", TextReader::MAX_REPLICA_BYTES >> 20)]
+    TooLarge,
+    #[error("cannot parse metrics: {0}")]
     Text(#[from] TextError),
 }
 
-/// Scrapes a replica. `on_piece` gets the text, and `visit` each value in it.
+/// Scrapes a replica. `on_chunk` gets the text, and `visit` each value in it.
 pub(super) async fn scrape(
     replica: &LaunchSpec,
     endpoint: &MetricsEndpoint,
-    mut on_piece: impl FnMut(&[u8]),
+    mut on_chunk: impl FnMut(&[u8]),
     mut visit: impl FnMut(&Reading<'_>),
 ) -> Result<(), ScrapeError> {
     fn failed(error: impl ToString) -> ScrapeError {
-        ScrapeError::NoAnswer(error.to_string())
+        ScrapeError::NoResponse(error.to_string())
     }
     let scraping = async {
         let target = Target::new(replica, &endpoint.port).await.map_err(failed)?;
         let (reader, writer) = target.connect().await.map_err(failed)?.into_split();
-        // The library reads provisional answers for as long as they come.
-        let limited = tokio::io::join(reader.take(2 * TextReader::BYTES_OF_REPLICA as u64), writer);
+        // hyper reads any number of 1xx responses.
+        let limited = tokio::io::join(reader.take(2 * TextReader::MAX_REPLICA_BYTES as u64), writer);
         let (mut sender, connection) =
             Builder::new().max_buf_size(CHUNK_SIZE).handshake(TokioIo::new(limited)).await.map_err(failed)?;
         // A set aborts its tasks when it is dropped.
@@ -58,23 +58,23 @@ pub(super) async fn scrape(
         running.spawn(connection);
         let request = Request::get(&endpoint.path).header(HOST, target.to_string()).header(USER_AGENT, "icefield");
         let request = request.header(ACCEPT, "text/plain; version=0.0.4").header(CONNECTION, "close");
-        let mut answer =
+        let mut reply =
             sender.send_request(request.body(Empty::<Bytes>::new()).map_err(failed)?).await.map_err(failed)?;
-        if !answer.status().is_success() {
-            return Err(ScrapeError::Status(answer.status()));
+        if !reply.status().is_success() {
+            return Err(ScrapeError::Status(reply.status()));
         }
-        let mut text = TextReader::new(TextReader::SERIES_OF_REPLICA);
+        let mut text = TextReader::new(TextReader::MAX_REPLICA_SERIES);
         let mut length = 0;
-        while let Some(frame) = answer.frame().await {
+        while let Some(frame) = reply.frame().await {
             let piece = frame.map_err(failed)?.into_data().unwrap_or_default();
             length += piece.len();
-            if length > TextReader::BYTES_OF_REPLICA {
-                return Err(ScrapeError::Large);
+            if length > TextReader::MAX_REPLICA_BYTES {
+                return Err(ScrapeError::TooLarge);
             }
             text.feed(&piece, &mut visit)?;
-            on_piece(&piece);
+            on_chunk(&piece);
         }
         Ok(text.finish(&mut visit)?)
     };
-    tokio::time::timeout(SCRAPE_TIMEOUT, scraping).await.unwrap_or(Err(ScrapeError::Slow))
+    tokio::time::timeout(SCRAPE_TIMEOUT, scraping).await.unwrap_or(Err(ScrapeError::TimedOut))
 }

@@ -2,15 +2,15 @@ use std::io;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use icefield_runtime::driver::NoProgram;
+use icefield_runtime::driver::ExecutableNotFound;
 use icefield_spec::{HttpCheck, InvalidReference, Millis, Name};
 
 use super::target::Target;
 
-/// The reason for which a health check failed.
+/// The reason why a health check failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CheckFailure {
-    #[error("no answer within {0}")]
+    #[error("timed out after {0}")]
     Timeout(Millis),
     #[error("the replica has no port {0}")]
     NoPort(Name),
@@ -19,17 +19,17 @@ pub(crate) enum CheckFailure {
     #[error("TLS: {0}")]
     Tls(String),
     /// The check cannot be sent as declared.
-    #[error("the check is not valid: {0}")]
+    #[error("invalid health check: {0}")]
     Invalid(String),
     #[error("{request}: {source}")]
     Disconnected { request: String, source: hyper::Error },
-    #[error("{0}: the answer is not HTTP")]
+    #[error("{0}: the response is not HTTP")]
     NotHttp(String),
     #[error("{0}: more than {max} redirects", max = HttpCheck::MAX_REDIRECTS)]
     Redirects(String),
-    #[error("{request} answered {status}")]
+    #[error("{request} returned {status}")]
     Status { request: String, status: u16 },
-    #[error("{request} answered {status} without {text:?}")]
+    #[error("{request} returned {status} without {text:?}")]
     Content { request: String, status: u16, text: String },
     #[error("gRPC: {0}")]
     Grpc(String),
@@ -38,12 +38,12 @@ pub(crate) enum CheckFailure {
     #[error(transparent)]
     Variable(#[from] InvalidReference),
     #[error(transparent)]
-    NoProgram(#[from] NoProgram),
+    ExecutableNotFound(#[from] ExecutableNotFound),
     #[error("{program}: {source}")]
-    NotRun { program: String, source: io::Error },
-    #[error("{program} took longer than {} ms", limit.as_millis())]
-    Slow { program: String, limit: Duration },
-    /// The command ended with an error. `output` is the last line of its standard error.
-    #[error("{program} ended with {status}{}{output}", if output.is_empty() { "" } else { ": " })]
+    Spawn { program: String, source: io::Error },
+    #[error("{program} timed out after {} ms", limit.as_millis())]
+    TimedOut { program: String, limit: Duration },
+    /// The command failed. `output` is the last line of its stderr.
+    #[error("{program} failed with {status}{}{output}", if output.is_empty() { "" } else { ": " })]
     Failed { program: String, status: ExitStatus, output: String },
 }

@@ -11,7 +11,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use icefield_spec::CheckTls;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
-use super::http::LONGEST_ANSWER;
+use super::http::MAX_RESPONSE_BYTES;
 use super::target::Target;
 use super::{CheckFailure, body, tls};
 
@@ -22,8 +22,8 @@ pub(super) struct GrpcRequest<'a> {
     pub(super) tls: Option<CheckTls>,
 }
 
-/// Asks a server whether it is serving.
-pub(super) async fn ask(target: &Target, asked: &GrpcRequest<'_>, authorities: &Path) -> Result<(), CheckFailure> {
+/// Probes a server's serving status.
+pub(super) async fn probe(target: &Target, asked: &GrpcRequest<'_>, authorities: &Path) -> Result<(), CheckFailure> {
     let address = target.to_string();
     let host = asked.host.unwrap_or(&address);
     let stream = target.connect().await?;
@@ -40,7 +40,7 @@ async fn exchange<S>(stream: S, host: &str, scheme: &str, service: &str) -> Resu
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let failed = |error: hyper::Error| CheckFailure::Grpc(format!("the answer is not gRPC: {error}"));
+    let failed = |error: hyper::Error| CheckFailure::Grpc(format!("the response is not gRPC: {error}"));
     let request = Request::builder()
         .method(Method::POST)
         .uri(format!("{scheme}://{host}/grpc.health.v1.Health/Check"))
@@ -49,43 +49,43 @@ where
         .body(Full::new(Bytes::from(message(service))))
         .map_err(|error| CheckFailure::Invalid(format!("gRPC: {error}")))?;
     let (reader, writer) = tokio::io::split(stream);
-    let limited = tokio::io::join(reader.take(LONGEST_ANSWER), writer);
+    let limited = tokio::io::join(reader.take(MAX_RESPONSE_BYTES), writer);
     let (mut sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(limited)).await.map_err(failed)?;
-    let answer = async {
+    let reply = async {
         let response = sender.send_request(request).await?;
         let headers = response.headers().clone();
         let status = response.status().as_u16();
         let (bytes, trailers) = body::read(response.into_body()).await?;
         Ok((status, headers, bytes, trailers))
     };
-    let answer = std::pin::pin!(answer);
+    let reply = std::pin::pin!(reply);
     let (status, headers, bytes, trailers) = tokio::select! {
         biased;
-        answer = answer => answer.map_err(failed)?,
+        reply = reply => reply.map_err(failed)?,
         ended = connection => {
-            let why = ended.err().map_or_else(|| "the connection has ended".into(), |error| error.to_string());
-            return Err(CheckFailure::Grpc(format!("the answer is not gRPC: {why}")));
+            let why = ended.err().map_or_else(|| "connection closed".into(), |error| error.to_string());
+            return Err(CheckFailure::Grpc(format!("the response is not gRPC: {why}")));
         }
     };
     if status != 200 {
-        return Err(CheckFailure::Grpc(format!("the server answered with the HTTP status {status}")));
+        return Err(CheckFailure::Grpc(format!("the server returned HTTP status {status}")));
     }
-    judge(service, trailers.as_ref().unwrap_or(&headers), &bytes)
+    evaluate(service, trailers.as_ref().unwrap_or(&headers), &bytes)
 }
 
 /// Checks the status of the call in `trailers`, and the serving status in the response.
-fn judge(service: &str, trailers: &HeaderMap, answer: &[u8]) -> Result<(), CheckFailure> {
+fn evaluate(service: &str, trailers: &HeaderMap, reply: &[u8]) -> Result<(), CheckFailure> {
     let code = trailers.get("grpc-status").and_then(|code| code.to_str().ok()).unwrap_or("0");
     let what = match code {
-        "0" => match serving_status(answer) {
+        "0" => match serving_status(reply) {
             Some(1) => return Ok(()),
             Some(0) => "the serving status is unknown".to_owned(),
             Some(2) => "not serving".to_owned(),
             Some(3) => format!("the server does not know the service {service:?}"),
-            _ => "the answer is not one of grpc.health.v1".to_owned(),
+            _ => "invalid grpc.health.v1 response".to_owned(),
         },
         "5" => format!("the server does not know the service {service:?}"),
-        "12" => "the server does not have the service grpc.health.v1.Health".to_owned(),
+        "12" => "the server does not implement grpc.health.v1.Health".to_owned(),
         _ => {
             let message = trailers.get("grpc-message").and_then(|message| message.to_str().ok()).unwrap_or_default();
             format!("status {code} {message}").trim_end().to_owned()
@@ -112,8 +112,8 @@ fn message(service: &str) -> Vec<u8> {
 }
 
 /// Returns the field `status` of a `HealthCheckResponse`. Without the field it is 0.
-fn serving_status(answer: &[u8]) -> Option<u8> {
-    match answer {
+fn serving_status(reply: &[u8]) -> Option<u8> {
+    match reply {
         [0, 0, 0, 0, 0] => Some(0),
         // Field 1, a number.
         [0, 0, 0, 0, 2, 0x08, status] => Some(*status),
@@ -132,8 +132,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the result of a check of a server that answers with `status` and `answer`, and checks the request.
-    async fn checked(service: &'static str, status: &'static str, answer: &'static [u8]) -> Result<(), String> {
+    /// Probes a server that responds with `status` and `reply`, and checks the request.
+    async fn checked(service: &'static str, status: &'static str, reply: &'static [u8]) -> Result<(), String> {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let target = Target::from(listener.local_addr().unwrap());
         tokio::spawn(async move {
@@ -142,13 +142,13 @@ mod tests {
                 assert_eq!(request.uri().path(), "/grpc.health.v1.Health/Check");
                 assert_eq!(request.into_body().collect().await.unwrap().to_bytes(), message(service));
                 let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), status.parse().unwrap())]);
-                let body = Full::new(Bytes::from_static(answer)).with_trailers(async move { Some(Ok(trailers)) });
+                let body = Full::new(Bytes::from_static(reply)).with_trailers(async move { Some(Ok(trailers)) });
                 Ok::<_, std::convert::Infallible>(Response::new(body))
             });
             let _ = http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), respond).await;
         });
         let asked = GrpcRequest { service, host: None, tls: None };
-        ask(&target, &asked, Path::new("/nowhere")).await.map_err(|failure| failure.to_string())
+        probe(&target, &asked, Path::new("/nowhere")).await.map_err(|failure| failure.to_string())
     }
 
     #[tokio::test]

@@ -33,7 +33,7 @@ struct ProbeResponse {
 /// Requests `path` and checks the response.
 ///
 /// Each request has its own connection, without the pools and the memory of a client library.
-pub(super) async fn ask(
+pub(super) async fn probe(
     target: &Target,
     path: &str,
     check: &HttpCheck,
@@ -45,14 +45,14 @@ pub(super) async fn ask(
     let mut redirects = 0;
     loop {
         let asked = HttpRequest { check, host, path: &path };
-        let answer = request(target, &asked, authorities).await?;
-        let is_redirect = check.follow && (300..400).contains(&answer.status);
+        let reply = request(target, &asked, authorities).await?;
+        let is_redirect = check.follow && (300..400).contains(&reply.status);
         let next =
-            if is_redirect { answer.location.as_deref().and_then(|location| asked.redirected(location)) } else { None };
+            if is_redirect { reply.location.as_deref().and_then(|location| asked.redirected(location)) } else { None };
         match next {
-            Some(_) if redirects == HttpCheck::MAX_REDIRECTS => return Err(CheckFailure::Redirects(asked.words())),
+            Some(_) if redirects == HttpCheck::MAX_REDIRECTS => return Err(CheckFailure::Redirects(asked.describe())),
             Some(next) => path = next,
-            None => return asked.judge(&answer),
+            None => return asked.evaluate(&reply),
         }
         redirects += 1;
     }
@@ -64,18 +64,18 @@ async fn request(target: &Target, asked: &HttpRequest<'_>, authorities: &Path) -
         let stream = tls::secure(stream, tls, asked.host, authorities, "http/1.1").await?;
         return Ok(exchange(stream, asked).await?.0);
     }
-    let (answer, stream) = exchange(stream, asked).await?;
+    let (reply, stream) = exchange(stream, asked).await?;
     if matches!(stream.try_read(&mut [0]), Ok(0)) {
         // The server has closed the connection, so a reset harms nobody. A regular close would cost more than the request
         // did.
         let _ = stream.set_zero_linger();
     }
-    Ok(answer)
+    Ok(reply)
 }
 
-/// The most bytes of a response that are read. Without this limit, a program could hold up the whole agent: the library reads
-/// provisional answers, such as `100 Continue`, for as long as they come, and does nothing else meanwhile.
-pub(super) const LONGEST_ANSWER: u64 = 256 << 10;
+/// The maximum number of response bytes to read. Without it, a replica could stall the whole agent: hyper reads any number of 1xx
+/// responses, such as `100 Continue`, without yielding.
+pub(super) const MAX_RESPONSE_BYTES: u64 = 256 << 10;
 
 /// Sends the request and reads the response. Returns the connection, too.
 async fn exchange<S>(stream: S, asked: &HttpRequest<'_>) -> Result<(ProbeResponse, S), CheckFailure>
@@ -83,25 +83,25 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let failed = |error: hyper::Error| match error.is_parse() || error.is_incomplete_message() {
-        true => CheckFailure::NotHttp(asked.words()),
-        false => CheckFailure::Disconnected { request: asked.words(), source: error },
+        true => CheckFailure::NotHttp(asked.describe()),
+        false => CheckFailure::Disconnected { request: asked.describe(), source: error },
     };
     let (reader, writer) = tokio::io::split(stream);
-    let limited = tokio::io::join(reader.take(LONGEST_ANSWER), writer);
+    let limited = tokio::io::join(reader.take(MAX_RESPONSE_BYTES), writer);
     let (sender, mut connection) = handshake(TokioIo::new(limited)).await.map_err(failed)?;
-    let answer = {
-        let mut answer = pin!(answer(sender, asked.request()?));
+    let reply = {
+        let mut reply = pin!(reply(sender, asked.request()?));
         tokio::select! {
             biased;
-            answer = &mut answer => answer,
-            _ = poll_fn(|context| connection.poll_without_shutdown(context)) => answer.await,
+            reply = &mut reply => reply,
+            _ = poll_fn(|context| connection.poll_without_shutdown(context)) => reply.await,
         }
     };
     let (reader, writer) = connection.into_parts().io.into_inner().into_inner();
-    Ok((answer.map_err(failed)?, reader.into_inner().unsplit(writer)))
+    Ok((reply.map_err(failed)?, reader.into_inner().unsplit(writer)))
 }
 
-async fn answer(
+async fn reply(
     mut sender: SendRequest<Empty<Bytes>>,
     request: Request<Empty<Bytes>>,
 ) -> Result<ProbeResponse, hyper::Error> {
@@ -115,13 +115,13 @@ async fn answer(
 }
 
 impl HttpRequest<'_> {
-    /// Returns the request in words: `GET /health`.
-    fn words(&self) -> String {
+    /// Describes the request for messages, such as `GET /health`.
+    fn describe(&self) -> String {
         format!("{} {}", self.check.method.as_str(), self.path)
     }
 
     fn request(&self) -> Result<Request<Empty<Bytes>>, CheckFailure> {
-        let invalid = |error: &dyn std::fmt::Display| CheckFailure::Invalid(format!("{}: {error}", self.words()));
+        let invalid = |error: &dyn std::fmt::Display| CheckFailure::Invalid(format!("{}: {error}", self.describe()));
         let mut request = Request::builder()
             .method(self.check.method.as_str())
             .uri(self.path)
@@ -145,7 +145,7 @@ impl HttpRequest<'_> {
             return Some(location.to_owned());
         }
         if !location.contains(':') && !location.starts_with("//") {
-            // Relative to the directory of the present path.
+            // Relative to the directory of the current path.
             let path = self.path.split('?').next().unwrap_or_default();
             return Some(format!("{}/{location}", path.rsplit_once('/').map_or("", |(directory, _)| directory)));
         }
@@ -156,14 +156,14 @@ impl HttpRequest<'_> {
         is_same.then(|| target.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string))
     }
 
-    fn judge(&self, answer: &ProbeResponse) -> Result<(), CheckFailure> {
-        let ProbeResponse { status, body, .. } = answer;
+    fn evaluate(&self, reply: &ProbeResponse) -> Result<(), CheckFailure> {
+        let ProbeResponse { status, body, .. } = reply;
         if !self.check.accepts(*status) {
-            return Err(CheckFailure::Status { request: self.words(), status: *status });
+            return Err(CheckFailure::Status { request: self.describe(), status: *status });
         }
         match self.check.contains.as_deref() {
             Some(text) if !text.is_empty() && !body.windows(text.len()).any(|part| part == text.as_bytes()) => {
-                Err(CheckFailure::Content { request: self.words(), status: *status, text: text.to_owned() })
+                Err(CheckFailure::Content { request: self.describe(), status: *status, text: text.to_owned() })
             }
             _ => Ok(()),
         }
@@ -181,30 +181,30 @@ mod tests {
 
     const NOWHERE: &str = "/nowhere";
 
-    /// Returns the result of a check of a server that sends one of `answers` for each request, and the requests.
-    async fn checked(address: &str, check: &HttpCheck, answers: &[&[u8]]) -> (Result<(), String>, Vec<String>) {
+    /// Returns the result of a check of a server that sends one of `responses` for each request, and the requests.
+    async fn checked(address: &str, check: &HttpCheck, responses: &[&[u8]]) -> (Result<(), String>, Vec<String>) {
         let listener = TcpListener::bind((address, 0)).await.unwrap();
         let target = Target::from(listener.local_addr().unwrap());
         let mut requests = Vec::new();
         let server = async {
-            for answer in answers {
+            for reply in responses {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut request = [0; 1024];
                 let length = stream.read(&mut request).await.unwrap();
                 requests.push(String::from_utf8_lossy(&request[..length]).into_owned());
-                stream.write_all(answer).await.unwrap();
+                stream.write_all(reply).await.unwrap();
             }
             std::future::pending::<()>().await;
         };
         let result = tokio::select! {
-            result = ask(&target, "/health", check, Path::new(NOWHERE)) => result,
+            result = probe(&target, "/health", check, Path::new(NOWHERE)) => result,
             () = server => unreachable!("it never ends"),
         };
         (result.map_err(|failure| failure.to_string()), requests)
     }
 
-    async fn asked(answer: &[u8]) -> Result<(), String> {
-        checked("127.0.0.1", &HttpCheck::default(), &[answer]).await.0
+    async fn asked(reply: &[u8]) -> Result<(), String> {
+        checked("127.0.0.1", &HttpCheck::default(), &[reply]).await.0
     }
 
     #[tokio::test]
@@ -213,27 +213,27 @@ mod tests {
         assert_eq!(asked(b"HTTP/1.0 302 Found\r\n\r\n").await, Ok(()));
         assert_eq!(asked(b"HTTP/1.1 204\r\n\r\n").await, Ok(()));
         assert_eq!(asked(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nshort").await, Ok(()));
-        assert_eq!(asked(b"HTTP/1.1 500 Oh no\r\n\r\n").await, Err("GET /health answered 500".into()));
-        assert_eq!(asked(b"HTTP/1.1 404 Not Found\r\n\r\n").await, Err("GET /health answered 404".into()));
+        assert_eq!(asked(b"HTTP/1.1 500 Oh no\r\n\r\n").await, Err("GET /health returned 500".into()));
+        assert_eq!(asked(b"HTTP/1.1 404 Not Found\r\n\r\n").await, Err("GET /health returned 404".into()));
     }
 
     #[tokio::test]
-    async fn what_is_not_http_is_bad() {
+    async fn a_non_http_response_fails() {
         for junk in [b"" as &[u8], b"HTTP/1.1", b"\xff\x00\x80\n", b"SSH-2.0-OpenSSH\r\n", b"HTTP/1.1 -1 x\r\n"] {
-            assert_eq!(asked(junk).await, Err("GET /health: the answer is not HTTP".into()), "{junk:?}");
+            assert_eq!(asked(junk).await, Err("GET /health: the response is not HTTP".into()), "{junk:?}");
         }
     }
 
     #[tokio::test]
-    async fn provisional_answers_without_end_are_not_read_for_ever() {
+    async fn endless_informational_responses_are_cut_off() {
         let endless = b"HTTP/1.1 100 Continue\r\n\r\n".repeat(100_000);
-        assert_eq!(asked(&endless).await, Err("GET /health: the answer is not HTTP".into()));
+        assert_eq!(asked(&endless).await, Err("GET /health: the response is not HTTP".into()));
     }
 
     #[tokio::test]
-    async fn nobody_there_is_bad() {
+    async fn a_refused_connection_fails() {
         let free = Target::from(icefield_lab::reserve_port().unwrap());
-        let message = ask(&free, "/", &HttpCheck::default(), Path::new(NOWHERE)).await.unwrap_err().to_string();
+        let message = probe(&free, "/", &HttpCheck::default(), Path::new(NOWHERE)).await.unwrap_err().to_string();
         assert!(message.starts_with(&format!("cannot connect to {free}: ")), "{message}");
     }
 
@@ -248,7 +248,7 @@ mod tests {
         assert!(request.contains("host: shop.example\r\n") && request.contains("x-check: 1\r\n"), "{request}");
         assert_eq!(request.matches("host:").count(), 1, "{request}");
         let (result, requests) = checked("::1", &check, &[b"HTTP/1.1 200 OK\r\n\r\nnot yet"]).await;
-        assert_eq!(result, Err("GET /health answered 200 without \"ready\"".into()));
+        assert_eq!(result, Err("GET /health returned 200 without \"ready\"".into()));
         assert_eq!(requests.len(), 1);
     }
 
@@ -259,7 +259,7 @@ mod tests {
         let there = b"HTTP/1.1 301 Moved\r\nLocation: /there\r\nContent-Length: 0\r\n\r\n" as &[u8];
         let absolute = b"HTTP/1.1 307 Moved\r\nLocation: http://shop.example/broken?a=b\r\nContent-Length: 0\r\n\r\n";
         let (result, requests) = checked("127.0.0.1", &check, &[there, absolute, b"HTTP/1.1 500 No\r\n\r\n"]).await;
-        assert_eq!(result, Err("GET /broken?a=b answered 500".into()));
+        assert_eq!(result, Err("GET /broken?a=b returned 500".into()));
         assert!(requests[1].starts_with("GET /there HTTP/1.1\r\n"), "{requests:?}");
         let elsewhere = b"HTTP/1.1 301 Moved\r\nLocation: https://shop.example/\r\nContent-Length: 0\r\n\r\n";
         assert_eq!(checked("127.0.0.1", &check, &[elsewhere]).await.0, Ok(()), "that is another server");

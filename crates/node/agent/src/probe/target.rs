@@ -18,7 +18,7 @@ pub(crate) struct Target {
 impl Target {
     /// Looks up a port of a replica: at its node's address, or on this machine if that is an unknown host name.
     ///
-    /// The agent's connections pass the firewall of the mesh, so this accepts only the replica's own TCP ports.
+    /// The agent's connections pass the mesh firewall, so this accepts only the replica's own TCP ports.
     pub(crate) async fn new(replica: &LaunchSpec, port: &Name) -> Result<Self, CheckFailure> {
         let found = replica.tcp_ports().find(|(name, _)| *name == port);
         let (_, number) = found.ok_or_else(|| CheckFailure::NoPort(port.clone()))?;
@@ -47,8 +47,8 @@ impl Target {
     ///
     /// A busy guest refuses late, so this waits for a quarter of the check's time `limit`, and at least for 200 ms.
     pub(super) async fn check_forwarded(&self, connection: &TcpStream, limit: Duration) -> Result<(), CheckFailure> {
-        let patience = (limit / 4).max(Duration::from_millis(200));
-        match tokio::time::timeout(patience, connection.peek(&mut [0])).await {
+        let time_limit = (limit / 4).max(Duration::from_millis(200));
+        match tokio::time::timeout(time_limit, connection.peek(&mut [0])).await {
             Ok(Ok(0) | Err(_)) => Err(CheckFailure::Connect {
                 target: self.clone(),
                 source: std::io::ErrorKind::ConnectionRefused.into(),

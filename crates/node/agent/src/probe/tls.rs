@@ -17,11 +17,11 @@ use tokio_rustls::client::TlsStream;
 
 use super::CheckFailure;
 
-/// The configuration for verified connections, with the time of the file that it was made from.
+/// The cached config for verified connections, with the mtime of its CA bundle.
 static VERIFIED: Mutex<Option<(SystemTime, Arc<ClientConfig>)>> = Mutex::new(None);
 
-/// Begins TLS on a connection to `host`, which may have a port. `authorities` is a PEM file with the CAs that
-/// this node trusts, and `protocol` the only one that is offered (ALPN).
+/// Performs a TLS handshake with `host`, which may include a port. `authorities` is the node's CA bundle in PEM format, and `protocol` the
+/// only ALPN protocol offered.
 pub(super) async fn secure(
     stream: TcpStream,
     tls: CheckTls,
@@ -35,15 +35,15 @@ pub(super) async fn secure(
     };
     config.alpn_protocols = vec![protocol.into()];
     let name = ServerName::try_from(without_port(host).to_owned())
-        .map_err(|_| CheckFailure::Tls(format!("{host:?} is not the name of a host")))?;
+        .map_err(|_| CheckFailure::Tls(format!("invalid host name {host:?}")))?;
     let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
     connected.map_err(|error| CheckFailure::Tls(error.to_string()))
 }
 
-/// Returns the configuration that trusts the CAs in a file. It is made again when the file has changed.
+/// Returns a config that trusts the given CA bundle. It is rebuilt when the file changes.
 pub(crate) fn verified(authorities: &Path) -> Result<Arc<ClientConfig>, CheckFailure> {
     let failed =
-        |error: String| CheckFailure::Tls(format!("no authority is known ({}: {error})", authorities.display()));
+        |error: String| CheckFailure::Tls(format!("cannot load CA certificates from {}: {error}", authorities.display()));
     let changed =
         std::fs::metadata(authorities).and_then(|file| file.modified()).map_err(|error| failed(error.to_string()))?;
     let mut kept = VERIFIED.lock();
@@ -62,7 +62,7 @@ fn unverified() -> Result<ClientConfig, CheckFailure> {
     let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
     let builder =
         builder.with_protocol_versions(DEFAULT_VERSIONS).map_err(|error| CheckFailure::Tls(error.to_string()))?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth())
+    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(NoVerification)).with_no_client_auth())
 }
 
 /// Returns a host without its port and without the brackets of an IPv6 address.
@@ -76,11 +76,11 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-/// Accepts every certificate. The check only finds out whether the replica answers, and sends it no secrets.
+/// Accepts every certificate. The check only finds out whether the replica responds, and sends it no secrets.
 #[derive(Debug)]
-struct AnyCertificate;
+struct NoVerification;
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(
         &self,
         _leaf: &CertificateDer<'_>,

@@ -1,7 +1,7 @@
 //! The output of replicas that no longer run on this node.
 //!
-//! The log of a removed replica moves to `ended-logs/web-3@1798113600123`. The number is the time of the removal, in milliseconds
-//! since 1970. The log stays there for a limited time, and while there is space for it.
+//! The log of a removed replica moves to `ended-logs/web-3@1798113600123`. The number is the time of the removal, in milliseconds since the
+//! Unix epoch. The log stays there for a limited time, and while there is space for it.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -17,10 +17,10 @@ use icefield_runtime::data::{DataDir, ReplicaDir, replica_of};
 use icefield_runtime::time::Moment;
 use icefield_spec::{Bytes, Millis, Timestamp};
 
-/// The limits for the output of replicas that no longer run on the node.
+/// The retention limits for the logs of removed replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogRetention {
-    /// The time for which a log is kept after the end of its replica.
+    /// The retention period after a replica's removal.
     pub keep_for: Millis,
     /// The maximum size of all these logs. The oldest files are deleted first.
     pub bytes: Bytes,
@@ -32,7 +32,7 @@ impl Default for LogRetention {
     }
 }
 
-/// Keeps the output of replicas that no longer run on this node.
+/// Archives the logs of replicas that no longer run on this node.
 pub(crate) struct ArchivedLogs {
     directory: PathBuf,
     limits: LogRetention,
@@ -42,7 +42,7 @@ pub(crate) struct ArchivedLogs {
     next: Option<Moment>,
 }
 
-/// The log of one replica, up to its end on this node.
+/// The archived log of one replica.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ArchivedLog {
     ended: Timestamp,
@@ -52,38 +52,38 @@ struct ArchivedLog {
 
 impl ArchivedLogs {
     /// The interval at which old logs are deleted.
-    const CHECK: Duration = Duration::from_secs(600);
-    /// The most logs that are kept, whatever their size.
-    const MOST: usize = 1000;
+    const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
+    /// The maximum number of logs that are kept, whatever their size.
+    const MAX_LOGS: usize = 1000;
 
-    /// Finds the logs that an earlier agent has kept.
-    pub(crate) fn open(home: &DataDir, limits: LogRetention) -> Self {
-        Self { directory: home.ended_logs(), limits, replicas: Vec::new(), next: Some(Duration::ZERO) }
+    /// Finds the logs that a previous agent has kept.
+    pub(crate) fn open(dirs: &DataDir, limits: LogRetention) -> Self {
+        Self { directory: dirs.archived_logs(), limits, replicas: Vec::new(), next: Some(Duration::ZERO) }
     }
 
-    /// Returns the replicas with such a log. Those that ended last come first.
+    /// Returns the replicas with an archived log, most recently removed first.
     pub(crate) fn replicas(&self) -> &[ReplicaId] {
         &self.replicas
     }
 
-    /// Keeps the log of a replica whose directory is about to be deleted.
-    pub(crate) fn keep(&mut self, id: &ReplicaId, home: &ReplicaDir, (now, at): (Timestamp, Moment)) {
-        let log = home.log();
+    /// Archives the log of a replica whose directory is about to be deleted.
+    pub(crate) fn keep(&mut self, id: &ReplicaId, dirs: &ReplicaDir, (now, at): (Timestamp, Moment)) {
+        let log = dirs.log();
         if fs::metadata(&log).map_or(0, |data| data.len()) == 0 {
             return;
         }
         let directory = self.directory.join(format!("{}@{}", id.file_name(), now.millis()));
         let moved = DirBuilder::new().recursive(true).mode(0o700).create(&directory).and_then(|()| {
-            for entry in fs::read_dir(home.root())? {
+            for entry in fs::read_dir(dirs.root())? {
                 let name = entry?.file_name();
                 if name.to_str().is_some_and(|name| name == "log" || name.starts_with("log.")) {
-                    fs::rename(home.root().join(&name), directory.join(&name))?;
+                    fs::rename(dirs.root().join(&name), directory.join(&name))?;
                 }
             }
             Ok(())
         });
         if let Err(error) = moved {
-            tracing::warn!(replica = %id, %error, "its output is not kept");
+            tracing::warn!(replica = %id, %error, "cannot archive the replica's log");
         }
         self.clean(now, at);
     }
@@ -108,29 +108,29 @@ impl ArchivedLogs {
             let is_kept =
                 now - log.ended <= self.limits.keep_for && shorten(&log.directory, &mut left).unwrap_or(false);
             if !is_kept && let Err(error) = remove_tree(&log.directory) {
-                tracing::warn!(%error, "the old log {} stays", log.directory.display());
+                tracing::warn!(%error, "cannot delete the archived log {}", log.directory.display());
             }
             is_kept
         });
-        for log in logs.drain(logs.len().min(Self::MOST)..) {
+        for log in logs.drain(logs.len().min(Self::MAX_LOGS)..) {
             let _ = remove_tree(&log.directory);
         }
-        self.next = (!logs.is_empty()).then_some(at + Self::CHECK);
+        self.next = (!logs.is_empty()).then_some(at + Self::CLEANUP_INTERVAL);
         let mut seen = BTreeSet::new();
         let new = logs.into_iter().map(|log| log.replica).filter(|replica| seen.insert(replica.clone()));
-        self.replicas = new.take(Heartbeat::ENDED_LOGS).collect();
+        self.replicas = new.take(Heartbeat::MAX_ARCHIVED_LOGS).collect();
     }
 }
 
-/// Returns the logs that were kept of a replica, oldest first, if it ended after `since`.
-pub(crate) fn of_replica(home: &DataDir, id: &ReplicaId, since: Timestamp) -> Vec<PathBuf> {
-    let logs = all(&home.ended_logs()).into_iter().filter(|log| log.replica == *id && log.ended >= since);
+/// Returns a replica's logs that were archived after `since`, oldest first.
+pub(crate) fn of_replica(dirs: &DataDir, id: &ReplicaId, since: Timestamp) -> Vec<PathBuf> {
+    let logs = all(&dirs.archived_logs()).into_iter().filter(|log| log.replica == *id && log.ended >= since);
     logs.map(|log| log.directory.join("log")).collect()
 }
 
 /// Returns the path of each kept log with its replica, oldest first.
-pub(crate) fn kept(home: &DataDir) -> impl Iterator<Item = (ReplicaId, PathBuf)> {
-    all(&home.ended_logs()).into_iter().map(|log| (log.replica, log.directory.join("log")))
+pub(crate) fn kept(dirs: &DataDir) -> impl Iterator<Item = (ReplicaId, PathBuf)> {
+    all(&dirs.archived_logs()).into_iter().map(|log| (log.replica, log.directory.join("log")))
 }
 
 /// Returns all kept logs, oldest first.
@@ -187,30 +187,30 @@ mod tests {
 
     struct Node {
         _directory: tempfile::TempDir,
-        home: DataDir,
+        dirs: DataDir,
         logs: ArchivedLogs,
     }
 
     impl Node {
         fn new(bytes: u64) -> Self {
             let directory = tempfile::tempdir().unwrap();
-            let home = DataDir::new(directory.path());
+            let dirs = DataDir::new(directory.path());
             let limits = LogRetention { bytes: Bytes::new(bytes), ..LogRetention::default() };
-            Self { logs: ArchivedLogs::open(&home, limits), home, _directory: directory }
+            Self { logs: ArchivedLogs::open(&dirs, limits), dirs, _directory: directory }
         }
 
-        /// Ends a replica that has written `sizes` bytes, each in a file of its own, the newest first.
+        /// Removes a replica whose log files have these `sizes`, newest first.
         fn end(&mut self, replica: &str, sizes: &[usize], millis: u64) {
             let id: ReplicaId = replica.parse().unwrap();
-            let home = self.home.replica(&id);
-            fs::create_dir_all(home.root()).unwrap();
-            fs::write(home.run(), "{}").unwrap();
+            let dirs = self.dirs.replica(&id);
+            fs::create_dir_all(dirs.root()).unwrap();
+            fs::write(dirs.run(), "{}").unwrap();
             for (number, size) in sizes.iter().enumerate() {
                 let name = if number == 0 { "log".into() } else { format!("log.{number}") };
-                fs::write(home.root().join(name), vec![b'x'; *size]).unwrap();
+                fs::write(dirs.root().join(name), vec![b'x'; *size]).unwrap();
             }
-            self.logs.keep(&id, &home, at(millis));
-            assert!(home.run().exists() && !home.log().exists());
+            self.logs.keep(&id, &dirs, at(millis));
+            assert!(dirs.run().exists() && !dirs.log().exists());
         }
 
         fn kept(&self) -> Vec<String> {
@@ -218,7 +218,7 @@ mod tests {
         }
 
         fn paths(&self, replica: &str, since: u64) -> usize {
-            of_replica(&self.home, &replica.parse().unwrap(), at(since).0).len()
+            of_replica(&self.dirs, &replica.parse().unwrap(), at(since).0).len()
         }
     }
 
@@ -233,7 +233,7 @@ mod tests {
         let (now, moment) = at(25 * HOUR + 1);
         node.logs.check(now, moment);
         assert_eq!((node.kept(), node.paths("web/0", 0)), (vec!["web/0".into()], 1));
-        let mut next = ArchivedLogs::open(&node.home, LogRetention::default());
+        let mut next = ArchivedLogs::open(&node.dirs, LogRetention::default());
         next.check(now, Duration::ZERO);
         assert_eq!(next.replicas(), node.logs.replicas(), "the next agent finds them");
         let (now, moment) = at(30 * HOUR);
@@ -249,7 +249,7 @@ mod tests {
         assert_eq!(node.kept(), ["web/1", "web/0"]);
         node.end("web/2", &[20], 2);
         assert_eq!(node.kept(), ["web/2", "web/1", "web/0"]);
-        let left: Vec<String> = all(&node.home.ended_logs())
+        let left: Vec<String> = all(&node.dirs.archived_logs())
             .iter()
             .map(|log| format!("{} {}", log.replica, fs::read_dir(&log.directory).unwrap().count()))
             .collect();
@@ -264,8 +264,8 @@ mod tests {
     fn a_replica_without_output_leaves_nothing() {
         let mut node = Node::new(100);
         let id = "web/0".parse().unwrap();
-        let home = node.home.replica(&id);
-        node.logs.keep(&id, &home, at(0));
-        assert!(node.kept().is_empty() && !node.home.ended_logs().exists());
+        let dirs = node.dirs.replica(&id);
+        node.logs.keep(&id, &dirs, at(0));
+        assert!(node.kept().is_empty() && !node.dirs.archived_logs().exists());
     }
 }

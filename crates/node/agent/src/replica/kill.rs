@@ -1,7 +1,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use icefield_cgroup::{Groups, OrphanProcesses};
+use icefield_cgroup::{Cgroups, OrphanProcesses};
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::data::{DataDir, ReplicaDir, private};
@@ -13,20 +13,20 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::AgentError;
 
-/// The time that killed processes may take to end.
+/// The time to wait for killed processes to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Kills every replica of the agent whose directory is `data`, at once and without SIGTERM. Returns their number when they are gone.
+/// Kills every replica of the agent whose directory is `data`, immediately and without SIGTERM. Returns their number when they are gone.
 ///
-/// The agent itself must have ended before, or it would restart them. Logs and the replicas' own directories stay.
+/// The agent must be stopped first, or it would restart them. Logs and the replicas' own directories are kept.
 ///
 /// # Errors
-/// The directory cannot be read, or killed processes do not end.
+/// The directory cannot be read, or killed processes do not exit.
 pub fn kill_all(data: &Path) -> Result<usize, AgentError> {
     let directory = |source| AgentError::Directory { directory: data.into(), source };
     let mut left = Vec::new();
-    for (id, home) in DataDir::new(data).known_replicas().map_err(directory)? {
-        left.push(KilledReplica::open(id, home));
+    for (id, dirs) in DataDir::new(data).known_replicas().map_err(directory)? {
+        left.push(KilledReplica::open(id, dirs));
     }
     let deadline = Instant::now() + KILL_TIMEOUT;
     let mut killed = 0;
@@ -60,41 +60,41 @@ pub fn kill_all(data: &Path) -> Result<usize, AgentError> {
 /// A replica that is being killed.
 pub(super) struct KilledReplica {
     pub(super) id: ReplicaId,
-    home: ReplicaDir,
-    pub(super) order: Option<LaunchSpec>,
+    dirs: ReplicaDir,
+    pub(super) spec: Option<LaunchSpec>,
 }
 
 impl KilledReplica {
-    pub(super) fn open(id: ReplicaId, home: ReplicaDir) -> Self {
-        let order = record::read(&home.run()).unwrap_or_else(|error| {
-            tracing::warn!(replica = %id, %error, "this record is ignored");
+    pub(super) fn open(id: ReplicaId, dirs: ReplicaDir) -> Self {
+        let spec = record::read(&dirs.run()).unwrap_or_else(|error| {
+            tracing::warn!(replica = %id, %error, "ignoring an unreadable state file");
             None
         });
-        Self { id, home, order }
+        Self { id, dirs, spec }
     }
 
     /// Returns the main process of its program.
     pub(super) fn process(&self) -> Option<Process> {
-        let record: ProcessRecord = record::read(&self.home.process()).ok()??;
+        let record: ProcessRecord = record::read(&self.dirs.process()).ok()??;
         Some(record.process)
     }
 
-    /// Returns the process id of its supervisor, if it has one and that runs.
+    /// Returns the PID of its supervisor, if it has one and that runs.
     pub(super) fn supervisor(&self) -> Option<u32> {
-        lock_holder(&self.home.lock()).ok().flatten()
+        lock_holder(&self.dirs.lock()).ok().flatten()
     }
 
-    /// Kills it as [`Self::kill`] does, because it has taken a port of `owner`, and records that as its end.
+    /// Like [`Self::kill`], but records as the exit reason that the replica hijacked a port of `owner`.
     pub(super) fn kill_for_port(&self, port: u16, owner: String) {
-        let Some(order) = &self.order else {
+        let Some(spec) = &self.spec else {
             self.kill();
             return;
         };
-        let end = ExitRecord { run: order.run, outcome: Outcome::TookPort { port, owner }, at: unix_time() };
-        if let Err(error) = record::write(&self.home.exit(), &end, Durability::ThisBoot) {
-            tracing::warn!(replica = %self.id, %error, "the reason for its end is not on record");
+        let end = ExitRecord { run: spec.run, outcome: Outcome::TookPort { port, owner }, at: unix_time() };
+        if let Err(error) = record::write(&self.dirs.exit(), &end, Durability::ThisBoot) {
+            tracing::warn!(replica = %self.id, %error, "cannot record the exit reason");
         }
-        // The supervisor must not live to record another end.
+        // Kill the supervisor first, so that it cannot overwrite the exit reason.
         self.kill_supervisor();
         self.kill();
     }
@@ -107,9 +107,9 @@ impl KilledReplica {
     /// Kills the program, its supervisor and everything that belongs to them. Returns true if any of that was running.
     fn kill(&self) -> bool {
         let mut any = false;
-        if let Some(units) = self.order.as_ref().and_then(|order| order.units.as_ref()) {
+        if let Some(units) = self.spec.as_ref().and_then(|spec| spec.units.as_ref()) {
             any |= self.process().is_some_and(|process| process.is_alive());
-            units.end_now();
+            units.force_stop();
         }
         if let Some(process) = self.process() {
             any |= process.is_alive();
@@ -118,18 +118,18 @@ impl KilledReplica {
         self.kill_supervisor() || any
     }
 
-    /// Returns the replica's lock once all of its processes are gone. The lock and the deleted order keep a supervisor that has
-    /// just been started from starting the program.
+    /// Returns the replica's lock once all of its processes are gone. Holding the lock and deleting the launch spec keeps a just-started
+    /// supervisor from starting the process.
     fn lock_if_gone(&self) -> Option<RunLock> {
-        let lock = RunLock::take(&self.home.lock()).ok()??;
-        let groups = self.order.as_ref().map_or(&[] as &[_], |order| &order.groups);
+        let lock = RunLock::take(&self.dirs.lock()).ok()??;
+        let groups = self.spec.as_ref().map_or(&[] as &[_], |spec| &spec.groups);
         let left = OrphanProcesses::new(groups).kill() + self.process().map_or(0, |process| kill_session(&process));
         if left > 0 {
             return None;
         }
-        Groups::remove(groups);
-        if let Err(error) = record::delete(&self.home.run()) {
-            tracing::warn!(replica = %self.id, %error, "its last run stays on record");
+        Cgroups::remove(groups);
+        if let Err(error) = record::delete(&self.dirs.run()) {
+            tracing::warn!(replica = %self.id, %error, "cannot delete the launch spec of the last run");
         }
         Some(lock)
     }

@@ -5,36 +5,34 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use icefield_api::TraceParent;
-use icefield_cgroup::Groups;
-use icefield_fs::untrusted::remove_tree;
-use icefield_plan::{NodePlan, PlannedReplica, ReplicaId};
-use icefield_runtime::accounts::Accounts;
+use icefield_api::{TraceParent};
+use icefield_cgroup::{Cgroups};
+use icefield_fs::untrusted::{remove_tree};
+use icefield_plan::{NodeConfig, PlannedReplica, ReplicaId};
+use icefield_runtime::accounts::{Accounts};
 use icefield_runtime::data::access::{self, Access};
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::data::{DataDir, ReplicaDir, private, trash};
 use icefield_runtime::driver::{DriverSpec, Drivers, Launch};
-use icefield_runtime::launch::{
-    DEFERRED_ENV_PREFIX, ExecContext, Incarnation, LaunchSpec, ProgramSpec, SandboxSpec, SystemdUnits,
-};
-use icefield_runtime::log::record_time;
-use icefield_runtime::shim::extend_deadline;
+use icefield_runtime::launch::{DEFERRED_ENV_PREFIX, ExecContext, Incarnation, LaunchSpec, ProgramSpec, SandboxSpec, SystemdUnits};
+use icefield_runtime::log::{record_time};
+use icefield_runtime::shim::{extend_deadline};
 use icefield_runtime::systemd::{Systemd, SystemdError, UnitReplica};
 use icefield_runtime::time::{Uptime, unix_time};
 use icefield_runtime::{Account, StartError};
 use icefield_spec::{Bytes, Run, Size, Stop, StopSignal, StopTarget, Unit, replica_variables};
 
-use super::paths::ReplicaPaths;
-use super::ports::first_port_in_use;
-use super::{past_attempts, port_theft};
-use crate::LogLimits;
-use crate::core::drain;
-use crate::files::{self, Drafts, FileData, FileError, RenderedFile};
+use super::paths::{ReplicaPaths};
+use super::ports::{first_port_in_use};
+use super::{past_attempts, port_hijack};
+use crate::{LogLimits};
+use crate::core::{drain};
+use crate::files::{self, FileDrafts, FileData, FileError, RenderedFile};
 use crate::secrets::{SecretStore, SecretTexts, secret_variables, write_environment};
-use crate::volumes::VolumeDirectories;
+use crate::volumes::{VolumeDirectories};
 
-/// The request to end that the monitor of a container or a virtual machine gets.
-const TO_MONITOR: Stop = Stop { signal: StopSignal::Term, to: StopTarget::Main };
+/// The stop signal for the monitor of a container or virtual machine.
+const MONITOR_STOP: Stop = Stop { signal: StopSignal::Term, to: StopTarget::Main };
 
 /// The properties that distinguish one run of a replica from its others.
 #[derive(Debug, Clone, Copy)]
@@ -43,91 +41,91 @@ pub(crate) struct RunParameters {
     pub(crate) run: u64,
     /// The number of restarts before this run.
     pub(crate) restarts: u32,
-    /// The number of failures in a row before this run.
+    /// The number of consecutive failures before this run.
     pub(crate) failures: u32,
-    /// The time until which it may run, if it is a singleton.
+    /// The fencing deadline, if the replica is a singleton.
     pub(crate) deadline: Uptime,
-    /// The span of its start, if that is a part of a trace.
+    /// The trace context of the start, if any.
     pub(crate) span: Option<TraceParent>,
 }
 
 /// Prepares runs: it writes everything that a supervisor needs into the replica's directory.
 pub(crate) struct Launcher {
-    pub(crate) home: DataDir,
+    pub(crate) dirs: DataDir,
     pub(crate) drivers: Arc<Drivers>,
-    pub(crate) groups: Groups,
+    pub(crate) groups: Cgroups,
     pub(crate) accounts: Accounts,
     pub(crate) log: LogLimits,
-    /// True if secrets may be kept on disk when there is no file system in memory.
+    /// True if secrets may be kept on disk when there is no tmpfs.
     pub(crate) secrets_on_disk: bool,
-    /// Runs replicas as units of systemd, if the agent is configured to. An error says why that systemd cannot be used.
+    /// Runs replicas as systemd units, if the agent is configured to. An error says why that systemd cannot be used.
     pub(crate) systemd: Result<Option<Systemd>, SystemdError>,
 }
 
 impl Launcher {
-    /// Prepares a run of a replica of `plan` with its secrets and files.
+    /// Prepares a run of a replica of `node_config` with its secrets and files.
     pub(crate) fn prepare(
         &self,
-        plan: &NodePlan,
+        node_config: &NodeConfig,
         id: &ReplicaId,
         incarnation: Incarnation,
         (secrets, files): (&SecretStore, &[RenderedFile]),
         parameters: RunParameters,
     ) -> Result<LaunchSpec, StartError> {
-        let (planned, unit) = planned(plan, id)?;
+        let (planned, unit) = planned(node_config, id)?;
         let sized = planned.size.map(|Size { cpu, memory }| Unit { cpu, memory, ..unit.clone() });
         let unit = sized.as_ref().unwrap_or(unit);
-        let home = self.home.replica(id);
+        let dirs = self.dirs.replica(id);
         let driver = self.drivers.of(unit)?;
-        let paths = ReplicaPaths::of(&self.home, id, unit, &incarnation);
-        let variables = replica_variables(unit, &paths.context(plan, id, &planned.uses, &incarnation));
+        let paths = ReplicaPaths::of(&self.dirs, id, unit, &incarnation);
+        let variables = replica_variables(unit, &paths.context(node_config, id, &planned.uses, &incarnation));
         let mut variables = variables.map_err(StartError::permanent)?;
         if let Some(span) = parameters.span {
             variables.entry(TraceParent::VARIABLE.into()).or_insert_with(|| span.to_string());
         }
         let values = secrets.values_for(unit).map_err(StartError::retryable)?;
-        let account = self.accounts.of(&id.service, unit, &home.work(), &home.names())?;
+        let account = self.accounts.of(&id.service, unit, &dirs.work(), &dirs.names())?;
         let account = driver.account(&self.drivers.host, account);
         let (access, directories) = self.open_directories(id, unit, &paths.volumes, account.as_ref())?;
         let launch = Launch {
-            cluster: &plan.cluster,
+            cluster: &node_config.cluster,
             id,
             run: parameters.run,
             incarnation: &incarnation,
             unit,
-            system: &plan.system,
+            system: &node_config.system,
             variables: &variables,
             account: account.as_ref(),
-            home: &home,
+            dirs: &dirs,
             volumes: &paths.volumes.paths,
             files: &paths.files,
             endpoints: &paths.endpoints,
         };
-        let DriverSpec { mut program, sandbox } = driver.order(&self.drivers.host, &launch)?;
-        let surroundings = self.surroundings(&launch, &mut program)?;
-        if let Some((port, kind)) = first_port_in_use(claimed_address(plan, id), &incarnation.ports, &unit.ports) {
-            let error = StartError::retryable(port_theft::reclaim(&self.home, id, port, kind));
+        let DriverSpec { mut program, sandbox } = driver.build_spec(&self.drivers.host, &launch)?;
+        let exec_context = self.exec_context(&launch, &mut program)?;
+        if let Some((port, kind)) = first_port_in_use(claimed_address(node_config, id), &incarnation.ports, &unit.ports) {
+            let error = StartError::retryable(port_hijack::reclaim(&self.dirs, id, port, kind));
             return Err(StartError { used_port: Some(port), ..error });
         }
-        let secret = secret_variables(&self.home, id, unit, &values).map_err(StartError::retryable)?;
+        let secret = secret_variables(&self.dirs, id, unit, &values).map_err(StartError::retryable)?;
         let units = self.units(&UnitReplica {
-            plan,
+            plan: node_config,
             id,
             incarnation: &incarnation,
             unit,
-            home: &home,
+            dirs: &dirs,
             account: account.as_ref(),
             program: &program,
-            secrets: secret.as_ref().map(|_| self.home.private_of(id).join("variables.env")).as_deref(),
+            secrets: secret.as_ref().map(|_| self.dirs.private_of(id).join("variables.env")).as_deref(),
         });
         let (secret, secret_values) = secret.unzip();
-        let order = LaunchSpec {
+        let spec = LaunchSpec {
             run: parameters.run,
             replica: id.clone(),
             restarts: parameters.restarts,
             failures: parameters.failures,
-            // The monitor of a sandbox passes the request on in the way that the unit asks for.
-            stop: if sandbox.is_some() { TO_MONITOR } else { unit.stop.unwrap_or_default() },
+            // The sandbox monitor translates this into the unit's own stop signal.
+            stop: if sandbox.is_some() { MONITOR_STOP } else { unit.stop.unwrap_or_default() },
             stop_grace: unit.stop_grace,
             drain: drain(unit),
             memory: unit.memory,
@@ -135,8 +133,8 @@ impl Launcher {
             program,
             directories,
             once: unit.once,
-            // Units define their limits themselves.
-            groups: if units.is_some() { Vec::new() } else { self.create_groups(id, unit, sandbox.as_ref()) },
+            // systemd manages the cgroups of its units.
+            groups: if units.is_some() { Vec::new() } else { self.create_cgroups(id, unit, sandbox.as_ref()) },
             sandbox,
             units,
             mounts: paths.volumes.mounts.clone(),
@@ -145,12 +143,12 @@ impl Launcher {
             log: self.log,
             fence: unit.is_singleton().then_some(parameters.deadline),
             account,
-            surroundings,
+            exec_context,
             udp_ports: unit.udp_ports().cloned().collect(),
             incarnation,
         };
-        self.write(&order, unit, (files, secret_values.as_ref()), access)?;
-        Ok(order)
+        self.write(&spec, unit, (files, secret_values.as_ref()), access)?;
+        Ok(spec)
     }
 
     /// Creates the directories of a replica. Returns the access to its files, and the directories that must belong to its user.
@@ -162,17 +160,17 @@ impl Launcher {
         owner: Option<&Account>,
     ) -> Result<(Access, Vec<PathBuf>), StartError> {
         let access = if unit.run.is_sandboxed() { Access::of_sandbox(owner) } else { Access::of(owner) };
-        access::open_paths(&self.home, id, access).map_err(StartError::retryable)?;
+        access::open_paths(&self.dirs, id, access).map_err(StartError::retryable)?;
         volumes.open(access).map_err(StartError::retryable)?;
         if owner.is_none() {
             return Ok((access, Vec::new()));
         }
-        let owned = std::iter::once(self.home.replica(id).work()).chain(volumes.paths.values().cloned());
+        let owned = std::iter::once(self.dirs.replica(id).work()).chain(volumes.paths.values().cloned());
         Ok((access, owned.collect()))
     }
 
-    /// Returns the surroundings of a program on the node, and gives it the variables of its user. A sandbox provides both itself.
-    fn surroundings(&self, launch: &Launch<'_>, program: &mut ProgramSpec) -> Result<ExecContext, StartError> {
+    /// Returns the execution context of a host process, and adds its user's login variables. A sandbox provides both itself.
+    fn exec_context(&self, launch: &Launch<'_>, program: &mut ProgramSpec) -> Result<ExecContext, StartError> {
         if launch.unit.run.is_sandboxed() {
             return Ok(ExecContext::default());
         }
@@ -181,179 +179,178 @@ impl Launcher {
                 program.environment.insert(variable, value);
             }
         }
-        let mut surroundings =
-            ExecContext::new(launch.unit, launch.variables, launch.volumes, self.accounts.have_rights())
+        let mut exec_context =
+            ExecContext::new(launch.unit, launch.variables, launch.volumes, self.accounts.is_privileged())
                 .map_err(StartError::permanent)?;
         if self.drivers.host.separates_users && launch.account.is_some_and(|account| !account.is_root()) {
-            // Permissions cannot protect these: Podman opens the way to each container's root to all users, and packages are shared.
-            for directory in [self.home.containers(), self.home.machines(), self.home.packages().directory().to_owned()]
+            // Permissions cannot protect these: Podman makes the path to each container's root world-traversable, and packages are shared.
+            for directory in [self.dirs.containers(), self.dirs.machines(), self.dirs.packages().directory().to_owned()]
             {
                 access::open_to_services(&directory).map_err(StartError::retryable)?;
-                surroundings.hidden.push(directory);
+                exec_context.hidden.push(directory);
             }
-            surroundings.secret_files = files::contain_secrets(launch.unit).then(|| launch.files.to_owned());
+            exec_context.secret_files = files::contain_secrets(launch.unit).then(|| launch.files.to_owned());
         }
-        Ok(surroundings)
+        Ok(exec_context)
     }
 
     /// Returns the units that make up a replica, if systemd runs it here.
     fn units(&self, replica: &UnitReplica<'_>) -> Option<SystemdUnits> {
         let systemd = self.systemd.as_ref().ok().and_then(Option::as_ref);
-        systemd.filter(|systemd| systemd.runs(replica.unit)).map(|systemd| systemd.order(replica))
+        systemd.filter(|systemd| systemd.runs(replica.unit)).map(|systemd| systemd.build_spec(replica))
     }
 
     /// Creates the cgroups of a replica. If that fails, the replica runs without limits.
-    fn create_groups(&self, id: &ReplicaId, unit: &Unit, sandbox: Option<&SandboxSpec>) -> Vec<PathBuf> {
+    fn create_cgroups(&self, id: &ReplicaId, unit: &Unit, sandbox: Option<&SandboxSpec>) -> Vec<PathBuf> {
         let memory = Bytes::new(unit.memory.get().saturating_add(sandbox.map_or(0, |sandbox| sandbox.overhead.get())));
         let groups = self.groups.create(&id.file_name(), unit.cpu, memory);
         groups.unwrap_or_else(|error| {
-            tracing::warn!(replica = %id, %error, "its limits are not enforced");
+            tracing::warn!(replica = %id, %error, "cannot create cgroups; resource limits are not enforced");
             Vec::new()
         })
     }
 
-    /// Writes the order of a run, its files and the values of its secret variables.
+    /// Writes a run's launch spec, its files and the values of its secret variables.
     fn write(
         &self,
-        order: &LaunchSpec,
+        spec: &LaunchSpec,
         unit: &Unit,
         (files, secrets): (&[RenderedFile], Option<&SecretTexts>),
         access: Access,
     ) -> Result<(), StartError> {
-        let id = &order.replica;
-        let home = self.home.replica(id);
-        write_order(&home, order)?;
-        if order.units.is_some() {
+        let id = &spec.replica;
+        let dirs = self.dirs.replica(id);
+        write_spec(&dirs, spec)?;
+        if spec.units.is_some() {
             // systemd lets the program write there directly, and programs may open /dev/stderr again, so the user needs access.
             access
-                .ensure_writable(&home.log())
-                .map_err(|error| StartError::retryable(format!("its log cannot be kept: {error}")))?;
-            record_time(&home.log(), unix_time());
+                .ensure_writable(&dirs.log())
+                .map_err(|error| StartError::retryable(format!("cannot create the log file: {error}")))?;
+            record_time(&dirs.log(), unix_time());
         }
-        if order.secret.is_some() || files::contain_secrets(unit) {
-            private::open(&self.home, self.secrets_on_disk).map_err(StartError::retryable)?;
+        if spec.secret.is_some() || files::contain_secrets(unit) {
+            private::open(&self.dirs, self.secrets_on_disk).map_err(StartError::retryable)?;
         }
         self.replace_files(id, files, access).map_err(StartError::retryable)?;
-        let (Some(secret), Some(values)) = (&order.secret, secrets) else { return Ok(()) };
-        let directory = DirBuilder::new().recursive(true).mode(0o700).create(self.home.private_of(id));
-        directory.map_err(|error| StartError::retryable(format!("its secret variables cannot be kept: {error}")))?;
-        match order.units.as_ref().and_then(|units| units.secrets.as_ref()) {
+        let (Some(secret), Some(values)) = (&spec.secret, secrets) else { return Ok(()) };
+        let directory = DirBuilder::new().recursive(true).mode(0o700).create(self.dirs.private_of(id));
+        directory.map_err(|error| StartError::retryable(format!("cannot store the secret variables: {error}")))?;
+        match spec.units.as_ref().and_then(|units| units.secrets.as_ref()) {
             Some(file) => {
-                // Under systemd, a process of root starts first and then becomes the service's user, so the variables are held back
-                // from it.
-                let prefix = if order.account.is_some() { DEFERRED_ENV_PREFIX } else { "" };
+                // Under systemd, the process starts as root and then drops privileges, so the variables are deferred until then.
+                let prefix = if spec.account.is_some() { DEFERRED_ENV_PREFIX } else { "" };
                 write_environment(file, prefix, values).map_err(StartError::retryable)
             }
             None => record::write(&secret.file, values, Durability::ThisBoot).map_err(StartError::retryable),
         }
     }
 
-    /// Collects what the files of a replica must contain now. `started_as` is the name that it had when its process was started.
-    /// Its files go on to use that, because nothing else about the process has changed.
+    /// Collects the current inputs for a replica's files. `started_as` is the replica's name when its process started. The files keep using
+    /// it, because a rename does not affect the process.
     pub(crate) fn draft_files(
         &self,
-        plan: &NodePlan,
+        node_config: &NodeConfig,
         id: &ReplicaId,
         started_as: &ReplicaId,
         incarnation: &Incarnation,
         secrets: &SecretStore,
-    ) -> Result<Drafts, StartError> {
-        let (planned, unit) = planned(plan, id)?;
-        let paths = ReplicaPaths::of(&self.home, started_as, unit, incarnation);
+    ) -> Result<FileDrafts, StartError> {
+        let (planned, unit) = planned(node_config, id)?;
+        let paths = ReplicaPaths::of(&self.dirs, started_as, unit, incarnation);
         let none = BTreeMap::new();
         let is_renamed = started_as != id;
         let uses = if is_renamed { &none } else { &planned.uses };
         let values = secrets.values_for(unit).map_err(StartError::retryable)?;
-        let data = FileData { secrets: &values, endpoints: files::endpoints(&self.home, &id.service, unit) };
-        let mut drafts = files::draft(unit, &paths.context(plan, started_as, uses, incarnation), &paths.files, &data)?;
+        let data = FileData { secrets: &values, endpoints: files::endpoints(&self.dirs, &id.service, unit) };
+        let mut drafts = files::draft(unit, &paths.context(node_config, started_as, uses, incarnation), &paths.files, &data)?;
         if id.service.namespace().is_some() && files::contain_secrets(unit) {
             // All tenants share /run, which has a tenth of the node's memory.
             drafts.limit_size(Bytes::new(unit.memory.get() / 16));
         }
         if matches!(unit.run, Run::Gateway {}) {
-            let gateway = plan.gateways.get_key_value(&id.service);
-            let gateway = gateway.ok_or_else(|| StartError::retryable("its routes are no longer declared"))?;
+            let gateway = node_config.gateways.get_key_value(&id.service);
+            let gateway = gateway.ok_or_else(|| StartError::retryable("the gateway's routes are no longer in the node config"))?;
             let values = secrets.values_for_gateway(gateway.1).map_err(StartError::retryable)?;
-            drafts.add(files::proxy_config(gateway, &values, plan.zone.clone(), &self.drivers.host, &paths.files)?);
+            drafts.add(files::proxy_config(gateway, &values, node_config.zone.clone(), &self.drivers.host, &paths.files)?);
         }
         Ok(drafts)
     }
 
     /// Writes the files of a replica that does not run, and deletes all others that it had.
     fn replace_files(&self, id: &ReplicaId, files: &[RenderedFile], access: Access) -> Result<(), FileError> {
-        for directory in [self.home.replica(id).files(), self.home.private_of(id)] {
+        for directory in [self.dirs.replica(id).files(), self.dirs.private_of(id)] {
             remove_tree(&directory).map_err(|source| FileError::Clear { directory, source })?;
         }
         files.iter().try_for_each(|file| file.write(access))
     }
 
     /// Deletes everything that a replica leaves, except its volumes and the output of a job's last attempts.
-    pub(crate) fn remove(&self, id: &ReplicaId, order: Option<&LaunchSpec>) {
-        if let Some(order) = order {
-            Groups::remove(&order.groups);
-            if let Some(units) = &order.units {
+    pub(crate) fn remove(&self, id: &ReplicaId, spec: Option<&LaunchSpec>) {
+        if let Some(spec) = spec {
+            Cgroups::remove(&spec.groups);
+            if let Some(units) = &spec.units {
                 units.uninstall();
             }
         }
-        let home = self.home.replica(id);
-        let private = self.home.private_of(id);
+        let dirs = self.dirs.replica(id);
+        let private = self.dirs.private_of(id);
         let mut directories = vec![private.as_path()];
-        if order.is_some_and(|order| order.once) {
-            past_attempts::keep_output(&self.home, id);
+        if spec.is_some_and(|spec| spec.once) {
+            past_attempts::keep_output(&self.dirs, id);
         } else {
-            trash::discard_writable(&self.home, id);
-            directories.push(home.root());
+            trash::discard_writable(&self.dirs, id);
+            directories.push(dirs.root());
         }
         for directory in directories {
             if let Err(error) = remove_tree(directory) {
-                tracing::warn!(replica = %id, %error, "its directory {} stays", directory.display());
+                tracing::warn!(replica = %id, %error, "cannot delete the replica directory {}", directory.display());
             }
         }
     }
 }
 
 /// Returns the address at which a replica's ports must be free. The firewall of the mesh closes them on all of the machine's.
-fn claimed_address<'a>(plan: &'a NodePlan, id: &ReplicaId) -> &'a str {
-    let is_member = plan.mesh.as_ref().is_some_and(|mesh| mesh.members.contains_key(&id.service));
-    match plan.address.parse::<IpAddr>() {
-        Ok(address) if !is_member || address.is_loopback() => &plan.address,
+fn claimed_address<'a>(node_config: &'a NodeConfig, id: &ReplicaId) -> &'a str {
+    let is_member = node_config.mesh.as_ref().is_some_and(|mesh| mesh.members.contains_key(&id.service));
+    match node_config.address.parse::<IpAddr>() {
+        Ok(address) if !is_member || address.is_loopback() => &node_config.address,
         Ok(IpAddr::V6(_)) => "::",
         _ if is_member => "0.0.0.0",
-        _ => &plan.address,
+        _ => &node_config.address,
     }
 }
 
-/// Returns the settings and the unit of a replica of `plan`.
-fn planned<'a>(plan: &'a NodePlan, id: &ReplicaId) -> Result<(&'a PlannedReplica, &'a Unit), StartError> {
-    let planned = plan.replicas.get(id).zip(plan.unit(id));
-    let (replica, unit) = planned.ok_or_else(|| StartError::permanent("the plan has no unit for it"))?;
+/// Returns the settings and the unit of a replica of `node_config`.
+fn planned<'a>(node_config: &'a NodeConfig, id: &ReplicaId) -> Result<(&'a PlannedReplica, &'a Unit), StartError> {
+    let planned = node_config.replicas.get(id).zip(node_config.unit(id));
+    let (replica, unit) = planned.ok_or_else(|| StartError::permanent("the node config has no unit for the replica"))?;
     Ok((replica, &unit.unit))
 }
 
-/// Writes the order of a run, and deletes the records of the previous run.
-fn write_order(home: &ReplicaDir, order: &LaunchSpec) -> Result<(), StartError> {
-    let work = home.work();
+/// Writes a run's launch spec, and deletes the records of the previous run.
+fn write_spec(dirs: &ReplicaDir, spec: &LaunchSpec) -> Result<(), StartError> {
+    let work = dirs.work();
     // Records contain environments, and those may contain secrets.
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&work);
-    created.map_err(|error| StartError::retryable(format!("cannot make {}: {error}", work.display())))?;
+    created.map_err(|error| StartError::retryable(format!("cannot create {}: {error}", work.display())))?;
     for record in [
-        home.process(),
-        home.stop(),
-        home.exit(),
-        home.start_error(),
-        home.healthy(),
-        home.fence(),
-        home.ready(),
-        home.outcome(),
+        dirs.process(),
+        dirs.stop(),
+        dirs.exit(),
+        dirs.start_error(),
+        dirs.healthy(),
+        dirs.fence(),
+        dirs.ready(),
+        dirs.outcome(),
     ] {
         record::delete(&record).map_err(StartError::retryable)?;
     }
     // A job must not run again because the machine lost the record of it.
-    let durability = if order.once { Durability::PowerLoss } else { Durability::ThisBoot };
-    record::write(&home.run(), order, durability).map_err(StartError::retryable)?;
-    match order.fence {
-        Some(until) => extend_deadline(&home.fence(), until)
-            .map_err(|error| StartError::retryable(format!("cannot fence it: {error}"))),
+    let durability = if spec.once { Durability::PowerLoss } else { Durability::ThisBoot };
+    record::write(&dirs.run(), spec, durability).map_err(StartError::retryable)?;
+    match spec.fence {
+        Some(until) => extend_deadline(&dirs.fence(), until)
+            .map_err(|error| StartError::retryable(format!("cannot write the fencing deadline: {error}"))),
         None => Ok(()),
     }
 }

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::data::DataDir;
 use icefield_runtime::driver::sandbox;
 use icefield_runtime::launch::Incarnation;
@@ -19,28 +19,28 @@ pub(super) struct ReplicaPaths {
     pub(super) files: PathBuf,
     package: Option<PathBuf>,
     is_sandboxed: bool,
-    /// The numbers of its ports in its own network, if it has one.
+    /// The port numbers inside its network namespace, if it has one.
     inner_ports: Option<BTreeMap<Name, u16>>,
 }
 
 impl ReplicaPaths {
-    pub(super) fn of(home: &DataDir, id: &ReplicaId, unit: &Unit, incarnation: &Incarnation) -> Self {
+    pub(super) fn of(dirs: &DataDir, id: &ReplicaId, unit: &Unit, incarnation: &Incarnation) -> Self {
         let files = match files::contain_secrets(unit) {
-            true => home.private_of(id).join("files"),
-            false => home.replica(id).files(),
+            true => dirs.private_of(id).join("files"),
+            false => dirs.replica(id).files(),
         };
         let package = match &unit.run {
-            Run::Package { package, .. } => package.stored().map(|path| home.packages().path(path.base_name())),
+            Run::Package { package, .. } => package.stored().map(|path| dirs.packages().path(path.base_name())),
             _ => None,
         };
-        let volumes = VolumeDirectories::of(home, id, unit, &incarnation.volumes);
+        let volumes = VolumeDirectories::of(dirs, id, unit, &incarnation.volumes);
         let seen_volumes = if unit.run.is_sandboxed() {
             unit.volume_paths(sandbox::VOLUMES)
         } else {
             volumes.paths.iter().map(|(key, path)| (key.clone(), path.display().to_string())).collect()
         };
         Self {
-            endpoints: home.endpoints_for(&id.service),
+            endpoints: dirs.endpoints_for(&id.service),
             volumes,
             seen_volumes,
             files,
@@ -50,10 +50,10 @@ impl ReplicaPaths {
         }
     }
 
-    /// Returns the facts for the replica's variables and templates, as its program sees them.
+    /// Returns the context for the replica's variables and templates, as seen from inside the replica.
     pub(super) fn context<'a>(
         &'a self,
-        plan: &'a NodePlan,
+        node_config: &'a NodeConfig,
         id: &'a ReplicaId,
         uses: &'a BTreeMap<ServiceRef, ServiceName>,
         incarnation: &'a Incarnation,
@@ -61,12 +61,12 @@ impl ReplicaPaths {
         let seen =
             |on_node: &'a Path, inside| if self.is_sandboxed { inside } else { on_node.to_str().unwrap_or_default() };
         ReplicaContext {
-            cluster: &plan.cluster,
+            cluster: &node_config.cluster,
             service: &id.service,
             uses,
             index: id.index,
-            node: &plan.node,
-            // A network of its own does not have the node's address.
+            node: &node_config.node,
+            // The node's address does not exist in a separate network namespace.
             address: if self.inner_ports.is_some() { "0.0.0.0" } else { &incarnation.address },
             revision: &incarnation.revision,
             ports: self.inner_ports.as_ref().unwrap_or(&incarnation.ports),

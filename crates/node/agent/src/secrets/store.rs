@@ -1,21 +1,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{NodeSecrets, SecretValue};
-use icefield_plan::{NodePlan, PlannedGateway};
+use icefield_plan::{NodeConfig, PlannedGateway};
 use icefield_spec::{LogSink, Name, SecretVersion, Unit};
 
-/// The secrets that this node's plan names. They are in memory only: the next agent requests them again.
+/// The secrets that this node's config names. They are in memory only: the next agent requests them again.
 #[derive(Debug, Default)]
 pub(crate) struct SecretStore {
     values: BTreeMap<SecretVersion, SecretValue>,
 }
 
 impl SecretStore {
-    /// Forgets the secrets that `plan` does not name. Returns the versions that are missing.
-    pub(crate) fn retain_planned(&mut self, plan: &NodePlan) -> BTreeSet<SecretVersion> {
-        let of_units = plan.units.values().map(|planned| &planned.unit.secrets);
-        let of_sinks = plan.log_sinks.values().map(|sink| &sink.secrets);
-        let of_gateways = plan.gateways.values().map(|planned| &planned.secrets);
+    /// Forgets the secrets that `node_config` does not name. Returns the versions that are missing.
+    pub(crate) fn retain_planned(&mut self, node_config: &NodeConfig) -> BTreeSet<SecretVersion> {
+        let of_units = node_config.units.values().map(|planned| &planned.unit.secrets);
+        let of_sinks = node_config.log_sinks.values().map(|sink| &sink.secrets);
+        let of_gateways = node_config.gateways.values().map(|planned| &planned.secrets);
         let named: BTreeSet<SecretVersion> =
             of_units.chain(of_sinks).chain(of_gateways).flat_map(|secrets| secrets.values().copied()).collect();
         self.values.retain(|number, _| named.contains(number));
@@ -71,8 +71,8 @@ impl SecretStore {
 }
 
 /// The error for a secret that no server has sent yet.
-#[derive(Debug, thiserror::Error)]
-#[error("waits for the secret {0}: no server has given it yet")]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("waiting for the secret {0} from a server")]
 pub(crate) struct MissingSecret(Name);
 
 #[cfg(test)]
@@ -97,7 +97,7 @@ mod tests {
         });
         assert_eq!(store.values_for(&unit).unwrap()[&name("db")].reveal(), b"hunter2");
         assert!(!format!("{store:?}").contains("hunter2"));
-        let plan = NodePlan {
+        let node_config = NodeConfig {
             schema: 1,
             cluster: name("c"),
             node: name("n"),
@@ -117,7 +117,7 @@ mod tests {
             zone: None,
             receiver: None,
         };
-        assert!(store.retain_planned(&plan).is_empty());
+        assert!(store.retain_planned(&node_config).is_empty());
         assert!(store.values_for(&unit).is_err());
     }
 }

@@ -22,7 +22,7 @@ pub(crate) type SecretTexts = BTreeMap<String, SecretText>;
 /// # Errors
 /// A secret is no text, or the values are too large together.
 pub(crate) fn secret_variables(
-    home: &DataDir,
+    dirs: &DataDir,
     id: &ReplicaId,
     unit: &Unit,
     values: &BTreeMap<Name, SecretValue>,
@@ -46,16 +46,16 @@ pub(crate) fn secret_variables(
         Ok((variable.clone(), SecretText(Zeroizing::new(value.to_owned()))))
     };
     let variables = unit.secret_env.iter().map(value).collect::<Result<BTreeMap<_, _>, SecretVariableError>>()?;
-    let file = home.private_of(id).join("variables.json");
+    let file = dirs.private_of(id).join("variables.json");
     Ok(Some((SecretVariables { names: variables.keys().cloned().collect(), file }, variables)))
 }
 
 /// The reason why secrets cannot be variables.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SecretVariableError {
-    #[error("the secret {0} is no text, so it cannot be a variable; give it to the program as a file")]
+    #[error("cannot use the secret {0} as an environment variable: it is not text; pass it as a file")]
     NotText(Name),
-    #[error("its secret variables exceed {limit}; give large secrets to the program as files")]
+    #[error("its secret variables exceed {limit}; pass large secrets as files")]
     TooLarge { limit: Bytes },
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn write_environment(path: &Path, prefix: &str, variables: &SecretTex
     file.write_all(text.as_bytes())
 }
 
-/// A secret text. It can be serialised, but not printed.
+/// A secret string. It can be serialised, but not printed.
 #[derive(Serialize)]
 #[serde(transparent)]
 pub(crate) struct SecretText(Zeroizing<String>);

@@ -11,72 +11,72 @@ use super::Security;
 
 /// The agent's access to the cluster's servers.
 ///
-/// A client moves on to the next server when it cannot reach one. But it keeps waiting for a server that accepts a request and
-/// stays silent (frozen, or cut off). An agent cannot wait while its lease runs out, so it then takes a new client, which begins
-/// with another server.
+/// A client fails over to the next server when it cannot connect, but keeps waiting for one that accepts a request and never responds
+/// (frozen or partitioned). An agent cannot wait while its lease expires, so it then switches to a new client that starts with another
+/// server.
 #[derive(Debug, Clone)]
 pub(crate) struct Servers {
     current: watch::Sender<Client>,
-    /// A number that follows from the node's name, and chooses its server.
-    home: usize,
-    /// The time between heartbeats; `None` while they do not get through.
+    /// Derived from the node's name; selects its preferred server.
+    server_offset: usize,
+    /// The heartbeat interval; `None` while heartbeats fail.
     every: watch::Sender<Option<Duration>>,
     /// Changed when the next heartbeat needs the leader's response.
-    news: watch::Sender<()>,
-    /// True while the agent hears of changed endpoints without heartbeats.
+    leader_requests: watch::Sender<()>,
+    /// True while the agent gets endpoint changes from a watch rather than from heartbeats.
     follows_endpoints: Arc<AtomicBool>,
     /// The URL of the leader, while the server in use asks the agent to move there.
     leader: watch::Sender<Option<String>>,
 }
 
 impl Servers {
-    /// Begins with the servers at these URLs. The agent of `node` keeps to one of them, so that a large fleet spreads over all.
+    /// Creates a connection to the servers at these URLs. Each `node` sticks to one of them, so that a large fleet is spread evenly.
     pub(crate) fn new(urls: &[String], security: &Security, node: &Name) -> Self {
-        let home = BuildHasherDefault::<DefaultHasher>::default().hash_one(node) as usize >> 1;
-        let client = Client::over(security.to_servers(), urls.iter().cloned()).staying().beginning_with(home);
+        let server_offset = BuildHasherDefault::<DefaultHasher>::default().hash_one(node) as usize >> 1;
+        let client = Client::over(security.to_servers(), urls.iter().cloned()).sticky().starting_with(server_offset);
         Self {
             current: watch::Sender::new(client),
-            home,
+            server_offset,
             every: watch::Sender::new(None),
-            news: watch::Sender::new(()),
+            leader_requests: watch::Sender::new(()),
             follows_endpoints: Arc::default(),
             leader: watch::Sender::new(None),
         }
     }
 
-    /// Waits until heartbeats get through, and returns the client. So after an outage only heartbeats open connections, at their pace.
+    /// Waits until heartbeats succeed, and returns the client. So after an outage only heartbeats reconnect, with their backoff.
     pub(crate) async fn connected(&self) -> Client {
         // The sender is part of `self`, so this cannot fail.
         let _ = self.every.subscribe().wait_for(Option::is_some).await;
         self.client()
     }
 
-    /// Notes the time between heartbeats, or with `None` that they do not get through.
-    pub(crate) fn set_pace(&self, every: Option<Duration>) {
+    /// Sets the heartbeat interval, or `None` while heartbeats fail.
+    pub(crate) fn set_interval(&self, every: Option<Duration>) {
         self.every.send_if_modified(|before| std::mem::replace(before, every) != every);
     }
 
-    /// Returns the time between heartbeats; zero while they do not get through.
+    /// Returns the heartbeat interval; zero while heartbeats fail.
     pub(crate) fn every(&self) -> Duration {
         self.every.borrow().unwrap_or_default()
     }
 
-    /// Stretches a time that suits a small fleet as much as heartbeats are in this one.
-    pub(crate) fn paced(&self, time: Duration) -> Duration {
+    /// Scales an interval for a small fleet by the same factor as this fleet's heartbeat interval.
+    pub(crate) fn scale_interval(&self, time: Duration) -> Duration {
         time.mul_f64((self.every().as_secs_f64() * 2.0).clamp(1.0, 40.0))
     }
 
-    /// Has a heartbeat sent at once, and answered by the leader.
-    pub(crate) fn ask_leader(&self) {
-        self.news.send_replace(());
+    /// Triggers an immediate heartbeat that the leader must handle.
+    pub(crate) fn request_leader_heartbeat(&self) {
+        self.leader_requests.send_replace(());
     }
 
-    /// Returns a receiver that is notified by [`Self::ask_leader`].
-    pub(super) fn news(&self) -> watch::Receiver<()> {
-        self.news.subscribe()
+    /// Returns a receiver that is notified by [`Self::request_leader_heartbeat`].
+    pub(super) fn leader_requests(&self) -> watch::Receiver<()> {
+        self.leader_requests.subscribe()
     }
 
-    /// Notes if the agent hears of changed endpoints without heartbeats.
+    /// Records whether the agent gets endpoint changes from a watch rather than from heartbeats.
     pub(crate) fn set_follows_endpoints(&self, follows: bool) {
         self.follows_endpoints.store(follows, Ordering::Relaxed);
     }
@@ -85,7 +85,7 @@ impl Servers {
         self.follows_endpoints.load(Ordering::Relaxed)
     }
 
-    /// Returns the client in use. It begins with a server that answers, as far as is known.
+    /// Returns the current client, which prefers the last server known to be reachable.
     pub(crate) fn client(&self) -> Client {
         self.current.borrow().clone()
     }
@@ -94,51 +94,51 @@ impl Servers {
     pub(crate) fn set_urls(&self, urls: Vec<String>) {
         let client = self.client();
         if urls != *client.servers() {
-            tracing::info!(servers = urls.join(" "), "the cluster has other servers now");
+            tracing::info!(servers = urls.join(" "), "the server list changed");
             client.set_servers(urls);
-            self.current.send_replace(client.beginning_with(self.home));
+            self.current.send_replace(client.starting_with(self.server_offset));
         }
     }
 
-    /// Switches to a client that begins with the next server, because the current one is silent.
-    pub(crate) fn skip_silent(&self) {
+    /// Fails over to the next server, because the current one is unresponsive.
+    pub(crate) fn fail_over(&self) {
         self.current.send_modify(|client| {
-            // Requests that are still under way must not lead the new client back to the silent server.
-            *client = client.clone().beginning_with(client.preferred() + 1);
+            // In-flight requests must not steer the new client back to the unresponsive server.
+            *client = client.clone().starting_with(client.preferred() + 1);
         });
     }
 
-    /// Notes the leader that the last response to a heartbeat names.
+    /// Records the leader that the last response to a heartbeat names.
     pub(super) fn set_leader(&self, url: Option<&String>) {
         if self.leader.borrow().as_ref() != url {
             self.leader.send_replace(url.cloned());
         }
     }
 
-    /// Moves to the leader whenever a server names it, for as long as the future is awaited.
+    /// Reconnects to the leader whenever a server redirects the agent there. Runs until cancelled.
     ///
-    /// It waits some seconds first, so that a new leader is not met by all agents at once. And it tries the leader, so that no heartbeat
-    /// is lost to one that this node cannot reach.
-    pub(crate) async fn move_to_leaders(self) {
-        const PAUSE: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(300));
+    /// It waits a few seconds first, to spare a new leader a thundering herd. It also probes the leader, so that no heartbeat is lost to
+    /// one that this node cannot reach.
+    pub(crate) async fn track_leader(self) {
+        const MOVE_DELAY: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(300));
         const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
         let mut named = self.leader.subscribe();
-        let mut pause = PAUSE.0;
+        let mut delay = MOVE_DELAY.0;
         loop {
             let leader = named.borrow_and_update().clone();
             let moved = async {
                 let Some(leader) = leader else { return std::future::pending().await };
-                tokio::time::sleep(jitter(pause)).await;
+                tokio::time::sleep(jitter(delay)).await;
                 let client = self.client();
                 let urls = self.client().servers();
                 let at = urls.iter().position(|url| *url == leader)?;
                 (client.is_reachable(at, WAIT_TIMEOUT).await && client.servers() == urls).then_some(())?;
-                self.current.send_replace(client.beginning_with(at));
+                self.current.send_replace(client.starting_with(at));
                 Some(())
             };
-            pause = tokio::select! {
-                moved = moved => if moved.is_some() { PAUSE.0 } else { (pause * 2).min(PAUSE.1) },
-                _ = named.changed() => PAUSE.0,
+            delay = tokio::select! {
+                moved = moved => if moved.is_some() { MOVE_DELAY.0 } else { (delay * 2).min(MOVE_DELAY.1) },
+                _ = named.changed() => MOVE_DELAY.0,
             };
         }
     }
@@ -148,16 +148,16 @@ impl Servers {
         self.current.send_if_modified(|client| client.preferred() != before);
     }
 
-    /// Returns when a silent server is skipped. A request that still waits for its response should then go to the next server.
-    pub(crate) async fn silent_skipped(&self) {
+    /// Waits for the next failover. Pending requests should then be retried on the new server.
+    pub(crate) async fn failed_over(&self) {
         // The sender is part of `self`, so this cannot fail.
         let _ = self.current.subscribe().changed().await;
     }
 }
 
-/// Returns the pause after a failed request. It begins at `first` and doubles with each of `failures` failures in a row, up to 16 times
-/// `first` or two seconds.
-pub(crate) fn retry_pause(first: Duration, failures: u32) -> Duration {
-    const LONGEST: Duration = Duration::from_secs(2);
-    first.saturating_mul(1 << failures.min(4)).min(LONGEST.max(first))
+/// Returns the exponential backoff after `failures` consecutive failures. It starts at `first`, and is capped at 16 times `first` or two
+/// seconds.
+pub(crate) fn retry_delay(first: Duration, failures: u32) -> Duration {
+    const MAX_DELAY: Duration = Duration::from_secs(2);
+    first.saturating_mul(1 << failures.min(4)).min(MAX_DELAY.max(first))
 }

@@ -8,7 +8,7 @@ use icefield_api::{
 };
 use icefield_client::{ClientError, HeartbeatBackoff, HeartbeatStream};
 use icefield_plan::{GenerationNumber, ReplicaId};
-use icefield_runtime::data::DiskWatch;
+use icefield_runtime::data::DiskMonitor;
 use icefield_runtime::time::{Alarm, Moment, Uptime, align_down};
 use icefield_spec::{Host, Millis, Name, Revision, ServiceName, Timestamp};
 use tokio::sync::{mpsc, watch};
@@ -31,13 +31,13 @@ pub(crate) struct Report {
     pub(crate) system: Option<SystemReport>,
     pub(crate) foreign_ports: Vec<u16>,
     pub(crate) killed: Vec<(icefield_plan::ReplicaId, icefield_spec::Bytes)>,
-    pub(crate) ended_logs: Vec<ReplicaId>,
+    pub(crate) archived_logs: Vec<ReplicaId>,
     pub(crate) inventory: Option<VolumeInventory>,
     pub(crate) copies: Vec<VolumeCopy>,
     pub(crate) log_sinks: Vec<LogSinkFailure>,
 }
 
-/// A heartbeat that a server has answered.
+/// A heartbeat that a server has acknowledged.
 #[derive(Debug)]
 pub(crate) struct AckedHeartbeat {
     pub(crate) reply: HeartbeatReply,
@@ -62,13 +62,13 @@ pub(crate) struct Heartbeats {
     pub(crate) beginning: Instant,
     /// The time of the agent's start.
     pub(crate) started: Timestamp,
-    /// The boot id of this machine.
+    /// The boot ID of this machine.
     pub(crate) boot: Option<Line>,
     /// The device and the inode of `data`.
     pub(crate) directory: Option<[u64; 2]>,
     /// The newest measurement of the machine's clock.
     pub(crate) clock: watch::Receiver<Option<ClockReport>>,
-    /// The time at which the last answered heartbeat was sent.
+    /// The send time of the last acknowledged heartbeat.
     pub(crate) contact: watch::Sender<Uptime>,
     /// The node that the servers want this one to watch.
     pub(crate) watched: watch::Sender<Option<WatchedNode>>,
@@ -76,9 +76,9 @@ pub(crate) struct Heartbeats {
 
 impl Heartbeats {
     /// The minimum time between two heartbeats, so that quick changes are sent together.
-    const APART: Duration = Duration::from_millis(20);
-    /// The time that the last heartbeat before the agent's end may take.
-    const LAST_ANSWER: Duration = Duration::from_millis(500);
+    const MIN_INTERVAL: Duration = Duration::from_millis(20);
+    /// The timeout for the final heartbeat at shutdown.
+    const FINAL_HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
 
     pub(crate) async fn run(
         self,
@@ -87,32 +87,32 @@ impl Heartbeats {
         events: mpsc::UnboundedSender<AgentEvent>,
     ) {
         let mut every = self.timings.heartbeat;
-        let mut pace = HeartbeatBackoff::default();
+        let mut backoff = HeartbeatBackoff::default();
         let mut answered = true;
         // The number of the newest report, and whether a server has it already.
         let mut number = 1;
         let mut known = false;
         let mut announced = None;
-        let mut disk = DiskWatch::start(self.data.clone());
+        let mut disk = DiskMonitor::start(self.data.clone());
         let mut clock = ClockReporter::new(self.clock.clone());
-        let mut news = self.servers.news();
+        let mut leader_requests = self.servers.leader_requests();
         let mut stream = HeartbeatStream::default();
         report.mark_unchanged();
         loop {
             let sent = Instant::now();
             let boot = Uptime::now();
-            let patience = pace.patience();
+            let time_limit = backoff.timeout();
             if report.has_changed().unwrap_or(false) || disk.has_changed() || clock.is_due(every) {
                 number += 1;
                 known = false;
             }
             let is_followed = self.servers.follows_endpoints() || report.borrow().endpoints.is_empty();
-            let quiet = !news.borrow_and_update().has_changed() && is_followed && answered;
+            let quiet = !leader_requests.borrow_and_update().has_changed() && is_followed && answered;
             let alive = known.then_some(Alive { started: self.started, number, quiet });
             let overdue = async {
                 // The response nearly always comes in time. The alarm is then set for the next heartbeat already.
-                alarm.at(self.next_after(sent, every).min(sent + patience)).await;
-                alarm.at(sent + patience).await;
+                alarm.at(self.next_after(sent, every).min(sent + time_limit)).await;
+                alarm.at(sent + time_limit).await;
             };
             let server = self.servers.client().preferred();
             let sending = async {
@@ -129,47 +129,47 @@ impl Heartbeats {
             let next = match answer {
                 Ok(reply) => {
                     if !std::mem::replace(&mut answered, true) {
-                        tracing::info!("a server answers again");
+                        tracing::info!("reconnected to a server");
                     }
                     known = !reply.unknown;
-                    every = reply.every.duration().max(Self::APART);
-                    pace.answered(&reply);
+                    every = reply.interval.duration().max(Self::MIN_INTERVAL);
+                    backoff.answered(&reply);
                     if let Some(time) = reply.time {
-                        clock.note_answer(sent, time);
+                        clock.record_response(sent, time);
                     }
                     self.servers.follow_client(server);
                     self.take(AckedHeartbeat { reply, sent: boot }, &mut announced, &events);
-                    if known { self.next_after(sent, every) } else { sent + Self::APART }
+                    if known { self.next_after(sent, every) } else { sent + Self::MIN_INTERVAL }
                 }
                 Err(error) => {
-                    known &= error.as_ref().is_none_or(ClientError::is_passing);
-                    if error.is_none() && pace.leaves_silent_server() {
-                        self.servers.skip_silent();
+                    known &= error.as_ref().is_none_or(ClientError::is_transient);
+                    if error.is_none() && backoff.should_fail_over() {
+                        self.servers.fail_over();
                     }
                     let is_busy = self.failed(error, std::mem::replace(&mut answered, false));
-                    let pause = pace.failed(is_busy);
-                    sent + if is_busy { pause } else { pause.min(every) }
+                    let delay = backoff.failed(is_busy);
+                    sent + if is_busy { delay } else { delay.min(every) }
                 }
             };
             tokio::select! {
-                // While no server answers, changes do not cause extra heartbeats.
+                // While no server is reachable, changes do not cause extra heartbeats.
                 changed = report.changed(), if answered => {
                     if changed.is_err() {
                         return;
                     }
                     report.mark_changed();
-                    alarm.at(sent + Self::APART).await;
+                    alarm.at(sent + Self::MIN_INTERVAL).await;
                 }
-                Ok(()) = news.changed(), if answered => {
-                    news.mark_changed();
-                    alarm.at(sent + Self::APART).await;
+                Ok(()) = leader_requests.changed(), if answered => {
+                    leader_requests.mark_changed();
+                    alarm.at(sent + Self::MIN_INTERVAL).await;
                 }
                 () = alarm.at(next) => {}
             }
         }
     }
 
-    /// Passes on a response. The agent's loop is woken only for what differs from `announced`, the content of the last one.
+    /// Handles a response. The main loop is woken only if it differs from `announced`, the previous one.
     fn take(
         &self,
         heartbeat: AckedHeartbeat,
@@ -178,15 +178,15 @@ impl Heartbeats {
     ) {
         let reply = &heartbeat.reply;
         self.contact.send_replace(heartbeat.sent);
-        self.servers.set_pace(Some(reply.every.duration()));
+        self.servers.set_interval(Some(reply.interval.duration()));
         if *self.watched.borrow() != reply.watch {
             self.watched.send_replace(reply.watch.clone());
         }
         self.servers.set_leader(reply.leader.as_ref());
         let content = (reply.generation, reply.trust, reply.servers);
         if announced.replace(content) != Some(content) || reply.fence.is_some() || !reply.endpoints.is_empty() {
-            // A loop that has ended also closes the report, which ends this task.
-            let _ = events.send(AgentEvent::HeartbeatAnswered(heartbeat));
+            // A loop that has exited also closes the report, which ends this task.
+            let _ = events.send(AgentEvent::HeartbeatAcked(heartbeat));
         }
     }
 
@@ -194,13 +194,13 @@ impl Heartbeats {
     fn failed(&self, error: Option<ClientError>, is_first: bool) -> bool {
         match &error {
             Some(error) if is_first => {
-                tracing::warn!(%error, "the heartbeat was not taken; replicas go on as they are")
+                tracing::warn!(%error, "heartbeat failed; replicas keep running")
             }
-            None if is_first => tracing::warn!("no answer to the heartbeat; replicas go on as they are"),
+            None if is_first => tracing::warn!("heartbeat timed out; replicas keep running"),
             _ => {}
         }
-        // A server that refuses the heartbeat for good may still have a plan for the node.
-        self.servers.set_pace(error.as_ref().filter(|error| !error.is_passing()).map(|_| self.timings.heartbeat));
+        // A server that refuses the heartbeat for good may still have a node config for the node.
+        self.servers.set_interval(error.as_ref().filter(|error| !error.is_transient()).map(|_| self.timings.heartbeat));
         error.is_none_or(|error| error.is_busy())
     }
 
@@ -209,7 +209,7 @@ impl Heartbeats {
         self.beginning + align_down(sent + every - self.beginning, every)
     }
 
-    /// Confirms the report that a server knows already. `every` is the time between heartbeats.
+    /// Sends a keepalive for a report that the server already has. `every` is the heartbeat interval.
     async fn confirm(
         &self,
         stream: &mut HeartbeatStream,
@@ -229,7 +229,7 @@ impl Heartbeats {
     async fn send_report(
         &self,
         report: &mut watch::Receiver<Report>,
-        disk: &mut DiskWatch,
+        disk: &mut DiskMonitor,
         clock: &mut ClockReporter,
         number: u64,
     ) -> Result<HeartbeatReply, ClientError> {
@@ -239,14 +239,13 @@ impl Heartbeats {
         self.servers.client().heartbeat(&self.node, &heartbeat).await
     }
 
-    /// Sends the last heartbeat of an agent whose replicas have ended or are about to: nobody needs to wait until its lease
-    /// expires.
+    /// Sends the final heartbeat of an agent whose replicas are stopping, so that the servers need not wait for its lease to expire.
     pub(crate) async fn send_leaving(&self, report: &Report) {
         // Without a response, the lease simply expires.
         self.send_last(Heartbeat { leaving: true, ..self.heartbeat(report, None, 0) }).await;
     }
 
-    /// Sends the last heartbeat of an agent that another one will follow. Returns the time until which singletons may run.
+    /// Sends the final heartbeat before an agent restart. Returns the fencing deadline of singletons.
     pub(crate) async fn send_returning(&self, report: &Report) -> Option<Uptime> {
         let sent = Uptime::now();
         let reply = self.send_last(Heartbeat { returning: true, ..self.heartbeat(report, None, 0) }).await?;
@@ -254,7 +253,7 @@ impl Heartbeats {
     }
 
     async fn send_last(&self, heartbeat: Heartbeat) -> Option<HeartbeatReply> {
-        timeout(Self::LAST_ANSWER, self.servers.client().heartbeat(&self.node, &heartbeat)).await.ok()?.ok()
+        timeout(Self::FINAL_HEARTBEAT_TIMEOUT, self.servers.client().heartbeat(&self.node, &heartbeat)).await.ok()?.ok()
     }
 
     fn heartbeat(&self, report: &Report, disk: Option<FullDisk>, number: u64) -> Heartbeat {
@@ -279,7 +278,7 @@ impl Heartbeats {
             system: report.system.clone(),
             foreign_ports: report.foreign_ports.clone(),
             killed: report.killed.clone(),
-            ended_logs: report.ended_logs.clone(),
+            archived_logs: report.archived_logs.clone(),
             inventory: report.inventory.clone(),
             copies: report.copies.clone(),
             log_sinks: report.log_sinks.clone(),

@@ -2,15 +2,15 @@
 
 mod clock;
 mod connection;
-mod follow;
+mod generations;
 mod heartbeat;
 mod security;
 mod server_list;
 mod watcher;
 
-pub(crate) use connection::{Servers, retry_pause};
-pub(crate) use follow::GenerationFollower;
+pub(crate) use connection::{Servers, retry_delay};
+pub(crate) use generations::{GenerationWatcher};
 pub(crate) use heartbeat::{AckedHeartbeat, Heartbeats, Report};
 pub use security::Security;
-pub(crate) use server_list::keep_servers_current;
+pub(crate) use server_list::refresh_server_list;
 pub(crate) use watcher::NodeWatcher;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Servers;
 
-/// Tries TCP handshakes with the node that the servers name, and tells them when its machine stops answering.
+/// Probes an assigned peer with TCP handshakes, and reports to the servers when it becomes unreachable.
 pub(crate) struct NodeWatcher {
     pub(crate) servers: Servers,
     pub(crate) node: Name,
@@ -19,13 +19,13 @@ pub(crate) struct NodeWatcher {
 }
 
 impl NodeWatcher {
-    /// The time between two handshakes, and the bounds of their timeout. In between, it is four times the last round trip.
-    const EVERY: Duration = Duration::from_millis(200);
+    /// The probe interval, and the bounds of the probe timeout. Within them, the timeout is four times the last round trip.
+    const PROBE_INTERVAL: Duration = Duration::from_millis(200);
     const PROBE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(150), Duration::from_secs(1));
-    /// The most reports of one silence, and the pause between two.
-    const REPORTS: (u32, Duration) = (3, Duration::from_millis(300));
-    /// The time between two handshakes with a node that does not answer.
-    const WHILE_SILENT: Duration = Duration::from_secs(2);
+    /// The maximum number of reports per outage, and the interval between them.
+    const REPORT_LIMITS: (u32, Duration) = (3, Duration::from_millis(300));
+    /// The probe interval while the peer is unreachable.
+    const UNREACHABLE_INTERVAL: Duration = Duration::from_secs(2);
 
     pub(crate) async fn run(self) {
         let mut watched = self.watched.clone();
@@ -44,7 +44,7 @@ impl NodeWatcher {
         }
     }
 
-    /// Returns true if this machine's own kernel would answer.
+    /// Returns true if the target is on this machine, where a probe would prove nothing.
     fn shares_kernel(&self, target: &WatchedNode) -> bool {
         *target.api.host() == self.address
             || target.api.host().parse().is_ok_and(|address: IpAddr| address.is_loopback())
@@ -54,30 +54,30 @@ impl NodeWatcher {
         let url = target.api.to_string();
         let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
         // A node that has never answered may be behind a firewall, so it is not reported.
-        let mut patience = Self::PROBE_TIMEOUT.1;
+        let mut probe_timeout = Self::PROBE_TIMEOUT.1;
         let mut reports = 0;
         let mut asked = Instant::now();
         loop {
             let began = Instant::now();
-            match reach(address, patience).await {
-                Reach::Answers => {
-                    patience = (began.elapsed() * 4).clamp(Self::PROBE_TIMEOUT.0, Self::PROBE_TIMEOUT.1);
-                    reports = Self::REPORTS.0;
-                    sleep_until(began + Self::EVERY).await;
+            match reach(address, probe_timeout).await {
+                Reach::Reachable => {
+                    probe_timeout = (began.elapsed() * 4).clamp(Self::PROBE_TIMEOUT.0, Self::PROBE_TIMEOUT.1);
+                    reports = Self::REPORT_LIMITS.0;
+                    sleep_until(began + Self::PROBE_INTERVAL).await;
                 }
-                Reach::Silent if reports > 0 => {
+                Reach::Unreachable if reports > 0 => {
                     reports -= 1;
-                    self.report(Unreachable { node: target.node.clone(), waited: patience.into() }).await;
-                    sleep(Self::REPORTS.1).await;
+                    self.report(Unreachable { node: target.node.clone(), waited: probe_timeout.into() }).await;
+                    sleep(Self::REPORT_LIMITS.1).await;
                 }
-                Reach::Silent | Reach::Unknown => {
-                    patience = Self::PROBE_TIMEOUT.1;
+                Reach::Unreachable | Reach::Unknown => {
+                    probe_timeout = Self::PROBE_TIMEOUT.1;
                     // Once the node is lost, the leader names another one.
-                    if asked.elapsed() > self.servers.paced(Self::WHILE_SILENT) {
+                    if asked.elapsed() > self.servers.scale_interval(Self::UNREACHABLE_INTERVAL) {
                         asked = Instant::now();
-                        self.servers.ask_leader();
+                        self.servers.request_leader_heartbeat();
                     }
-                    sleep(Self::WHILE_SILENT).await;
+                    sleep(Self::UNREACHABLE_INTERVAL).await;
                 }
             }
         }
@@ -85,7 +85,7 @@ impl NodeWatcher {
 
     async fn report(&self, report: Unreachable) {
         let client = self.servers.client();
-        let verdict = timeout(Self::WHILE_SILENT, client.call(ReportUnreachable, [&self.node], &report)).await;
-        tracing::debug!(node = %report.node, ?verdict, "the watched node does not answer");
+        let verdict = timeout(Self::UNREACHABLE_INTERVAL, client.call(ReportUnreachable, [&self.node], &report)).await;
+        tracing::debug!(node = %report.node, ?verdict, "the watched node is unreachable");
     }
 }

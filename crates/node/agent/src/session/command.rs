@@ -21,10 +21,10 @@ use super::channel::Channel;
 use super::replica::{RunningReplica, SessionError};
 use super::streams::{Streams, set_size};
 
-/// The time that the shim may take to end a command. It kills what is left after its own grace period.
-const CLEANUP: Duration = Duration::from_secs(20);
+/// The time that the shim gets to stop a command. It kills any remaining processes after its own grace period.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A command that runs beside a replica.
+/// An `exec` command in a replica.
 #[derive(Debug)]
 pub(super) struct Command {
     /// The shim that supervises it.
@@ -34,7 +34,7 @@ pub(super) struct Command {
 }
 
 impl Command {
-    /// Starts the command of a session. If it cannot be executed, the shim says so in its standard error.
+    /// Starts the command of a session. If it cannot be executed, the shim says so in its stderr.
     pub(super) fn start(
         replica: RunningReplica,
         shim: &[OsString],
@@ -53,10 +53,10 @@ impl Command {
             }
         };
         let (streams, ends) = match &terminal {
-            Some(terminal) => open_terminal(terminal, &replica.order)?,
+            Some(terminal) => open_terminal(terminal, &replica.spec)?,
             None => open_pipes(input)?,
         };
-        let directory = replica.home.root();
+        let directory = replica.dirs.root();
         let mut words = shim.to_vec();
         words.extend(["session".into(), directory.into(), std::process::id().to_string().into()]);
         words.extend(shim.iter().cloned());
@@ -69,7 +69,7 @@ impl Command {
             .args(&words[1..])
             .env_clear()
             .envs(variables.into_iter().map(|(name, value)| (format!("{DEFERRED_ENV_PREFIX}{name}"), value)))
-            .current_dir(&replica.order.program.directory)
+            .current_dir(&replica.spec.program.directory)
             .stdin(stdin)
             .stdout(stdout)
             .stderr(stderr)
@@ -82,23 +82,23 @@ impl Command {
         Arc::clone(&self.streams)
     }
 
-    /// Returns when the command has ended, and everything that it has started.
+    /// Waits until the command and its descendants have exited.
     pub(super) async fn ended(&mut self) {
         let code = self.shim.wait().await.map_or(1, code);
-        let replica_ended = self.replica.pid().is_some() && !self.replica.is_alive();
-        self.streams.end.send_replace(Some(SessionEnd { code, replica_ended }));
+        let replica_exited = self.replica.pid().is_some() && !self.replica.is_alive();
+        self.streams.end.send_replace(Some(SessionEnd { code, replica_exited }));
     }
 
-    /// Ends the command and everything that it has started.
+    /// Terminates the command and its descendants.
     pub(super) async fn end(&mut self) {
-        // A terminal that is gone hangs up; that is the only signal that shells obey.
+        // Interactive shells ignore SIGTERM, but exit on SIGHUP.
         let signal = if self.streams.has_terminal { Signal::HUP } else { Signal::TERM };
-        // The shim was not waited for, so its process id cannot have been reused.
+        // The shim was not waited for, so its PID cannot have been reused.
         if let Some(pid) = self.shim.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)) {
             let _ = kill_process(pid, signal);
         }
-        if tokio::time::timeout(CLEANUP, self.shim.wait()).await.is_err() {
-            tracing::warn!("a command beside a replica did not end in time");
+        if tokio::time::timeout(CLEANUP_TIMEOUT, self.shim.wait()).await.is_err() {
+            tracing::warn!("timed out waiting for an exec command to exit");
         }
     }
 }
@@ -139,13 +139,13 @@ fn open_pipes(has_input: bool) -> io::Result<(Streams, ChildStdio)> {
 }
 
 /// Creates a terminal that belongs to the replica's user.
-fn open_terminal(request: &TerminalRequest, order: &LaunchSpec) -> io::Result<(Streams, ChildStdio)> {
+fn open_terminal(request: &TerminalRequest, spec: &LaunchSpec) -> io::Result<(Streams, ChildStdio)> {
     let own = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
     grantpt(&own)?;
     unlockpt(&own)?;
     let name = ptsname(&own, Vec::new())?;
     let end = rustix::fs::open(&name, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?;
-    if let Some(account) = &order.account {
+    if let Some(account) = &spec.account {
         fchown(&end, Some(Uid::from_raw(account.uid)), Some(Gid::from_raw(account.gid)))?;
     }
     let terminal = Arc::new(Channel::terminal(own)?);

@@ -1,15 +1,15 @@
-//! Sessions of people with running replicas: commands beside them, copies of files, and connections to their ports.
+//! User sessions with running replicas: `exec`, `cp` and `port-forward`.
 //!
 //! A server opens a session with `POST /v1/replicas/SERVICE/INDEX/session`. The first line of the body is a [`SessionRequest`]; the
 //! rest of the body, and the response, are an HTTP/2 connection with the client. So each of the command's streams has its own flow
 //! control, and pings tell both sides when the other is gone.
 //!
 //! - `replica` finds the running replica, with its user, environment and working directory.
-//! - `command` starts the command, through the shim, which ends everything that it has started.
-//! - `streams` answers the client's requests within the session: for input, output, the size of the terminal, and the exit code.
-//! - `ports` answers them if the session forwards connections instead.
-//! - `volumes` exports or imports the volumes of a replica, which does not run meanwhile.
-//! - `channel` is the agent's end of a pipe or a terminal.
+//! - `command` starts the command through the shim, which also terminates its descendants.
+//! - `streams` serves the client's requests for stdin, output, terminal resizes and the exit code.
+//! - `ports` serves port-forwarding sessions.
+//! - `volumes` exports or imports the volumes of a replica, which is stopped meanwhile.
+//! - `channel` is the agent's end of a pipe or PTY.
 
 mod channel;
 mod command;
@@ -48,59 +48,66 @@ use crate::api::error_response;
 use crate::replica::Teams;
 use crate::volumes::VolumeHolds;
 
-/// The largest number of sessions on a node.
-const SESSIONS: usize = 64;
+/// The maximum number of sessions on a node.
+const MAX_SESSIONS: usize = 64;
 
 /// The time in which the first line of a session must arrive.
-const FIRST_LINE: Duration = Duration::from_secs(10);
+const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time without any traffic after which the client is asked for a sign of life, and the time that it has to answer.
-const PING: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(20));
+/// The HTTP/2 keepalive interval and timeout.
+const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(20));
 
-/// The number of bytes of each stream that the client may send before the command has read them.
-const WINDOW: u32 = 256 << 10;
+/// The flow control window of each stream, in bytes.
+const STREAM_WINDOW: u32 = 256 << 10;
 
-/// The number of bytes that may wait on their way to the client.
-const BUFFER: usize = 64 << 10;
+/// The size of the output buffer, in bytes.
+const BUFFER_SIZE: usize = 64 << 10;
 
-/// The time that a client has to fetch the rest of the output after the command has ended.
-const REST: Duration = Duration::from_secs(600);
+/// The time that a client has to fetch the rest of the output after the command has exited.
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The data that all sessions of a node share.
 struct Sessions {
-    home: DataDir,
+    dirs: DataDir,
     /// See [`crate::AgentConfig::shim_command`].
     shim: Vec<OsString>,
     /// The service of each open session, which holds the other reference.
-    places: Mutex<Vec<Arc<ServiceName>>>,
+    slots: Mutex<Vec<Arc<ServiceName>>>,
     holds: VolumeHolds,
     teams: Teams,
 }
 
+/// The limit that a new session would exceed.
+#[derive(Debug, thiserror::Error)]
+enum SessionLimit {
+    #[error("{} sessions are open on this node, which is the limit; close one of them", MAX_SESSIONS)]
+    Node,
+    #[error("your team has {0} sessions on this node, which is the limit; close one of them")]
+    Team(usize),
+}
+
 impl Sessions {
     /// Admits a session, which counts until the result is dropped. No team gets more than half of the node's.
-    fn admit(&self, service: &ServiceName) -> Result<Arc<ServiceName>, String> {
-        let mut open = self.places.lock();
+    fn admit(&self, service: &ServiceName) -> Result<Arc<ServiceName>, SessionLimit> {
+        let mut open = self.slots.lock();
         open.retain(|other| Arc::strong_count(other) > 1);
-        if open.len() >= SESSIONS {
-            return Err(format!(
-                "{SESSIONS} sessions are open on this node, and there may be no more; end one of them"
-            ));
+        if open.len() >= MAX_SESSIONS {
+            return Err(SessionLimit::Node);
         }
         let team = self.teams.of(service);
         let own = open.iter().filter(|other| self.teams.of(other) == team).count();
-        if team.is_some() && own >= SESSIONS / 2 {
-            return Err(format!("your team has {own} sessions on this node, which is the limit; end one of them"));
+        if team.is_some() && own >= MAX_SESSIONS / 2 {
+            return Err(SessionLimit::Team(own));
         }
-        let place = Arc::new(service.clone());
-        open.push(Arc::clone(&place));
-        Ok(place)
+        let slot = Arc::new(service.clone());
+        open.push(Arc::clone(&slot));
+        Ok(slot)
     }
 }
 
 /// Returns the route that opens sessions.
-pub(crate) fn router(home: DataDir, shim: Vec<OsString>, holds: VolumeHolds, teams: Teams) -> Router {
-    let sessions = Arc::new(Sessions { home, shim, places: Mutex::default(), holds, teams });
+pub(crate) fn router(dirs: DataDir, shim: Vec<OsString>, holds: VolumeHolds, teams: Teams) -> Router {
+    let sessions = Arc::new(Sessions { dirs, shim, slots: Mutex::default(), holds, teams });
     Router::new().route("/v1/replicas/{service}/{index}/session", post(open)).with_state(sessions)
 }
 
@@ -110,29 +117,29 @@ async fn open(
     body: Body,
 ) -> Response {
     let (Ok(service), Ok(index)) = (ServiceName::from_file_name(&service), index.parse()) else {
-        return error_response(ErrorCode::Invalid, "a replica is named like /v1/replicas/web/3/session");
+        return error_response(ErrorCode::Invalid, "invalid replica: expected a path like /v1/replicas/web/3/session");
     };
-    let place = match sessions.admit(&service) {
-        Ok(place) => place,
-        Err(message) => return error_response(ErrorCode::Conflict, message),
+    let slot = match sessions.admit(&service) {
+        Ok(slot) => slot,
+        Err(limit) => return error_response(ErrorCode::Conflict, limit.to_string()),
     };
     let mut body = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
-    let request = match tokio::time::timeout(FIRST_LINE, first_line(&mut body)).await {
+    let request = match tokio::time::timeout(FIRST_LINE_TIMEOUT, first_line(&mut body)).await {
         Ok(Ok(request)) => request,
-        Ok(Err(error)) => return error_response(ErrorCode::Invalid, format!("it does not know this session: {error}")),
-        Err(_) => return error_response(ErrorCode::Invalid, "the session did not begin"),
+        Ok(Err(error)) => return error_response(ErrorCode::Invalid, format!("invalid session request: {error}")),
+        Err(_) => return error_response(ErrorCode::Invalid, "timed out waiting for the session request"),
     };
-    let (near, far) = tokio::io::duplex(BUFFER);
+    let (near, far) = tokio::io::duplex(BUFFER_SIZE);
     let connection = tokio::io::join(body, near);
     match begin(&sessions, ReplicaId::new(service, index), request) {
         Ok(Session::Command(command)) => {
-            tokio::spawn(serve_command(command, connection, place));
+            tokio::spawn(serve_command(command, connection, slot));
         }
         Ok(Session::Port(port)) => {
-            tokio::spawn(serve_port(port, connection, place));
+            tokio::spawn(serve_port(port, connection, slot));
         }
         Ok(Session::Volumes(transfer)) => {
-            tokio::spawn(serve_volumes(transfer, connection, place));
+            tokio::spawn(serve_volumes(transfer, connection, slot));
         }
         Err(error) => return error_response(ErrorCode::Conflict, error.to_string()),
     }
@@ -153,9 +160,9 @@ fn begin(sessions: &Sessions, id: ReplicaId, request: SessionRequest) -> Result<
         _ => None,
     };
     if let Some(action) = action {
-        return Ok(Session::Volumes(VolumeTransfer::new(sessions.home.clone(), sessions.holds.clone(), id, action)));
+        return Ok(Session::Volumes(VolumeTransfer::new(sessions.dirs.clone(), sessions.holds.clone(), id, action)));
     }
-    let replica = RunningReplica::find(&sessions.home, id)?;
+    let replica = RunningReplica::find(&sessions.dirs, id)?;
     match request {
         SessionRequest::Forward { port } => ForwardedPort::find(replica, &port).map(Session::Port),
         request => Command::start(replica, &sessions.shim, request).map(Session::Command),
@@ -164,21 +171,21 @@ fn begin(sessions: &Sessions, id: ReplicaId, request: SessionRequest) -> Result<
 
 async fn first_line(body: &mut (impl AsyncBufRead + Unpin)) -> io::Result<SessionRequest> {
     let mut line = Vec::new();
-    body.take(SessionRequest::LONGEST as u64).read_until(b'\n', &mut line).await?;
+    body.take(SessionRequest::MAX_BYTES as u64).read_until(b'\n', &mut line).await?;
     Ok(serde_json::from_slice(&line)?)
 }
 
-/// Serves the client of a command until it leaves, and then ends the command.
+/// Serves an `exec` session until the client disconnects, and then terminates the command.
 async fn serve_command(
     mut command: Command,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    _place: Arc<ServiceName>,
+    _slot: Arc<ServiceName>,
 ) {
     let mut served = std::pin::pin!(exchange(connection, streams::router(command.streams())));
     tokio::select! {
         () = served.as_mut() => command.end().await,
         () = command.ended() => {
-            let _ = tokio::time::timeout(REST, served).await;
+            let _ = tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, served).await;
         }
     }
 }
@@ -186,40 +193,40 @@ async fn serve_command(
 async fn serve_port(
     port: ForwardedPort,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    _place: Arc<ServiceName>,
+    _slot: Arc<ServiceName>,
 ) {
     exchange(connection, ports::router(port)).await;
 }
 
-/// Copies volumes from or to a client until that is done, or the client leaves.
+/// Serves a volume export or import until it completes or the client disconnects.
 async fn serve_volumes(
     transfer: VolumeTransfer,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    _place: Arc<ServiceName>,
+    _slot: Arc<ServiceName>,
 ) {
     let router = transfer.router();
     let mut served = std::pin::pin!(exchange(connection, router));
     tokio::select! {
         () = served.as_mut() => {}
         () = transfer.run() => {
-            let _ = tokio::time::timeout(REST, served).await;
+            let _ = tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, served).await;
         }
     }
 }
 
-/// Answers the requests of a client until it leaves.
+/// Serves a client's requests until it disconnects.
 async fn exchange(connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, router: Router) {
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
-        .initial_stream_window_size(WINDOW)
-        .initial_connection_window_size(4 * WINDOW)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(4 * STREAM_WINDOW)
         .max_header_list_size(16 << 10)
         .max_concurrent_streams(128)
-        .keep_alive_interval(PING.0)
-        .keep_alive_timeout(PING.1);
+        .keep_alive_interval(KEEPALIVE.0)
+        .keep_alive_timeout(KEEPALIVE.1);
     let served = builder.serve_connection(TokioIo::new(connection), TowerToHyperService::new(router)).await;
     if let Err(error) = served {
-        tracing::debug!(%error, "the client of a session has left without a word");
+        tracing::debug!(%error, "the session client disconnected unexpectedly");
     }
 }

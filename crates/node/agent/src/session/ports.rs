@@ -18,36 +18,36 @@ use tokio_util::io::ReaderStream;
 use super::replica::{RunningReplica, SessionError};
 use crate::probe::Target;
 
-/// The time that a replica has to accept a connection.
-const CONNECT: Duration = Duration::from_secs(5);
+/// The timeout for connecting to the replica.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A port of a replica to which connections are forwarded.
 #[derive(Debug)]
 pub(super) struct ForwardedPort {
     process: Process,
-    order: Box<LaunchSpec>,
+    spec: Box<LaunchSpec>,
     name: Name,
 }
 
 impl ForwardedPort {
     /// Finds a port by its name or number. All replicas of a node share its address, so a port that the replica has not declared may
     /// be that of any other program.
-    pub(super) fn find(replica: RunningReplica, wanted: &str) -> Result<Self, SessionError> {
-        let RunningReplica { order, process, .. } = replica;
-        let found = order.tcp_ports().find(|(name, number)| name.as_str() == wanted || number.to_string() == wanted);
+    pub(super) fn find(replica: RunningReplica, requested: &str) -> Result<Self, SessionError> {
+        let RunningReplica { spec, process, .. } = replica;
+        let found = spec.tcp_ports().find(|(name, number)| name.as_str() == requested || number.to_string() == requested);
         let Some(name) = found.map(|(name, _)| name.clone()) else {
-            let known: Vec<String> = order.tcp_ports().map(|(name, number)| format!("{name} ({number})")).collect();
+            let known: Vec<String> = spec.tcp_ports().map(|(name, number)| format!("{name} ({number})")).collect();
             return Err(SessionError::NoPort {
-                replica: order.replica,
-                port: wanted.to_owned(),
+                replica: spec.replica,
+                port: requested.to_owned(),
                 known: known.join(", "),
             });
         };
-        Ok(Self { process, order: Box::new(order), name })
+        Ok(Self { process, spec: Box::new(spec), name })
     }
 }
 
-/// Returns the request that a client can make for each of its connections.
+/// Returns the route that the client calls for each forwarded connection.
 pub(super) fn router(port: ForwardedPort) -> Router {
     Router::new().route("/connect", post(connect)).with_state(Arc::new(port))
 }
@@ -56,17 +56,17 @@ pub(super) fn router(port: ForwardedPort) -> Router {
 async fn connect(State(port): State<Arc<ForwardedPort>>, body: Body) -> Response {
     // Another program may have got the port since.
     if port.process.pid().is_some() && !port.process.is_alive() {
-        return (StatusCode::GONE, "the replica has ended").into_response();
+        return (StatusCode::GONE, "the replica has exited").into_response();
     }
-    let connected = async { Target::new(&port.order, &port.name).await?.connect().await };
-    match tokio::time::timeout(CONNECT, connected).await {
+    let connected = async { Target::new(&port.spec, &port.name).await?.connect().await };
+    match tokio::time::timeout(CONNECT_TIMEOUT, connected).await {
         Ok(Ok(connection)) => {
             let (reader, writer) = connection.into_split();
             tokio::spawn(send(body, writer));
             Body::from_stream(ReaderStream::new(reader)).into_response()
         }
         Ok(Err(error)) => (StatusCode::BAD_GATEWAY, error.to_string()).into_response(),
-        Err(_) => (StatusCode::GATEWAY_TIMEOUT, "the replica does not accept the connection").into_response(),
+        Err(_) => (StatusCode::GATEWAY_TIMEOUT, "timed out connecting to the replica").into_response(),
     }
 }
 
@@ -74,7 +74,7 @@ async fn send(body: Body, mut writer: OwnedWriteHalf) {
     let mut chunks = body.into_data_stream();
     while let Some(chunk) = chunks.next().await {
         let Ok(chunk) = chunk else {
-            // The client is gone. An orderly end would tell the replica that it has got everything.
+            // The client is gone. A clean shutdown would make the replica think that the stream is complete.
             return writer.forget();
         };
         if writer.write_all(&chunk).await.is_err() {

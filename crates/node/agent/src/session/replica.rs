@@ -6,51 +6,50 @@ use icefield_runtime::process::Process;
 /// A replica that runs on this node.
 #[derive(Debug)]
 pub(super) struct RunningReplica {
-    pub(super) home: ReplicaDir,
-    /// The order of its run, with the user that commands beside it get.
-    pub(super) order: LaunchSpec,
+    pub(super) dirs: ReplicaDir,
+    /// The launch spec of its run, including the user for `exec` commands.
+    pub(super) spec: LaunchSpec,
     pub(super) process: Process,
 }
 
-/// The reason why there is no session.
+/// An error while opening a session.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SessionError {
-    #[error("{0} does not run at the moment; `icefield status` says more")]
+    #[error("{0} is not running; see `icefield status`")]
     NotRunning(ReplicaId),
-    #[error("there is no command")]
+    #[error("no command given")]
     NoCommand,
     #[error(
-        "{replica} has declared no TCP port {port}{}",
+        "{replica} has no TCP port {port}{}",
         if known.is_empty() { String::new() } else { format!("; it has {known}") }
     )]
     NoPort { replica: ReplicaId, port: String, known: String },
-    #[error("the command cannot be started: {0}")]
+    #[error("cannot start the command: {0}")]
     NotStarted(#[from] std::io::Error),
 }
 
 impl RunningReplica {
     /// Finds a replica by the records in its directory.
-    pub(super) fn find(home: &DataDir, id: ReplicaId) -> Result<Self, SessionError> {
-        let home = home.replica(&id);
-        let record = record::read::<ProcessRecord>(&home.process()).ok().flatten();
+    pub(super) fn find(dirs: &DataDir, id: ReplicaId) -> Result<Self, SessionError> {
+        let dirs = dirs.replica(&id);
+        let record = record::read::<ProcessRecord>(&dirs.process()).ok().flatten();
         // Some replicas consist only of units that wait for an event, and have no process.
         let process =
             record.map(|record| record.process).filter(|process| process.pid().is_none() || process.is_alive());
-        match (process, read_spec(&home)) {
-            (Some(process), Ok(order)) => Ok(Self { home, order, process }),
+        match (process, read_spec(&dirs)) {
+            (Some(process), Ok(spec)) => Ok(Self { dirs, spec, process }),
             _ => Err(SessionError::NotRunning(id)),
         }
     }
 
-    /// Returns the variables of a program that runs beside the replica. Those with secrets come from its process, because no file
-    /// has them.
+    /// Returns the environment for an `exec` command. Secret variables are read from the replica's process, because no file holds them.
     pub(super) fn environment(&self) -> Vec<(String, String)> {
         // A sandbox has its variables already.
-        if self.order.sandbox.is_some() {
+        if self.spec.sandbox.is_some() {
             return Vec::new();
         }
-        let secret = self.order.secret.as_ref().map(|secret| self.process.variables(&secret.names)).unwrap_or_default();
-        let plain = self.order.program.environment.iter().map(|(name, value)| (name.clone(), value.clone()));
+        let secret = self.spec.secret.as_ref().map(|secret| self.process.variables(&secret.names)).unwrap_or_default();
+        let plain = self.spec.program.environment.iter().map(|(name, value)| (name.clone(), value.clone()));
         plain.chain(secret).collect()
     }
 }

@@ -26,14 +26,14 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
-use crate::volumes::removal::{delete_removed, set_aside};
+use crate::volumes::removal::{delete_removed, move_to_trash};
 use crate::volumes::{HoldError, ReplicaVolumes, SpaceLimitedReader, VolumeHolds};
 
-/// The bytes that may wait between the client and the files.
-const BUFFER: usize = 256 << 10;
+/// The size of the transfer buffer, in bytes.
+const BUFFER_SIZE: usize = 256 << 10;
 
-/// The time in which a client must take some bytes. The replica does not run meanwhile.
-const STALLED: Duration = Duration::from_secs(60);
+/// The timeout for a client that stops reading. The replica is down during the transfer.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The direction of a transfer.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +47,7 @@ pub(super) enum VolumeAction {
 
 /// A transfer of all volumes of a replica from or to a client.
 pub(super) struct VolumeTransfer {
-    home: DataDir,
+    dirs: DataDir,
     holds: VolumeHolds,
     id: ReplicaId,
     action: VolumeAction,
@@ -59,16 +59,18 @@ pub(super) struct VolumeTransfer {
 struct ClientSide {
     /// The other end of the archive, until a request takes it.
     archive: Mutex<Option<DuplexStream>>,
-    /// The message at the end, for people. An error is one that ended the transfer.
-    outcome: watch::Sender<Option<Result<String, String>>>,
+    /// The result of the transfer, with a summary for the user.
+    outcome: watch::Sender<Option<Result<String, Arc<TransferError>>>>,
 }
 
 /// The reason why volumes were not exported or imported.
 #[derive(Debug, thiserror::Error)]
 enum TransferError {
+    #[error("the agent has stopped")]
+    AgentStopped,
     #[error(transparent)]
     Hold(#[from] HoldError),
-    #[error("{0} has data already; --replace deletes it")]
+    #[error("{0} already has data; --replace deletes it")]
     NotEmpty(ReplicaId),
     #[error("another process uses the volumes of {0}")]
     InUse(ReplicaId),
@@ -81,13 +83,13 @@ enum TransferError {
 }
 
 impl VolumeTransfer {
-    pub(super) fn new(home: DataDir, holds: VolumeHolds, id: ReplicaId, action: VolumeAction) -> Self {
-        let (archive, far) = tokio::io::duplex(BUFFER);
+    pub(super) fn new(dirs: DataDir, holds: VolumeHolds, id: ReplicaId, action: VolumeAction) -> Self {
+        let (archive, far) = tokio::io::duplex(BUFFER_SIZE);
         let client = ClientSide { archive: Mutex::new(Some(far)), outcome: watch::Sender::new(None) };
-        Self { home, holds, id, action, archive, client: Arc::new(client) }
+        Self { dirs, holds, id, action, archive, client: Arc::new(client) }
     }
 
-    /// Returns the requests that the client can make within the session, like those for a command.
+    /// Returns the routes within the session, which mirror those of `exec`.
     pub(super) fn router(&self) -> Router {
         Router::new()
             .route("/output", get(read_archive))
@@ -97,48 +99,49 @@ impl VolumeTransfer {
             .with_state(Arc::clone(&self.client))
     }
 
-    /// Carries out the transfer. The replica starts again at its end, also if this is cancelled.
+    /// Runs the transfer. The replica restarts afterwards, even if this is cancelled.
     pub(super) async fn run(self) {
-        let Self { home, holds, id, action, archive, client } = self;
+        let Self { dirs, holds, id, action, archive, client } = self;
         let done = match action {
-            VolumeAction::Export => export(&home, &holds, &id, archive).await,
-            VolumeAction::Import { replace } => import(&home, &holds, &id, archive, replace).await,
+            VolumeAction::Export => export(&dirs, &holds, &id, archive).await,
+            VolumeAction::Import { replace } => import(&dirs, &holds, &id, archive, replace).await,
         };
         let outcome = done
             .map(|down| format!("{id} was stopped for {down}, and is starting again"))
-            .map_err(|error| error.to_string());
+            .map_err(Arc::new);
         if let Err(error) = &outcome {
-            tracing::warn!(replica = %id, error, "its volumes were not exported or imported");
+            tracing::warn!(replica = %id, %error, "volume export or import failed");
         }
         client.outcome.send_replace(Some(outcome));
     }
 }
 
 /// Writes the volumes of a replica to `archive`. Returns the time for which the replica was stopped.
+#[tracing::instrument(name = "export_volumes", skip_all, fields(replica = %id))]
 async fn export(
-    home: &DataDir,
+    dirs: &DataDir,
     holds: &VolumeHolds,
     id: &ReplicaId,
     mut archive: DuplexStream,
 ) -> Result<Millis, TransferError> {
-    let hold = holds.hold(id, "waits until its volumes are exported").await?;
+    let hold = holds.hold(id, "waiting for its volumes to be exported").await?;
     let begin = Instant::now();
-    let own = still_volumes(holds, id)?;
-    let (near, mut far) = tokio::io::duplex(BUFFER);
+    let own = quiesced_volumes(holds, id)?;
+    let (near, mut far) = tokio::io::duplex(BUFFER_SIZE);
     let near = SyncIoBridge::new(near);
-    let paths: Vec<_> = own.ids.into_iter().map(|(key, volume)| (key, home.volume(volume).data())).collect();
+    let paths: Vec<_> = own.ids.into_iter().map(|(key, volume)| (key, dirs.volume(volume).data())).collect();
     let packing = spawn_blocking(move || {
         let directories: Vec<(&str, &Path)> = paths.iter().map(|(key, path)| (key.as_str(), path.as_path())).collect();
         pack_exactly(&directories, near)
     });
-    let mut buffer = vec![0; BUFFER / 4];
+    let mut buffer = vec![0; BUFFER_SIZE / 4];
     loop {
         let read = far.read(&mut buffer).await?;
         if read == 0 {
             break;
         }
-        let sent = tokio::time::timeout(STALLED, archive.write_all(&buffer[..read])).await;
-        sent.map_err(|_| io::Error::other("the client took nothing for a minute, so the replica goes on"))??;
+        let sent = tokio::time::timeout(STALL_TIMEOUT, archive.write_all(&buffer[..read])).await;
+        sent.map_err(|_| io::Error::other("export aborted: the client read nothing for a minute; restarting the replica"))??;
     }
     drop(far);
     // After an error, the client gets no checksum, and the reason.
@@ -148,16 +151,17 @@ async fn export(
 }
 
 /// Replaces the volumes of a replica by those in `archive`, once that is complete. Returns the time for which the replica was stopped.
+#[tracing::instrument(name = "import_volumes", skip_all, fields(replica = %id))]
 async fn import(
-    home: &DataDir,
+    dirs: &DataDir,
     holds: &VolumeHolds,
     id: &ReplicaId,
     archive: DuplexStream,
     replace: bool,
 ) -> Result<Millis, TransferError> {
     let own = holds.volumes().replicas.get(id).cloned().ok_or_else(|| HoldError::NoVolumes(id.clone()))?;
-    check_empty(home, id, &own, replace)?;
-    let staged = Staged::create(home, id)?;
+    check_empty(dirs, id, &own, replace)?;
+    let staged = StagingDir::create(dirs, id)?;
     let archive = SyncIoBridge::new(archive);
     let to = staged.directory.clone();
     let names: Vec<String> = own.ids.keys().map(ToString::to_string).collect();
@@ -169,11 +173,11 @@ async fn import(
         if fs::read_dir(&to)?.next().is_some() { Ok(()) } else { Err(TransferError::Empty) }
     });
     unpacked.await.map_err(io::Error::other)??;
-    let hold = holds.hold(id, "waits until its volumes are replaced").await?;
+    let hold = holds.hold(id, "waiting for its volumes to be replaced").await?;
     let begin = Instant::now();
-    let own = still_volumes(holds, id)?;
+    let own = quiesced_volumes(holds, id)?;
     // The replica may have written something meanwhile.
-    check_empty(home, id, &own, replace)?;
+    check_empty(dirs, id, &own, replace)?;
     let directory = staged.directory.clone();
     let store = holds.store().clone();
     spawn_blocking(move || store.import(&directory, &own.ids)).await.map_err(io::Error::other)??;
@@ -182,51 +186,51 @@ async fn import(
 }
 
 /// Returns the volumes of a replica that is held.
-fn still_volumes(holds: &VolumeHolds, id: &ReplicaId) -> Result<ReplicaVolumes, TransferError> {
+fn quiesced_volumes(holds: &VolumeHolds, id: &ReplicaId) -> Result<ReplicaVolumes, TransferError> {
     let own = holds.volumes().replicas.get(id).cloned().ok_or_else(|| HoldError::NoVolumes(id.clone()))?;
     for volume in own.ids.values() {
-        if lock_holder(&holds.store().home().volume(*volume).lock())?.is_some() {
+        if lock_holder(&holds.store().dirs().volume(*volume).lock())?.is_some() {
             return Err(TransferError::InUse(id.clone()));
         }
     }
     Ok(own)
 }
 
-fn check_empty(home: &DataDir, id: &ReplicaId, own: &ReplicaVolumes, replace: bool) -> Result<(), TransferError> {
-    let has_files = |volume| fs::read_dir(home.volume(volume).data()).is_ok_and(|mut files| files.next().is_some());
+fn check_empty(dirs: &DataDir, id: &ReplicaId, own: &ReplicaVolumes, replace: bool) -> Result<(), TransferError> {
+    let has_files = |volume| fs::read_dir(dirs.volume(volume).data()).is_ok_and(|mut files| files.next().is_some());
     match !replace && own.ids.values().copied().any(has_files) {
         true => Err(TransferError::NotEmpty(id.clone())),
         false => Ok(()),
     }
 }
 
-/// A directory for volumes that are not complete yet. It is deleted in the end, with whatever is in it then.
-struct Staged {
-    home: DataDir,
+/// A staging directory for incomplete volumes. It is deleted with its contents when dropped.
+struct StagingDir {
+    dirs: DataDir,
     directory: PathBuf,
 }
 
-impl Staged {
-    fn create(home: &DataDir, id: &ReplicaId) -> io::Result<Self> {
-        let directory = home.incomplete_volumes().join(format!("import-{}", id.file_name()));
-        DirBuilder::new().recursive(true).mode(0o700).create(home.incomplete_volumes())?;
+impl StagingDir {
+    fn create(dirs: &DataDir, id: &ReplicaId) -> io::Result<Self> {
+        let directory = dirs.incomplete_volumes().join(format!("import-{}", id.file_name()));
+        DirBuilder::new().recursive(true).mode(0o700).create(dirs.incomplete_volumes())?;
         match DirBuilder::new().mode(0o700).create(&directory) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                Err(io::Error::other(format!("another import into {id} is under way")))
+                Err(io::Error::other(format!("another import into {id} is in progress")))
             }
-            created => created.map(|()| Self { home: home.clone(), directory }),
+            created => created.map(|()| Self { dirs: dirs.clone(), directory }),
         }
     }
 }
 
-impl Drop for Staged {
+impl Drop for StagingDir {
     fn drop(&mut self) {
-        match set_aside(&self.home, Path::new(&self.directory)) {
-            Ok(()) => delete_removed(&self.home),
+        match move_to_trash(&self.dirs, Path::new(&self.directory)) {
+            Ok(()) => delete_removed(&self.dirs),
             // The import has taken it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                tracing::warn!(directory = %self.directory.display(), %error, "it stays until the next start")
+                tracing::warn!(directory = %self.directory.display(), %error, "cannot delete; will retry when the agent restarts")
             }
         }
     }
@@ -234,18 +238,18 @@ impl Drop for Staged {
 
 async fn read_archive(State(client): State<Arc<ClientSide>>) -> Response {
     match take(&client) {
-        Some(archive) => Body::from_stream(ReaderStream::with_capacity(archive, BUFFER)).into_response(),
+        Some(archive) => Body::from_stream(ReaderStream::with_capacity(archive, BUFFER_SIZE)).into_response(),
         None => StatusCode::GONE.into_response(),
     }
 }
 
-/// Passes the body on. If it breaks off, the archive does not end, because half of one could pass for a whole one.
+/// Forwards the body. EOF is not sent if it is aborted, because a truncated archive could look complete.
 async fn write_archive(State(client): State<Arc<ClientSide>>, body: Body) -> StatusCode {
     let Some(mut archive) = take(&client) else { return StatusCode::GONE };
     let mut body = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
     match tokio::io::copy(&mut body, &mut archive).await {
         Ok(_) => StatusCode::NO_CONTENT,
-        // The other end says why it takes no more.
+        // The reader reports why it stopped.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => StatusCode::GONE,
         Err(_) => std::future::pending().await,
     }
@@ -256,16 +260,16 @@ fn take(client: &ClientSide) -> Option<DuplexStream> {
 }
 
 async fn message(State(client): State<Arc<ClientSide>>) -> String {
-    outcome(&client).await.unwrap_or_else(|error| error)
+    outcome(&client).await.unwrap_or_else(|error| error.to_string())
 }
 
 async fn end(State(client): State<Arc<ClientSide>>) -> Json<SessionEnd> {
     let code = if outcome(&client).await.is_ok() { 0 } else { 2 };
-    Json(SessionEnd { code, replica_ended: false })
+    Json(SessionEnd { code, replica_exited: false })
 }
 
-async fn outcome(client: &ClientSide) -> Result<String, String> {
+async fn outcome(client: &ClientSide) -> Result<String, Arc<TransferError>> {
     let mut outcome = client.outcome.subscribe();
     let known = outcome.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
-    known.unwrap_or_else(|| Err("the agent has ended".into()))
+    known.unwrap_or_else(|| Err(Arc::new(TransferError::AgentStopped)))
 }

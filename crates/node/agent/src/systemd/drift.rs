@@ -5,7 +5,7 @@ use icefield_plan::ReplicaId;
 use icefield_runtime::launch::SystemdUnits;
 use icefield_runtime::time::Moment;
 
-/// The changes that somebody else made to units on this node, and that the agent has reverted.
+/// Manual changes to systemd units that the agent has detected and reverted.
 #[derive(Debug, Default)]
 pub(crate) struct Drift {
     /// The time of the next check, if there is anything to check.
@@ -15,31 +15,31 @@ pub(crate) struct Drift {
 
 impl Drift {
     /// The interval between checks of systemd's unit directory.
-    const EVERY: Duration = Duration::from_secs(5);
+    const CHECK_INTERVAL: Duration = Duration::from_secs(5);
     /// The time for which a finding is reported.
-    const REPORTED_FOR: Duration = Duration::from_secs(600);
+    const REPORT_TTL: Duration = Duration::from_secs(600);
     /// The maximum number of findings that are reported.
-    const LIMIT: usize = 10;
+    const MAX_FINDINGS: usize = 10;
 
     /// Returns true if a check is due. That is never so if no replica runs as units (`any` is false).
     pub(crate) fn is_due(&mut self, any: bool, now: Moment) -> bool {
-        while self.findings.front().is_some_and(|(at, _)| *at + Self::REPORTED_FOR <= now) {
+        while self.findings.front().is_some_and(|(at, _)| *at + Self::REPORT_TTL <= now) {
             self.findings.pop_front();
         }
         if !any {
             self.due = None;
             return false;
         }
-        let due = *self.due.get_or_insert(now + Self::EVERY) <= now;
+        let due = *self.due.get_or_insert(now + Self::CHECK_INTERVAL) <= now;
         if due {
-            self.due = Some(now + Self::EVERY);
+            self.due = Some(now + Self::CHECK_INTERVAL);
         }
         due
     }
 
     /// Returns the time of the next check, or of the next finding to forget.
     pub(crate) fn next(&self) -> Option<Moment> {
-        let forgotten = self.findings.front().map(|(at, _)| *at + Self::REPORTED_FOR);
+        let forgotten = self.findings.front().map(|(at, _)| *at + Self::REPORT_TTL);
         [self.due, forgotten].into_iter().flatten().min()
     }
 
@@ -49,10 +49,10 @@ impl Drift {
         match units.install(None) {
             Ok(changed) if changed.is_empty() => {}
             Ok(changed) => {
-                units.manager.reload_soon();
+                units.manager.request_reload();
                 self.record(
                     format!(
-                        "{id}: {} in {directory} was changed by someone, and is as declared again",
+                        "{id}: {} in {directory} was modified outside of Icefield and has been restored",
                         changed.join(", ")
                     ),
                     now,
@@ -60,7 +60,7 @@ impl Drift {
             }
             Err(error) => {
                 let text =
-                    format!("{id}: its units in {directory} were changed by someone, and cannot be put right: {error}");
+                    format!("{id}: unit files in {directory} were modified outside of Icefield and cannot be restored: {error}");
                 // Every check finds this error again, but it is reported once.
                 if self.findings.iter().all(|(_, finding)| *finding != text) {
                     self.record(text, now);
@@ -72,7 +72,7 @@ impl Drift {
     fn record(&mut self, text: String, now: Moment) {
         tracing::warn!("{text}");
         self.findings.push_back((now, text));
-        if self.findings.len() > Self::LIMIT {
+        if self.findings.len() > Self::MAX_FINDINGS {
             self.findings.pop_front();
         }
     }

@@ -1,4 +1,4 @@
-//! Replicas that do not run for a while, because their volumes are copied or replaced.
+//! Keeps replicas stopped while their volumes are copied or replaced.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use tokio::sync::{mpsc, watch};
 use super::VolumeStore;
 use crate::agent_loop::AgentEvent;
 
-/// The time that a replica may take to end.
-const ENDING: Duration = Duration::from_secs(900);
+/// The time to wait for a replica to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// The volumes on this node's own disk, as far as others may ask for them.
+/// The local volumes that are available for transfers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct NodeVolumes {
     /// The volumes of the replicas that belong here.
@@ -29,19 +29,19 @@ pub(crate) struct NodeVolumes {
 pub(crate) struct ReplicaVolumes {
     /// Those on the node's disk, by key.
     pub(crate) ids: BTreeMap<Name, VolumeId>,
-    /// True if the replica is held, and its process has ended.
-    pub(crate) is_still: bool,
+    /// True if the replica is held, and its process has exited.
+    pub(crate) is_quiesced: bool,
 }
 
 /// A volume that moves to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SentVolume {
     pub(crate) send: VolumeSend,
-    /// True if its replica does not run, and will not.
-    pub(crate) is_still: bool,
+    /// True if its replica is stopped and will not restart.
+    pub(crate) is_quiesced: bool,
 }
 
-/// The connection between the agent's loop, which starts and stops replicas, and those who copy their volumes.
+/// Coordinates volume transfers with the main loop, which starts and stops replicas.
 #[derive(Debug, Clone)]
 pub(crate) struct VolumeHolds {
     store: VolumeStore,
@@ -51,7 +51,7 @@ pub(crate) struct VolumeHolds {
     events: mpsc::UnboundedSender<AgentEvent>,
 }
 
-/// A replica that does not run as long as this exists.
+/// A guard that keeps a replica stopped until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Hold {
     holds: VolumeHolds,
@@ -61,12 +61,12 @@ pub(crate) struct Hold {
 /// A reason why a replica cannot be held.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HoldError {
-    #[error("{0} has no volumes on the disk of this node")]
+    #[error("{0} has no local volumes on this node")]
     NoVolumes(ReplicaId),
-    #[error("the volumes of {0} are being copied or replaced already; try again later")]
+    #[error("the volumes of {0} are already being copied or replaced; try again later")]
     Busy(ReplicaId),
-    #[error("{0} has not ended in time")]
-    NotEnded(ReplicaId),
+    #[error("timed out waiting for {0} to stop")]
+    StopTimeout(ReplicaId),
 }
 
 impl VolumeHolds {
@@ -78,7 +78,7 @@ impl VolumeHolds {
         &self.store
     }
 
-    /// Returns the volumes on this node, as the loop has last told them.
+    /// Returns the local volumes, as last published by the main loop.
     pub(crate) fn volumes(&self) -> watch::Ref<'_, NodeVolumes> {
         self.volumes.borrow()
     }
@@ -93,10 +93,10 @@ impl VolumeHolds {
         self.lock().iter().map(|(replica, reason)| (replica.clone(), (*reason).to_owned())).collect()
     }
 
-    /// Stops a replica, and returns when it has ended. It starts again when the returned hold is dropped.
+    /// Stops a replica, and returns when it has exited. It starts again when the returned hold is dropped.
     ///
     /// # Errors
-    /// The replica has no volumes here, is held already, or does not end.
+    /// The replica has no volumes here, is held already, or does not exit.
     pub(crate) async fn hold(&self, replica: &ReplicaId, reason: &'static str) -> Result<Hold, HoldError> {
         let is_moving = |volumes: &NodeVolumes| volumes.sends.values().any(|sent| sent.send.replica == *replica);
         let mut volumes = self.volumes.subscribe();
@@ -113,18 +113,18 @@ impl VolumeHolds {
         }
         let hold = Hold { holds: self.clone(), replica: replica.clone() };
         self.notify();
-        let is_still = |volumes: &NodeVolumes| volumes.replicas.get(replica).is_none_or(|own| own.is_still);
-        match tokio::time::timeout(ENDING, volumes.wait_for(is_still)).await {
+        let is_quiesced = |volumes: &NodeVolumes| volumes.replicas.get(replica).is_none_or(|own| own.is_quiesced);
+        match tokio::time::timeout(STOP_TIMEOUT, volumes.wait_for(is_quiesced)).await {
             Ok(Ok(volumes)) if volumes.replicas.contains_key(replica) => {}
             Ok(_) => return Err(HoldError::NoVolumes(replica.clone())),
-            Err(_) => return Err(HoldError::NotEnded(replica.clone())),
+            Err(_) => return Err(HoldError::StopTimeout(replica.clone())),
         }
         Ok(hold)
     }
 
-    /// Lets the loop look at the holds and the disk again.
+    /// Wakes the main loop to recheck the holds and rescan the disk.
     pub(super) fn notify(&self) {
-        // Sending fails only if the agent has ended.
+        // Sending fails only if the agent has exited.
         let _ = self.events.send(AgentEvent::VolumesChanged);
     }
 

@@ -8,18 +8,18 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use icefield_fs::untrusted::disk_usage;
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_runtime::data::{DataDir, free_under_pressure};
 use icefield_spec::{Bytes, Name};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 
-use super::MEASURING;
+use super::MEASURE_TIMEOUT;
 use crate::agent_loop::AgentEvent;
 
-/// The time between two checks of the free space.
+/// The interval between checks of the free space.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The least time between two measurements while the disk has room.
+/// The minimum time between two measurements while the disk has room.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A volume with a declared size.
@@ -41,17 +41,17 @@ pub(crate) struct Oversized {
 }
 
 impl VolumeLimit {
-    /// Returns the limits of a plan. The volume of a virtual machine is a disk image, which cannot outgrow its size.
-    pub(crate) fn all(home: &DataDir, plan: &NodePlan) -> Vec<Self> {
+    /// Returns the limits of a node config. The volume of a virtual machine is a disk image, which cannot outgrow its size.
+    pub(crate) fn all(dirs: &DataDir, node_config: &NodeConfig) -> Vec<Self> {
         let mut limits = Vec::new();
-        for (id, replica) in &plan.replicas {
-            let Some(planned) = plan.unit(id).filter(|planned| planned.unit.run.vm().is_none()) else { continue };
+        for (id, replica) in &node_config.replicas {
+            let Some(planned) = node_config.unit(id).filter(|planned| planned.unit.run.vm().is_none()) else { continue };
             for (key, volume) in &replica.volumes {
                 let Some(size) = planned.unit.volumes.get(key).and_then(|declared| declared.size) else { continue };
                 limits.push(Self {
                     replica: id.clone(),
                     key: key.clone(),
-                    directory: home.volume(volume.id).data(),
+                    directory: dirs.volume(volume.id).data(),
                     size,
                 });
             }
@@ -61,7 +61,7 @@ impl VolumeLimit {
 
     /// Returns the bytes that the volume takes beyond its size.
     fn excess(&self) -> u64 {
-        match disk_usage(&self.directory, MEASURING) {
+        match disk_usage(&self.directory, MEASURE_TIMEOUT) {
             Ok(used) => used.saturating_sub(self.size.get()),
             // Directories that are too deep to measure could hide any amount.
             Err(error) if error.kind() == ErrorKind::QuotaExceeded => u64::MAX,
@@ -90,7 +90,7 @@ impl Oversized {
 
 /// Measures the volumes of `limits`, and reports each change to the agent's loop until that exits.
 pub(crate) async fn watch_limits(
-    home: DataDir,
+    dirs: DataDir,
     mut limits: watch::Receiver<Vec<VolumeLimit>>,
     events: mpsc::UnboundedSender<AgentEvent>,
 ) -> Option<()> {
@@ -100,7 +100,7 @@ pub(crate) async fn watch_limits(
     let mut measured = Vec::new();
     loop {
         let current = limits.wait_for(|limits| !limits.is_empty() || !measured.is_empty()).await.ok()?.clone();
-        let disk = home.volumes();
+        let disk = dirs.volumes();
         let free = spawn_blocking(move || free_under_pressure(&disk)).await.ok()?;
         let is_disk_low = free.is_some();
         let start = Instant::now();

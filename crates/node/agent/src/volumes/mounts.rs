@@ -1,4 +1,4 @@
-//! Volumes that are not on the node: mounted before their replica starts, and unmounted when it has ended.
+//! Network volumes: mounted before their replica starts, and unmounted after it exits.
 
 use std::fs;
 use std::io;
@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use icefield_runtime::driver::find_program;
+use icefield_runtime::driver::find_executable;
 use icefield_runtime::launch::Mount;
 use icefield_spec::VolumeSource;
 use tokio::process::Command;
 
-/// The time that one command may take; an unreachable file server must not block a replica for ever.
+/// The timeout for each command, so that an unreachable file server cannot block a replica forever.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The directories that are searched for mount programs in addition to `PATH`.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -26,25 +26,25 @@ pub(crate) struct Mounter {
     mapped_images: PathBuf,
 }
 
-/// An error of mounting or unmounting a volume.
+/// An error while mounting or unmounting a volume.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MountError {
-    #[error("the volume at {} cannot be mounted: {source}", target.display())]
+    #[error("cannot mount the volume at {}: {source}", target.display())]
     Mount { target: PathBuf, source: ProgramError },
-    #[error("{} stays mounted: {source}", target.display())]
+    #[error("cannot unmount {}: {source}", target.display())]
     Unmount { target: PathBuf, source: ProgramError },
-    #[error("{device} stays mapped, so no other node can use it: {source}")]
+    #[error("cannot unmap {device}, so no other node can use it: {source}")]
     Unmap { device: String, source: ProgramError },
 }
 
 /// An error of a program that mounts or unmounts volumes.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProgramError {
-    #[error("this node has no program {program}; install the package {package}")]
+    #[error("{program} not found on this node; install the package {package}")]
     Missing { program: &'static str, package: &'static str },
     #[error("{command}: {source}")]
     NotRun { command: String, source: io::Error },
-    /// The program ended with an error, and wrote this message.
+    /// The command failed with this message.
     #[error("{command}: {message}")]
     Failed { command: String, message: String },
 }
@@ -92,7 +92,7 @@ impl Mounter {
             };
             unmounted.map_err(|source| MountError::Unmount { target: mount.target.clone(), source })?;
         }
-        // An agent may have ended between the two steps, or the second one may have failed.
+        // An agent may have exited between the two steps, or the second one may have failed.
         if was_mounted || self.is_mapped(&mount.source) {
             let unmapped = self.unmap(mount).await;
             unmapped.map_err(|source| MountError::Unmap { device: mount.source.device(), source })?;
@@ -127,7 +127,7 @@ impl Mounter {
                 commands.push((rbd, vec!["map".into(), "--exclusive".into(), format!("{pool}/{image}")]));
             }
         }
-        // Whoever declares a service chooses what is mounted, so no file there may grant rights on this node. The last option wins.
+        // A tenant chooses what is mounted, so no file on it may grant privileges on this node. The last option wins.
         let options = mount.source.options();
         let mut arguments = ["-t", mount.source.filesystem(), "-o", &options].map(str::to_owned).to_vec();
         arguments.extend([mount.source.device(), mount.target.display().to_string()]);
@@ -136,7 +136,7 @@ impl Mounter {
     }
 
     fn find(&self, program: &'static str, package: &'static str) -> Result<PathBuf, ProgramError> {
-        find_program(program, &self.path, Path::new("/")).map_err(|_| ProgramError::Missing { program, package })
+        find_executable(program, &self.path, Path::new("/")).map_err(|_| ProgramError::Missing { program, package })
     }
 }
 
@@ -228,9 +228,9 @@ mod tests {
         let missing = |mount: Mount| mounter.commands(&mount).unwrap_err().to_string();
         assert_eq!(
             missing(nfs(directory.path())),
-            "this node has no program mount.nfs; install the package nfs-common"
+            "mount.nfs not found on this node; install the package nfs-common"
         );
-        assert_eq!(missing(rbd(directory.path())), "this node has no program rbd; install the package ceph-common");
+        assert_eq!(missing(rbd(directory.path())), "rbd not found on this node; install the package ceph-common");
     }
 
     #[tokio::test]
@@ -240,7 +240,7 @@ mod tests {
         let mapped = rbd(&directory.path().join("a"));
         let mut other = rbd(&directory.path().join("b"));
         other.source = VolumeSource::Rbd { pool: "data".into(), image: "other".into(), filesystem: "xfs".into() };
-        // The agent ends before it can mount the image.
+        // The agent exits before it can mount the image.
         let (program, arguments) = mounter.commands(&mapped).unwrap().remove(0);
         run(&program, &arguments).await.unwrap();
         let mounts = [mapped, other];

@@ -7,26 +7,25 @@ use std::path::{Path, PathBuf};
 
 use icefield_fs::untrusted::Handle;
 use icefield_runtime::Account;
-use icefield_runtime::accounts::{ContainerIds, is_own};
+use icefield_runtime::accounts::{ContainerIds, is_service_uid};
 use icefield_runtime::launch::LaunchSpec;
 use icefield_spec::VolumeSource;
 use rustix::fs::{XattrFlags, getxattr, getxattr_query, setxattr};
 
 /// Makes a run's directories belong to its user. That can take long for a volume with many files.
 ///
-/// An NFS export may not let this machine's root change owners; then the export's permissions decide what the service can do. An
-/// NFS volume that replicas share changes owner only if it belongs to root. Otherwise, nodes with other user numbers would take it
-/// from each other.
+/// An NFS export with `root_squash` forbids chown; its own permissions then apply. A shared NFS volume is chowned only if root owns it.
+/// Otherwise, nodes with different UIDs for the service would keep taking it from each other.
 ///
 /// # Errors
 /// The owner of a path cannot be changed.
-pub(crate) async fn change_owner_of_directories(order: &LaunchSpec) -> Result<(), OwnerError> {
-    let Some(account) = order.account.clone() else { return Ok(()) };
-    if order.directories.is_empty() {
+pub(crate) async fn change_owner_of_directories(spec: &LaunchSpec) -> Result<(), OwnerError> {
+    let Some(account) = spec.account.clone() else { return Ok(()) };
+    if spec.directories.is_empty() {
         return Ok(());
     }
-    let directories = order.directories.clone().into_iter().map(|directory| {
-        let mount = order.mounts.iter().find(|mount| mount.target == directory);
+    let directories = spec.directories.clone().into_iter().map(|directory| {
+        let mount = spec.mounts.iter().find(|mount| mount.target == directory);
         let shared = match mount.map(|mount| &mount.source) {
             Some(VolumeSource::Nfs { shared, .. }) => Some(*shared),
             _ => None,
@@ -36,8 +35,8 @@ pub(crate) async fn change_owner_of_directories(order: &LaunchSpec) -> Result<()
     let directories: Vec<(PathBuf, Option<bool>)> = directories.collect();
     let task = tokio::task::spawn_blocking(move || {
         for (directory, nfs) in directories {
-            let is_roots = || std::fs::metadata(&directory).is_ok_and(|data| data.uid() == 0);
-            if nfs == Some(true) && !is_roots() {
+            let is_root_owned = || std::fs::metadata(&directory).is_ok_and(|data| data.uid() == 0);
+            if nfs == Some(true) && !is_root_owned() {
                 continue;
             }
             if account.is_root() {
@@ -48,7 +47,7 @@ pub(crate) async fn change_owner_of_directories(order: &LaunchSpec) -> Result<()
             }
             match change_owner(&directory, &account) {
                 Err(error) if nfs.is_some() && error.is_forbidden() => {
-                    tracing::info!("{error}; the export's permissions decide");
+                    tracing::info!("{error}; the NFS export's permissions apply");
                 }
                 done => done?,
             }
@@ -58,20 +57,19 @@ pub(crate) async fn change_owner_of_directories(order: &LaunchSpec) -> Result<()
     task.await.unwrap_or_else(|error| Err(OwnerError::Aborted(error)))
 }
 
-/// Returns a directory of a service's own user to root. Its contents stay as they are, because root can use them anyway. Files that
-/// root adds are handed over once the service has its own user again. A directory that a root program gave to another user stays with
-/// that user.
+/// Chowns a service user's directory back to root. This is not recursive, because root can access the contents anyway. Files that root adds
+/// are chowned once the service has its own user again. A directory that a root process gave to another user is left unchanged.
 fn return_to_root(directory: &Path) -> Result<(), OwnerError> {
     let returned = Handle::open(directory)
-        .and_then(|root| if is_own(root.metadata().uid()) { root.set_owner(0, 0) } else { Ok(()) });
+        .and_then(|root| if is_service_uid(root.metadata().uid()) { root.set_owner(0, 0) } else { Ok(()) });
     returned.map_err(|source| OwnerError::ToRoot { path: directory.to_owned(), source })
 }
 
-/// Makes a directory and everything in it belong to the account's user, if the directory belongs to another one. The directory itself comes
-/// last, so its owner shows that the work is complete: after an interruption, it begins again.
+/// Recursively chowns a directory to the account's user, unless that user already owns it. The directory itself comes last, so its owner
+/// marks completion, and an interrupted chown is repeated.
 ///
-/// Nothing outside of the directory changes owner. Symbolic links change owner but are not followed. Mounted file systems and devices
-/// are skipped. So is a file with several hard links that did not belong to the directory's owner: it may be somebody else's.
+/// Nothing outside of the directory changes owner. Symlinks change owner but are not followed. Mounted file systems and devices are
+/// skipped. So is a file with several hard links that did not belong to the directory's owner: it may be somebody else's.
 ///
 /// # Errors
 /// The owner of a path cannot be changed.
@@ -94,7 +92,7 @@ fn change_owner(directory: &Path, account: &Account) -> Result<(), OwnerError> {
     if new_owner(before) == (before.uid(), before.gid()) {
         return Ok(());
     }
-    tracing::info!("{} is handed over to user {}", directory.display(), account.uid);
+    tracing::info!("changing the owner of {} to user {}", directory.display(), account.uid);
     let mut walk = root.walk().map_err(failed)?;
     while let Some(entry) = walk.next() {
         let (_, file) = entry.map_err(failed)?;
@@ -140,14 +138,14 @@ pub(super) fn unify_owners(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// An error of changing the owner of a directory.
+/// An error while changing the owner of a directory.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OwnerError {
-    #[error("{} cannot be handed over to the service's user: {source}", path.display())]
+    #[error("cannot chown {} to the service's user: {source}", path.display())]
     ToService { path: PathBuf, source: io::Error },
-    #[error("{} cannot be taken back from its user: {source}", path.display())]
+    #[error("cannot chown {} to root: {source}", path.display())]
     ToRoot { path: PathBuf, source: io::Error },
-    #[error("its directories cannot be handed over: {0}")]
+    #[error("cannot chown the replica's directories: {0}")]
     Aborted(#[source] tokio::task::JoinError),
 }
 
@@ -186,7 +184,7 @@ mod system {
     }
 
     #[test]
-    fn all_in_it_changes_hands_and_nothing_else() {
+    fn chown_is_recursive_and_stays_inside_the_directory() {
         icefield_lab::require::root();
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().join(name);
@@ -210,7 +208,7 @@ mod system {
     }
 
     #[test]
-    fn an_interrupted_one_is_finished_and_a_finished_one_is_left_alone() {
+    fn an_interrupted_chown_resumes_and_a_finished_one_is_skipped() {
         icefield_lab::require::root();
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().join(name);
@@ -249,7 +247,7 @@ mod system {
     }
 
     #[test]
-    fn what_root_has_written_meanwhile_is_handed_over() {
+    fn files_written_by_root_are_chowned() {
         icefield_lab::require::root();
         let root = tempfile::tempdir().unwrap();
         let volume = root.path().join("volume");
@@ -265,11 +263,11 @@ mod system {
     }
 
     #[test]
-    fn what_cannot_be_handed_over_is_named() {
+    fn chown_errors_name_the_path() {
         icefield_lab::require::root();
         let root = tempfile::tempdir().unwrap();
         let error = change_owner(&root.path().join("none"), &account(1)).unwrap_err().to_string();
-        assert!(error.contains("/none cannot be handed over to the service's user: No such file"), "{error}");
+        assert!(error.starts_with("cannot chown ") && error.contains("/none to the service's user: No such file"), "{error}");
         let mut deep = root.path().join("volume");
         (0..icefield_fs::untrusted::MAX_DEPTH).for_each(|_| deep.push("d"));
         fs::create_dir_all(&deep).unwrap();

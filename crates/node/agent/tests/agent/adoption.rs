@@ -11,10 +11,10 @@ use crate::runner::tests;
 tests![
     a_killed_agent_leaves_its_replicas_running,
     an_upgrade_restarts_nothing_and_keeps_health,
-    an_end_without_an_agent_is_told_later,
-    what_changed_meanwhile_is_made_true,
-    a_killed_supervisor_takes_its_program_along,
-    a_pulled_plug_leaves_nothing,
+    an_exit_while_the_agent_is_down_is_reported_later,
+    changes_while_the_agent_is_down_are_reconciled,
+    killing_a_supervisor_kills_its_process,
+    kill_all_leaves_no_processes,
 ];
 
 async fn a_killed_agent_leaves_its_replicas_running() {
@@ -54,27 +54,27 @@ async fn an_upgrade_restarts_nothing_and_keeps_health() {
     assert_eq!((report.state, report.pid), (ReplicaState::Healthy, Some(pid)), "before it could be asked again");
 }
 
-async fn an_end_without_an_agent_is_told_later() {
+async fn an_exit_while_the_agent_is_down_is_reported_later() {
     let mut fixture = Fixture::running().await;
     fixture.want(1, &[("web/0", &sh("trap 'exit 7' USR1; while :; do sleep 0.02; done"))]);
     let pid = fixture.healthy("web/0").await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     signal(pid, "USR1");
     until("it ended", || fixture.replica_path("web/0", "exit.json").exists()).await;
     fixture.start().await;
     let report = fixture.report("web/0", |report| report.pid.is_some_and(|now| now != pid)).await;
     assert_eq!(report.restarts, 1);
     let message = report.message.unwrap();
-    assert_eq!(message, "restarted after: exited with status 7, while no agent was there");
+    assert_eq!(message, "restarted after: exited with status 7, while the agent was down");
 }
 
-async fn what_changed_meanwhile_is_made_true() {
+async fn changes_while_the_agent_is_down_are_reconciled() {
     let mut fixture = Fixture::running().await;
     let old = exec(&["sleep", "1000"]);
     let new = exec(&["sleep", "2000"]);
     fixture.want(1, &[("web/0", &old), ("web/1", &old), ("web/2", &old)]);
     let pids = [fixture.healthy("web/0").await, fixture.healthy("web/1").await, fixture.healthy("web/2").await];
-    fixture.lose_agent();
+    fixture.kill_agent();
     fixture.want(2, &[("web/1", &new), ("web/2", &old)]);
     fixture.start().await;
     fixture.gone("web/0").await;
@@ -83,7 +83,7 @@ async fn what_changed_meanwhile_is_made_true() {
     assert_eq!(fixture.healthy("web/2").await, pids[2]);
 }
 
-async fn a_killed_supervisor_takes_its_program_along() {
+async fn killing_a_supervisor_kills_its_process() {
     let fixture = Fixture::running().await;
     let child = fixture.path("child");
     fixture.want(1, &[("web/0", &sh(&format!("sleep 1000 & echo $$! > {}; wait", child.display())))]);
@@ -99,18 +99,18 @@ async fn a_killed_supervisor_takes_its_program_along() {
     assert!(runs(supervisor) && runs(pid));
     signal(supervisor, "KILL");
     let report = fixture.report("web/0", |report| report.restarts == 1 && report.pid.is_some()).await;
-    assert_eq!(report.message.as_deref(), Some("restarted after: its supervisor was killed, and the program too"));
+    assert_eq!(report.message.as_deref(), Some("restarted after: its supervisor was killed, and the process with it"));
     assert!(!runs(pid) && !runs(child), "left over: {} {}", runs(pid), runs(child));
 }
 
-async fn a_pulled_plug_leaves_nothing() {
+async fn kill_all_leaves_no_processes() {
     let mut fixture = Fixture::running().await;
     let child = fixture.path("child");
     let unit = sh(&format!("trap '' TERM; sleep 1000 & echo $$! > {}; wait", child.display()));
     fixture.want(1, &[("web/0", &unit), ("web/1", &exec(&["sleep", "1000"]))]);
     let pids = [fixture.healthy("web/0").await, fixture.healthy("web/1").await];
     let child = number_in(&child).await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     assert_eq!(kill_all(&fixture.data()).unwrap(), 2);
     assert!(pids.iter().all(|pid| !runs(*pid)));
     until("the child has exited", || !runs(child)).await;

@@ -6,22 +6,22 @@ use crate::fixture::{Fixture, exec, runs, until};
 use crate::runner::tests;
 
 tests![
-    a_number_that_another_process_has_is_not_mistaken,
-    junk_records_of_a_running_replica_end_it,
-    junk_records_of_an_ended_replica_are_passed_over,
-    a_junk_generation_is_asked_for_anew,
-    strangers_in_the_directory_are_left_alone,
+    a_reused_pid_is_not_adopted,
+    a_running_replica_with_corrupt_records_is_killed,
+    corrupt_records_of_an_exited_replica_are_ignored,
+    a_corrupt_generation_is_fetched_again,
+    unknown_files_in_the_data_directory_are_ignored,
 ];
 
-async fn a_number_that_another_process_has_is_not_mistaken() {
+async fn a_reused_pid_is_not_adopted() {
     let mut fixture = Fixture::running().await;
     fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
     let pid = fixture.healthy("web/0").await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     let mut innocent = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
     let record = fixture.replica_path("web/0", "process.json");
     let text = std::fs::read_to_string(&record).unwrap();
-    // This looks as if the replica had ended and another process had got its process id.
+    // This looks as if the replica had exited and another process had got its PID.
     crate::fixture::signal(pid, "KILL");
     until("it ended", || fixture.replica_path("web/0", "exit.json").exists()).await;
     std::fs::remove_file(fixture.replica_path("web/0", "exit.json")).unwrap();
@@ -37,12 +37,12 @@ async fn a_number_that_another_process_has_is_not_mistaken() {
     innocent.wait().unwrap();
 }
 
-async fn junk_records_of_a_running_replica_end_it() {
+async fn a_running_replica_with_corrupt_records_is_killed() {
     for file in ["run.json", "process.json"] {
         let mut fixture = Fixture::running().await;
         fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
         let pid = fixture.healthy("web/0").await;
-        fixture.lose_agent();
+        fixture.kill_agent();
         std::fs::write(fixture.replica_path("web/0", file), b"{\"run\": \xff\x00").unwrap();
         fixture.start().await;
         let report = fixture.report("web/0", |report| report.pid.is_some_and(|now| now != pid)).await;
@@ -51,12 +51,12 @@ async fn junk_records_of_a_running_replica_end_it() {
     }
 }
 
-async fn junk_records_of_an_ended_replica_are_passed_over() {
+async fn corrupt_records_of_an_exited_replica_are_ignored() {
     for file in ["run.json", "process.json", "exit.json", "healthy.json", "lock"] {
         let mut fixture = Fixture::running().await;
         fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
         let pid = fixture.healthy("web/0").await;
-        fixture.lose_agent();
+        fixture.kill_agent();
         crate::fixture::signal(pid, "KILL");
         until("it ended", || fixture.replica_path("web/0", "exit.json").exists()).await;
         std::fs::write(fixture.replica_path("web/0", file), b"[]junk\xff").unwrap();
@@ -65,11 +65,11 @@ async fn junk_records_of_an_ended_replica_are_passed_over() {
     }
 }
 
-async fn a_junk_generation_is_asked_for_anew() {
+async fn a_corrupt_generation_is_fetched_again() {
     let mut fixture = Fixture::running().await;
     fixture.want(4, &[("web/0", &exec(&["sleep", "1000"]))]);
     let pid = fixture.healthy("web/0").await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     std::fs::write(fixture.data().join("generation.json"), b"{\"number\": 4, ").unwrap();
     fixture.start().await;
     let complaint =
@@ -80,7 +80,7 @@ async fn a_junk_generation_is_asked_for_anew() {
     fixture.cluster.heartbeat(|beat| beat.generation.get() == 4).await;
 }
 
-async fn strangers_in_the_directory_are_left_alone() {
+async fn unknown_files_in_the_data_directory_are_ignored() {
     let mut fixture = Fixture::new().await;
     let replicas = fixture.data().join("replicas");
     std::fs::create_dir_all(replicas.join("lost+found")).unwrap();

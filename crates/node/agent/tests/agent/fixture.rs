@@ -15,13 +15,13 @@ use icefield_agent::{
 use icefield_api::{Capacity, Heartbeat, ReplicaReport, ReplicaState, VolumeMetadata, VolumeOwner};
 use icefield_pki::LocalToken;
 use icefield_plan::{
-    Epoch, Generation, GenerationNumber, NodePlan, PLAN_SCHEMA, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId,
+    Epoch, Generation, GenerationNumber, NodeConfig, NODE_CONFIG_SCHEMA, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId,
     VolumeId,
 };
 use icefield_spec::{Bytes, Cpu, Health, Millis, Name, Probe, Run, Unit};
 use icefield_worker::TemplateWorker;
 
-use crate::stand_in::StandIn;
+use crate::fake_server::FakeServer;
 
 pub(crate) fn block_on(test: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
@@ -53,11 +53,11 @@ pub(crate) fn check(script: &str) -> Health {
 }
 
 /// The id of a replica, its unit and its ports.
-pub(crate) type Wanted<'a> = (&'a str, &'a Unit, &'a [(&'a str, u16)]);
+pub(crate) type DesiredReplica<'a> = (&'a str, &'a Unit, &'a [(&'a str, u16)]);
 
 pub(crate) struct Fixture {
     directory: tempfile::TempDir,
-    pub(crate) cluster: StandIn,
+    pub(crate) cluster: FakeServer,
     agent: Option<Agent>,
     pub(crate) log: LogLimits,
 }
@@ -65,7 +65,7 @@ pub(crate) struct Fixture {
 impl Fixture {
     pub(crate) async fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        Self { directory, cluster: StandIn::start().await, agent: None, log: LogLimits::default() }
+        Self { directory, cluster: FakeServer::start().await, agent: None, log: LogLimits::default() }
     }
 
     /// Returns a node with a running agent.
@@ -105,8 +105,8 @@ impl Fixture {
         self.agent = Some(Agent::start(config).await.unwrap());
     }
 
-    /// Ends the agent immediately, as if it were killed.
-    pub(crate) fn lose_agent(&mut self) {
+    /// Drops the agent immediately, as if it were killed.
+    pub(crate) fn kill_agent(&mut self) {
         self.agent = None;
     }
 
@@ -132,9 +132,9 @@ impl Fixture {
         self.want_with_ports(number, &with_ports);
     }
 
-    pub(crate) fn want_with_ports(&self, number: u64, replicas: &[Wanted<'_>]) {
+    pub(crate) fn want_with_ports(&self, number: u64, replicas: &[DesiredReplica<'_>]) {
         let generation = generation(number, replicas);
-        self.create_volumes(&generation.plan);
+        self.create_volumes(&generation.config);
         self.cluster.offer(generation);
     }
 
@@ -143,9 +143,9 @@ impl Fixture {
         self.data().join("volumes").join(planned_volume(replica, &name("data")).id.to_string())
     }
 
-    /// Puts the volumes of `plan` on the disk, as an earlier generation would have.
-    fn create_volumes(&self, plan: &NodePlan) {
-        for (replica, planned) in &plan.replicas {
+    /// Puts the volumes of `node_config` on the disk, as an earlier generation would have.
+    fn create_volumes(&self, node_config: &NodeConfig) {
+        for (replica, planned) in &node_config.replicas {
             for (key, PlannedVolume { id, epoch, .. }) in &planned.volumes {
                 let directory = self.data().join("volumes").join(id.to_string());
                 if !directory.exists() {
@@ -163,12 +163,12 @@ impl Fixture {
         report_of(&beat, replica).unwrap().clone()
     }
 
-    /// Returns the process id of `replica` once it is healthy.
+    /// Returns the PID of `replica` once it is healthy.
     pub(crate) async fn healthy(&self, replica: &str) -> u32 {
         self.report(replica, |report| report.state == ReplicaState::Healthy).await.pid.unwrap()
     }
 
-    /// Returns when `replica` is no longer reported.
+    /// Waits until `replica` is no longer reported.
     pub(crate) async fn gone(&self, replica: &str) {
         self.cluster.heartbeat(|beat| report_of(beat, replica).is_none()).await;
     }
@@ -190,9 +190,9 @@ fn planned_volume(replica: &str, key: &Name) -> PlannedVolume {
     PlannedVolume { id: VolumeId::derive(&(replica, key)), epoch: Epoch::FIRST, preparation: None }
 }
 
-pub(crate) fn generation(number: u64, replicas: &[Wanted<'_>]) -> Generation {
-    let mut plan = NodePlan {
-        schema: PLAN_SCHEMA,
+pub(crate) fn generation(number: u64, replicas: &[DesiredReplica<'_>]) -> Generation {
+    let mut node_config = NodeConfig {
+        schema: NODE_CONFIG_SCHEMA,
         cluster: name("test"),
         node: name("n1"),
         address: "127.0.0.1".into(),
@@ -215,12 +215,12 @@ pub(crate) fn generation(number: u64, replicas: &[Wanted<'_>]) -> Generation {
         let volumes = unit.local_volumes().map(|key| (key.clone(), planned_volume(id, key))).collect();
         let id: ReplicaId = id.parse().unwrap();
         let revision = unit.revision();
-        plan.units.insert(revision, PlannedUnit { service: id.service.clone(), unit: (*unit).clone().into() });
+        node_config.units.insert(revision, PlannedUnit { service: id.service.clone(), unit: (*unit).clone().into() });
         let ports = ports.iter().map(|(port, number)| (name(port), *number)).collect();
-        plan.replicas
+        node_config.replicas
             .insert(id, PlannedReplica { revision, ports, volumes, restart: 0, uses: BTreeMap::new(), size: None });
     }
-    Generation::new(GenerationNumber::new(number), plan)
+    Generation::new(GenerationNumber::new(number), node_config)
 }
 
 /// Returns the token of the cluster in these tests.
@@ -250,7 +250,7 @@ fn config(data: &Path, server: &str, log: LogLimits) -> AgentConfig {
         secrets_on_disk: true,
         timings: Timings::default(),
         log,
-        ended_logs: LogRetention::default(),
+        archived_logs: LogRetention::default(),
         system: None,
         systemd: None,
         guests: Default::default(),
@@ -260,7 +260,7 @@ fn config(data: &Path, server: &str, log: LogLimits) -> AgentConfig {
     }
 }
 
-/// Runs an agent until its standard input is closed or it is killed.
+/// Runs an agent until its stdin is closed or it is killed.
 pub(crate) fn agent_process(args: &[String]) -> ExitCode {
     let [data, server] = args else { return ExitCode::FAILURE };
     let config = config(Path::new(data), server, LogLimits::default());

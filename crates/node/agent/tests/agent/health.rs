@@ -10,16 +10,16 @@ use crate::fixture::{Fixture, check, exec, free_port, name, number_in, runs, sh,
 use crate::runner::tests;
 
 tests![
-    a_check_decides_over_healthy,
+    the_readiness_check_determines_health,
     a_replica_that_fails_its_liveness_check_is_restarted,
     a_replica_that_never_is_alive_is_restarted,
     a_web_server_that_is_not_ready_is_not_restarted,
-    much_output_of_a_check_is_no_harm,
+    large_check_output_is_harmless,
     a_slow_check_is_killed_with_all_that_it_started,
     a_check_leaves_nothing_behind,
 ];
 
-async fn a_check_decides_over_healthy() {
+async fn the_readiness_check_determines_health() {
     let fixture = Fixture::running().await;
     let ready = fixture.path("ready");
     let mut unit = exec(&["sleep", "1000"]);
@@ -27,7 +27,7 @@ async fn a_check_decides_over_healthy() {
     fixture.want(1, &[("web/0", &unit)]);
     let waiting = fixture.report("web/0", |report| report.message.is_some()).await;
     assert_eq!(waiting.state, ReplicaState::Running);
-    assert_eq!(waiting.message.as_deref(), Some("sh ended with exit status: 1: not yet"));
+    assert_eq!(waiting.message.as_deref(), Some("sh failed with exit status: 1: not yet"));
     std::fs::write(&ready, "").unwrap();
     let healthy = fixture.report("web/0", |report| report.state == ReplicaState::Healthy).await;
     assert_eq!((healthy.pid, healthy.message), (waiting.pid, None));
@@ -47,7 +47,7 @@ async fn a_replica_that_fails_its_liveness_check_is_restarted() {
         .await;
     assert_eq!(after.restarts, 1);
     let message = after.message.unwrap();
-    assert_eq!(message, "restarted after: liveness check failed 2 times in a row: sh ended with exit status: 1");
+    assert_eq!(message, "restarted after: liveness check failed 2 times in a row: sh failed with exit status: 1");
 }
 
 async fn a_replica_that_never_is_alive_is_restarted() {
@@ -57,7 +57,7 @@ async fn a_replica_that_never_is_alive_is_restarted() {
     fixture.want(1, &[("web/0", &unit)]);
     let before = fixture.report("web/0", |report| report.pid.is_some()).await.pid;
     // A grace period can end before the first check does, and the report of a failure is soon replaced.
-    let expected = Some("liveness check did not pass within 300ms: sh ended with exit status: 1");
+    let expected = Some("liveness check did not pass within 300ms: sh failed with exit status: 1");
     fixture
         .report("web/0", |report| {
             report.restarts > 0 && report.state == ReplicaState::Failed && report.message.as_deref() == expected
@@ -81,12 +81,12 @@ async fn a_web_server_that_is_not_ready_is_not_restarted() {
     let before = fixture.healthy("web/0").await;
     std::fs::remove_file(&page).unwrap();
     let unready = fixture.report("web/0", |report| report.state == ReplicaState::Unhealthy).await;
-    assert_eq!(unready.message.as_deref(), Some("GET /page answered 404"));
+    assert_eq!(unready.message.as_deref(), Some("GET /page returned 404"));
     std::fs::write(&page, "hello").unwrap();
     assert_eq!(fixture.healthy("web/0").await, before);
 }
 
-async fn much_output_of_a_check_is_no_harm() {
+async fn large_check_output_is_harmless() {
     let fixture = Fixture::running().await;
     let mut unit = exec(&["sleep", "1000"]);
     unit.health = Some(check("yes >&2 & sleep 0.1; kill $$!"));
@@ -98,13 +98,13 @@ async fn a_slow_check_is_killed_with_all_that_it_started() {
     let fixture = Fixture::running().await;
     let pid = fixture.path("pid");
     let mut unit = exec(&["sleep", "1000"]);
-    // The child has a session of its own, and its parent ends before the check does.
+    // The child has a session of its own, and its parent exits before the check does.
     let script = format!("(setsid sh -c 'echo $$$$ > {}; exec sleep 1000' &); sleep 1000", pid.display());
     unit.health = Some(Health { timeout: Millis::new(1_000), ..check(&script) });
     fixture.want(1, &[("web/0", &unit)]);
     let started = number_in(&pid).await;
     let slow = fixture.report("web/0", |report| report.message.is_some()).await;
-    assert_eq!(slow.message.as_deref(), Some("sh took longer than 1000 ms"));
+    assert_eq!(slow.message.as_deref(), Some("sh timed out after 1000 ms"));
     until("what the check started is killed", || !runs(started)).await;
 }
 

@@ -10,19 +10,19 @@ use crate::fixture::{Fixture, sh, until};
 use crate::runner::tests;
 
 tests![
-    it_ends_and_is_told_of,
-    the_next_agent_tells_of_an_end_that_none_has_seen,
+    a_job_exits_and_is_reported,
+    a_restarted_agent_reports_a_missed_exit,
     without_its_records_it_is_not_run_again,
-    what_it_wrote_stays_when_it_goes,
+    a_removed_job_keeps_its_log,
 ];
 
 fn once(script: &str) -> Unit {
     Unit { once: true, singleton: true, ..sh(script) }
 }
 
-async fn promised() -> Fixture {
+async fn with_lease() -> Fixture {
     let fixture = Fixture::running().await;
-    fixture.cluster.promise(Some(Millis::new(10_000)));
+    fixture.cluster.grant_lease(Some(Millis::new(10_000)));
     fixture
 }
 
@@ -30,8 +30,8 @@ fn lines(file: &Path) -> usize {
     std::fs::read_to_string(file).unwrap_or_default().lines().count()
 }
 
-async fn it_ends_and_is_told_of() {
-    let fixture = promised().await;
+async fn a_job_exits_and_is_reported() {
+    let fixture = with_lease().await;
     let starts = fixture.path("starts");
     let script = |then: &str| once(&format!("echo x >> {}; {then}", starts.display()));
     fixture.want(1, &[("move/0", &script("exit 0")), ("move/1", &script("exit 3"))]);
@@ -40,11 +40,11 @@ async fn it_ends_and_is_told_of() {
     assert_eq!((good.exit.unwrap().code, bad.exit.unwrap().code), (Some(0), Some(3)));
     assert_eq!(bad.message.as_deref(), Some("exited with status 3"));
     tokio::time::sleep(std::time::Duration::from_millis(700)).await;
-    assert_eq!(lines(&starts), 2, "neither is started anew");
+    assert_eq!(lines(&starts), 2, "neither is restarted");
 }
 
-async fn the_next_agent_tells_of_an_end_that_none_has_seen() {
-    let mut fixture = promised().await;
+async fn a_restarted_agent_reports_a_missed_exit() {
+    let mut fixture = with_lease().await;
     let starts = fixture.path("starts");
     let go = fixture.path("go");
     let unit = once(&format!("echo x >> {}; while [ ! -e {} ]; do sleep 0.02; done", starts.display(), go.display()));
@@ -55,13 +55,13 @@ async fn the_next_agent_tells_of_an_end_that_none_has_seen() {
     until("it has ended", || fixture.replica_path("move/0", "exit.json").exists()).await;
     fixture.start().await;
     let report = fixture.report("move/0", |report| report.state == ReplicaState::Completed).await;
-    assert_eq!(report.message.as_deref(), Some("exited with status 0, while no agent was there"));
+    assert_eq!(report.message.as_deref(), Some("exited with status 0, while the agent was down"));
     assert_eq!(lines(&starts), 1);
 }
 
 async fn without_its_records_it_is_not_run_again() {
     for lost in [&["process.json", "exit.json"][..], &["run.json", "process.json", "exit.json"]] {
-        let mut fixture = promised().await;
+        let mut fixture = with_lease().await;
         let starts = fixture.path("starts");
         fixture.want(1, &[("move/0", &once(&format!("echo x >> {}", starts.display())))]);
         fixture.report("move/0", |report| report.state == ReplicaState::Completed).await;
@@ -75,8 +75,8 @@ async fn without_its_records_it_is_not_run_again() {
     }
 }
 
-async fn what_it_wrote_stays_when_it_goes() {
-    let fixture = promised().await;
+async fn a_removed_job_keeps_its_log() {
+    let fixture = with_lease().await;
     fixture.want(1, &[("move/0", &once("echo moved"))]);
     fixture.report("move/0", |report| report.state == ReplicaState::Completed).await;
     fixture.want(2, &[]);

@@ -7,14 +7,14 @@ use icefield_api::{ErrorBody, ErrorCode};
 use tokio::io::AsyncReadExt as _;
 
 use crate::fixture::{Fixture, exec, sh, token, until};
-use crate::http::{ask, ask_with, get};
+use crate::http::{send_request, send_request_with, get};
 use crate::runner::tests;
 
 tests![
     much_output_is_bounded_and_the_newest_kept,
     bytes_come_out_as_they_went_in,
     logs_are_read_and_followed,
-    bad_requests_are_answered,
+    invalid_requests_get_error_responses,
 ];
 
 async fn much_output_is_bounded_and_the_newest_kept() {
@@ -57,7 +57,7 @@ async fn logs_are_read_and_followed() {
     fixture.healthy("web/0").await;
     let (status, body) = get(fixture.api(), "/v1/replicas/web/0/logs?tail=2").await;
     assert_eq!((status, String::from_utf8(body).unwrap().as_str()), (200, "4\n5\n"));
-    let mut follow = ask(fixture.api(), "/v1/replicas/web/0/logs?tail=1&follow=true").await;
+    let mut follow = send_request(fixture.api(), "/v1/replicas/web/0/logs?tail=1&follow=true").await;
     let mut read = Vec::new();
     let mut wait = async |what: &str| {
         let reading = async {
@@ -76,7 +76,7 @@ async fn logs_are_read_and_followed() {
     assert!(ended.is_ok());
 }
 
-async fn bad_requests_are_answered() {
+async fn invalid_requests_get_error_responses() {
     let fixture = Fixture::running().await;
     fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
     fixture.healthy("web/0").await;
@@ -97,9 +97,9 @@ async fn bad_requests_are_answered() {
     // Other users of the machine can also connect to the port.
     let of_cluster = format!("Authorization: Bearer {}\r\n", token().reveal());
     for head in ["", &of_cluster] {
-        let mut answer = String::new();
-        let mut stream = ask_with(fixture.api(), "/v1/replicas/web/0/logs", head).await;
-        stream.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 401 "), "{answer}");
+        let mut reply = String::new();
+        let mut stream = send_request_with(fixture.api(), "/v1/replicas/web/0/logs", head).await;
+        stream.read_to_string(&mut reply).await.unwrap();
+        assert!(reply.starts_with("HTTP/1.1 401 "), "{reply}");
     }
 }

@@ -14,9 +14,9 @@ use crate::runner::tests;
 tests![
     a_port_that_is_in_use_is_named,
     a_replica_waits_for_the_port_of_one_that_is_stopping,
-    what_took_the_port_of_a_restarting_agent_is_killed,
-    what_took_the_port_of_a_restarting_replica_is_killed,
-    failures_count_on_when_another_agent_takes_over,
+    a_replica_that_hijacks_the_agents_port_is_killed,
+    a_replica_that_hijacks_another_replicas_port_is_killed,
+    the_failure_count_survives_an_agent_restart,
 ];
 
 /// Returns a unit that listens on `port` as soon as nobody else does, and creates the file `taken` then.
@@ -43,7 +43,7 @@ async fn a_port_that_is_in_use_is_named() {
     fixture.want_with_ports(1, &[("web/0", &unit, &[("http", port)])]);
     let failed = fixture.report("web/0", |report| report.state == ReplicaState::Failed).await;
     let own = std::fs::read_to_string("/proc/self/comm").unwrap();
-    let user = format!("{} (process {})", own.trim(), std::process::id());
+    let user = format!("{} (PID {})", own.trim(), std::process::id());
     assert_eq!(failed.message, Some(format!("port {port} is in use by {user}").into()));
     fixture.cluster.heartbeat(|beat| beat.foreign_ports.contains(&port)).await;
     drop(listener);
@@ -64,20 +64,20 @@ async fn a_replica_waits_for_the_port_of_one_that_is_stopping() {
     until("it has the port", || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()).await;
     fixture.want_with_ports(2, &[("web/2", &new, &[("http", port)])]);
     let waiting = fixture.report("web/2", |report| report.message.is_some()).await;
-    assert_eq!(waiting.message, Some(format!("waits for port {port}, until api/2 has stopped").into()));
+    assert_eq!(waiting.message, Some(format!("waiting for port {port}, until api/2 has stopped").into()));
     signal(stopping, "KILL");
     let report = fixture.report("web/2", |report| report.state == ReplicaState::Healthy).await;
     assert_eq!(report.restarts, 0);
 }
 
-async fn what_took_the_port_of_a_restarting_agent_is_killed() {
+async fn a_replica_that_hijacks_the_agents_port_is_killed() {
     let mut fixture = Fixture::new().await;
     let listen = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let config = |fixture: &Fixture| AgentConfig { listen, ..fixture.config() };
     fixture.start_with(config(&fixture)).await;
     fixture.want(1, &[("thief/0", &listener(listen.port(), &fixture.path("taken")))]);
     let thief = fixture.healthy("thief/0").await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     until("it has the port", || fixture.path("taken").exists()).await;
     fixture.start_with(config(&fixture)).await;
     assert_eq!(fixture.api(), listen);
@@ -87,7 +87,7 @@ async fn what_took_the_port_of_a_restarting_agent_is_killed() {
     assert!(!runs(thief));
 }
 
-async fn what_took_the_port_of_a_restarting_replica_is_killed() {
+async fn a_replica_that_hijacks_another_replicas_port_is_killed() {
     let fixture = Fixture::running().await;
     let port = free_port();
     // It takes a while to listen, so the thief comes first.
@@ -108,16 +108,16 @@ async fn what_took_the_port_of_a_restarting_replica_is_killed() {
     assert_eq!(report.state, ReplicaState::Failed, "it waits, so that it is not faster the next time");
 }
 
-async fn failures_count_on_when_another_agent_takes_over() {
+async fn the_failure_count_survives_an_agent_restart() {
     let mut fixture = Fixture::running().await;
     let unit = Unit { restart: RestartPolicy { attempts: Some(3), ..RestartPolicy::default() }, ..sh("exit 1") };
     fixture.want(1, &[("web/0", &unit)]);
     fixture.report("web/0", |report| report.restarts >= 2).await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     fixture.start().await;
     let last = |report: &icefield_api::ReplicaReport| {
-        report.message.as_ref().is_some_and(|message| message.contains("is not restarted any more"))
+        report.message.as_ref().is_some_and(|message| message.contains("restart limit reached"))
     };
     let report = fixture.report("web/0", last).await;
-    assert!(report.restarts <= 5, "it began to count anew: {report:?}");
+    assert!(report.restarts <= 5, "the failure count was reset: {report:?}");
 }

@@ -1,4 +1,4 @@
-//! Tests that templates are rendered outside of the agent, which goes on whatever they do.
+//! Tests that templates are rendered outside of the agent, which keeps running whatever they do.
 
 use icefield_api::ReplicaState;
 use icefield_spec::{ConfigFile, FileContent, FileMode, Unit};
@@ -7,7 +7,7 @@ use crate::fixture::{Fixture, exec, sh, until};
 use crate::runner::tests;
 
 tests![
-    a_template_that_takes_too_much_keeps_its_own_replica_from_starting_only,
+    a_template_over_its_limits_blocks_only_its_own_replica,
     a_rendered_file_is_there_before_the_start
 ];
 
@@ -20,7 +20,7 @@ fn with_template(unit: Unit, template: &str) -> Unit {
     Unit { files: [("app.conf".to_owned(), file)].into(), ..unit }
 }
 
-async fn a_template_that_takes_too_much_keeps_its_own_replica_from_starting_only() {
+async fn a_template_over_its_limits_blocks_only_its_own_replica() {
     let fixture = Fixture::running().await;
     let sleep = || exec(&["sleep", "1000"]);
     let set = r#"{% set n=namespace(x="aaaaaaaa") %}{% for i in range(40) %}{% set n.x=n.x~n.x %}{% endfor %}"#;
@@ -32,10 +32,10 @@ async fn a_template_that_takes_too_much_keeps_its_own_replica_from_starting_only
     fixture.report("api/0", |report| report.pid.is_some()).await;
     assert_ne!(fixture.report("slow/0", |_| true).await.state, ReplicaState::Failed, "it waited for the others");
     fixture.healthy("api/0").await;
-    for (replica, expected) in [("web/0", "more than 64 MiB of memory"), ("slow/0", "longer than 5 s")] {
+    for (replica, expected) in [("web/0", "more than 64 MiB of memory"), ("slow/0", "timed out after 5 s")] {
         let failed = fixture.report(replica, |report| report.state == ReplicaState::Failed).await;
         let message = failed.message.unwrap();
-        assert!(message.contains("the file app.conf cannot be made") && message.contains(expected), "{message}");
+        assert!(message.contains("cannot render the file app.conf") && message.contains(expected), "{message}");
     }
     // A corrected template is accepted.
     fixture.want(2, &[("web/0", &with_template(sleep(), "{{ index }}"))]);

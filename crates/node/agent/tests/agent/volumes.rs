@@ -11,7 +11,7 @@ use crate::runner::tests;
 tests![
     a_volume_that_is_in_use_is_not_used_twice,
     a_replica_starts_only_after_its_volume_is_recorded_and_never_on_a_replacement,
-    a_mount_that_cannot_be_made_says_what_is_missing,
+    a_failed_mount_reports_the_missing_tool,
 ];
 
 async fn a_volume_that_is_in_use_is_not_used_twice() {
@@ -38,7 +38,7 @@ async fn a_replica_starts_only_after_its_volume_is_recorded_and_never_on_a_repla
     let mut unit = exec(&["sleep", "1000"]);
     unit.volumes.insert(name("data"), Volume::default());
     let ready = generation(2, &[("db/0", &unit, &[])]);
-    let mut creating = ready.plan.clone();
+    let mut creating = ready.config.clone();
     for volume in creating.replicas.values_mut().flat_map(|replica| replica.volumes.values_mut()) {
         volume.preparation = Some(Preparation::Create);
     }
@@ -59,9 +59,9 @@ async fn a_replica_starts_only_after_its_volume_is_recorded_and_never_on_a_repla
     fixture.healthy("db/0").await;
 }
 
-async fn a_mount_that_cannot_be_made_says_what_is_missing() {
+async fn a_failed_mount_reports_the_missing_tool() {
     let fixture = Fixture::running().await;
-    fixture.cluster.promise(Some(Millis::new(10_000)));
+    fixture.cluster.grant_lease(Some(Millis::new(10_000)));
     let mut unit = exec(&["sleep", "1000"]);
     let source = VolumeSource::Rbd { pool: "data".into(), image: "db".into(), filesystem: VolumeSource::ext4() };
     unit.volumes.insert(name("data"), Volume { size: None, source });
@@ -69,6 +69,6 @@ async fn a_mount_that_cannot_be_made_says_what_is_missing() {
     let report = fixture.report("db/0", |report| report.state == ReplicaState::Failed).await;
     let message = report.message.unwrap();
     // If Ceph's programs are installed, they find no cluster.
-    let expected = ["this node has no program rbd; install the package ceph-common", "rbd map"];
+    let expected = ["rbd not found on this node; install the package ceph-common", "rbd map"];
     assert!(expected.iter().any(|part| message.contains(part)), "{message}");
 }

@@ -1,28 +1,28 @@
-//! The machine's users that services run as.
+//! The Unix users that services run as.
 
 mod container_ids;
-mod numbers;
+mod uids;
 mod passwd;
-mod rights;
+mod permissions;
 
 use std::path::{Path, PathBuf};
 
 use icefield_spec::{Privilege, Run, ServiceName, SystemGroup, SystemUser, Unit};
-use parking_lot::Mutex;
+use parking_lot::{Mutex};
 
 pub use container_ids::ContainerIds;
-use numbers::Numbers;
-pub use numbers::SERVICE_UIDS;
-use passwd::Passwd;
+use uids::{UidAllocator};
+pub use uids::{SERVICE_UIDS};
+use passwd::{Passwd};
 
-use crate::data::DataDir;
-use crate::data::access::closed_ancestor;
+use crate::data::{DataDir};
+use crate::data::access::{inaccessible_ancestor};
 use crate::{Account, StartError};
 
 /// The user that owns the sockets of requests which the agent makes for a tenant.
 pub const TENANT_REQUESTS_UID: u32 = *SERVICE_UIDS.start() - 1;
 
-/// The machine's users that an agent runs services as.
+/// The policy for choosing the Unix user of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ServiceUsers {
     /// All services run as the agent's user. An agent that is not root has no choice.
@@ -41,17 +41,17 @@ pub enum ServiceUsers {
 #[derive(Debug)]
 pub struct Accounts {
     users: ServiceUsers,
-    numbers: Mutex<Numbers>,
+    uids: Mutex<UidAllocator>,
     /// The agent's data directory.
-    home: DataDir,
+    dirs: DataDir,
     /// The error that [`Accounts::check_access`] found at the start.
     closed: Option<InaccessibleDirectory>,
 }
 
 impl Accounts {
-    /// Loads the user IDs that earlier agents have allocated in `home`.
-    pub fn open(users: ServiceUsers, home: &DataDir) -> Self {
-        let mut accounts = Self { users, numbers: Mutex::new(Numbers::open(home)), home: home.clone(), closed: None };
+    /// Loads the user IDs that earlier agents have allocated in `dirs`.
+    pub fn open(users: ServiceUsers, dirs: &DataDir) -> Self {
+        let mut accounts = Self { users, uids: Mutex::new(UidAllocator::open(dirs)), dirs: dirs.clone(), closed: None };
         accounts.closed = accounts.check_access().err();
         accounts
     }
@@ -59,9 +59,9 @@ impl Accounts {
     /// Checks that services with their own users can reach their directories.
     ///
     /// # Errors
-    /// They cannot.
+    /// Service users cannot traverse the path to the data directory.
     fn check_access(&self) -> Result<(), InaccessibleDirectory> {
-        match closed_ancestor(self.home.root()) {
+        match inaccessible_ancestor(self.dirs.root()) {
             Some(directory) if matches!(self.users, ServiceUsers::Own { .. }) => {
                 Err(InaccessibleDirectory(directory.to_owned()))
             }
@@ -110,29 +110,29 @@ impl Accounts {
         let mut account = match user {
             // Images expect to start as root, and to have other users.
             None if is_nixos || matches!(&unit.run, Run::Container(container) if container.vm.is_none()) => {
-                let ids = ContainerIds::of(&self.home, service.namespace()).map_err(StartError::retryable)?;
+                let ids = ContainerIds::of(&self.dirs, service.namespace()).map_err(StartError::retryable)?;
                 Account { names: None, ..unlisted(ids.first) }
             }
             None => {
-                let mut numbers = self.numbers.lock();
-                let number = numbers.of(service, &passwd);
+                let mut uids = self.uids.lock();
+                let number = uids.of(service, &passwd);
                 unlisted(number.map_err(StartError::retryable)?)
             }
             Some(user) => {
                 let account = passwd.find(user).or_else(|| user.number().map(unlisted));
                 let account = account.ok_or_else(|| {
-                    StartError::retryable(format!("this node has no user {user}; its base can declare one"))
+                    StartError::retryable(format!("user {user} not found on this node; declare it in the node's base"))
                 })?;
                 if allowed.is_some_and(|allowed| !allowed.iter().any(|one| is_user_of(one, &account, &passwd))) {
                     return Err(StartError::permanent(format!(
-                        "this node lets no service run as {user}: leave out user = \"{user}\", or start its agent with \
+                        "this node does not allow services to run as {user}: remove user = \"{user}\", or start its agent with \
                          --allow-user {user}"
                     )));
                 }
                 account
             }
         };
-        rights::give(&mut account, &unit.process, &passwd, allowed)?;
+        permissions::grant(&mut account, &unit.process, &passwd, allowed)?;
         if !account.is_root() {
             self.check_access().map_err(StartError::retryable)?;
         }
@@ -149,14 +149,14 @@ impl Accounts {
         match &unit.user {
             Some(user) => passwd.find(user).map(|account| account.uid).or_else(|| user.number()),
             None => {
-                let mut numbers = self.numbers.lock();
-                numbers.of(service, &passwd).ok()
+                let mut uids = self.uids.lock();
+                uids.of(service, &passwd).ok()
             }
         }
     }
 
-    /// True if the agent can give services the settings that only root can give.
-    pub fn have_rights(&self) -> bool {
+    /// True if the agent can apply process settings that require root.
+    pub fn is_privileged(&self) -> bool {
         self.users != ServiceUsers::Agent
     }
 
@@ -173,7 +173,7 @@ impl Accounts {
             let aliases = [account.name, account.uid.to_string()];
             drivers.extend(aliases.iter().filter_map(|alias| Some(SystemUser::new(alias).ok()?.driver())));
         }
-        let groups = rights::groups(allowed, &passwd);
+        let groups = permissions::groups(allowed, &passwd);
         let names =
             passwd.listed_groups().filter(|(_, number)| groups.contains(number)).map(|(name, _)| name.to_owned());
         let aliases = names.chain(groups.iter().map(u32::to_string));
@@ -183,8 +183,7 @@ impl Accounts {
         drivers
     }
 
-    /// Returns a message about a replica that runs as another user than its service names, or without settings that only root can
-    /// give it.
+    /// Returns a warning if a replica runs as a different user than declared, or without settings that require root.
     pub fn message(&self, unit: &Unit) -> Option<String> {
         if self.users != ServiceUsers::Agent {
             return None;
@@ -201,16 +200,16 @@ impl Accounts {
     }
 }
 
-/// The error for a directory on the way to the agent's data directory that the users of services cannot pass through.
+/// The error for a directory on the path to the data directory that service users cannot traverse.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "services cannot come to their directories, because {directory} is closed to their users: open it (chmod o+x {directory}), or start \
-     the agent with another --data", directory = .0.display()
+    "permission denied: service users cannot traverse {directory}; run `chmod o+x {directory}`, or start the agent with another \
+     --data", directory = .0.display()
 )]
 pub struct InaccessibleDirectory(PathBuf);
 
-/// True if `number` is in the range for services' own users.
-pub fn is_own(number: u32) -> bool {
+/// True if `number` is in the range of per-service UIDs.
+pub fn is_service_uid(number: u32) -> bool {
     SERVICE_UIDS.contains(&number)
 }
 
@@ -225,7 +224,7 @@ fn user_of(privilege: &Privilege) -> Option<&SystemUser> {
 fn is_user_of(allowed: &Privilege, account: &Account, passwd: &Passwd) -> bool {
     let Some(user) = user_of(allowed) else { return false };
     let number = user.number().or_else(|| passwd.find(user).map(|found| found.uid));
-    number == Some(account.uid) && !is_own(account.uid) && !ContainerIds::ALL.contains(&account.uid)
+    number == Some(account.uid) && !is_service_uid(account.uid) && !ContainerIds::ALL.contains(&account.uid)
 }
 
 #[cfg(test)]
@@ -257,9 +256,9 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_directory_is_told_before_a_program_fails_by_it() {
+    fn an_inaccessible_directory_is_reported_before_the_start() {
         let refused = account_below(0o700, own(&["root"]), None).unwrap_err();
-        assert!(refused.retry && refused.message.contains("open it (chmod o+x /"), "{refused:?}");
+        assert!(refused.retry && refused.message.contains("run `chmod o+x /"), "{refused:?}");
         assert!(account_below(0o700, own(&["root"]), Some("root")).unwrap().unwrap().is_root());
         assert_eq!(account_below(0o700, ServiceUsers::Named, None), Ok(None));
     }
@@ -273,7 +272,7 @@ mod tests {
         let refused = account(own(&["1234"]), Some("root")).unwrap_err();
         assert!(!refused.retry && refused.message.ends_with("start its agent with --allow-user root"), "{refused:?}");
         assert!(account(own(&["70007"]), Some("70007")).is_err(), "that is another service's");
-        assert!(account(own(&["no-such"]), Some("no-such")).unwrap_err().message.contains("has no user no-such"));
+        assert!(account(own(&["no-such"]), Some("no-such")).unwrap_err().message.contains("user no-such not found"));
     }
 
     #[test]
@@ -296,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_tells_names_and_numbers_of_whom_it_allows() {
+    fn an_agent_reports_allowed_users_by_name_and_id() {
         let drivers = |users| Accounts::open(users, &DataDir::new("/nowhere")).drivers();
         let of_root = drivers(own(&["root", "1234567"]));
         let users: Vec<&String> = of_root.iter().filter(|driver| driver.starts_with("user:")).collect();

@@ -30,9 +30,9 @@ impl Passwd {
 
     /// Returns the account of a listed user.
     pub(super) fn find(&self, user: &SystemUser) -> Option<Account> {
-        let wanted = user.number();
+        let requested = user.number();
         let mut accounts = self.users.lines().filter_map(entry);
-        let mut account = accounts.find(|account| match wanted {
+        let mut account = accounts.find(|account| match requested {
             Some(number) => account.uid == number,
             None => account.name == user.as_str(),
         })?;
@@ -41,13 +41,13 @@ impl Passwd {
         Some(account)
     }
 
-    /// Returns the number of a group. One that was given by number need not be listed.
+    /// Returns a group's GID. A numeric group need not be listed.
     pub(super) fn group(&self, group: &SystemGroup) -> Option<u32> {
         let named = || self.listed_groups().find(|(name, _)| *name == group.as_str()).map(|(_, number)| number);
         group.number().or_else(named)
     }
 
-    /// Returns the name and the number of each listed group.
+    /// Returns the name and GID of each listed group.
     pub(super) fn listed_groups(&self) -> impl Iterator<Item = (&str, u32)> {
         self.groups.lines().filter_map(|line| {
             let mut fields = line.split(':');
@@ -55,8 +55,8 @@ impl Passwd {
         })
     }
 
-    /// True if a user or a group has this number.
-    pub(super) fn has_number(&self, number: u32) -> bool {
+    /// True if this UID or GID is in use.
+    pub(super) fn has_id(&self, number: u32) -> bool {
         let field = |line: &str| line.split(':').nth(2)?.parse::<u32>().ok();
         self.users.lines().chain(self.groups.lines()).filter_map(field).any(|taken| taken == number)
     }
@@ -125,7 +125,7 @@ mod tests {
         assert_eq!((postgres.uid, postgres.gid, postgres.groups.as_slice()), (105, 110, &[109][..]));
         assert_eq!(find("105"), Some(postgres));
         assert!(find("root").unwrap().is_root() && find("broken").is_none() && find("7").is_none());
-        assert!(passwd.has_number(109) && !passwd.has_number(70_000));
+        assert!(passwd.has_id(109) && !passwd.has_id(70_000));
     }
 
     #[test]

@@ -5,16 +5,17 @@ use icefield_api::FullDisk;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 
-/// Watches the free space on the disk of the agent's directory. Replicas write their logs and volumes there, and the agent its plans.
-pub struct DiskWatch {
+/// Watches the free space on the disk of the agent's directory. Replicas write their logs and volumes there, and the agent its node
+/// configs.
+pub struct DiskMonitor {
     full: watch::Receiver<Option<FullDisk>>,
     _task: JoinSet<()>,
 }
 
 /// The free space in bytes below which a disk counts as full. For a small disk, it is a twentieth of the disk's size.
-const LOW: u64 = 64 << 20;
+const LOW_SPACE_BYTES: u64 = 64 << 20;
 
-impl DiskWatch {
+impl DiskMonitor {
     /// Starts to poll the free space of the file system with `directory`. It needs a Tokio runtime.
     pub fn start(directory: PathBuf) -> Self {
         let (sender, full) = watch::channel(None);
@@ -34,12 +35,12 @@ impl DiskWatch {
     }
 }
 
-/// The bytes that a fast disk can write in a second. The more of them are free, the later the next check can be.
-const FASTEST: u64 = 1 << 30;
+/// The assumed maximum write rate, in bytes per second. The more space is free, the later the next check can be.
+const MAX_WRITE_RATE: u64 = 1 << 30;
 
 /// The bounds of the time between two checks.
-const SHORTEST_PAUSE: Duration = Duration::from_secs(2);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+const MIN_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 async fn watch(directory: PathBuf, full: watch::Sender<Option<FullDisk>>) {
     loop {
@@ -47,27 +48,27 @@ async fn watch(directory: PathBuf, full: watch::Sender<Option<FullDisk>>) {
         let was_full = full.borrow().is_some();
         // A file system that hangs must not block the heartbeats.
         let Ok(checked) = spawn_blocking(move || check(&path, was_full)).await else { return };
-        let mut pause = LONGEST_PAUSE;
+        let mut delay = MAX_POLL_INTERVAL;
         match checked {
             Ok((free, now)) => {
-                pause = pause_at(free);
+                delay = poll_interval(free);
                 if now.is_some() != was_full {
                     match &now {
                         Some(disk) => tracing::warn!(free = %disk.free, path = %disk.path, "the disk is nearly full"),
-                        None => tracing::info!("there is space on the disk again"),
+                        None => tracing::info!("disk space has recovered"),
                     }
                 }
                 full.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
             }
-            Err(error) => tracing::debug!(%error, "how full the disk is cannot be told"),
+            Err(error) => tracing::debug!(%error, "cannot read the disk usage"),
         }
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
     }
 }
 
 /// Returns the time until the next check of a disk with `free` free bytes.
-fn pause_at(free: u64) -> Duration {
-    Duration::from_secs(free / FASTEST).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)
+fn poll_interval(free: u64) -> Duration {
+    Duration::from_secs(free / MAX_WRITE_RATE).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
 }
 
 /// Returns the free bytes on the disk that contains `directory`, and a report if that disk is nearly full.
@@ -76,7 +77,7 @@ fn check(directory: &Path, was_full: bool) -> std::io::Result<(u64, Option<FullD
     Ok((free, is_full(free, size, was_full).then(|| FullDisk::new(free, directory))))
 }
 
-/// Returns true if the disk that contains `directory` has so little room that old releases should be deleted.
+/// Returns true if the disk that contains `directory` is so low on space that old releases should be garbage-collected.
 pub fn is_under_pressure(directory: &Path) -> bool {
     free_under_pressure(directory).is_some()
 }
@@ -105,9 +106,9 @@ impl Space {
     }
 }
 
-/// Returns true if a disk counts as full. One that `was_full` needs half as much free space again, so that its state does not flap.
+/// Returns true if a disk counts as full. One that `was_full` needs 50 % more free space to recover, so that the state does not flap.
 fn is_full(free: u64, size: u64, was_full: bool) -> bool {
-    let low = LOW.min(size / 20);
+    let low = LOW_SPACE_BYTES.min(size / 20);
     free < if was_full { low + low / 2 } else { low }
 }
 
@@ -123,14 +124,14 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_looked_at_again_before_it_can_be_full() {
+    fn a_disk_is_polled_again_before_it_can_fill_up() {
         for (gibibytes, seconds) in [(0, 2), (12, 12), (4000, 30)] {
-            assert_eq!(pause_at(gibibytes << 30), Duration::from_secs(seconds), "{gibibytes} GiB");
+            assert_eq!(poll_interval(gibibytes << 30), Duration::from_secs(seconds), "{gibibytes} GiB");
         }
     }
 
     #[test]
-    fn a_disk_at_the_bound_does_not_come_and_go() {
+    fn a_disk_at_the_threshold_does_not_flap() {
         const MIB: u64 = 1 << 20;
         let cases = [(65, false, false), (63, false, true), (90, true, true), (97, true, false)];
         for (free, was_full, full) in cases {

@@ -1,4 +1,4 @@
-//! The directory in memory for secrets.
+//! The tmpfs directory for secrets.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -12,77 +12,77 @@ use rustix::process::geteuid;
 
 use crate::data::{DataDir, access};
 
-/// The usual places of file systems in memory.
-pub(crate) const IN_MEMORY: [&str; 2] = ["/run", "/dev/shm"];
+/// The usual tmpfs mount points.
+pub(crate) const TMPFS_PATHS: [&str; 2] = ["/run", "/dev/shm"];
 
 /// The types that `statfs` reports for file systems that keep nothing on disk: tmpfs and ramfs.
 const TMPFS: u64 = 0x0102_1994;
 const RAMFS: u64 = 0x8584_58f6;
 
-/// Ensures that [`DataDir::private`] is a directory in memory that nobody else can list. Secrets are kept there as files. The users of
-/// services pass through it to their own files.
+/// Ensures that [`DataDir::private`] is a tmpfs directory that nobody else can list. Secrets are kept there as files. The service users
+/// traverse it to their own files.
 ///
 /// It is a real directory if that is in memory: somebody has mounted a tmpfs there, or the agent's whole directory is on one. Otherwise
 /// it is a link to a directory on one of the machine's tmpfs. `on_disk` allows a directory on disk if there is none.
-pub fn open(home: &DataDir, on_disk: bool) -> Result<(), PrivateDirectoryError> {
-    open_within(home, &IN_MEMORY, on_disk)?;
-    let path = home.private();
+pub fn open(dirs: &DataDir, on_disk: bool) -> Result<(), PrivateDirectoryError> {
+    open_within(dirs, &TMPFS_PATHS, on_disk)?;
+    let path = dirs.private();
     let opened = fs::canonicalize(&path).and_then(|directory| access::open_to_services(&directory));
     opened.map_err(|source| PrivateDirectoryError::Open { path, source })
 }
 
-fn open_within(home: &DataDir, in_memory: &[&str], on_disk: bool) -> Result<(), PrivateDirectoryError> {
-    let path = home.private();
+fn open_within(dirs: &DataDir, in_memory: &[&str], on_disk: bool) -> Result<(), PrivateDirectoryError> {
+    let path = dirs.private();
     let fail = |source: io::Error| PrivateDirectoryError::Create { path: path.clone(), source };
     if let Some(target) = linked(&path).map_err(fail)? {
         if is_ours(&target) && is_in_memory(&target) {
             return Ok(());
         }
-        // After a restart of the machine, the link leads nowhere.
+        // After a reboot, the symlink is dangling.
         fs::remove_file(&path).map_err(fail)?;
     }
     let is_there = fs::symlink_metadata(&path).is_ok();
-    if is_there || is_in_memory(home.root()) {
-        make(&path).map_err(fail)?;
+    if is_there || is_in_memory(dirs.root()) {
+        create(&path).map_err(fail)?;
         if is_in_memory(&path) || on_disk {
             return Ok(());
         }
         fs::remove_dir(&path).map_err(|source| PrivateDirectoryError::OnDisk { path: path.clone(), source })?;
     }
-    let name = format!("icefield-{}", Revision::of(&home.root().to_string_lossy()).short());
+    let name = format!("icefield-{}", Revision::of(&dirs.root().to_string_lossy()).short());
     for directory in in_memory.iter().map(Path::new).filter(|directory| is_in_memory(directory)) {
         let directory = directory.join(&name);
-        if make(&directory).is_ok() {
+        if create(&directory).is_ok() {
             return symlink(&directory, &path).map_err(fail);
         }
     }
     if on_disk {
-        tracing::warn!("there is no file system in memory, so secrets are kept on a disk, in {}", path.display());
-        return make(&path).map_err(fail);
+        tracing::warn!("no tmpfs is available, so secrets are stored on disk in {}", path.display());
+        return create(&path).map_err(fail);
     }
-    Err(PrivateDirectoryError::NoneInMemory { tried: in_memory.join(" nor "), path })
+    Err(PrivateDirectoryError::NoTmpfs { tried: in_memory.join(" nor "), path })
 }
 
-/// An error of providing the directory for secrets.
+/// An error while setting up the secrets directory.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum PrivateDirectoryError {
-    #[error("cannot open {} to the users of services: {source}", path.display())]
+    #[error("cannot give service users access to {}: {source}", path.display())]
     Open { path: PathBuf, source: io::Error },
-    #[error("secrets cannot be kept at {}: {source}", path.display())]
+    #[error("cannot store secrets in {}: {source}", path.display())]
     Create { path: PathBuf, source: io::Error },
-    #[error("{} is on a disk, where no secret is written, and is not empty: {source}", path.display())]
+    #[error("cannot store secrets in {}: it is not on a tmpfs, and is not empty: {source}", path.display())]
     OnDisk { path: PathBuf, source: io::Error },
     #[error(
-        "no secret is written to a disk, and neither {tried} is a file system in memory that this agent may write to; mount one: \
-         mount -t tmpfs -o mode=0700,nosuid,nodev tmpfs {}", path.display()
+        "secrets are never written to disk, and neither {tried} is a writable tmpfs; mount one: mount -t tmpfs -o \
+         mode=0700,nosuid,nodev tmpfs {}", path.display()
     )]
-    NoneInMemory { tried: String, path: PathBuf },
+    NoTmpfs { tried: String, path: PathBuf },
 }
 
 /// Deletes the directory and everything in it.
-pub fn clear(home: &DataDir) {
-    let path = home.private();
+pub fn clear(dirs: &DataDir) {
+    let path = dirs.private();
     let cleared = match linked(&path) {
         Ok(Some(target)) => remove_tree(&target).and_then(|()| fs::remove_file(&path)),
         Ok(None) if is_mount_point(&path) => delete_within(&path),
@@ -90,11 +90,11 @@ pub fn clear(home: &DataDir) {
         Err(error) => Err(error),
     };
     if let Err(error) = cleared {
-        tracing::warn!(%error, "secrets stay in {}", path.display());
+        tracing::warn!(%error, "cannot delete the secrets in {}", path.display());
     }
 }
 
-/// Returns the target of a symbolic link; `None` if `path` is not a link.
+/// Returns the target of a symlink; `None` if `path` is not a link.
 fn linked(path: &Path) -> io::Result<Option<PathBuf>> {
     match fs::symlink_metadata(path) {
         Ok(found) if found.is_symlink() => fs::read_link(path).map(Some),
@@ -114,21 +114,21 @@ fn is_mount_point(directory: &Path) -> bool {
 }
 
 /// Creates a directory that only its owner can access, or checks that an existing one is like that.
-fn make(directory: &Path) -> io::Result<()> {
+fn create(directory: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(directory) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match is_ours(directory) {
             true => Ok(()),
             false => Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
-                "others may read or write it, so it is not this agent's alone",
+                "insecure permissions: other users can read or write the directory",
             )),
         },
         other => other,
     }
 }
 
-/// True if it is a directory of this agent that nobody else can list or write to. Other users may have created one with its name where
-/// everybody can write.
+/// True if the directory belongs to this agent and nobody else can list or write it. Another user may have pre-created it in a
+/// world-writable location.
 fn is_ours(directory: &Path) -> bool {
     let found = fs::symlink_metadata(directory);
     found.is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o066 == 0)
@@ -145,50 +145,50 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_in_memory_and_for_the_agent_alone() {
+    fn is_on_tmpfs_and_private_to_the_agent() {
         let root = tempfile::tempdir().unwrap();
-        let home = DataDir::new(root.path());
-        open(&home, false).unwrap();
-        let target = fs::canonicalize(home.private()).unwrap();
+        let dirs = DataDir::new(root.path());
+        open(&dirs, false).unwrap();
+        let target = fs::canonicalize(dirs.private()).unwrap();
         assert!(is_in_memory(&target), "{}", target.display());
         assert_eq!(fs::metadata(&target).unwrap().permissions().mode() & 0o766, 0o700);
-        fs::write(home.private().join("kept"), "x").unwrap();
-        open(&home, false).unwrap();
-        assert!(home.private().join("kept").exists(), "the next agent finds what is there");
-        clear(&home);
-        assert!(!target.exists() && fs::symlink_metadata(home.private()).is_err());
+        fs::write(dirs.private().join("kept"), "x").unwrap();
+        open(&dirs, false).unwrap();
+        assert!(dirs.private().join("kept").exists(), "the next agent finds what is there");
+        clear(&dirs);
+        assert!(!target.exists() && fs::symlink_metadata(dirs.private()).is_err());
     }
 
     #[test]
-    fn a_link_from_before_the_machine_was_restarted_is_made_anew() {
+    fn a_dangling_symlink_is_recreated_after_a_reboot() {
         let root = tempfile::tempdir().unwrap();
-        let home = DataDir::new(root.path());
-        symlink("/dev/shm/icefield-that-is-gone", home.private()).unwrap();
-        open(&home, false).unwrap();
-        assert!(fs::canonicalize(home.private()).is_ok());
-        clear(&home);
+        let dirs = DataDir::new(root.path());
+        symlink("/dev/shm/icefield-that-is-gone", dirs.private()).unwrap();
+        open(&dirs, false).unwrap();
+        assert!(fs::canonicalize(dirs.private()).is_ok());
+        clear(&dirs);
     }
 
     #[test]
     fn nothing_is_written_to_a_disk_unless_that_is_allowed() {
         let root = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
-        let home = DataDir::new(root.path());
+        let dirs = DataDir::new(root.path());
         assert!(!is_in_memory(root.path()), "the sources are on a disk");
-        let refused = open_within(&home, &["/proc"], false).unwrap_err().to_string();
-        assert!(refused.starts_with("no secret is written to a disk"), "{refused}");
-        assert!(fs::symlink_metadata(home.private()).is_err());
-        open_within(&home, &["/proc"], true).unwrap();
-        assert_eq!(fs::metadata(home.private()).unwrap().permissions().mode() & 0o777, 0o700);
-        fs::write(home.private().join("kept"), "x").unwrap();
-        assert!(open_within(&home, &["/proc"], false).is_err(), "it is not allowed any more");
+        let refused = open_within(&dirs, &["/proc"], false).unwrap_err().to_string();
+        assert!(refused.starts_with("secrets are never written to disk"), "{refused}");
+        assert!(fs::symlink_metadata(dirs.private()).is_err());
+        open_within(&dirs, &["/proc"], true).unwrap();
+        assert_eq!(fs::metadata(dirs.private()).unwrap().permissions().mode() & 0o777, 0o700);
+        fs::write(dirs.private().join("kept"), "x").unwrap();
+        assert!(open_within(&dirs, &["/proc"], false).is_err(), "it is not allowed any more");
     }
 
     #[test]
-    fn a_directory_that_others_may_enter_is_refused() {
+    fn a_directory_that_others_may_enter_is_rejected() {
         let root = tempfile::tempdir().unwrap();
         let directory = root.path().join("open");
         fs::create_dir(&directory).unwrap();
         fs::set_permissions(&directory, fs::Permissions::from_mode(0o755)).unwrap();
-        assert!(make(&directory).is_err());
+        assert!(create(&directory).is_err());
     }
 }

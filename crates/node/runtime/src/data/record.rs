@@ -7,13 +7,13 @@ pub use icefield_fs::Durability;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// An error of a file that holds a record.
+/// An error while reading or writing a record.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum RecordError {
     #[error("cannot read {}: {source}", path.display())]
     Unreadable { path: PathBuf, source: io::Error },
-    #[error("{} does not hold what it should: {source}", path.display())]
+    #[error("{} is corrupt: {source}", path.display())]
     Corrupt { path: PathBuf, source: serde_json::Error },
     #[error("cannot write {}: {source}", path.display())]
     Unwritable { path: PathBuf, source: io::Error },
@@ -29,14 +29,14 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, RecordError> 
     serde_json::from_slice(&bytes).map(Some).map_err(|source| RecordError::Corrupt { path: path.into(), source })
 }
 
-/// Writes a record to `path`. A reader sees the previous record or this one, never a part.
+/// Atomically writes a record to `path`.
 ///
 /// Only the owner may read it: records contain environments, and those may contain secrets.
 pub fn write<T: Serialize>(path: &Path, value: &T, durability: Durability) -> Result<(), RecordError> {
     replace(path, value, durability, 0o600).map_err(|source| RecordError::Unwritable { path: path.into(), source })
 }
 
-/// Writes a record like [`write()`], but everybody may read it.
+/// Like [`write()`], but the file is world-readable.
 pub fn publish<T: Serialize>(path: &Path, value: &T) -> Result<(), RecordError> {
     replace(path, value, Durability::ThisBoot, 0o644)
         .map_err(|source| RecordError::Unwritable { path: path.into(), source })
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_comes_back_and_junk_is_named() {
+    fn records_round_trip_and_corruption_is_reported() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a.json");
         assert!(read::<Vec<u32>>(&path).unwrap().is_none());
@@ -73,14 +73,14 @@ mod tests {
         assert_eq!(read::<Vec<u32>>(&path).unwrap(), Some(vec![1, 2]));
         std::fs::write(&path, b"\xff\x00 junk").unwrap();
         let error = read::<Vec<u32>>(&path).unwrap_err().to_string();
-        assert!(error.contains("a.json does not hold what it should"), "{error}");
+        assert!(error.contains("a.json is corrupt"), "{error}");
         delete(&path).unwrap();
         delete(&path).unwrap();
         assert!(!path.exists());
     }
 
     #[test]
-    fn what_is_published_can_be_read_by_all() {
+    fn published_records_are_world_readable() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a.json");
         publish(&path, &1).unwrap();

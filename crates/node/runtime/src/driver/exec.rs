@@ -2,7 +2,7 @@ use std::path::PathBuf;
 
 use icefield_spec::expand_all;
 
-use super::{Driver, DriverHost, DriverSpec, Launch, find_program};
+use super::{Driver, DriverHost, DriverSpec, Launch, find_executable};
 use crate::StartError;
 use crate::launch::ProgramSpec;
 
@@ -14,14 +14,14 @@ impl Driver for ExecDriver {
         "exec"
     }
 
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
-        let directory = host.exec_dir.clone().unwrap_or_else(|| launch.home.work());
+    fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
+        let directory = host.exec_dir.clone().unwrap_or_else(|| launch.dirs.work());
         program(host, launch, None, directory).map(DriverSpec::from)
     }
 }
 
-/// Finds the program of a unit's command. `own_path` comes before the node's `PATH`. Relative paths begin in `directory`, where the
-/// program also starts.
+/// Resolves the executable of a unit's command. `own_path` is searched before the node's `PATH`. Relative paths are resolved against
+/// `directory`, which is also the working directory.
 pub(super) fn program(
     host: &DriverHost,
     launch: &Launch<'_>,
@@ -39,12 +39,12 @@ pub(super) fn program(
     }
     let name = arguments.first().ok_or_else(|| StartError::permanent("the command is empty"))?;
     let path = environment.get("PATH").map_or("", String::as_str);
-    let program = find_program(name, path, &directory).map_err(StartError::retryable)?;
+    let program = find_executable(name, path, &directory).map_err(StartError::retryable)?;
     Ok(ProgramSpec { program, arguments, environment, directory })
 }
 
-/// Returns the words of a command with the values of the replica's variables.
+/// Expands the replica's variables in the arguments of a command.
 pub(super) fn expanded(launch: &Launch<'_>, words: &[String]) -> Result<Vec<String>, StartError> {
     let lookup = |name: &str| launch.variables.get(name).cloned();
-    expand_all(words, &lookup).map_err(|error| StartError::permanent(format!("its command: {error}")))
+    expand_all(words, &lookup).map_err(|error| StartError::permanent(format!("invalid command: {error}")))
 }

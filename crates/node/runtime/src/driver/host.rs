@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use icefield_nix::NixConfig;
 use icefield_spec::Revision;
 
-use super::find_program;
+use super::find_executable;
 use crate::data::DataDir;
 
 /// The settings of a node for virtual machines.
@@ -23,11 +23,11 @@ pub struct GuestConfig {
     pub no_kvm: bool,
 }
 
-/// The facts about a machine and its agent that drivers need.
+/// The host and agent settings that drivers need.
 #[derive(Debug)]
 pub struct DriverHost {
     /// The agent's data directory.
-    pub home: DataDir,
+    pub dirs: DataDir,
     /// The variables that every program without a sandbox gets. The agent's own environment is not passed on.
     pub base_env: BTreeMap<String, String>,
     /// The directories in which programs such as Podman are searched, like `PATH`.
@@ -36,17 +36,17 @@ pub struct DriverHost {
     pub exec_dir: Option<PathBuf>,
     /// The Nix program and its store.
     pub nix: NixConfig,
-    /// True if services must not have the rights of the agent.
+    /// True if services must not have the permissions of the agent.
     pub separates_users: bool,
     /// See `AgentConfig::shim_command`.
     pub shim: Vec<OsString>,
-    /// The address at which the agent answers DNS, if it does.
+    /// The address of the agent's DNS server, if enabled.
     pub dns: Option<SocketAddr>,
     /// The kernel for containers in virtual machines, if there is one that the agent can read.
     pub kernel: Option<HostFile>,
     /// The initrd for that kernel.
     pub initrd: Option<HostFile>,
-    /// The agent's own program, which also runs in guests.
+    /// The agent's own executable, which also runs in guests as the guest agent.
     pub program: Option<HostFile>,
     /// The group that may use KVM, if virtual machines use it.
     pub kvm: Option<u32>,
@@ -56,7 +56,7 @@ pub struct DriverHost {
 #[derive(Debug, Clone)]
 pub struct HostFile {
     pub(crate) path: PathBuf,
-    /// A short text that changes with the file.
+    /// A fingerprint that changes with the file.
     pub version: String,
 }
 
@@ -71,7 +71,7 @@ impl HostFile {
 
 impl DriverHost {
     /// Inspects the machine for KVM and for the kernel of guests.
-    pub fn new(home: DataDir, base_env: BTreeMap<String, String>, nix: NixConfig, guests: &GuestConfig) -> Self {
+    pub fn new(dirs: DataDir, base_env: BTreeMap<String, String>, nix: NixConfig, guests: &GuestConfig) -> Self {
         // Users other than root often lack the directories with mke2fs and ip.
         let tool_path = format!("{}:/usr/sbin:/sbin", base_env.get("PATH").map_or("", String::as_str));
         let (kernel, initrd) = match &guests.kernel {
@@ -81,7 +81,7 @@ impl DriverHost {
         let kernel = if guests.initrd.is_none() || initrd.is_some() { kernel } else { None };
         let kvm = File::options().read(true).write(true).open("/dev/kvm").and_then(|device| device.metadata());
         Self {
-            home,
+            dirs,
             base_env,
             tool_path,
             exec_dir: None,
@@ -99,7 +99,7 @@ impl DriverHost {
 
     /// Finds a program that a driver needs.
     pub fn tool(&self, name: &str) -> io::Result<PathBuf> {
-        find_program(name, &self.tool_path, Path::new("/")).map_err(io::Error::other)
+        find_executable(name, &self.tool_path, Path::new("/")).map_err(io::Error::other)
     }
 
     /// True if all of these programs are installed.
@@ -110,7 +110,7 @@ impl DriverHost {
     /// True if Nix is installed.
     pub fn has_nix(&self) -> bool {
         let path = self.base_env.get("PATH").map_or("", String::as_str);
-        find_program(&self.nix.program.to_string_lossy(), path, Path::new("/")).is_ok()
+        find_executable(&self.nix.program.to_string_lossy(), path, Path::new("/")).is_ok()
     }
 
     /// Returns the environment of a program without a sandbox.

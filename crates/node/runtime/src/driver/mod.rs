@@ -23,7 +23,7 @@ pub use container::bridge_address;
 pub(crate) use container::network_hook;
 pub use host::DriverHost;
 pub use host::GuestConfig;
-pub use search::{NoProgram, find_program};
+pub use search::{ExecutableNotFound, find_executable};
 
 use crate::data::{DataDir, ReplicaDir};
 use crate::launch::{ExecError, Incarnation, LaunchSpec, ProgramSpec, SandboxSpec, Task, exec_program, run_task};
@@ -48,14 +48,14 @@ const DRIVERS: &[&dyn Driver] = &[
 ///
 /// | step | method | process |
 /// |---|---|---|
-/// | prepare | [`prepare`](Self::prepare) once for a unit, [`order`](Self::order) for each run | the agent |
+/// | prepare | [`prepare`](Self::prepare) once for a unit, [`build_spec`](Self::build_spec) for each run | the agent |
 /// | start | [`start`](Self::start) | a child of the replica's supervisor |
 /// | stop | a signal to that child; after the grace period, all of its descendants are killed | the supervisor |
 /// | observe | the child's output is the log, and its end is that of the run | the supervisor |
 /// | exec | [`exec`](Self::exec), also for health checks and copies | a process of its own |
 /// | usage | the replica's cgroups, else the descendants of the supervisor | the agent |
 /// | adopt | the supervisor's lock and the records in the replica's directory | the next agent |
-/// | clean up | [`clean_up`](Self::clean_up) after a run, [`tidy`](Self::tidy), [`shut_down`](Self::shut_down) | the agent |
+/// | clean up | [`clean_up`](Self::clean_up) after a run, [`prune`](Self::tidy), [`shut_down`](Self::shut_down) | the agent |
 ///
 /// So stopping, observing, measuring and adopting are the same for all drivers, and a driver keeps no state in the agent's memory.
 /// Where systemd runs a replica, it takes the place of the supervisor.
@@ -63,13 +63,13 @@ pub trait Driver: Sync {
     /// Returns the name: see [`Run::driver`].
     fn name(&self) -> &'static str;
 
-    /// True if the machine has what the driver needs: see [`Run::needs_of_driver`].
+    /// True if the machine has what the driver needs: see [`Run::driver_requirements`].
     fn is_available(&self, _host: &DriverHost) -> bool {
         true
     }
 
-    /// Does the slow work that all replicas of a sandboxed unit share, such as unpacking an image. The unit's packages and closures
-    /// are there. It blocks, is never called twice at once, and must be quick if the work has been done.
+    /// Does the slow work that all replicas of a sandboxed unit share, such as unpacking an image. The unit's packages and closures are
+    /// present. It blocks, never runs concurrently, and must be fast if the work is already done.
     fn prepare(&self, _host: &DriverHost, _unit: &Unit, _system: &str) -> io::Result<()> {
         Ok(())
     }
@@ -80,23 +80,23 @@ pub trait Driver: Sync {
     }
 
     /// Returns everything that [`Self::start`] needs for one run.
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError>;
+    fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError>;
 
-    /// Becomes the program, or stands for it until it has ended. `supervisor` is the id of the parent process.
-    fn start(&self, order: &LaunchSpec, home: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
-        Err(exec_program(order, home, supervisor))
+    /// Execs the workload, or monitors it until it exits. `supervisor` is the parent's PID.
+    fn start(&self, spec: &LaunchSpec, dirs: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
+        Err(exec_program(spec, dirs, supervisor))
     }
 
-    /// Does a task in the surroundings of a running replica, with the streams of this process. Returns the exit status.
-    fn exec(&self, order: &LaunchSpec, home: &ReplicaDir, task: &Task) -> i32 {
-        run_task(order, home, task)
+    /// Runs a task in the execution context of a running replica, with this process's stdio. Returns the exit status.
+    fn exec(&self, spec: &LaunchSpec, dirs: &ReplicaDir, task: &Task) -> i32 {
+        run_task(spec, dirs, task)
     }
 
-    /// Removes what a run has left besides processes, however it has ended. It blocks, and may be called again.
+    /// Cleans up a run's resources other than processes, however it exited. It blocks, and must be idempotent.
     fn clean_up(&self, _order: &LaunchSpec, _home: &ReplicaDir) {}
 
-    /// Removes the results of [`Self::prepare`] whose packages are gone. It blocks, and is never called beside that.
-    fn tidy(&self, _host: &DriverHost) {}
+    /// Removes the results of [`Self::prepare`] whose packages are gone. It blocks, and never runs concurrently with `prepare`.
+    fn prune(&self, _host: &DriverHost) {}
 
     /// Removes everything that the driver has on the machine, when no replica runs any more. It blocks.
     fn shut_down(&self, _home: &DataDir) {}
@@ -122,7 +122,7 @@ pub struct Launch<'a> {
     /// The user that it runs as; `None` for the agent's.
     pub account: Option<&'a Account>,
     /// The replica's directory.
-    pub home: &'a ReplicaDir,
+    pub dirs: &'a ReplicaDir,
     /// The directory of each of its volumes, by key.
     pub volumes: &'a BTreeMap<Name, PathBuf>,
     /// The directory with its rendered configuration files.
@@ -142,7 +142,7 @@ impl Launch<'_> {
     }
 }
 
-/// A driver's part of the order for a run.
+/// The driver-specific part of a launch spec.
 #[derive(Debug)]
 pub struct DriverSpec {
     /// The process to execute. For a sandbox, only its environment counts.
@@ -167,14 +167,14 @@ fn not_built(system: &str) -> StartError {
 }
 
 /// Returns the driver of a run. Programs without a sandbox are all started and entered in the same way.
-pub fn driver_of(order: &LaunchSpec) -> &'static dyn Driver {
-    let name = order.sandbox.as_ref().map(|sandbox| sandbox.driver.as_str());
+pub fn driver_of(spec: &LaunchSpec) -> &'static dyn Driver {
+    let name = spec.sandbox.as_ref().map(|sandbox| sandbox.driver.as_str());
     DRIVERS.iter().copied().find(|driver| Some(driver.name()) == name).unwrap_or(&exec::ExecDriver)
 }
 
 /// Calls [`Driver::shut_down`] of all drivers.
-pub fn shut_down_drivers(home: &DataDir) {
-    DRIVERS.iter().for_each(|driver| driver.shut_down(home));
+pub fn shut_down_drivers(dirs: &DataDir) {
+    DRIVERS.iter().for_each(|driver| driver.shut_down(dirs));
 }
 
 /// The drivers that work on a machine.
@@ -200,14 +200,14 @@ impl Drivers {
     pub fn of(&self, unit: &Unit) -> Result<&'static dyn Driver, StartError> {
         let name = unit.run.driver();
         self.available.iter().copied().find(|driver| driver.name() == name).ok_or_else(|| {
-            let needs = Run::needs_of_driver(name).unwrap_or("a newer version");
-            StartError::permanent(format!("this agent has no {name} driver; for that it needs {needs}"))
+            let needs = Run::driver_requirements(name).unwrap_or("a newer version");
+            StartError::permanent(format!("this agent has no {name} driver, which needs {needs}"))
         })
     }
 
-    /// Calls [`Driver::tidy`] of the available drivers.
-    pub fn tidy(&self) {
-        self.available.iter().for_each(|driver| driver.tidy(&self.host));
+    /// Calls [`Driver::prune`] of the available drivers.
+    pub fn prune(&self) {
+        self.available.iter().for_each(|driver| driver.prune(&self.host));
     }
 }
 

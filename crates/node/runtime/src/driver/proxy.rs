@@ -4,7 +4,7 @@ use super::{Driver, DriverHost, DriverSpec, Launch};
 use crate::StartError;
 use crate::launch::ProgramSpec;
 
-/// Runs a proxy, which is a part of the agent's own program.
+/// Runs the proxy that is built into the agent's executable.
 pub(super) enum ProxyDriver {
     Gateway,
     Mesh,
@@ -18,10 +18,10 @@ impl Driver for ProxyDriver {
         }
     }
 
-    fn order(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
+    fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
         let (config, endpoints) = match self {
             Self::Gateway => (launch.files.join(ProxyConfig::FILE), launch.endpoints.to_owned()),
-            Self::Mesh => (host.home.mesh().join(ProxyConfig::FILE), host.home.mesh_endpoints()),
+            Self::Mesh => (host.dirs.mesh().join(ProxyConfig::FILE), host.dirs.mesh_endpoints()),
         };
         let address = launch.variables.get("ICEFIELD_ADDRESS").cloned().unwrap_or_default();
         let mut arguments = vec!["icefield".into(), "proxy".into()];
@@ -34,9 +34,9 @@ impl Driver for ProxyDriver {
         if matches!(self, Self::Gateway) {
             arguments.push(format!("--memory={}", launch.unit.memory.get()));
         }
-        // A shim starts it, which is the same program. The service's user may have no access to the directory that this is in.
+        // The shim that starts it is the same executable. The service's user may have no access to its real path.
         let program = "/proc/self/exe".into();
         let environment = host.environment(launch.variables);
-        Ok(ProgramSpec { program, arguments, environment, directory: launch.home.work() }.into())
+        Ok(ProgramSpec { program, arguments, environment, directory: launch.dirs.work() }.into())
     }
 }

@@ -1,4 +1,4 @@
-//! Icefield's part within a virtual machine. The agent's own program runs there, from a read-only disk.
+//! The guest agent, which runs inside a virtual machine. It is the agent's own executable, on a read-only disk.
 //!
 //! - `guest setup` unpacks the identity to `/run/icefield`, and sets up the host name, the network and the volumes.
 //! - `guest serve` does what the node asks for through a forwarded port: commands, health checks, copies, new files.
@@ -31,7 +31,7 @@ use crate::network::resolver::Resolver;
 /// The port in the guest on which `guest serve` listens. It is below those that a node gives to replicas.
 pub(crate) const CHANNEL_PORT: u16 = 19_999;
 /// The size of the disk with the identity, in bytes.
-pub(crate) const LARGEST_IDENTITY: usize = 16 << 20;
+pub(crate) const MAX_IDENTITY_BYTES: usize = 16 << 20;
 /// The name of the [`GuestSpec`] on that disk.
 pub(crate) const SPEC_FILE: &str = "machine.json";
 
@@ -82,14 +82,14 @@ pub(crate) struct GuestProgram {
     pub(crate) user: String,
     /// The image's working directory; empty for the root.
     pub(crate) workdir: String,
-    pub(crate) surroundings: ExecContext,
+    pub(crate) exec_context: ExecContext,
     pub(crate) read_only_root: bool,
     pub(crate) tmpfs: Vec<String>,
     /// The files and directories that also appear at another path.
     pub(crate) binds: Vec<(String, String)>,
 }
 
-/// A line on the console with which the init tells the monitor something.
+/// A console line with which the guest's init reports to the monitor.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum GuestMessage {
     /// The identity is blank, so this is the moment for a snapshot.
@@ -98,14 +98,14 @@ pub(crate) enum GuestMessage {
     Ready,
     /// The program cannot be started, for this reason.
     Failed(String),
-    /// The program has ended, and the volumes are written.
+    /// The workload has exited, and the volumes are synced.
     Exited(i32),
     Signalled(i32),
     OutOfMemory,
 }
 
 impl GuestMessage {
-    /// Returns the end of a run, if this tells of one. `memory` is that of the guest.
+    /// Returns the run's outcome, if this message reports one. `memory` is the guest's memory size.
     pub(crate) fn outcome(self, memory: Bytes) -> Option<Outcome> {
         match self {
             Self::Waiting | Self::Ready => None,
@@ -126,9 +126,9 @@ pub(crate) struct GuestRequest {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum GuestAction {
-    /// Does a task. A terminal has its rows and columns, and its type.
+    /// Runs a task. A terminal has its rows and columns, and its type.
     Run { task: GuestTask, terminal: Option<([u16; 2], Option<String>)> },
-    /// Asks the image's program to end.
+    /// Sends the workload its stop signal.
     Stop,
     /// Replaces files by those of the archive in the input, then sends the image's program a signal.
     Update { signal: Option<i32> },
@@ -152,14 +152,14 @@ pub(crate) fn guest_main(arguments: &[OsString]) -> i32 {
         ["init", ..] => init::first_process(),
         ["main"] => init::run_image(),
         ["setup"] => setup::set_up_system().map(|()| 0),
-        ["serve"] => read_order().and_then(|order| serve::Server::start(order)?.accept()),
+        ["serve"] => read_spec().and_then(|spec| serve::Server::start(spec)?.accept()),
         ["enter", task] => serde_json::from_str(task).map_err(io::Error::other).and_then(enter::enter),
         _ => Err(io::Error::other("usage: guest setup | guest serve")),
     };
     done.unwrap_or_else(|error| fail(&error))
 }
 
-fn read_order() -> io::Result<GuestSpec> {
+fn read_spec() -> io::Result<GuestSpec> {
     let text =
         std::fs::read(format!("{IDENTITY}/{SPEC_FILE}")).context("read the identity; `guest setup` unpacks it")?;
     Ok(serde_json::from_slice(&Zeroizing::new(text))?)
@@ -174,7 +174,7 @@ fn own_command() -> io::Result<Command> {
     Ok(command)
 }
 
-/// Returns the command that does a task as a part of the replica.
+/// Returns the command that runs a task as a part of the replica.
 fn enter_command(task: &GuestTask) -> io::Result<Command> {
     let mut command = own_command()?;
     command.arg("enter").arg(serde_json::to_string(task)?);

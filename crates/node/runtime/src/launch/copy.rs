@@ -3,12 +3,12 @@ use std::path::Path;
 
 use super::FAILED;
 
-/// Writes an archive of the file or directory at `path` to standard output. Returns the exit status.
+/// Writes an archive of the file or directory at `path` to stdout. Returns the exit status.
 pub(crate) fn pack(path: &Path) -> i32 {
     let mut status = 0;
     let packed = icefield_archive::pack(path, io::stdout().lock(), |path, error| {
         status = 1;
-        print_error(&format!("{} is left out: {error}", path.display()));
+        print_error(&format!("skipping {}: {error}", path.display()));
     });
     if let Err(error) = packed {
         print_error(&format!("{}: {error}", path.display()));
@@ -17,13 +17,13 @@ pub(crate) fn pack(path: &Path) -> i32 {
     status
 }
 
-/// Unpacks the archive on standard input at `path`. Returns the exit status.
+/// Unpacks the archive on stdin at `path`. Returns the exit status.
 pub(crate) fn unpack(path: &Path) -> i32 {
     let mut status = 0;
     let unpacked = icefield_archive::unpack(io::stdin().lock(), path, |path| {
         status = 1;
         print_error(&format!(
-            "{path} is left out: it is a link that leads out of the copy, or neither a file nor a directory"
+            "skipping {path}: it is a symlink that points outside the copy, or a special file"
         ));
     });
     if let Err(error) = unpacked {

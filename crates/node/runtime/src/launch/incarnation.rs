@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_plan::{NodePlan, PlannedReplica, VolumeId};
+use icefield_plan::{NodeConfig, PlannedReplica, VolumeId};
 use icefield_spec::{Name, Revision};
 use serde::{Deserialize, Serialize};
 
@@ -26,22 +26,22 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Incarnation {
-    /// Returns what `plan` wants `replica` to run as.
-    pub fn of(plan: &NodePlan, replica: &PlannedReplica) -> Self {
+    /// Returns the desired incarnation of `replica`.
+    pub fn of(node_config: &NodeConfig, replica: &PlannedReplica) -> Self {
         Self {
             revision: replica.revision,
             ports: replica.ports.clone(),
-            address: plan.address.clone(),
+            address: node_config.address.clone(),
             volumes: replica.volume_ids(),
             restart: replica.restart,
         }
     }
 
-    /// True if the plan still wants the replica to run as this.
-    pub fn is_of(&self, plan: &NodePlan, replica: &PlannedReplica) -> bool {
+    /// True if this is still the replica's desired incarnation.
+    pub fn is_of(&self, node_config: &NodeConfig, replica: &PlannedReplica) -> bool {
         self.revision == replica.revision
             && self.ports == replica.ports
-            && self.address == plan.address
+            && self.address == node_config.address
             && self.volumes == replica.volume_ids()
             && self.restart == replica.restart
     }

@@ -35,18 +35,18 @@ pub struct LaunchSpec {
     pub udp_ports: Vec<Name>,
     /// The number of restarts before this run.
     pub restarts: u32,
-    /// The number of failures in a row before this run.
+    /// The number of consecutive failures before this run.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub failures: u32,
-    /// The request to end, which its supervisor passes on.
+    /// The stop signal settings, which the supervisor applies.
     pub stop: Stop,
     /// The time from the stop signal to SIGKILL.
     pub stop_grace: Millis,
-    /// The time that it runs on after it has left discovery.
+    /// The drain period after its removal from service discovery.
     pub drain: Millis,
     /// The memory limit.
     pub memory: Bytes,
-    /// Its present size, if the cluster chooses it.
+    /// Its current size, if the cluster chooses it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<icefield_spec::Size>,
     /// The process to execute.
@@ -57,9 +57,9 @@ pub struct LaunchSpec {
     /// The user that its programs run as; `None` for the agent's user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<Account>,
-    /// The surroundings of its programs besides that user.
+    /// The execution context of its processes, apart from the user.
     #[serde(default, skip_serializing_if = "ExecContext::is_default")]
-    pub surroundings: ExecContext,
+    pub exec_context: ExecContext,
     /// The directories that must belong to that user before it starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub directories: Vec<PathBuf>,
@@ -82,7 +82,7 @@ pub struct LaunchSpec {
     pub groups: Vec<PathBuf>,
     /// The size and the number of its log files.
     pub log: LogLimits,
-    /// The deadline of a singleton, which the agent can extend later.
+    /// The fencing deadline of a singleton, which the agent can extend later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<Uptime>,
 }
@@ -108,7 +108,7 @@ impl LaunchSpec {
         if self.sandbox.is_some() { Access::of_sandbox(owner) } else { Access::of(owner) }
     }
 
-    /// Returns a text that names the program's user, to end an error message with. It is empty if that is the agent's user.
+    /// Returns a string that names the program's user, to end an error message with. It is empty if that is the agent's user.
     pub(super) fn user_suffix(&self) -> String {
         match &self.account {
             Some(account) => format!(" (as user {}, {})", account.name, account.uid),
@@ -147,7 +147,7 @@ impl ProgramSpec {
     }
 }
 
-/// The part of a run's order for a container or a virtual machine.
+/// The part of a launch spec for a container or virtual machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SandboxSpec {
     /// The name of the driver.
@@ -180,7 +180,7 @@ pub struct SystemdUnits {
     pub service: String,
     /// The texts of the files in the manager's directory, by path.
     pub files: BTreeMap<String, String>,
-    /// The file in memory with the secret variables.
+    /// The tmpfs file with the secret variables.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secrets: Option<PathBuf>,
 }
@@ -189,7 +189,7 @@ pub struct SystemdUnits {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SystemdManager {
-    /// The manager of the machine, which is its first process.
+    /// The system manager (PID 1).
     System,
     /// The manager of the user that the agent runs as.
     User,
@@ -200,7 +200,7 @@ pub enum SystemdManager {
 pub struct SystemdConfig {
     /// The kind of the manager.
     pub manager: SystemdManager,
-    /// The directory that units are linked into. The manager must read it, and a restart of the machine must empty it.
+    /// The directory that units are linked into. The manager must read it, and a reboot must empty it.
     pub unit_dir: PathBuf,
     /// `XDG_RUNTIME_DIR` of a user's manager.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -212,7 +212,7 @@ pub struct SystemdConfig {
 pub struct SecretVariables {
     /// The names of the variables.
     pub names: Vec<String>,
-    /// The file in memory that holds their values until the program starts. Reading it deletes it.
+    /// The tmpfs file that holds their values until the program starts. Reading it deletes it.
     pub file: PathBuf,
 }
 
@@ -228,7 +228,7 @@ pub struct ProcessRecord {
     pub started_at: Timestamp,
 }
 
-/// `stop.json`: the agent's request to end a run.
+/// `stop.json`: the agent's request to stop a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopRequest {
     /// See [`LaunchSpec::run`].
@@ -237,18 +237,18 @@ pub struct StopRequest {
     pub kill_at: Uptime,
 }
 
-/// `exit.json`: the end of a run.
+/// `exit.json`: the exit status of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
     /// See [`LaunchSpec::run`].
     pub run: u64,
     /// The exit status, or the reason why it was killed.
     pub outcome: Outcome,
-    /// The time of the end.
+    /// The time of the exit.
     pub at: Timestamp,
 }
 
-/// The way in which a run ended.
+/// The termination reason of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "the variants describe their fields")]
@@ -256,13 +256,13 @@ pub enum Outcome {
     /// The program exited by itself.
     Exited {
         code: i32,
-        /// The name of a process that it left in the background, and that was ended with it.
+        /// The name of a background process that it left behind, which was stopped too.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         left: Option<String>,
     },
-    /// A signal ended the program.
+    /// The process was killed by a signal.
     Signalled { signal: i32 },
-    /// The kernel killed the program because it exceeded its memory limit.
+    /// The process was OOM-killed for exceeding its memory limit.
     OutOfMemory { limit: Bytes },
     /// The supervisor killed the program because its node could not renew its lease.
     Fenced,
@@ -272,7 +272,7 @@ pub enum Outcome {
     NotStarted { message: String },
     /// The container or the virtual machine itself has failed, and not its program.
     Failed { message: String },
-    /// Neither a supervisor nor an agent saw the end.
+    /// Neither a supervisor nor an agent observed the exit.
     #[serde(rename = "unseen")]
     Unknown { message: String },
 }
@@ -294,25 +294,25 @@ impl fmt::Display for Outcome {
             // The command has not begun yet, so only the shell that called it is known.
             Self::Exited { code, left: Some(name) } if ["sh", "bash", "dash"].contains(&name.as_str()) => write!(
                 f,
-                "exited with status {code}, but left a command running in the background, which was ended, too: have it stay \
-                 in the foreground, without `&`"
+                "exited with status {code}, but left a command running in the background, which was also stopped: run it in the \
+                 foreground, without `&`"
             ),
             Self::Exited { code, left: Some(name) } => {
                 write!(
                     f,
-                    "exited with status {code}, but left {name} running in the background, which was ended, too: "
+                    "exited with status {code}, but left {name} running in the background, which was also stopped: "
                 )?;
                 match foreground_option(name) {
-                    Some(option) => write!(f, "have it stay in the foreground with {option}"),
-                    None => f.write_str("have it stay in the foreground"),
+                    Some(option) => write!(f, "run it in the foreground with {option}"),
+                    None => f.write_str("run it in the foreground"),
                 }
             }
             Self::Signalled { signal } => match signal_name(*signal) {
                 Some(name) => write!(f, "killed by {name}"),
                 None => write!(f, "killed by signal {signal}"),
             },
-            Self::OutOfMemory { limit } => write!(f, "killed: out of memory (limit {limit})"),
-            Self::Fenced => f.write_str("killed: a singleton, and its node could not renew its lease"),
+            Self::OutOfMemory { limit } => write!(f, "OOM-killed: out of memory (limit {limit})"),
+            Self::Fenced => f.write_str("fenced: the singleton was killed because its node could not renew its lease"),
             Self::TookPort { port, owner } => {
                 write!(f, "killed, because it had taken port {port}, which belongs to {owner}")
             }
@@ -359,17 +359,17 @@ mod tests {
     }
 
     #[test]
-    fn an_end_is_described_in_words() {
+    fn outcomes_have_readable_messages() {
         let words = |outcome: Outcome| outcome.to_string();
         assert_eq!(words(Outcome::Exited { code: 3, left: None }), "exited with status 3");
         assert_eq!(
             words(Outcome::Exited { code: 0, left: Some("nginx".into()) }),
-            "exited with status 0, but left nginx running in the background, which was ended, too: have it stay in the \
+            "exited with status 0, but left nginx running in the background, which was also stopped: run it in the \
              foreground with -g 'daemon off;'"
         );
         assert_eq!(words(Outcome::Signalled { signal: 9 }), "killed by SIGKILL");
         assert_eq!(words(Outcome::Signalled { signal: 40 }), "killed by signal 40");
         let limit = Bytes::new(64 << 20);
-        assert_eq!(words(Outcome::OutOfMemory { limit }), "killed: out of memory (limit 64MiB)");
+        assert_eq!(words(Outcome::OutOfMemory { limit }), "OOM-killed: out of memory (limit 64MiB)");
     }
 }

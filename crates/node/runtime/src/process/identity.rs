@@ -7,35 +7,35 @@ use zeroize::Zeroizing;
 
 use super::table::Entry;
 
-/// A process that cannot be confused with a later one that has the same process id. It may also stand for no process at all: some
-/// replicas only consist of units that wait for an event.
+/// A PIDentity that is safe against PID reuse. It can also represent no process: some replicas consist only of systemd units that wait for
+/// an event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
-    /// The process id; 0 for no process.
+    /// The PID; 0 for no process.
     pub(super) pid: u32,
-    /// The start time, in clock ticks since the machine's start.
+    /// The start time, in clock ticks since boot.
     start: u64,
-    /// The machine's boot id at that time.
+    /// The machine's boot ID at that time.
     boot: String,
 }
 
 impl Process {
-    /// Returns the process that has the process id `pid` now.
+    /// Returns the process that has the PID `pid` now.
     pub fn of(pid: u32) -> io::Result<Self> {
         Ok(Self { pid, start: Entry::read(pid)?.start, boot: boot_id()? })
     }
 
-    /// Returns a process that had the process id `pid`, and has ended.
-    pub fn of_ended(pid: u32) -> Self {
+    /// Returns the identity of an exited process with this PID.
+    pub fn of_exited(pid: u32) -> Self {
         Self { pid, start: u64::MAX, boot: boot_id().unwrap_or_default() }
     }
 
     /// Returns a value that stands for no process: a replica may consist of timers, sockets and the like.
     pub fn none() -> Self {
-        Self::of_ended(0)
+        Self::of_exited(0)
     }
 
-    /// Returns its process id; `None` if this stands for no process.
+    /// Returns its PID; `None` if this stands for no process.
     pub const fn pid(&self) -> Option<u32> {
         if self.pid == 0 { None } else { Some(self.pid) }
     }
@@ -43,7 +43,7 @@ impl Process {
     /// True if it still runs.
     pub fn is_alive(&self) -> bool {
         let same = |entry: &Entry| entry.start == self.start && !entry.has_ended();
-        self.is_of_this_boot() && Entry::read(self.pid).is_ok_and(|entry| same(&entry))
+        self.is_from_current_boot() && Entry::read(self.pid).is_ok_and(|entry| same(&entry))
     }
 
     /// Returns the variables among `names` from the environment that its program was started with.
@@ -62,8 +62,8 @@ impl Process {
         named.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
-    /// True if the machine has not restarted since the process started.
-    pub fn is_of_this_boot(&self) -> bool {
+    /// True if the machine has not rebooted since the process started.
+    pub fn is_from_current_boot(&self) -> bool {
         boot_id().is_ok_and(|boot| boot == self.boot)
     }
 
@@ -72,7 +72,7 @@ impl Process {
         self.start <= start
     }
 
-    /// True if another process has its process id now.
+    /// True if another process has its PID now.
     pub(super) fn is_replaced(&self) -> bool {
         Entry::read(self.pid).is_ok_and(|entry| entry.start != self.start)
     }
@@ -93,14 +93,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_very_process_is_alive() {
+    fn a_reused_pid_is_not_alive() {
         let own = Process::of(std::process::id()).unwrap();
         assert!(own.is_alive());
         assert!(!Process { start: own.start + 1, ..own.clone() }.is_alive(), "another start time");
         assert!(!Process { boot: "another".into(), ..own.clone() }.is_alive(), "another boot");
         assert!(!Process { pid: u32::MAX, ..own.clone() }.is_alive(), "no such number");
         let none = Process::none();
-        assert!(none.pid().is_none() && !none.is_alive() && !none.is_older_than(0) && none.is_of_this_boot());
+        assert!(none.pid().is_none() && !none.is_alive() && !none.is_older_than(0) && none.is_from_current_boot());
         assert_eq!(own.pid(), Some(std::process::id()));
     }
 }

@@ -11,7 +11,7 @@ pub(super) struct Entry {
     /// The id of its process group.
     pub(super) group: u32,
     pub(super) session: u32,
-    /// The start time, in clock ticks since the machine's start.
+    /// The start time, in clock ticks since boot.
     pub(super) start: u64,
 }
 
@@ -26,7 +26,7 @@ pub fn read_kernel_file(path: impl AsRef<std::path::Path>) -> io::Result<String>
 impl Entry {
     pub(super) fn read(pid: u32) -> io::Result<Self> {
         Self::parse(&read_kernel_file(format!("/proc/{pid}/stat"))?)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat is not as expected")))
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse /proc/{pid}/stat")))
     }
 
     /// Parses the text of the file. The program's name is in parentheses and may itself contain parentheses and spaces, so fields
@@ -46,13 +46,13 @@ impl Entry {
         })
     }
 
-    /// True if the process has ended. That includes a zombie, whose parent has not reaped it yet.
+    /// True if the process has exited. That includes a zombie, whose parent has not reaped it yet.
     pub(super) const fn has_ended(&self) -> bool {
         matches!(self.state, 'Z' | 'X')
     }
 }
 
-/// Returns all processes in no particular order. Those that end meanwhile are left out.
+/// Returns all processes in no particular order. Those that exit meanwhile are omitted.
 pub(super) fn all() -> Vec<Entry> {
     let Ok(directory) = std::fs::read_dir("/proc") else { return Vec::new() };
     let pids = directory.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_stat_line_is_none() {
+    fn a_malformed_stat_line_is_rejected() {
         for text in ["", "42", "42 (a", "42 (a) S", "x (a) S 1 2 3"] {
             assert_eq!(Entry::parse(text), None, "{text:?}");
         }

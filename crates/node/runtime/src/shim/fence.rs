@@ -7,7 +7,8 @@ use rustix::time::{TimerfdClockId, TimerfdTimerFlags};
 
 use crate::time::{Timer, Uptime};
 
-/// The deadline of a singleton, as its supervisor sees it. The agent extends it through a file as long as the servers allow that.
+/// The fencing deadline of a singleton, as its supervisor sees it. The agent extends it through a file whenever the servers renew the
+/// lease.
 pub(super) struct Fence {
     path: PathBuf,
     until: Uptime,
@@ -23,16 +24,16 @@ impl Fence {
     }
 
     /// True if the deadline has passed.
-    pub(super) fn is_over(&mut self) -> bool {
+    pub(super) fn is_expired(&mut self) -> bool {
         if Uptime::now() >= self.until {
             self.update();
         }
         Uptime::now() >= self.until
     }
 
-    /// Returns when the deadline has passed. It reads the file only when the known deadline is reached.
-    pub(super) async fn run_out(&mut self) -> io::Result<()> {
-        while !self.is_over() {
+    /// Waits until the deadline has passed. It reads the file only when the known deadline is reached.
+    pub(super) async fn expired(&mut self) -> io::Result<()> {
+        while !self.is_expired() {
             self.timer.set(TimerfdTimerFlags::ABSTIME, self.until.timespec())?;
             self.timer.fired().await?;
         }
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_a_moment_is_none() {
+    fn a_partially_written_deadline_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("fence");
         assert_eq!(read(&path), None);
@@ -84,16 +85,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_runs_out_at_the_moment_that_was_set_last() {
+    async fn the_fence_expires_at_the_latest_deadline() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("fence");
         let start = Uptime::now();
         let mut fence = Fence::new(path.clone(), start + Millis::new(100)).unwrap();
-        assert!(!Fence::new(path.clone(), start + Millis::new(3_600_000)).unwrap().is_over());
+        assert!(!Fence::new(path.clone(), start + Millis::new(3_600_000)).unwrap().is_expired());
         extend_deadline(&path, start + Millis::new(250)).unwrap();
-        fence.run_out().await.unwrap();
+        fence.expired().await.unwrap();
         assert!(Uptime::now() >= start + Millis::new(250));
-        assert!(fence.is_over());
-        assert!(Fence::new(path, start).unwrap().is_over(), "what is over is over from the start");
+        assert!(fence.is_expired());
+        assert!(Fence::new(path, start).unwrap().is_expired(), "what is over is over from the start");
     }
 }

@@ -13,41 +13,41 @@ use tokio::io::unix::AsyncFd;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::check::join_unit;
-use super::supervise::end_leftovers;
+use super::supervise::kill_orphans;
 use crate::data::{ReplicaDir, record};
 use crate::launch::{FAILED, NOT_EXECUTED, ProcessRecord, read_spec};
 use crate::process::{pidfd, signal_descendants};
 
-/// The time that a command has to end after it was asked to.
+/// The grace period of a command.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// The exit status of a command that was killed.
 const KILLED: i32 = 128 + 9;
 
-/// Supervises a command that somebody runs beside the replica in `directory`. `words` start it. Returns its exit status.
+/// Supervises an `exec` command with the arguments `words` in the replica in `directory`. Returns its exit status.
 ///
-/// Everything that it has started ends with it. All of that also ends when the replica does, when `agent`, the process id of this
-/// process's parent, is gone, and when that sends SIGTERM or SIGHUP, which the command gets, too.
+/// Its descendants are terminated with it. The command is also terminated when the replica exits, when the parent with the PID `agent`
+/// exits, or on SIGTERM or SIGHUP, which are forwarded.
 pub(super) fn run(directory: &Path, agent: &str, words: &[OsString]) -> i32 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let status = runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaDir::new(directory), agent, words)));
-    end_leftovers(&OrphanProcesses::new(&[]));
+    kill_orphans(&OrphanProcesses::new(&[]));
     status.unwrap_or_else(|error| {
         let _ = writeln!(io::stderr(), "{error}");
         FAILED
     })
 }
 
-async fn supervise(home: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Result<i32> {
+async fn supervise(dirs: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Result<i32> {
     let mut terminated = signal(SignalKind::terminate())?;
     let mut hung_up = signal(SignalKind::hangup())?;
     set_child_subreaper(Some(getpid()))?;
     let parent = watch(agent.parse().ok())?;
-    // The number may belong to another process if the agent ended before.
+    // The PID may have been reused if the agent has already exited.
     if parent.is_none() || getppid().is_none_or(|pid| pid.as_raw_nonzero().to_string() != agent) {
         return Ok(FAILED);
     }
-    let record = record::read::<ProcessRecord>(&home.process()).map_err(io::Error::other)?;
+    let record = record::read::<ProcessRecord>(&dirs.process()).map_err(io::Error::other)?;
     let replica = record.map(|record| record.process).and_then(|process| process.pid().map(|pid| (process, pid)));
     let replica = match replica {
         Some((process, pid)) => {
@@ -59,8 +59,8 @@ async fn supervise(home: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Re
         }
         None => None,
     };
-    if read_spec(home).is_ok_and(|order| order.units.is_some()) {
-        join_unit(home);
+    if read_spec(dirs).is_ok_and(|spec| spec.units.is_some()) {
+        join_unit(dirs);
     }
     let mut child = Command::new(&words[0]).args(&words[1..]).spawn()?;
     let mut ends = std::pin::pin!(ended(watch(Some(child.id()))?));
@@ -83,7 +83,7 @@ fn watch(pid: Option<u32>) -> io::Result<Option<AsyncFd<OwnedFd>>> {
     pid.map_or(Ok(None), pidfd)
 }
 
-/// Returns when a process has ended; never if there is none.
+/// Waits until a process has exited; forever if there is none.
 async fn ended(process: Option<AsyncFd<OwnedFd>>) {
     match process {
         Some(process) => {
@@ -93,8 +93,7 @@ async fn ended(process: Option<AsyncFd<OwnedFd>>) {
     }
 }
 
-/// Makes the terminal on standard input that of this process, in a session of its own. Then keys such as Ctrl-C reach the programs
-/// that run in it.
+/// Starts a new session with stdin as its controlling terminal, so that keys such as Ctrl-C send signals.
 pub(super) fn take_terminal() -> Result<(), i32> {
     let taken = setsid().and_then(|_| ioctl_tiocsctty(io::stdin()));
     taken.map_err(|error| {

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use icefield_plan::{NodePlan, ReplicaId};
+use icefield_plan::{NodeConfig, ReplicaId};
 use icefield_spec::{Run, Unit};
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +15,7 @@ use crate::Account;
 use crate::data::ReplicaDir;
 use crate::launch::{Incarnation, ProgramSpec, SystemdConfig, SystemdManager, SystemdUnits};
 
-/// The time for which a starting agent asks the manager. A switch to another NixOS system may restart both of them.
+/// The time that a starting agent waits for systemd to respond. A NixOS switch may restart both of them.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The systemd of this machine that runs replicas.
@@ -30,7 +30,7 @@ pub struct Systemd {
 #[derive(Debug, Clone, Copy)]
 pub struct UnitReplica<'a> {
     /// The configuration of its node.
-    pub plan: &'a NodePlan,
+    pub plan: &'a NodeConfig,
     /// The service and the index of the replica.
     pub id: &'a ReplicaId,
     /// The revision, ports and volumes that it starts with.
@@ -38,7 +38,7 @@ pub struct UnitReplica<'a> {
     /// The definition of the replica.
     pub unit: &'a Unit,
     /// The replica's directory.
-    pub home: &'a ReplicaDir,
+    pub dirs: &'a ReplicaDir,
     /// The user that it runs as; `None` for the manager's user.
     pub account: Option<&'a Account>,
     /// The program that it executes, with its environment.
@@ -48,10 +48,10 @@ pub struct UnitReplica<'a> {
 }
 
 impl Systemd {
-    /// Checks that the manager answers.
+    /// Checks that the manager responds.
     ///
     /// # Errors
-    /// It does not answer, or its directory for units cannot be created.
+    /// It does not respond, or its directory for units cannot be created.
     pub async fn open(config: SystemdConfig, shim: Vec<OsString>) -> Result<Self, SystemdError> {
         let manager = match config.manager {
             SystemdManager::System => "system",
@@ -61,7 +61,7 @@ impl Systemd {
         let version = loop {
             match config.version().await {
                 Err(_) if begun.elapsed() < RESPONSE_TIMEOUT => sleep(RESPONSE_TIMEOUT / 20).await,
-                answer => break answer.map_err(|source| SystemdError::NoAnswer { manager, source })?,
+                answer => break answer.map_err(|source| SystemdError::NoResponse { manager, source })?,
             }
         };
         if let Err(source) = fs::create_dir_all(&config.unit_dir) {
@@ -73,24 +73,24 @@ impl Systemd {
 
     /// True if systemd runs replicas of `unit` here.
     ///
-    /// Some `nix(…)` services need a supervisor instead. It ends a singleton when the node's lease expires, even if the agent has
-    /// ended by then. It records the result of a job, and it holds the lock of volumes on this node.
+    /// Some `nix(…)` services need a supervisor instead. It fences a singleton when the node's lease expires, even if the agent is down. It
+    /// also records the result of a job, and holds the locks of local volumes.
     pub fn runs(&self, unit: &Unit) -> bool {
-        matches!(unit.run, Run::Nix { .. }) && !unit.once && !unit.is_singleton() && !unit.is_tied()
+        matches!(unit.run, Run::Nix { .. }) && !unit.once && !unit.is_singleton() && !unit.is_pinned()
     }
 
     /// Returns the units that make up a replica.
-    pub fn order(&self, replica: &UnitReplica<'_>) -> SystemdUnits {
-        let UnitReplica { plan, id, incarnation, unit, home, account, program, secrets } = *replica;
-        // systemd only accepts users that the machine lists, so the program is started through the shim, which becomes its user.
-        // The shim also gives it its surroundings.
+    pub fn build_spec(&self, replica: &UnitReplica<'_>) -> SystemdUnits {
+        let UnitReplica { plan: node_config, id, incarnation, unit, dirs, account, program, secrets } = *replica;
+        // systemd only accepts users from the user database, so the process is started through the shim, which switches the user and
+        // applies the execution context.
         let needs_shim = account.is_some() || !unit.process.is_default();
-        let through = needs_shim.then(|| program.through_shim(&self.shim, home.root()));
+        let through = needs_shim.then(|| program.through_shim(&self.shim, dirs.root()));
         // Several nodes may share a manager, so the names contain the node's.
         let revision = incarnation.revision.short();
-        let target = format!("icefield-{}-{}-{revision}.target", plan.node, id.file_name());
-        let service = format!("icefield-{}-{}-{revision}@{}.service", plan.node, id.service.file_name(), id.index);
-        let mark = format!("# Made by Icefield from the cluster \"{}\"; edits are undone.", plan.cluster);
+        let target = format!("icefield-{}-{}-{revision}.target", node_config.node, id.file_name());
+        let service = format!("icefield-{}-{}-{revision}@{}.service", node_config.node, id.service.file_name(), id.index);
+        let mark = format!("# Generated by Icefield for the cluster \"{}\"; edits will be reverted.", node_config.cluster);
         let drop_in = DropIn {
             mark: &mark,
             target: &target,
@@ -98,7 +98,7 @@ impl Systemd {
             unit,
             has_own_user: account.is_some(),
             secrets,
-            log: &home.log(),
+            log: &dirs.log(),
         };
         let files = BTreeMap::from([
             (service.clone(), drop_in::service(&mark, id)),
@@ -109,12 +109,12 @@ impl Systemd {
     }
 }
 
-/// The reason why no service runs under systemd here.
+/// The reason why services cannot run under systemd on this node.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum SystemdError {
-    #[error("no service runs under systemd here (--systemd {manager}): {source}")]
-    NoAnswer { manager: &'static str, source: SystemctlError },
-    #[error("no service runs under systemd here (--systemd {manager}): cannot make {}: {source}", directory.display())]
+    #[error("cannot run services under systemd (--systemd {manager}): {source}")]
+    NoResponse { manager: &'static str, source: SystemctlError },
+    #[error("cannot run services under systemd (--systemd {manager}): cannot create {}: {source}", directory.display())]
     Directory { manager: &'static str, directory: PathBuf, source: io::Error },
 }

@@ -34,7 +34,7 @@ impl SystemdConfig {
         }
     }
 
-    /// Makes the manager read all unit files again.
+    /// Runs `daemon-reload`.
     pub async fn reload(&self) -> Result<(), SystemctlError> {
         self.call(&["daemon-reload"], &[]).await.map(drop)
     }
@@ -44,11 +44,11 @@ impl SystemdConfig {
         self.call(&["start", "--no-block"], &[unit]).await.map(drop)
     }
 
-    /// Stops units. Returns when they have stopped, or when `patience` is over.
-    pub async fn stop(&self, units: &[&str], patience: Duration) -> Result<(), SystemctlError> {
-        match timeout(patience, self.call_unbounded(&["stop"], units)).await {
+    /// Stops units, and waits up to `time_limit` for them.
+    pub async fn stop(&self, units: &[&str], time_limit: Duration) -> Result<(), SystemctlError> {
+        match timeout(time_limit, self.call_unbounded(&["stop"], units)).await {
             Ok(done) => done.map(drop),
-            Err(_) => Err(SystemctlError::NotStopped { units: units.join(", "), seconds: patience.as_secs() }),
+            Err(_) => Err(SystemctlError::NotStopped { units: units.join(", "), seconds: time_limit.as_secs() }),
         }
     }
 
@@ -69,7 +69,7 @@ impl SystemdConfig {
     }
 
     /// Asks units to stop, without waiting for that.
-    pub fn ask_to_stop(&self, units: &[&str]) {
+    pub fn request_stop(&self, units: &[&str]) {
         self.spawn(&["stop", "--no-block"], units);
     }
 
@@ -78,13 +78,13 @@ impl SystemdConfig {
         self.spawn(&["kill", "--kill-who=all", "--signal=KILL"], units);
     }
 
-    /// Makes the manager read all unit files again, without waiting for that.
-    pub fn reload_soon(&self) {
+    /// Starts a `daemon-reload` without waiting for it.
+    pub fn request_reload(&self) {
         self.spawn(&["daemon-reload"], &[]);
     }
 
     /// Kills and stops units and clears their failed state. Blocks the thread until that is done.
-    pub fn end_now(&self, units: &[&str]) {
+    pub fn force_stop(&self, units: &[&str]) {
         let run = |arguments: &[&str], units: &[&str]| drop(self.command(arguments, units).output());
         run(&["kill", "--kill-who=all", "--signal=KILL"], units);
         run(&["stop"], units);
@@ -94,14 +94,14 @@ impl SystemdConfig {
     fn spawn(&self, arguments: &[&str], units: &[&str]) {
         let mut command = Command::from(self.command(arguments, units));
         if let Err(error) = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn() {
-            tracing::warn!(%error, "systemctl cannot be run");
+            tracing::warn!(%error, "cannot run systemctl");
         }
     }
 
     async fn call(&self, arguments: &[&str], units: &[&str]) -> Result<String, SystemctlError> {
         match timeout(RESPONSE_TIMEOUT, self.call_unbounded(arguments, units)).await {
             Ok(done) => done,
-            Err(_) => Err(SystemctlError::NoAnswer { arguments: arguments.join(" ") }),
+            Err(_) => Err(SystemctlError::NoResponse { arguments: arguments.join(" ") }),
         }
     }
 
@@ -131,20 +131,20 @@ impl SystemdConfig {
     }
 }
 
-/// An error of a call of `systemctl`.
+/// An error from `systemctl`.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum SystemctlError {
-    #[error("systemctl cannot be run: {0}")]
+    #[error("cannot run systemctl: {0}")]
     NotRun(#[source] io::Error),
-    #[error("systemctl {arguments} did not answer within {} s", RESPONSE_TIMEOUT.as_secs())]
-    NoAnswer { arguments: String },
+    #[error("systemctl {arguments} timed out after {} s", RESPONSE_TIMEOUT.as_secs())]
+    NoResponse { arguments: String },
     #[error("systemctl {arguments}: {message}")]
     Failed { arguments: String, message: String },
     #[error("{units} did not stop within {seconds} s")]
     NotStopped { units: String, seconds: u64 },
     #[error("systemctl showed {found} units instead of {expected}")]
     Incomplete { found: usize, expected: usize },
-    #[error("it does not say its version")]
+    #[error("systemd reported no version")]
     NoVersion,
 }

@@ -10,11 +10,11 @@ pub struct UnitState {
     pub(crate) active: String,
     /// The property `Result`, such as `success` or `oom-kill`.
     pub result: String,
-    /// The process id of its main process; 0 for none.
+    /// The PID of its main process; 0 for none.
     pub main_pid: u32,
-    /// The process id of its last main process; 0 for none.
+    /// The PID of its last main process; 0 for none.
     pub last_pid: u32,
-    /// The way in which that process ended, as a code of `waitid`: 1 for an exit, 2 and 3 for a signal.
+    /// The `waitid` code of that process: 1 for an exit, 2 and 3 for a signal.
     code: i32,
     status: i32,
     /// True if systemd is about to start or stop it.
@@ -23,7 +23,7 @@ pub struct UnitState {
     condition: bool,
     /// True if these conditions were checked, so that systemd has tried to start it.
     pub was_tried: bool,
-    /// The invocation id, which is another one after each start.
+    /// The invocation ID, which is another one after each start.
     pub invocation: String,
     load_error: String,
 }
@@ -68,39 +68,39 @@ impl UnitState {
         matches!(self.active.as_str(), "active" | "reloading")
     }
 
-    /// Returns how it ended. `limit` is its memory limit.
+    /// Returns how it exited. `limit` is its memory limit.
     pub fn outcome(&self, limit: Bytes) -> Outcome {
         let unknown = |message: &str| Outcome::Unknown { message: message.to_owned() };
         if !self.load_error.is_empty() {
-            return Outcome::NotStarted { message: format!("systemd cannot load it: {}", self.load_error) };
+            return Outcome::NotStarted { message: format!("systemd cannot load the unit: {}", self.load_error) };
         }
         match (self.result.as_str(), self.code) {
             ("oom-kill", _) => Outcome::OutOfMemory { limit },
             ("resources", _) => {
-                Outcome::NotStarted { message: "systemd could not set it up; its journal says why".into() }
+                Outcome::NotStarted { message: "systemd could not set up the unit; see the journal".into() }
             }
-            ("timeout", _) => unknown("it did not start or stop in the time that its unit gives it"),
-            ("exit-code", 1) if is_of_systemd(self.status) => {
+            ("timeout", _) => unknown("the systemd unit timed out while starting or stopping"),
+            ("exit-code", 1) if is_systemd_exit_code(self.status) => {
                 let message = match self.status {
-                    203 => "its program cannot be executed".to_owned(),
-                    status => format!("systemd could not prepare its process (status {status}); its journal says why"),
+                    203 => "systemd cannot execute the command".to_owned(),
+                    status => format!("systemd could not prepare the process (status {status}); see the journal"),
                 };
                 Outcome::NotStarted { message }
             }
             (_, 1) => Outcome::Exited { code: self.status, left: None },
             (_, 2 | 3) => Outcome::Signalled { signal: self.status },
-            _ if !self.was_tried => Outcome::NotStarted { message: "a unit that it requires did not start".into() },
+            _ if !self.was_tried => Outcome::NotStarted { message: "a required systemd unit failed to start".into() },
             _ if !self.condition => {
-                Outcome::NotStarted { message: "a condition of its unit is not met on this node".into() }
+                Outcome::NotStarted { message: "a condition of the systemd unit is not met on this node".into() }
             }
-            ("success" | "", _) => unknown("systemd was told to stop it"),
-            (result, _) => Outcome::Unknown { message: format!("it failed: {result}") },
+            ("success" | "", _) => unknown("stopped through systemd"),
+            (result, _) => Outcome::Unknown { message: format!("the systemd unit failed: {result}") },
         }
     }
 }
 
-/// True if this is an exit status that systemd gives to a process that could not become its program.
-const fn is_of_systemd(status: i32) -> bool {
+/// True if systemd uses this exit status for a failure before exec.
+const fn is_systemd_exit_code(status: i32) -> bool {
     status >= 200 && status <= 245
 }
 
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_is_described_by_its_cause() {
+    fn an_exit_is_described_by_its_cause() {
         let limit = Bytes::new(64 << 20);
         let words = |text: &str| state(text).outcome(limit).to_string();
         let ended = |result: &str, code: i32, status: i32| {
@@ -138,16 +138,16 @@ mod tests {
         assert_eq!(ended("signal", 2, 9), "killed by SIGKILL");
         assert_eq!(ended("success", 2, 15), "killed by SIGTERM");
         assert_eq!(ended("core-dump", 3, 11), "killed by SIGSEGV");
-        assert_eq!(ended("oom-kill", 2, 9), "killed: out of memory (limit 64MiB)");
-        assert_eq!(ended("exit-code", 1, 203), "its program cannot be executed");
+        assert_eq!(ended("oom-kill", 2, 9), "OOM-killed: out of memory (limit 64MiB)");
+        assert_eq!(ended("exit-code", 1, 203), "systemd cannot execute the command");
         assert!(ended("exit-code", 1, 217).contains("status 217"));
         assert_eq!(
             words("LoadState=bad-setting\nLoadError=\nActiveState=inactive"),
-            "systemd cannot load it: bad-setting"
+            "systemd cannot load the unit: bad-setting"
         );
         let inactive =
             "LoadState=loaded\nActiveState=inactive\nResult=success\nConditionResult=no\nConditionTimestampMonotonic=";
-        assert_eq!(words(&format!("{inactive}75")), "a condition of its unit is not met on this node");
-        assert_eq!(words(&format!("{inactive}0")), "a unit that it requires did not start");
+        assert_eq!(words(&format!("{inactive}75")), "a condition of the systemd unit is not met on this node");
+        assert_eq!(words(&format!("{inactive}0")), "a required systemd unit failed to start");
     }
 }

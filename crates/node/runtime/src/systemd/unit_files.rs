@@ -41,14 +41,14 @@ impl SystemdUnits {
             *text = text.replace(&from, &to);
         }
         self.install(None)?;
-        self.manager.reload_soon();
+        self.manager.request_reload();
         Ok(())
     }
 
     /// Removes all files from the manager's directory, and reloads the manager.
     pub fn uninstall(&self) {
         self.remove();
-        self.manager.reload_soon();
+        self.manager.request_reload();
     }
 
     fn remove(&self) {
@@ -62,13 +62,13 @@ impl SystemdUnits {
     pub fn delete_secrets(&self) {
         let Some(secrets) = &self.secrets else { return };
         if let Err(error) = record::delete(secrets) {
-            tracing::warn!(%error, "secret variables stay");
+            tracing::warn!(%error, "cannot delete the secret environment file");
         }
     }
 
     /// Kills all units and removes their files. Blocks the thread until that is done.
-    pub fn end_now(&self) {
-        self.manager.end_now(&self.all());
+    pub fn force_stop(&self) {
+        self.manager.force_stop(&self.all());
         self.remove();
     }
 
@@ -77,7 +77,7 @@ impl SystemdUnits {
         if let Err(error) = fs::remove_file(&path)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(%error, "{} stays", path.display());
+            tracing::warn!(%error, "cannot delete {}", path.display());
         }
         if let Some(directory) = path.parent().filter(|directory| *directory != self.manager.unit_dir) {
             // This fails if others have put files into the directory, and these must stay.
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
     use crate::launch::SystemdConfig;
 
-    fn order(directory: &Path, files: &[(&str, &str)]) -> SystemdUnits {
+    fn build_spec(directory: &Path, files: &[(&str, &str)]) -> SystemdUnits {
         SystemdUnits {
             manager: SystemdConfig { unit_dir: directory.into(), ..SystemdConfig::system() },
             target: "a.target".into(),
@@ -112,18 +112,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_as_it_is_to_be_is_put_right_and_nothing_is_left() {
+    fn install_repairs_drift_and_uninstall_removes_everything() {
         let root = tempfile::tempdir().unwrap();
         let directory = root.path();
         let text = "[Unit]\n";
-        let first = order(directory, &[("a.service", text), ("a.service.d/50.conf", text)]);
+        let first = build_spec(directory, &[("a.service", text), ("a.service.d/50.conf", text)]);
         assert_eq!(first.install(None).unwrap(), ["a.service", "a.service.d/50.conf"]);
         assert_eq!(first.install(None).unwrap(), Vec::<String>::new());
         fs::write(directory.join("a.service.d/50.conf"), "[Unit]\nx\n").unwrap();
         fs::remove_file(directory.join("a.service")).unwrap();
         assert_eq!(first.install(None).unwrap(), ["a.service", "a.service.d/50.conf"]);
         fs::write(directory.join("machines.service"), "").unwrap();
-        let second = order(directory, &[("b.service", text)]);
+        let second = build_spec(directory, &[("b.service", text)]);
         assert_eq!(second.install(Some(&first)).unwrap(), ["b.service", "a.service", "a.service.d/50.conf"]);
         second.remove();
         let left: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();

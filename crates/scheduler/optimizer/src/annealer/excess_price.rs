@@ -1,7 +1,7 @@
 use crate::State;
 
-/// The share of the search after which capacities may no longer be exceeded.
-const END: f64 = 0.92;
+/// The fraction of the search after which capacities may no longer be exceeded.
+const END_FRACTION: f64 = 0.92;
 
 /// The initial price for exceeding a capacity by the average need of a replica, as a multiple of the initial temperature.
 const PRICE: f64 = 0.75;
@@ -10,7 +10,7 @@ const PRICE: f64 = 0.75;
 const CHECKS: f64 = 400.0;
 
 /// The factor by which the price rises if it is too low.
-const RISE: f64 = 1.03;
+const PRICE_GROWTH: f64 = 1.03;
 
 /// The price for exceeding capacities, which is allowed for a part of the search. Without that, large replicas could not
 /// move around among small ones.
@@ -20,7 +20,7 @@ const RISE: f64 = 1.03;
 pub(super) struct ExcessPrice {
     /// The price for exceeding a capacity by an average need; `None` while no capacity may be exceeded.
     price: Option<f64>,
-    /// The share of the search at which the price is checked next.
+    /// The fraction of the search at which the price is checked next.
     next_check: f64,
     /// True if, since the last check, any layout exceeded capacities by no more than the best one does.
     was_acceptable: bool,
@@ -50,18 +50,18 @@ impl ExcessPrice {
         self.was_acceptable |= is_acceptable;
     }
 
-    /// Updates the price. `spent` is the spent share of the search. Returns true if capacities may no longer be exceeded.
+    /// Updates the price. `spent` is the spent fraction of the search. Returns true if capacities may no longer be exceeded.
     pub(super) fn update(&mut self, spent: f64, state: &mut State<'_>) -> bool {
         let Some(price) = self.price else { return false };
-        if spent >= END {
+        if spent >= END_FRACTION {
             self.price = None;
             return true;
         }
         if spent >= self.next_check {
             self.next_check = spent + 1.0 / CHECKS;
             if !self.was_acceptable {
-                self.price = Some(price * RISE);
-                state.set_penalty(penalty(state, price * RISE));
+                self.price = Some(price * PRICE_GROWTH);
+                state.set_penalty(penalty(state, price * PRICE_GROWTH));
             }
             self.was_acceptable = false;
         }
@@ -79,7 +79,7 @@ fn penalty(state: &State<'_>, price: f64) -> Vec<i64> {
     }
     // In the worst case, all replicas use one node and it also holds resources for all of them. Even then the penalty
     // must stay below the limit for costs.
-    let most = (1_u64 << 58) as f64 / needs.len() as f64;
-    let penalty = needs.iter().map(|sum| (price * replicas as f64 / sum.max(1.0)).ceil().min(most / sum.max(1.0)));
+    let max = (1_u64 << 58) as f64 / needs.len() as f64;
+    let penalty = needs.iter().map(|sum| (price * replicas as f64 / sum.max(1.0)).ceil().min(max / sum.max(1.0)));
     penalty.map(|penalty| penalty as i64).collect()
 }

@@ -1,6 +1,6 @@
 use super::Annealer;
 use super::smoothing::Smoothing;
-use crate::model::NOWHERE;
+use crate::model::NO_NODE;
 
 /// Each step draws a number below 1024. Below this one, the step considers a chain of two replicas.
 const CHAIN: usize = 512;
@@ -15,7 +15,7 @@ const EXCESS_CHAIN: usize = 100;
 /// The same as [`SWAP`] while capacities may be exceeded. From here on, the step considers a shift of one replica.
 const EXCESS_SWAP: usize = EXCESS_CHAIN + 400;
 
-/// The numbers of small replicas among which one is chosen to move, and to make way for it.
+/// The sample sizes for choosing a small replica to move, and one to displace.
 const CANDIDATES: usize = 3;
 const PARTNERS: usize = 4;
 
@@ -86,7 +86,7 @@ impl Annealer<'_, '_> {
         let kind = model.kind(replica);
         // The smoothing causes moves that turn out to be needless.
         let may_return = self.has_transient || self.smoothing.is_some() && self.state.node_of(replica) != Some(home);
-        if may_return && home != NOWHERE && self.random.below(8) == 0 {
+        if may_return && home != NO_NODE && self.random.below(8) == 0 {
             return Some(home);
         }
         self.possible_nodes.draw(kind, &mut self.random)
@@ -108,7 +108,7 @@ impl Annealer<'_, '_> {
         self.is_movable[member as usize].then_some(member)
     }
 
-    /// True if the search accepts a change with this cost. Chance decides if the cost is positive.
+    /// The Metropolis criterion: accepts every improvement, and a positive cost at random.
     fn accepts(&mut self, cost: i64) -> bool {
         cost <= 0 || cost as f64 <= self.temperature.now() * self.noise.next(&mut self.random)
     }
@@ -143,7 +143,7 @@ impl Annealer<'_, '_> {
         let Some(node) = self.target(replica) else { return };
         let Some(other) = self.partner(replica, node) else { return };
         let home = self.state.model().start[other as usize];
-        let goes_home = self.has_transient && home != NOWHERE && home != node && self.random.below(8) > 0;
+        let goes_home = self.has_transient && home != NO_NODE && home != node && self.random.below(8) > 0;
         let to = if goes_home { Some(home) } else { self.target(other) };
         if let Some(to) = to
             && let Some(cost) = self.state.chain_if::<STRICT>(replica, other, to)

@@ -1,34 +1,35 @@
 use crate::State;
 use crate::random::Random;
 
-/// The share of the search, at its start, in which only improvements are accepted.
+/// The initial fraction of the search that is greedy descent.
 const DESCENT: f64 = 0.03;
 
-/// The initial temperature, as a multiple of the average cost of a change for the worse.
-const HOT: f64 = 12.0;
+/// The initial temperature, as a multiple of the average cost of a worsening change.
+const INITIAL_TEMPERATURE: f64 = 12.0;
 
-/// The initial temperature while capacities may be exceeded. Less is needed, since fewer changes are refused.
-const EXCESS_HOT: f64 = 4.0;
+/// The initial temperature while capacities may be exceeded. Less is needed, since fewer changes are rejected.
+const EXCESS_INITIAL_TEMPERATURE: f64 = 4.0;
 
-/// The initial temperature of later cycles, as a share of that of the first. There are later cycles only if the length of the search is unknown.
+/// The initial temperature of later cycles, as a share of that of the first. There are later cycles only if the length of the search is
+/// unknown.
 const REHEAT: f64 = 0.3;
 
-/// The temperature down to which a cycle cools slowly, as a share of the average cost of a change for the worse. Below it,
-/// little changes but the cheapest moves.
-const COOL: f64 = 5e-3;
+/// The temperature down to which a cycle cools slowly, as a share of the average cost of a worsening change. Below it, little changes but
+/// the cheapest moves.
+const SLOW_COOLING_FLOOR: f64 = 5e-3;
 
 /// The share of a cycle in which it cools slowly. In the rest it cools fast, until it is cold.
 const COOLING: f64 = 0.85;
 
 /// The temperature that has practically no effect, since costs are whole numbers.
-const COLD: f64 = 0.3;
+const FINAL_TEMPERATURE: f64 = 0.3;
 
 /// The number of steps for each movable replica that justifies the full initial temperature. A shorter search would not cool
 /// down again.
-const STEPS: f64 = 4000.0;
+const FULL_SEARCH_STEPS: f64 = 4000.0;
 
 /// The length of the first cycle if the length of the search is unknown, in steps for each movable replica.
-const FIRST: u64 = 2000;
+const FIRST_CYCLE_STEPS: u64 = 2000;
 
 /// The temperature of simulated annealing, which decides how much worse a layout may become. It falls slowly and rises suddenly.
 #[derive(Debug)]
@@ -36,7 +37,7 @@ pub(super) struct Temperature {
     now: f64,
     /// The temperature at the start of the current cycle.
     top: f64,
-    /// The average cost of a change for the worse.
+    /// The average cost of a worsening change.
     common: f64,
     cycle: u32,
     movable: f64,
@@ -48,7 +49,7 @@ pub(super) struct Temperature {
 
 impl Temperature {
     pub(super) fn new(movable: usize) -> Self {
-        let first = FIRST * movable as u64;
+        let first = FIRST_CYCLE_STEPS * movable as u64;
         Self {
             now: 0.0,
             top: 0.0,
@@ -65,7 +66,7 @@ impl Temperature {
         self.now
     }
 
-    /// Updates the temperature. `spent` is the spent share of the search, if known. Returns true if a new cycle must begin.
+    /// Updates the temperature. `spent` is the spent fraction of the search, if known. Returns true if a new cycle must begin.
     pub(super) fn update(&mut self, spent: Option<f64>, steps: u64) -> bool {
         let (cycle, within) = match spent {
             Some(spent) if spent < DESCENT => (0, 0.0),
@@ -83,11 +84,11 @@ impl Temperature {
                 (self.cycle + 1, 0.0)
             }
         };
-        let cool = (self.common * COOL).max(COLD);
+        let cool = (self.common * SLOW_COOLING_FLOOR).max(FINAL_TEMPERATURE);
         let (share, from, to) = if within < COOLING {
             (within / COOLING, self.top, cool)
         } else {
-            ((within - COOLING) / (1.0 - COOLING), cool, COLD)
+            ((within - COOLING) / (1.0 - COOLING), cool, FINAL_TEMPERATURE)
         };
         self.now = if cycle == 0 { 0.0 } else { from * (to / from).min(1.0).powf(share) };
         let begins = cycle != self.cycle;
@@ -102,10 +103,10 @@ impl Temperature {
 
     /// Returns the expected length of the search as a share of the length that justifies the full initial temperature.
     fn relative_length(&self) -> f64 {
-        (self.expected / self.movable / STEPS).min(1.0)
+        (self.expected / self.movable / FULL_SEARCH_STEPS).min(1.0)
     }
 
-    /// Begins a cycle. The temperature is derived from the average cost of random changes for the worse.
+    /// Begins a cycle. The temperature is derived from the average cost of random worsening changes.
     pub(super) fn begin(&mut self, state: &State<'_>, movable: &[u32], allows_excess: bool, random: &mut Random) {
         let mut sum = 0.0;
         let mut count = 0;
@@ -118,11 +119,11 @@ impl Temperature {
                 count += 1;
             }
         }
-        self.common = if count == 0 { COLD } else { sum / f64::from(count) };
+        self.common = if count == 0 { FINAL_TEMPERATURE } else { sum / f64::from(count) };
         let affordable = self.relative_length().powi(2);
         let again = if self.cycle > 1 { REHEAT } else { 1.0 };
-        let hot = if allows_excess { EXCESS_HOT } else { HOT };
-        self.top = (self.common * hot * affordable * again).max(COLD);
+        let hot = if allows_excess { EXCESS_INITIAL_TEMPERATURE } else { INITIAL_TEMPERATURE };
+        self.top = (self.common * hot * affordable * again).max(FINAL_TEMPERATURE);
         self.now = self.top;
     }
 }
@@ -172,7 +173,7 @@ mod tests {
         assert!(temperatures[..30].iter().all(|temperature| *temperature == 0.0));
         assert!(temperatures[30..].windows(2).all(|pair| pair[1] < pair[0]));
         assert!(
-            temperatures[30] == 1e6 && (temperatures[1000] - COLD).abs() < 1e-6,
+            temperatures[30] == 1e6 && (temperatures[1000] - FINAL_TEMPERATURE).abs() < 1e-6,
             "{} {}",
             temperatures[30],
             temperatures[1000]

@@ -11,9 +11,9 @@ pub(crate) struct ServiceRules {
     pub(crate) min_domains: Vec<Bound>,
     pub(crate) skews: Vec<SkewRule>,
     pub(crate) evens: Vec<Step>,
-    /// Each replica of this service needs one of the other service in its domain.
+    /// Affinity: each replica of this service needs one of the other service in its domain.
     pub(crate) near: Vec<Pair>,
-    /// Each replica of the other service needs one of this service in its domain.
+    /// Reverse affinity: each replica of the other service needs one of this service in its domain.
     pub(crate) needed_by: Vec<Pair>,
     pub(crate) apart: Vec<Pair>,
     /// All replicas of the service must be in one domain.
@@ -105,9 +105,9 @@ pub(super) fn all(problem: &Problem, sizes: &[u32], tallies: &mut Vec<(u32, u32)
             let tally = rules.tally(limit.label, tallies);
             rules.limits.push(Bound { tally, label: limit.label, bound: limit.max });
         }
-        for least in &service.min_domains {
-            let tally = rules.tally(least.label, tallies);
-            rules.min_domains.push(Bound { tally, label: least.label, bound: least.count });
+        for min in &service.min_domains {
+            let tally = rules.tally(min.label, tallies);
+            rules.min_domains.push(Bound { tally, label: min.label, bound: min.count });
         }
         for skew in &service.max_skew {
             let tally = rules.tally(skew.label, tallies);

@@ -31,9 +31,9 @@ impl State<'_> {
         if fill == 0 {
             return 0;
         }
-        let comfort = &model.problem.nodes[node as usize].comfort;
+        let soft_capacity = &model.problem.nodes[node as usize].soft_capacity;
         let over = &self.over[node as usize * model.resources..];
-        let share = model.share(node, |r| over[r] + comfort[r] + change(r));
+        let share = model.share(node, |r| over[r] + soft_capacity[r] + change(r));
         let whole = i128::from(model.problem.fill_scale) * i128::from(share) * fill / 1_000_000_000_000;
         (whole * i128::from(model.problem.nodes[node as usize].size) / 1_000_000) as i64
     }
@@ -49,7 +49,7 @@ impl State<'_> {
     }
 
     /// Counts the use of a replica that comes to the node (`sign` 1) or leaves it (−1).
-    pub(super) fn use_more(&mut self, model: &Model<'_>, replica: u32, node: u32, sign: i64) {
+    pub(super) fn update_usage(&mut self, model: &Model<'_>, replica: u32, node: u32, sign: i64) {
         let kind = model.kind(replica);
         let base = node as usize * model.resources;
         let over = &mut self.over[base..base + model.resources];
@@ -69,29 +69,29 @@ impl State<'_> {
         self.node_cost[node as usize] = cost;
     }
 
-    /// Returns the node's use above its comfort and its free capacity, each by resource.
+    /// Returns the node's use above its soft capacity and its free capacity, each by resource.
     #[inline]
     pub(crate) fn margins(&self, node: u32) -> (&[i64], &[i64]) {
         let own = node as usize * self.model.resources..(node as usize + 1) * self.model.resources;
         (&self.over[own.clone()], &self.free[own])
     }
 
-    /// Returns the cost of all use above the comforts.
+    /// Returns the cost of all use above the soft capacities.
     pub(crate) fn load_cost(&self) -> i64 {
         self.over.iter().zip(self.model.weight.iter().cycle()).map(|(over, weight)| weight * over.max(&0)).sum()
     }
 
-    /// True if the node has room for a replica that is elsewhere.
+    /// True if a replica from another node fits on this one.
     #[inline]
-    pub(crate) fn has_room(&self, replica: u32, node: u32) -> bool {
+    pub(crate) fn fits(&self, replica: u32, node: u32) -> bool {
         let model = &*self.model;
         let free = &self.free[node as usize * model.resources..][..model.resources];
         free.iter().zip(model.hold(replica, node)).all(|(free, hold)| free >= hold || *hold == 0)
     }
 
-    /// True if the node has room for the replica `joins` once `leaves` has left.
+    /// True if the replica `joins` fits on the node once `leaves` is removed.
     #[inline]
-    pub(super) fn has_room_instead(&self, joins: u32, leaves: u32, node: u32) -> bool {
+    pub(super) fn fits_replacing(&self, joins: u32, leaves: u32, node: u32) -> bool {
         let model = &*self.model;
         let free = &self.free[node as usize * model.resources..][..model.resources];
         let holds = model.hold(joins, node).iter().zip(model.hold(leaves, node));
@@ -108,7 +108,7 @@ impl State<'_> {
 
     /// True if there is a resource that the node has too little of for `replica`, and of which `member` uses some, but
     /// less than `replica` does.
-    pub(crate) fn is_help(&self, member: u32, replica: u32, node: u32) -> bool {
+    pub(crate) fn eviction_helps(&self, member: u32, replica: u32, node: u32) -> bool {
         let model = &*self.model;
         let free = &self.free[node as usize * model.resources..][..model.resources];
         let holds = model.hold(replica, node).iter().zip(model.hold(member, node));

@@ -40,16 +40,16 @@ impl State<'_> {
         *placed = if joins { *placed + 1 } else { *placed - 1 };
     }
 
-    /// Returns the number of additional breaches and the additional cost of the service, with one more replica of it on the node.
+    /// Returns the number of additional violations and the additional cost of the service, with one more replica of it on the node.
     fn joining(&self, rules: &ServiceRules, service: usize, node: u32) -> (i64, i64) {
         let mut broken = 0;
         for limit in &rules.limits {
             broken += i64::from(self.within(limit.tally, limit.label, node).is_none_or(|count| count >= limit.bound));
         }
-        for least in &rules.min_domains {
-            let opens = u32::from(self.within(least.tally, least.label, node) == Some(0));
-            broken += shortage(rules, least, self.placed[service] + 1, self.tallies.occupied(least.tally) + opens);
-            broken -= shortage(rules, least, self.placed[service], self.tallies.occupied(least.tally));
+        for min in &rules.min_domains {
+            let opens = u32::from(self.within(min.tally, min.label, node) == Some(0));
+            broken += shortage(rules, min, self.placed[service] + 1, self.tallies.occupied(min.tally) + opens);
+            broken -= shortage(rules, min, self.placed[service], self.tallies.occupied(min.tally));
         }
         for skew in &rules.skews {
             let histogram = &self.histograms[skew.histogram];
@@ -91,13 +91,13 @@ impl State<'_> {
             + self.traffic_joining(rules, node)
     }
 
-    /// Returns a service that a replica of this one needs near it and would not find near the node, if there is one.
-    pub(crate) fn missing_neighbour(&self, service: usize, node: u32) -> Option<usize> {
+    /// Returns a service with which this one's affinity would be unsatisfied on the node, if any.
+    pub(crate) fn unmet_affinity(&self, service: usize, node: u32) -> Option<usize> {
         let mut near = self.model.rules[service].near.iter();
         Some(near.find(|near| self.within(near.theirs, near.label, node) == Some(0))?.service)
     }
 
-    /// Returns a service whose replicas near the node need a replica of this service there but have none, if there is one.
+    /// Returns a service whose affinity with this one is unsatisfied in the node's domain, if any.
     pub(crate) fn stranded_service(&self, service: usize, node: u32) -> Option<usize> {
         let within = |tally, label| self.within(tally, label, node);
         let mut needed = self.model.rules[service].needed_by.iter();
@@ -110,8 +110,8 @@ impl State<'_> {
     /// Returns the number of domains that the service lacks to meet its rules.
     pub(super) fn shortage(&self, service: usize) -> i64 {
         let rules = &self.model.rules[service];
-        let least = rules.min_domains.iter();
-        least.map(|least| shortage(rules, least, self.placed[service], self.tallies.occupied(least.tally))).sum()
+        let min = rules.min_domains.iter();
+        min.map(|min| shortage(rules, min, self.placed[service], self.tallies.occupied(min.tally))).sum()
     }
 
     /// Returns the number of replicas that the tally has in the node's domain; `None` if the node is in no domain.
@@ -123,8 +123,8 @@ impl State<'_> {
 }
 
 /// Returns by how much `occupied` domains are fewer than `placed` replicas must be in.
-pub(super) fn shortage(rules: &ServiceRules, least: &Bound, placed: u32, occupied: u32) -> i64 {
+pub(super) fn shortage(rules: &ServiceRules, min: &Bound, placed: u32, occupied: u32) -> i64 {
     let whole = placed == rules.size && placed > 0;
-    let required = if whole { least.bound } else { least.bound.min(placed) };
+    let required = if whole { min.bound } else { min.bound.min(placed) };
     i64::from(required.saturating_sub(occupied))
 }

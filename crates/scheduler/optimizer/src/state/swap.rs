@@ -1,13 +1,13 @@
 use super::State;
 
 impl State<'_> {
-    /// Returns the change in cost if two placed replicas had each other's node. Returns `None` if the rules do not
-    /// admit that, or if a rule binds the services of the two replicas to each other.
+    /// Returns the change in cost if two placed replicas had each other's node. Returns `None` if that would violate a rule, or if a rule
+    /// binds the services of the two replicas to each other.
     pub fn swap(&self, first: u32, second: u32) -> Option<i64> {
         self.swap_if::<true>(first, second)
     }
 
-    /// Does the same as [`Self::swap`]. Unless it is `STRICT`, capacities may be exceeded, and the penalty counts as a cost.
+    /// Same as [`Self::swap`]. Unless it is `STRICT`, capacities may be exceeded, and the penalty counts as a cost.
     #[inline]
     pub(crate) fn swap_if<const STRICT: bool>(&self, first: u32, second: u32) -> Option<i64> {
         let model = &*self.model;
@@ -16,8 +16,8 @@ impl State<'_> {
         if one as usize >= model.nodes || two as usize >= model.nodes || one == two {
             return None;
         }
-        let has_room = || self.has_room_instead(first, second, two) && self.has_room_instead(second, first, one);
-        if STRICT && !has_room() {
+        let fits = || self.fits_replacing(first, second, two) && self.fits_replacing(second, first, one);
+        if STRICT && !fits() {
             return None;
         }
         let kind = model.kind(first);
@@ -63,7 +63,7 @@ impl State<'_> {
         Some(cost)
     }
 
-    /// True if all exclusive things that the kind `joins` needs are free on the node once a replica of the kind `leaves` has left.
+    /// True if all exclusive resources that the kind `joins` needs are free on the node once a replica of the kind `leaves` has left.
     pub(super) fn has_keys(&self, joins: usize, leaves: usize, node: u32) -> bool {
         let kinds = &self.model.problem.kinds;
         let held = &self.keys[node as usize];

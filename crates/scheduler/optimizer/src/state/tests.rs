@@ -4,7 +4,7 @@ use super::State;
 use crate::sample::{Draw, draws, problem};
 use crate::{Problem, Rule, evaluate};
 
-/// Returns the cost by the definitions, and by how much capacities are exceeded and other rules are broken.
+/// Returns the cost by the definitions, and by how much capacities are exceeded and other rules are violated.
 fn truth(problem: &Problem, state: &State<'_>) -> (crate::Cost, (i64, i64)) {
     let (cost, violations) = evaluate(problem, &state.layout()).unwrap();
     let is_capacity = |rule: &Rule| matches!(rule, Rule::Capacity { .. });
@@ -13,7 +13,7 @@ fn truth(problem: &Problem, state: &State<'_>) -> (crate::Cost, (i64, i64)) {
     (cost, (sum(capacity), sum(others)))
 }
 
-fn faults(state: &State<'_>) -> (i64, i64) {
+fn violations_of(state: &State<'_>) -> (i64, i64) {
     (state.excess, state.broken)
 }
 
@@ -23,7 +23,7 @@ fn start<'p>(draw: &mut Draw, problem: &'p Problem) -> State<'p> {
 }
 
 /// Returns the cost with the penalty for exceeded capacities, computed from the free amounts of the nodes.
-fn strained(state: &State<'_>) -> i64 {
+fn penalized_cost(state: &State<'_>) -> i64 {
     let excess = state.free.chunks(state.penalty.len()).flat_map(|free| free.iter().zip(&state.penalty));
     state.cost().amount + excess.map(|(free, penalty)| (-free).max(0) * penalty).sum::<i64>()
 }
@@ -33,7 +33,7 @@ fn strained(state: &State<'_>) -> i64 {
 fn check_lenient(before: &State<'_>, after: &State<'_>, predicted: Option<i64>, strict: Option<i64>) {
     assert!(predicted.is_some() || strict.is_none());
     if let Some(change) = predicted {
-        assert_eq!(strained(after) - strained(before), change);
+        assert_eq!(penalized_cost(after) - penalized_cost(before), change);
         assert!(after.broken <= before.broken);
     }
 }
@@ -41,12 +41,12 @@ fn check_lenient(before: &State<'_>, after: &State<'_>, predicted: Option<i64>, 
 /// Checks that a predicted change in cost is right and that the change breaks nothing. If nothing was predicted, the
 /// change must break something.
 fn check_prediction(before: &State<'_>, after: &State<'_>, predicted: Option<i64>, may_refuse: bool) {
-    let (excess, broken) = faults(before);
-    let (more_excess, more_broken) = faults(after);
+    let (excess, broken) = violations_of(before);
+    let (more_excess, more_broken) = violations_of(after);
     match predicted {
         Some(change) => {
             assert_eq!(after.cost().amount - before.cost().amount, change);
-            assert!(more_excess <= excess && more_broken <= broken, "{:?} became {:?}", faults(before), faults(after));
+            assert!(more_excess <= excess && more_broken <= broken, "{:?} became {:?}", violations_of(before), violations_of(after));
         }
         None => assert!(may_refuse || !before.is_valid() || !after.is_valid(), "refused what is valid"),
     }
@@ -65,11 +65,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1500))]
 
     #[test]
-    fn counts_what_the_definitions_say(mut draw in draws()) {
+    fn incremental_costs_match_full_evaluation(mut draw in draws()) {
         let problem = problem(&mut draw);
         let mut state = start(&mut draw, &problem);
         for _ in 0..12 {
-            prop_assert_eq!((state.cost(), faults(&state)), truth(&problem, &state));
+            prop_assert_eq!((state.cost(), violations_of(&state)), truth(&problem, &state));
             let replica = draw.below(problem.replicas.len()) as u32;
             state.take(replica);
             if let Some(node) = draw.place(&problem) {
@@ -79,7 +79,7 @@ proptest! {
     }
 
     #[test]
-    fn admits_what_breaks_nothing(mut draw in draws()) {
+    fn admits_changes_that_violate_no_rule(mut draw in draws()) {
         let problem = problem(&mut draw);
         let mut state = start(&mut draw, &problem);
         for replica in 0..problem.replicas.len() as u32 {
@@ -99,7 +99,7 @@ proptest! {
     fn predicts_moves(mut draw in draws()) {
         let problem = problem(&mut draw);
         let mut state = start(&mut draw, &problem);
-        // Use mostly layouts that break nothing, since in others many changes are refused.
+        // Use mostly layouts that break nothing, since in others many changes are rejected.
         for replica in 0..problem.replicas.len() as u32 {
             if !state.is_valid() {
                 state.take(replica);
@@ -108,7 +108,8 @@ proptest! {
         let penalty: Vec<i64> = problem.resources.iter().map(|_| draw.number(5)).collect();
         state.set_penalty(penalty);
         for _ in 0..30 {
-            let (first, second) = (draw.below(problem.replicas.len()) as u32, draw.below(problem.replicas.len()) as u32);
+            let first = draw.below(problem.replicas.len()) as u32;
+            let second = draw.below(problem.replicas.len()) as u32;
             let to = draw.below(problem.nodes.len()) as u32;
             let Some(one) = state.node_of(first) else { continue };
             if one != to {

@@ -3,40 +3,40 @@ use std::cmp::Reverse;
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
 use super::improve::breaks_no_rule;
-use super::service::Spot;
+use super::service::Binding;
 use super::state::State;
 
-/// The most replicas for which all combinations are tried. With more, the search would practically never end.
-const MOST_REPLICAS: usize = 40;
+/// The maximum number of replicas for exhaustive search, which is intractable beyond it.
+const MAX_REPLICAS: usize = 40;
 
-/// The most placements that are tried in one search.
-const STEPS: usize = 5_000;
+/// The maximum number of placements that are tried in one search.
+const STEP_BUDGET: usize = 5_000;
 
 /// Places all of `missing` by trying every way to place them together with `may_move`. Returns false and leaves the state
 /// unchanged if it finds none within the limits. Where resources are scarce, there are few ways, so this ends soon.
 pub(super) fn place_all(state: &mut State, missing: &[ReplicaKey], may_move: &[ReplicaKey]) -> bool {
-    if missing.len() + may_move.len() > MOST_REPLICAS {
+    if missing.len() + may_move.len() > MAX_REPLICAS {
         return false;
     }
     let mark = state.mark();
     let mut trials: Vec<Trial> = Vec::new();
     for key in missing.iter().chain(may_move) {
-        let previous = state.take_away(*key);
-        let node = previous.as_ref().map(|spot| spot.node);
-        let held_on = node.filter(|node| state.hold_transient_if_home(*key, *node));
+        let previous = state.unbind(*key);
+        let node = previous.as_ref().map(|binding| binding.node);
+        let held_on = node.filter(|node| state.hold_transient_if_current(*key, *node));
         trials.push(Trial { key: *key, previous, held_on, choice: 0, size: 0 });
     }
     for trial in &mut trials {
         let Some(group) = state.world.group_of(trial.key) else { continue };
-        let tied = group.demand.ties.contains_key(&trial.key.index);
-        trial.choice = if tied { 1 } else { group.candidates(state, false).len() };
+        let pinned = group.demand.pins.contains_key(&trial.key.index);
+        trial.choice = if pinned { 1 } else { group.candidates(state, false).len() };
         trial.size = state.world.typical_share(&group.need);
     }
     // Replicas with the fewest possible nodes come first. Identical replicas follow one another.
     let name = |trial: &Trial| state.world.service(trial.key.service).name.clone();
     trials.sort_by_key(|trial| (trial.choice, Reverse(trial.size), name(trial), trial.key.index));
-    let mut steps = STEPS;
-    // A replica that was placed later may break a rule of an earlier one, so check all of them.
+    let mut steps = STEP_BUDGET;
+    // A replica that was placed later may violate a rule of an earlier one, so check all of them.
     let placed =
         place_from(state, &trials, 0, None, &mut steps) && trials.iter().all(|trial| breaks_no_rule(state, trial.key));
     if !placed {
@@ -48,11 +48,11 @@ pub(super) fn place_all(state: &mut State, missing: &[ReplicaKey], may_move: &[R
 /// A replica to place on any node.
 struct Trial {
     key: ReplicaKey,
-    /// The replica's previous place, if it had one.
-    previous: Option<Spot>,
+    /// The replica's previous binding, if any.
+    previous: Option<Binding>,
     /// The node that the replica leaves unless it returns there. Until then it needs its transient resources on that node.
     held_on: Option<NodeId>,
-    /// The number of nodes that could take the replica.
+    /// The number of feasible nodes.
     choice: usize,
     /// The share of the whole fleet that the replica needs.
     size: i64,
@@ -63,13 +63,13 @@ fn place_from(state: &mut State, trials: &[Trial], at: usize, before: Option<Nod
     let Some(trial) = trials.get(at) else { return true };
     let Some(group) = state.world.group_of(trial.key).cloned() else { return false };
     let mut nodes = candidates(state, &group, trial);
-    if let Some(tie) = group.tied_to(state, trial.key.index) {
-        nodes.retain(|node| *node == tie);
+    if let Some(pin) = group.pinned_node(state, trial.key.index) {
+        nodes.retain(|node| *node == pin);
     }
     // Identical new replicas are interchangeable, so only one order of them is tried.
     let alike = |other: &Trial| {
         let same = state.world.group_of(other.key).is_some_and(|of| std::sync::Arc::ptr_eq(of, &group));
-        let free = |key: ReplicaKey| !group.demand.ties.contains_key(&key.index);
+        let free = |key: ReplicaKey| !group.demand.pins.contains_key(&key.index);
         same && other.previous.is_none() && trial.previous.is_none() && free(trial.key) && free(other.key)
     };
     if at > 0 && alike(&trials[at - 1]) {
@@ -127,7 +127,7 @@ mod tests {
             demand.memory = Bytes::new(gib << 30);
             demand
         };
-        // n1 has no room for a second replica of `stays`, and n2 has room for `comes` only if it is alone there.
+        // n1 has no capacity for a second replica of `stays`, and n2 has capacity for `comes` only if it is alone there.
         let stays = on("ssd", 1, 6);
         let comes = on("hdd", 4, 1);
         fleet.add_service("stays", [stays]).put("stays/0", "n1", "one", &[]);
@@ -143,7 +143,7 @@ mod tests {
         let goes = key("goes");
         let comes = key("comes");
         assert!(place_all(&mut state, &[comes], &[stays, goes]));
-        let node = |key| state.spot(key).map(|spot| state.world.name(spot.node).as_str());
+        let node = |key| state.binding(key).map(|binding| state.world.name(binding.node).as_str());
         assert_eq!([node(stays), node(goes), node(comes)], [Some("n1"), Some("n1"), Some("n2")]);
     }
 }

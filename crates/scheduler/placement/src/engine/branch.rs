@@ -11,7 +11,7 @@ use super::state::State;
 /// The keys of the heaps may be outdated, but only too high, since no rule gives a node more points because another one
 /// got a replica. So a key is corrected when it comes to the top, and the top is the best as soon as its key is correct.
 ///
-/// A node that is refused for now is parked. It is put back when a rule may admit it.
+/// A node that is rejected for now is parked. It is put back when a rule may admit it.
 pub(super) enum Branch {
     /// The children are the domains of the next label.
     Domains {
@@ -86,7 +86,7 @@ impl Branch {
                         parked.push(ranked.1);
                         PeekMut::pop(top);
                     }
-                    Verdict::Refused => {
+                    Verdict::Rejected => {
                         PeekMut::pop(top);
                     }
                 }
@@ -108,7 +108,7 @@ impl Branch {
                     match rules.judge(state, node) {
                         Verdict::Admitted => heap.push(rules.rank(state, node)),
                         Verdict::Parked => parked.push(node),
-                        Verdict::Refused => {}
+                        Verdict::Rejected => {}
                     }
                 }
             }

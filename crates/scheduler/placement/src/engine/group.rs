@@ -8,7 +8,7 @@ use super::resource::Amounts;
 use super::state::State;
 use super::world::World;
 use crate::Demand;
-use crate::rules::{AppliesTo, Hard, Soft};
+use crate::rules::{AppliesTo, HardRule, SoftRule};
 
 /// Identical replicas: one demand of one service, with its compiled rules.
 pub(crate) struct Group {
@@ -23,12 +23,12 @@ pub(crate) struct Group {
     pub(crate) dynamic: u32,
     /// The quota that the replicas count towards.
     pub(crate) quota: Option<QuotaId>,
-    /// The services that must be kept apart from this one.
-    pub(crate) kept_apart: Vec<ServiceId>,
+    /// The services that have anti-affinity with this one.
+    pub(crate) anti_affine_services: Vec<ServiceId>,
     /// The hard rules, in the order in which reasons are reported.
-    pub(crate) hard: Vec<Box<dyn Hard>>,
+    pub(crate) hard: Vec<Box<dyn HardRule>>,
     /// The soft rules.
-    pub(crate) soft: Vec<Box<dyn Soft>>,
+    pub(crate) soft: Vec<Box<dyn SoftRule>>,
 }
 
 impl fmt::Debug for Group {
@@ -51,7 +51,7 @@ impl Group {
             fixed,
             dynamic,
             quota,
-            kept_apart: Vec::new(),
+            anti_affine_services: Vec::new(),
             hard: Vec::new(),
             soft: Vec::new(),
         }
@@ -62,25 +62,25 @@ impl Group {
         self.hard.iter().all(|rule| rule.admits(state, node))
     }
 
-    /// True if `node` takes replicas and passes all hard rules that do not depend on other replicas.
+    /// True if `node` is schedulable and passes all hard rules that do not depend on other replicas.
     pub(crate) fn passes_static_rules(&self, state: &State, node: NodeId) -> bool {
         state.world.is_open(node) && self.hard.iter().all(|rule| !rule.is_static() || rule.admits(state, node))
     }
 
-    /// True if only other replicas keep this one from being placed: the quota allows it, and an empty node could hold it.
-    /// False for a gang, because the search for room places replicas one by one.
+    /// True if only other replicas block this one: the quota allows it, and it would fit on an empty node. False for a gang, because
+    /// repacking places replicas one at a time.
     pub(crate) fn is_blocked_by_others(&self, state: &State, index: ReplicaIndex) -> bool {
         let within = |node: &NodeId| self.need.iter().zip(state.world.limits(*node)).all(|(need, limit)| need <= limit);
-        let may_be = |node: &NodeId| self.tied_to(state, index).is_none_or(|tie| tie == *node) && within(node);
+        let may_be = |node: &NodeId| self.pinned_node(state, index).is_none_or(|pin| pin == *node) && within(node);
         !self.demand.rules.gang
             && self.quota_left(state) > 0
             && state.world.open().iter().any(|node| may_be(node) && self.passes_static_rules(state, *node))
     }
 
-    /// Returns the node that a replica is tied to, if there is one. The id matches no node if the node is unknown.
-    pub(crate) fn tied_to(&self, state: &State, index: ReplicaIndex) -> Option<NodeId> {
-        let tie = self.demand.ties.get(&index)?;
-        Some(state.world.find_node(tie).unwrap_or(NodeId(u32::MAX)))
+    /// Returns the node that a replica is pinned to, if there is one. The id matches no node if the node is unknown.
+    pub(crate) fn pinned_node(&self, state: &State, index: ReplicaIndex) -> Option<NodeId> {
+        let pin = self.demand.pins.get(&index)?;
+        Some(state.world.find_node(pin).unwrap_or(NodeId(u32::MAX)))
     }
 
     /// Returns the number of further replicas that the quota allows.
@@ -106,8 +106,8 @@ impl Group {
         }
     }
 
-    /// Returns the nodes that take replicas and on which every hard rule admits one more, sorted by name. Rules that may
-    /// admit a refused node later, while more identical replicas are placed, are applied only if `all_rules` is true.
+    /// Returns the schedulable nodes on which every hard rule admits one more, sorted by name. Rules that may admit a rejected node
+    /// later, while more identical replicas are placed, are applied only if `all_rules` is true.
     pub(crate) fn candidates(&self, state: &State, all_rules: bool) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = state.world.open().to_vec();
         for rule in self.hard.iter().filter(|rule| all_rules || !rule.may_admit_later()) {
@@ -120,24 +120,24 @@ impl Group {
     }
 
     /// Returns the first rule that a replica would break by staying on `node`. The replica must not be counted there now.
-    pub(crate) fn broken_by_staying(&self, state: &State, node: NodeId) -> Option<&dyn Hard> {
+    pub(crate) fn broken_by_staying(&self, state: &State, node: NodeId) -> Option<&dyn HardRule> {
         let broken = self.hard.iter().find(|rule| rule.applies_to() == AppliesTo::All && !rule.admits(state, node));
-        broken.map(|rule| &**rule as &dyn Hard)
+        broken.map(|rule| &**rule as &dyn HardRule)
     }
 
-    /// True if a replica that stays on `node` breaks a rule together with replicas on other nodes.
+    /// True if a replica that stays on `node` violates a rule together with replicas on other nodes.
     pub(crate) fn breaks_across_nodes(&self, state: &State, node: NodeId) -> bool {
         let spanning = self.hard.iter().filter(|rule| rule.spans_nodes() && rule.applies_to() == AppliesTo::All);
         spanning.into_iter().any(|rule| !rule.admits(state, node))
     }
 
-    /// True if a replica of the group can lose its place because others have left or are missing, and not only because others have arrived.
+    /// True if a replica can be evicted because other replicas left or are missing, not only because others arrived.
     pub(crate) fn depends_on_others(&self) -> bool {
         self.hard.iter().any(|rule| rule.applies_to() == AppliesTo::AllOncePlaced || rule.depends_on_unplaced())
     }
 
-    /// True if a replica that stays on `node` lacks another service that it must be near.
-    pub(crate) fn lacks_neighbour(&self, state: &State, node: NodeId) -> bool {
+    /// True if a replica that stays on `node` would violate an affinity rule.
+    pub(crate) fn violates_affinity(&self, state: &State, node: NodeId) -> bool {
         self.hard.iter().any(|rule| rule.applies_to() == AppliesTo::AllOncePlaced && !rule.admits(state, node))
     }
 

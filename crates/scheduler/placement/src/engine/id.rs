@@ -1,6 +1,6 @@
 use icefield_spec::ReplicaIndex;
 
-/// Defines id types: numbers that stand for names while an engine works. They are positions in the state's vectors.
+/// Defines ID types for interned names. They index the state's vectors.
 macro_rules! ids {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {$(
         $(#[$doc])*
@@ -39,7 +39,7 @@ impl ResourceId {
     pub(crate) const MEMORY: Self = Self(1);
 }
 
-/// A replica that is or was wanted.
+/// A replica that is or was desired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ReplicaKey {
     pub(crate) service: ServiceId,

@@ -5,16 +5,16 @@ use super::branch::Branch;
 use super::group::Group;
 use super::id::{LabelId, NodeId};
 use super::state::State;
-use crate::rules::{ByDomain, Fill, Soft};
+use crate::rules::{ByDomain, Fill, SoftRule};
 
-/// The most labels with a level of their own in the tree. If a service is spread over more labels, the heaps of single
-/// nodes handle the others.
-const LEVELS: usize = 4;
+/// The maximum number of labels with a level of their own in the tree. If a service is spread over more labels, the heaps of single nodes
+/// handle the others.
+const MAX_LEVELS: usize = 4;
 
-/// A node's points and rank. More points are better, then the lower rank.
+/// A node's score and rank. The higher score wins, then the lower rank.
 pub(super) type Ranked = (i64, Reverse<u32>);
 
-/// The nodes that could take a replica of one group, best first.
+/// A priority queue of the feasible nodes for one group.
 ///
 /// Placing a replica changes the points of its node and, with a spread over zones, those of all nodes in the zone. So
 /// the nodes are the leaves of a tree with one level for each such label, in which every branch keeps its children in a
@@ -59,9 +59,9 @@ pub(super) fn best_of(state: &mut State, group: &Group) -> Option<NodeId> {
     let (Some(size), Some(others)) = (Fill::new(group), OtherScores::new(state, group)) else {
         return best_of_all(state, group);
     };
-    state.with_ladder(&size, |state, ladder| {
+    state.with_fit_index(&size, |state, fit_index| {
         let mut best: Option<(i64, Reverse<u32>)> = None;
-        for (cost, rank) in ladder.iter() {
+        for (cost, rank) in fit_index.iter() {
             let could_be = (others.upper_bound.saturating_sub(cost), Reverse(rank));
             if best.is_some_and(|best| could_be <= best) {
                 break;
@@ -80,7 +80,7 @@ pub(super) fn best_of(state: &mut State, group: &Group) -> Option<NodeId> {
 struct OtherScores<'a> {
     /// The points by domain, summed up for each label.
     by_domain: Vec<ByDomain>,
-    rest: Vec<&'a dyn Soft>,
+    rest: Vec<&'a dyn SoftRule>,
     /// An upper bound for the points of any node.
     upper_bound: i64,
 }
@@ -99,7 +99,7 @@ impl<'a> OtherScores<'a> {
             }
         }
         for given in &others.by_domain {
-            let inside = state.world.column(given.label).inhabited().map(|domain| given.inside[domain.at()]).max();
+            let inside = state.world.column(given.label).non_empty().map(|domain| given.inside[domain.at()]).max();
             let highest = inside.unwrap_or(given.outside).max(given.outside);
             others.upper_bound = others.upper_bound.saturating_add(highest);
         }
@@ -128,14 +128,14 @@ impl<'a> OtherScores<'a> {
     }
 }
 
-/// Does the same as [`best_of`] by looking at each node.
+/// Same as [`best_of`] by looking at each node.
 fn best_of_all(state: &State, group: &Group) -> Option<NodeId> {
     let nodes = group.candidates(state, true);
     let mut points = vec![0; nodes.len()];
     for rule in &group.soft {
         rule.add(state, &nodes, &mut points);
     }
-    // The nodes are sorted by name, and the first wins among nodes with equal points.
+    // The nodes are sorted by name, and ties are broken by node name.
     let best = points.iter().enumerate().max_by_key(|(at, points)| (**points, Reverse(*at)))?;
     Some(nodes[best.0])
 }
@@ -146,9 +146,9 @@ pub(super) struct RulesByLevel {
     levels: Vec<Level>,
     /// The soft rules that belong to no level.
     node_soft: Vec<usize>,
-    /// The hard rules whose refusal of a node is final.
+    /// The hard rules whose rejection of a node is final.
     final_rules: Vec<usize>,
-    /// The hard rules that may admit a refused node later and that belong to no level.
+    /// The hard rules that may admit a rejected node later and that belong to no level.
     retryable: Vec<usize>,
 }
 
@@ -156,16 +156,16 @@ pub(super) struct RulesByLevel {
 struct Level {
     label: LabelId,
     soft: Vec<usize>,
-    /// The hard rules that may admit a refused domain later.
+    /// The hard rules that may admit a rejected domain later.
     gates: Vec<usize>,
 }
 
 /// The result of evaluating the hard rules for a node.
 pub(super) enum Verdict {
     Admitted,
-    /// Refused now, but possibly admitted later.
+    /// Rejected now, but possibly admitted later.
     Parked,
-    Refused,
+    Rejected,
 }
 
 impl RulesByLevel {
@@ -175,7 +175,7 @@ impl RulesByLevel {
         let gated = group.hard.iter().filter(|rule| rule.may_admit_later()).filter_map(|rule| rule.label());
         let mut levels: Vec<Level> = Vec::new();
         for label in shared.chain(gated.filter(|label| !world.column(*label).is_unique())) {
-            if levels.len() < LEVELS && !levels.iter().any(|level| level.label == label) {
+            if levels.len() < MAX_LEVELS && !levels.iter().any(|level| level.label == label) {
                 levels.push(Level { label, soft: Vec::new(), gates: Vec::new() });
             }
         }
@@ -225,7 +225,7 @@ impl RulesByLevel {
         let node = node_at(state, node);
         let admits = |at: &usize| self.group.hard[*at].admits(state, node);
         if !self.final_rules.iter().all(admits) {
-            Verdict::Refused
+            Verdict::Rejected
         } else if !self.retryable.iter().all(admits) {
             Verdict::Parked
         } else {

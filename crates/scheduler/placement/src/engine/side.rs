@@ -2,26 +2,26 @@ use crate::Demand;
 
 /// The replicas of a service that a rule counts.
 ///
-/// While a service has replicas beside its own, as during a blue/green rollout, one of the two kinds is removed in the
-/// end. So each kind is spread without regard to the other. At all other times, all replicas are the service's own.
+/// While a service has a parallel set of replicas, as in a blue/green rollout, only one of the two sets will survive, so each is spread
+/// independently. Otherwise all replicas are in the main set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Side {
+pub(crate) enum ReplicaSubset {
     /// All replicas.
     #[default]
     All,
-    /// The service's own replicas, while it has others beside them.
-    Own,
-    /// The replicas beside the service's own.
-    Beside,
+    /// The main set, while a parallel set exists.
+    Main,
+    /// The parallel set.
+    Parallel,
 }
 
-impl Side {
-    /// Returns the side that the rules of `demand` count. `is_accompanied` is true while the service has replicas beside its own.
-    pub(crate) fn of(demand: &Demand, is_accompanied: bool) -> Self {
-        match (is_accompanied, demand.beside) {
+impl ReplicaSubset {
+    /// Returns the set of replicas that the rules of `demand` count.
+    pub(crate) fn of(demand: &Demand, has_parallel_set: bool) -> Self {
+        match (has_parallel_set, demand.beside) {
             (false, _) => Self::All,
-            (true, false) => Self::Own,
-            (true, true) => Self::Beside,
+            (true, false) => Self::Main,
+            (true, true) => Self::Parallel,
         }
     }
 
@@ -29,8 +29,8 @@ impl Side {
     pub(crate) const fn counts(self, beside: bool) -> bool {
         match self {
             Self::All => true,
-            Self::Own => !beside,
-            Self::Beside => beside,
+            Self::Main => !beside,
+            Self::Parallel => beside,
         }
     }
 }
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_beside_a_services_own_is_spread_by_itself() {
+    fn parallel_replica_set_is_spread_independently() {
         let mut fleet = three();
         // All of the service's own replicas are in zone a, as if there had been no other zone when they were placed.
         for (replica, node) in [("web/0", "n1"), ("web/1", "n1"), ("web/2", "n2"), ("web/3", "n2")] {

@@ -3,22 +3,22 @@ use std::sync::Arc;
 
 use icefield_spec::PortRange;
 
-use super::agenda::WorkQueue;
+use super::work_queue::WorkQueue;
 use super::group::Group;
 use super::id::{LabelId, NodeId, QuotaId, ReplicaKey, ServiceId};
-use super::ladder::{Ladder, Ladders};
+use super::fit_index::{FitIndex, FitIndexes};
 use super::port_set::PortSet;
-use super::service::Spot;
-use super::side::Side;
+use super::service::Binding;
+use super::side::ReplicaSubset;
 use super::tally::Tally;
-use super::used::QuotaUsage;
+use super::quota_usage::QuotaUsage;
 use super::world::World;
 use crate::rules::Fill;
 use crate::{Assignment, ReplicaId};
 
 /// The engine's working copy of the placement, with the free resources and the counts that follow from it.
 ///
-/// Between decisions it mirrors the real placement. During a decision it records every step, so that the steps can be undone.
+/// Between scheduling passes it mirrors the actual placement. During a pass it keeps an undo log.
 #[derive(Debug)]
 pub(crate) struct State {
     pub(crate) world: World,
@@ -35,18 +35,18 @@ pub(crate) struct State {
     /// The number of placed replicas of each priority.
     priorities: BTreeMap<i32, u32>,
     /// The nodes and replicas to check before anything is placed.
-    pub(crate) agenda: WorkQueue,
+    pub(crate) work_queue: WorkQueue,
     steps: Option<Vec<Step>>,
-    ladders: Ladders,
-    /// The services for which [`Self::fewest`] is cached.
-    pub(super) cached_fewest: Vec<ServiceId>,
+    fit_indexes: FitIndexes,
+    /// The services for which [`Self::min_count`] is cached.
+    pub(super) cached_min_counts: Vec<ServiceId>,
 }
 
-/// A recorded step of a decision.
+/// An entry of the undo log.
 #[derive(Debug)]
 enum Step {
     Put(ReplicaKey),
-    Taken(ReplicaKey, Spot),
+    Taken(ReplicaKey, Binding),
     /// The replica's transient resources were charged to the node, this many times.
     Charged(ReplicaKey, NodeId, i64),
 }
@@ -65,10 +65,10 @@ impl State {
             fills: Vec::new(),
             full: Vec::new(),
             priorities: BTreeMap::new(),
-            agenda: WorkQueue::default(),
+            work_queue: WorkQueue::default(),
             steps: None,
-            ladders: Ladders::default(),
-            cached_fewest: Vec::new(),
+            fit_indexes: FitIndexes::default(),
+            cached_min_counts: Vec::new(),
         }
     }
 
@@ -126,7 +126,7 @@ impl State {
     }
 
     /// Starts to count that side of `service` by `label`. Returns the slot under which [`Tally`] has the counts.
-    pub(crate) fn count_by(&mut self, service: ServiceId, side: Side, label: LabelId) -> usize {
+    pub(crate) fn count_by(&mut self, service: ServiceId, side: ReplicaSubset, label: LabelId) -> usize {
         self.grow();
         self.tallies[service.at()].count_by(label, side, &self.world.columns)
     }
@@ -140,19 +140,19 @@ impl State {
     }
 
     /// Calls `look` with the nodes ordered by what a replica of this size costs there.
-    pub(crate) fn with_ladder<T>(&mut self, size: &Fill, look: impl FnOnce(&Self, &Ladder) -> T) -> T {
-        let mut ladders = std::mem::take(&mut self.ladders);
-        let seen = look(self, ladders.order(self, size));
-        self.ladders = ladders;
+    pub(crate) fn with_fit_index<T>(&mut self, size: &Fill, look: impl FnOnce(&Self, &FitIndex) -> T) -> T {
+        let mut fit_indexes = std::mem::take(&mut self.fit_indexes);
+        let seen = look(self, fit_indexes.order(self, size));
+        self.fit_indexes = fit_indexes;
         seen
     }
 
-    /// Updates the fullness of `node`.
+    /// Recomputes the utilization of `node`.
     pub(super) fn measure(&mut self, node: NodeId) {
         let used = self.free(node).iter().zip(self.world.limits(node)).zip(self.world.scales(node));
         let shares = used.map(|((free, limit), scale)| limit.saturating_sub(*free) as f64 * scale);
         self.full[node.at()] = shares.fold(0.0, f64::max) as i64;
-        self.ladders.changed(node);
+        self.fit_indexes.changed(node);
     }
 
     pub(crate) fn used(&self, quota: QuotaId) -> &QuotaUsage {
@@ -164,8 +164,8 @@ impl State {
         self.priorities.first_key_value().is_some_and(|(lowest, _)| *lowest < priority)
     }
 
-    pub(crate) fn spot(&self, key: ReplicaKey) -> Option<&Spot> {
-        self.world.service(key.service).replica(key.index)?.spot.as_ref()
+    pub(crate) fn binding(&self, key: ReplicaKey) -> Option<&Binding> {
+        self.world.service(key.service).replica(key.index)?.binding.as_ref()
     }
 
     /// True if the free amounts of `node` do not overflow when a replica of `group` is added.
@@ -174,7 +174,7 @@ impl State {
         all.into_iter().all(|(free, need)| free.checked_sub(*need).is_some_and(|left| left > i64::MIN / 2))
     }
 
-    /// Starts a decision: from now on, steps are recorded.
+    /// Begins a scheduling pass, and starts the undo log.
     pub(crate) fn begin(&mut self) {
         self.world.refresh();
         self.steps = Some(Vec::new());
@@ -188,7 +188,7 @@ impl State {
         self.steps.iter().flatten().map(key)
     }
 
-    /// Returns the number of steps since [`Self::begin`], to go back to with [`Self::undo_to`].
+    /// Returns a savepoint for [`Self::undo_to`].
     pub(crate) fn mark(&self) -> usize {
         self.steps.as_ref().map_or(0, Vec::len)
     }
@@ -197,7 +197,7 @@ impl State {
     pub(crate) fn undo(&mut self) {
         self.undo_to(0);
         self.steps = None;
-        for service in std::mem::take(&mut self.cached_fewest) {
+        for service in std::mem::take(&mut self.cached_min_counts) {
             self.tallies[service.at()].drop_caches();
         }
     }
@@ -208,23 +208,23 @@ impl State {
         for step in steps.drain(mark.min(steps.len())..).rev() {
             match step {
                 Step::Put(key) => {
-                    self.take_away(key);
+                    self.unbind(key);
                 }
-                Step::Taken(key, spot) => self.put_exactly(key, spot),
+                Step::Taken(key, binding) => self.put_exactly(key, binding),
                 Step::Charged(key, node, times) => self.charge(key, node, -times),
             }
         }
         self.steps = Some(steps);
     }
 
-    /// Places a replica on `node`, which must admit it. Each dynamic port is the one in `wishes` (in the order of the
+    /// Places a replica on `node`, which must admit it. Each dynamic port is the one in `preferred_ports` (in the order of the
     /// ports' names) if that is free, else the lowest free one.
-    pub(crate) fn put(&mut self, key: ReplicaKey, node: NodeId, wishes: &[u16]) {
+    pub(crate) fn put(&mut self, key: ReplicaKey, node: NodeId, preferred_ports: &[u16]) {
         let Some(group) = self.world.group_of(key).cloned() else { return };
         let set = &mut self.ports[node.at()];
         let mut ports: Box<[u16]> = vec![0; group.ports.len()].into();
         for (at, port) in group.ports.iter().enumerate() {
-            let wish = || wishes.get(at).copied().filter(|wish| set.owner(port.claim(*wish)).is_none());
+            let wish = || preferred_ports.get(at).copied().filter(|wish| set.owner(port.claim(*wish)).is_none());
             let granted = port.number().or_else(wish).unwrap_or(0);
             if granted != 0 {
                 set.take(port.claim(granted), key);
@@ -234,15 +234,15 @@ impl State {
         for port in ports.iter_mut().filter(|port| **port == 0) {
             *port = set.take_lowest(key).expect("the rule for dynamic ports admits no node with too few of them");
         }
-        self.count(key, &group, Spot { node, ports });
+        self.count(key, &group, Binding { node, ports });
     }
 
-    /// Places a replica at `spot`, without the ports that another replica has. Returns true if there were any.
-    pub(crate) fn put_as_is(&mut self, key: ReplicaKey, mut spot: Spot) -> bool {
+    /// Places a replica at `binding`, without the ports that another replica has. Returns true if there were any.
+    pub(crate) fn put_as_is(&mut self, key: ReplicaKey, mut binding: Binding) -> bool {
         let Some(group) = self.world.group_of(key).cloned() else { return false };
         let mut clash = false;
-        let set = &mut self.ports[spot.node.at()];
-        for (port, kind) in spot.ports.iter_mut().zip(&group.ports).filter(|(port, _)| **port != 0) {
+        let set = &mut self.ports[binding.node.at()];
+        for (port, kind) in binding.ports.iter_mut().zip(&group.ports).filter(|(port, _)| **port != 0) {
             let claim = kind.claim(*port);
             if set.owner(claim).is_some() {
                 clash = true;
@@ -251,23 +251,23 @@ impl State {
                 set.take(claim, key);
             }
         }
-        self.count(key, &group, spot);
+        self.count(key, &group, binding);
         clash
     }
 
-    fn put_exactly(&mut self, key: ReplicaKey, spot: Spot) {
-        self.put_as_is(key, spot);
+    fn put_exactly(&mut self, key: ReplicaKey, binding: Binding) {
+        self.put_as_is(key, binding);
     }
 
-    fn count(&mut self, key: ReplicaKey, group: &Arc<Group>, spot: Spot) {
-        let node = spot.node;
+    fn count(&mut self, key: ReplicaKey, group: &Arc<Group>, binding: Binding) {
+        let node = binding.node;
         self.add_need(group, node, 1);
         let slot = self.on_node[node.at()].len() as u32;
         self.on_node[node.at()].push(key);
         self.tallies[key.service.at()].add(node, group.demand.beside, &self.world.columns);
         *self.priorities.entry(group.demand.priority).or_default() += 1;
         if let Some(replica) = self.world.services[key.service.at()].replica_mut(key.index) {
-            replica.spot = Some(spot);
+            replica.binding = Some(binding);
             replica.slot = slot;
         }
         if let Some(steps) = &mut self.steps {
@@ -275,15 +275,15 @@ impl State {
         }
     }
 
-    /// Removes a replica from its node and returns its previous place.
-    pub(crate) fn take_away(&mut self, key: ReplicaKey) -> Option<Spot> {
+    /// Removes a replica from its node, and returns its previous binding.
+    pub(crate) fn unbind(&mut self, key: ReplicaKey) -> Option<Binding> {
         let group = Arc::clone(self.world.group_of(key)?);
         let replica = self.world.services[key.service.at()].replica_mut(key.index)?;
-        let spot = replica.spot.take()?;
-        let node = spot.node;
+        let binding = replica.binding.take()?;
+        let node = binding.node;
         let slot = replica.slot;
         self.add_need(&group, node, -1);
-        for (port, kind) in spot.ports.iter().zip(&group.ports).filter(|(port, _)| **port != 0) {
+        for (port, kind) in binding.ports.iter().zip(&group.ports).filter(|(port, _)| **port != 0) {
             self.ports[node.at()].release(kind.claim(*port));
         }
         let on_node = &mut self.on_node[node.at()];
@@ -301,9 +301,9 @@ impl State {
             }
         }
         if let Some(steps) = &mut self.steps {
-            steps.push(Step::Taken(key, spot.clone()));
+            steps.push(Step::Taken(key, binding.clone()));
         }
-        Some(spot)
+        Some(binding)
     }
 
     fn add_need(&mut self, group: &Group, node: NodeId, times: i64) {
@@ -327,14 +327,14 @@ impl State {
         self.note_charge(key, node, 1);
     }
 
-    /// Does the same as [`Self::hold_transient`], but only if the replica is on `node` in the real placement. Returns true if it is.
-    pub(crate) fn hold_transient_if_home(&mut self, key: ReplicaKey, node: NodeId) -> bool {
+    /// Same as [`Self::hold_transient`], but only if the replica is on `node` in the real placement. Returns true if it is.
+    pub(crate) fn hold_transient_if_current(&mut self, key: ReplicaKey, node: NodeId) -> bool {
         let replica = self.world.service(key.service).replica(key.index);
-        let is_home = replica.is_some_and(|replica| replica.home == Some(node));
-        if is_home {
+        let is_current = replica.is_some_and(|replica| replica.current_node == Some(node));
+        if is_current {
             self.hold_transient(key, node);
         }
-        is_home
+        is_current
     }
 
     /// Reverts [`Self::hold_transient`], because the replica has not left `node` after all, or may not.
@@ -351,17 +351,17 @@ impl State {
         }
     }
 
-    /// True if a placed replica of `service` lacks another service that it must be near.
-    pub(crate) fn any_lacks_neighbour(&self, service: ServiceId) -> bool {
+    /// True if any placed replica of `service` violates an affinity rule.
+    pub(crate) fn any_violates_affinity(&self, service: ServiceId) -> bool {
         let service = self.world.service(service);
         service.replicas.iter().any(|replica| {
             let group = &service.groups[replica.group as usize];
-            replica.spot.as_ref().is_some_and(|spot| group.lacks_neighbour(self, spot.node))
+            replica.binding.as_ref().is_some_and(|binding| group.violates_affinity(self, binding.node))
         })
     }
 
     /// True if a demand asks for the replica.
-    pub(crate) fn is_wanted(&self, id: &ReplicaId) -> bool {
+    pub(crate) fn is_desired(&self, id: &ReplicaId) -> bool {
         let service = self.world.find_service(&id.service);
         service.is_some_and(|service| self.world.service(service).replica(id.index).is_some())
     }
@@ -376,13 +376,13 @@ impl State {
         self.measure(node);
     }
 
-    /// Converts the `spot` of a replica into its public form.
-    pub(crate) fn assignment(&self, key: ReplicaKey, spot: &Spot) -> Option<Assignment> {
+    /// Converts the `binding` of a replica into its public form.
+    pub(crate) fn assignment(&self, key: ReplicaKey, binding: &Binding) -> Option<Assignment> {
         let demand = &self.world.group_of(key)?.demand;
         Some(Assignment {
-            node: self.world.name(spot.node).clone(),
+            node: self.world.name(binding.node).clone(),
             revision: demand.revision,
-            ports: demand.ports.keys().cloned().zip(spot.ports.iter().copied()).collect(),
+            ports: demand.ports.keys().cloned().zip(binding.ports.iter().copied()).collect(),
         })
     }
 }

@@ -3,22 +3,22 @@ use std::sync::Arc;
 
 use icefield_spec::{Name, Quota, ServiceName};
 
-use super::column::{Column, Columns};
+use super::column::{LabelColumn, LabelColumns};
 use super::group::Group;
 use super::id::{LabelId, NodeId, QuotaId, ReplicaKey, ResourceId, ServiceId};
 use super::node::Node;
 use super::resource::{Amounts, Resources};
 use super::service::Service;
-use crate::{Acceptance, Host, Objective, ReplicaId};
+use crate::{Schedulability, Host, Objective, ReplicaId};
 
-/// The nodes, services and quotas, with numbers instead of names. It does not change while an engine decides.
+/// The nodes, services and quotas, with names interned to IDs. Immutable during a scheduling pass.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) resources: Resources,
     pub(crate) nodes: Vec<Node>,
-    acceptances: Vec<Acceptance>,
+    schedulabilities: Vec<Schedulability>,
     tainted: Vec<bool>,
-    /// The amounts that replicas may use, by node and then by resource.
+    /// The allocatable amounts, by node and then by resource.
     limits: Vec<i64>,
     /// The factor that turns an amount into millionths of the limit, by node and then by resource. 0 if the limit is 0.
     scales: Vec<f64>,
@@ -26,7 +26,7 @@ pub(crate) struct World {
     whole: Vec<i64>,
     /// The amounts kept in reserve, by node and then by resource.
     reserves: Vec<i64>,
-    /// The largest limit of any node, by resource.
+    /// The maximum limit of any node, by resource.
     largest: Vec<i64>,
     /// The sum of all nodes' limits, by resource.
     totals: Vec<i128>,
@@ -34,7 +34,7 @@ pub(crate) struct World {
     order: Vec<NodeId>,
     /// The position of each node in `order`; `u32::MAX` if the node does not exist.
     ranks: Vec<u32>,
-    /// The nodes of `order` that take replicas.
+    /// The schedulable nodes of `order`.
     open: Vec<NodeId>,
     /// True if `order` may be outdated.
     unordered: bool,
@@ -43,7 +43,7 @@ pub(crate) struct World {
     /// A number that rises whenever a node appears or disappears, or `largest` changes.
     generation: u64,
     node_by_name: HashMap<Name, NodeId>,
-    pub(crate) columns: Columns,
+    pub(crate) columns: LabelColumns,
     pub(crate) services: Vec<Service>,
     service_by_name: BTreeMap<ServiceName, ServiceId>,
     pub(crate) quotas: Vec<Limits>,
@@ -58,7 +58,7 @@ pub(crate) struct World {
 #[derive(Debug)]
 pub(crate) struct Limits {
     pub(crate) namespace: Name,
-    /// The namespace whose limits hold instead, for both together.
+    /// The team namespace whose quota this one shares, if any.
     team: Option<Name>,
     pub(crate) replicas: Option<u32>,
     /// The limit of each resource; `None` if there is none.
@@ -81,7 +81,7 @@ impl Limits {
 impl World {
     /// Creates a world without nodes and services.
     pub(crate) fn new(resources: Resources, objective: Objective, quotas: &BTreeMap<Name, Quota>) -> Self {
-        let mut columns = Columns::default();
+        let mut columns = LabelColumns::default();
         // The rule "one replica per node" uses this label even if no service mentions it.
         columns.intern("node", &[]);
         let named = |test: &dyn Fn(&str) -> bool| resources.ids().map(|id| test(resources.name(id))).collect();
@@ -93,7 +93,7 @@ impl World {
             largest: vec![0; resources.len()],
             resources,
             nodes: Vec::new(),
-            acceptances: Vec::new(),
+            schedulabilities: Vec::new(),
             tainted: Vec::new(),
             limits: Vec::new(),
             whole: Vec::new(),
@@ -125,7 +125,7 @@ impl World {
         }
         self.scales.resize(self.limits.len(), 0.0);
         self.ranks.push(u32::MAX);
-        self.acceptances.push(Acceptance::Lost);
+        self.schedulabilities.push(Schedulability::Lost);
         self.tainted.push(false);
         self.columns.set(id, &self.nodes[id.at()]);
         self.node_by_name.insert(name.clone(), id);
@@ -156,18 +156,18 @@ impl World {
             self.stale |= scale != self.scales[to];
             self.scales[to] = scale;
         }
-        let acceptance = host.as_ref().map_or(Acceptance::Lost, |host| host.acceptance);
+        let schedulability = host.as_ref().map_or(Schedulability::Lost, |host| host.schedulability);
         let presence = self.nodes[id.at()].host.is_some() != host.is_some();
         self.generation += u64::from(presence);
         self.unordered |= presence;
-        self.stale |= presence || self.acceptances[id.at()] != acceptance;
-        self.acceptances[id.at()] = acceptance;
+        self.stale |= presence || self.schedulabilities[id.at()] != schedulability;
+        self.schedulabilities[id.at()] = schedulability;
         self.tainted[id.at()] = host.as_ref().is_some_and(|host| !host.taints.is_empty());
         self.nodes[id.at()].host = host;
         self.columns.set(id, &self.nodes[id.at()]);
     }
 
-    /// Updates the sorted nodes, the nodes that take replicas and the largest limits.
+    /// Updates the sorted nodes, the schedulable nodes and the largest limits.
     pub(crate) fn refresh(&mut self) {
         if !std::mem::take(&mut self.stale) {
             return;
@@ -180,7 +180,7 @@ impl World {
         let largest: Vec<i64> = (0..size).map(most).collect();
         self.generation += u64::from(largest != self.largest);
         self.largest = largest;
-        let open = self.order.iter().copied().filter(|id| self.acceptances[id.at()] == Acceptance::Ready);
+        let open = self.order.iter().copied().filter(|id| self.schedulabilities[id.at()] == Schedulability::Ready);
         self.open = open.collect();
     }
 
@@ -234,14 +234,14 @@ impl World {
         self.ranks[node.at()]
     }
 
-    /// Returns the nodes that take replicas, sorted by name.
+    /// Returns the schedulable nodes, sorted by name.
     pub(crate) fn open(&self) -> &[NodeId] {
         &self.open
     }
 
-    /// Returns the node's readiness to take and keep replicas. A node that does not exist is lost.
-    pub(crate) fn acceptance(&self, node: NodeId) -> Acceptance {
-        self.acceptances[node.at()]
+    /// Returns the node's schedulability. A node that does not exist counts as lost.
+    pub(crate) fn schedulability(&self, node: NodeId) -> Schedulability {
+        self.schedulabilities[node.at()]
     }
 
     pub(crate) fn node(&self, node: NodeId) -> &Node {
@@ -252,7 +252,7 @@ impl World {
         &self.nodes[node.at()].name
     }
 
-    /// Returns the amounts that replicas may use of `node`, by resource.
+    /// Returns the allocatable amounts of `node`, by resource.
     pub(crate) fn limits(&self, node: NodeId) -> &[i64] {
         self.part(&self.limits, node)
     }
@@ -282,7 +282,7 @@ impl World {
         &numbers[node.at() * size..][..size]
     }
 
-    pub(crate) fn column(&self, label: LabelId) -> &Column {
+    pub(crate) fn column(&self, label: LabelId) -> &LabelColumn {
         self.columns.get(label)
     }
 
@@ -302,9 +302,9 @@ impl World {
         self.generation
     }
 
-    /// True if `node` takes replicas.
+    /// True if `node` is schedulable.
     pub(crate) fn is_open(&self, node: NodeId) -> bool {
-        self.acceptances[node.at()] == Acceptance::Ready
+        self.schedulabilities[node.at()] == Schedulability::Ready
     }
 
     /// Returns the size of `node` in millionths of the largest node: the smaller of its relative CPU and its relative memory.
@@ -319,7 +319,7 @@ impl World {
         self.tainted[node.at()]
     }
 
-    /// Returns the group of a replica; `None` if the replica is not wanted.
+    /// Returns the group of a replica; `None` if the replica is not desired.
     pub(crate) fn group_of(&self, key: ReplicaKey) -> Option<&Arc<Group>> {
         let service = self.service(key.service);
         service.replica(key.index).map(|replica| &service.groups[replica.group as usize])

@@ -1,9 +1,9 @@
-use super::{AppliesTo, ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{LabelId, NodeId, ServiceId, State, World};
 
-/// Hard rule: a replica of another service is near, that is, on a node with the same value of a label.
+/// Hard rule: a replica of another service runs in the same topology domain.
 ///
-/// A service that is kept with itself has all its replicas in one domain. A node without the label is near no node, not even itself.
+/// Self-affinity puts all replicas of a service in one domain. A node without the label is in no domain, and never satisfies the rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct AffinityRule {
     service: ServiceId,
@@ -18,7 +18,7 @@ impl AffinityRule {
     }
 }
 
-impl Hard for AffinityRule {
+impl HardRule for AffinityRule {
     fn name(&self, world: &World) -> String {
         format!("affinity {} {}", world.service(self.other).name, world.column(self.label).same_domain())
     }
@@ -35,7 +35,7 @@ impl Hard for AffinityRule {
         AppliesTo::AllOncePlaced
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         let other = &state.world.service(self.other).name;
         let column = state.world.column(self.label);
         match column.value(node) {
@@ -51,7 +51,7 @@ impl Hard for AffinityRule {
 
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
         let own_domain = state.world.column(self.label).label == "node";
-        if !own_domain && self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Refused }
+        if !own_domain && self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
 }
 
@@ -60,12 +60,12 @@ mod tests {
     use icefield_spec::{Affinity, ReplicaIndex};
     use insta::assert_snapshot;
 
-    use crate::Acceptance;
+    use crate::Schedulability;
     use crate::examples::{solved, three, with};
     use crate::fleet::name;
 
     #[test]
-    fn a_service_follows_another() {
+    fn affinity_colocates_services() {
         let mut fleet = three();
         let near = |label: &str| vec![Affinity { service: name("store"), label: label.into() }];
         fleet.add_service(
@@ -91,7 +91,7 @@ mod tests {
         cache/0 → n3: new replica
         ");
         fleet.put("api/0", "n3", "one", &[]).put("api/1", "n3", "one", &[]).put("cache/0", "n3", "one", &[]);
-        fleet.host("n3").acceptance = Acceptance::Cordoned;
+        fleet.host("n3").schedulability = Schedulability::Cordoned;
         assert_snapshot!(solved(&fleet), @"");
         fleet.add_service(
             "store",
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_kept_with_itself_is_all_in_one_domain() {
+    fn self_affinity_keeps_a_service_in_one_domain() {
         let mut fleet = three();
         fleet.add_service(
             "job",

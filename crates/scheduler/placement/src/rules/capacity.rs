@@ -1,13 +1,13 @@
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{Group, NodeId, ResourceId, State, World};
 
-/// Hard rule: the replicas of a node together need no more of a resource than the node has, beyond what it keeps in reserve.
+/// Hard rule: the replicas of a node fit within its allocatable resources, that is, its capacity minus its reserve.
 pub(super) struct Capacity {
     resource: ResourceId,
     need: i64,
 }
 
-/// Makes one rule for each resource that `group` needs.
+/// Creates one rule for each resource that `group` needs.
 pub(super) fn compile(group: &Group, world: &World) -> impl Iterator<Item = Capacity> {
     let all = world.resources.ids().map(|resource| Capacity { resource, need: group.need[resource.at()] });
     all.filter(|rule| rule.need > 0)
@@ -28,7 +28,7 @@ impl Capacity {
     }
 }
 
-impl Hard for Capacity {
+impl HardRule for Capacity {
     fn name(&self, world: &World) -> String {
         world.resources.name(self.resource).to_owned()
     }
@@ -47,8 +47,8 @@ impl Hard for Capacity {
         true
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
-        format!("{} has too little {}", state.world.name(node), self.name(&state.world))
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
+        format!("{} has insufficient {}", state.world.name(node), self.name(&state.world))
     }
 
     fn distance(&self, state: &State, node: NodeId) -> u64 {

@@ -1,6 +1,6 @@
 use icefield_spec::PortClaim;
 
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{NodeId, State, World};
 
 /// Hard rule: a fixed port is free on the node.
@@ -12,7 +12,7 @@ pub(super) struct FixedPort {
     others: Vec<PortClaim>,
 }
 
-/// Makes one rule for each port in `fixed`.
+/// Creates one rule for each port in `fixed`.
 pub(super) fn compile(fixed: &[PortClaim]) -> impl Iterator<Item = FixedPort> {
     let mut fixed = fixed.to_vec();
     fixed.sort_unstable();
@@ -36,7 +36,7 @@ impl FixedPort {
     }
 }
 
-impl Hard for FixedPort {
+impl HardRule for FixedPort {
     fn name(&self, _world: &World) -> String {
         format!("port {}", self.port)
     }
@@ -49,7 +49,7 @@ impl Hard for FixedPort {
         true
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         let port = self.port;
         let name = state.world.name(node);
         match self.owner(state, node) {
@@ -69,7 +69,7 @@ impl Hard for FixedPort {
             return Remedy::new(text, NewNodeValue::Excessive);
         }
         let owner = owner.unwrap_or_default();
-        // If other rules are broken too, the replica's other fixed ports may also have to become dynamic.
+        // If other rules are violated too, the replica's other fixed ports may also have to become dynamic.
         let more = if excluded.only_rule { 0 } else { self.others.len() };
         let can_be_dynamic = ports.free_besides(&self.others) as usize > excluded.group.dynamic as usize + more;
         let own = ports.owners(port).all(|owner| owner.service == excluded.group.service);
@@ -85,7 +85,7 @@ impl Hard for FixedPort {
     }
 
     fn similar_node(&self, _state: &State, _node: NodeId) -> SimilarNode {
-        if self.twice { SimilarNode::Refused } else { SimilarNode::Admitted }
+        if self.twice { SimilarNode::Rejected } else { SimilarNode::Admitted }
     }
 }
 

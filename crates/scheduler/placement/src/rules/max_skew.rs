@@ -1,43 +1,43 @@
 use icefield_spec::{Condition, Rules};
 
-use super::{AppliesTo, ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
-use crate::engine::{LabelId, NodeId, ServiceId, Side, State, World};
+use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
+use crate::engine::{LabelId, NodeId, ServiceId, ReplicaSubset, State, World};
 
-/// Hard rule for arriving replicas: no domain gets more than `most` replicas of the service above the domain with the
-/// fewest. Only domains count that have a node which the service may be on. A node without the label takes none.
+/// Hard rule at scheduling time: no domain exceeds the least populated one by more than `max` replicas of the service. Only domains with an
+/// eligible node count. Nodes without the label are excluded.
 #[derive(Debug, Clone)]
 pub(super) struct MaxSkew {
     service: ServiceId,
-    side: Side,
+    side: ReplicaSubset,
     label: LabelId,
     slot: usize,
-    most: u32,
+    max: u32,
     rules: Rules,
 }
 
 impl MaxSkew {
-    pub(super) fn new(service: ServiceId, side: Side, label: LabelId, slot: usize, most: u32, rules: &Rules) -> Self {
-        Self { service, side, label, slot, most, rules: rules.clone() }
+    pub(super) fn new(service: ServiceId, side: ReplicaSubset, label: LabelId, slot: usize, max: u32, rules: &Rules) -> Self {
+        Self { service, side, label, slot, max, rules: rules.clone() }
     }
 
-    /// Lowers the limit to `most`, if that is less: of two limits for the same label, the lower one implies the other.
-    pub(super) fn lower(&mut self, most: u32) {
-        self.most = self.most.min(most);
+    /// Lowers the limit to `max`, if that is less: of two limits for the same label, the lower one implies the other.
+    pub(super) fn lower(&mut self, max: u32) {
+        self.max = self.max.min(max);
     }
 
     pub(super) fn is_about(&self, label: LabelId) -> bool {
         self.label == label
     }
 
-    fn fewest(&self, state: &State) -> u32 {
-        state.fewest(self.service, self.slot, self.label, &self.rules)
+    fn min_count(&self, state: &State) -> u32 {
+        state.min_count(self.service, self.slot, self.label, &self.rules)
     }
 
     /// Returns the skew with one more replica on `node`; `None` if the node has no such label.
     fn skew(&self, state: &State, node: NodeId) -> Option<u32> {
         let domain = state.world.column(self.label).domain(node)?;
         let count = state.tally(self.service).within(self.slot, domain).saturating_add(1);
-        Some(count.saturating_sub(self.fewest(state)))
+        Some(count.saturating_sub(self.min_count(state)))
     }
 
     fn raise(&self, state: &State, to: u32) -> String {
@@ -57,7 +57,7 @@ impl MaxSkew {
             None => tally.on(excluded.node),
         };
         let skew = there.saturating_add(1);
-        let raise = (skew > self.most).then(|| self.raise(state, skew));
+        let raise = (skew > self.max).then(|| self.raise(state, skew));
         // If a condition is met by removing the label, or is dropped, the node may end up without the label.
         let unlabelled = |condition: &Condition| {
             let plain = Condition { any_of: condition.any_of.clone(), ..Condition::default() };
@@ -77,22 +77,22 @@ impl MaxSkew {
     }
 }
 
-impl Hard for MaxSkew {
+impl HardRule for MaxSkew {
     fn name(&self, world: &World) -> String {
-        format!("spread {} max_skew {}", world.column(self.label).label, self.most)
+        format!("spread {} max_skew {}", world.column(self.label).label, self.max)
     }
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
-        self.skew(state, node).is_some_and(|skew| skew <= self.most)
+        self.skew(state, node).is_some_and(|skew| skew <= self.max)
     }
 
     fn retain_admitted(&self, state: &State, nodes: &mut Vec<NodeId>) {
         let column = state.world.column(self.label);
         let tally = state.tally(self.service);
-        let fewest = self.fewest(state);
+        let min_count = self.min_count(state);
         nodes.retain(|node| {
             let domain = column.domain(*node);
-            domain.is_some_and(|domain| tally.within(self.slot, domain) < self.most.saturating_add(fewest))
+            domain.is_some_and(|domain| tally.within(self.slot, domain) < self.max.saturating_add(min_count))
         });
     }
 
@@ -105,18 +105,18 @@ impl Hard for MaxSkew {
     }
 
     fn prepare(&self, state: &mut State) {
-        state.cache_fewest(self.service, self.slot, self.label, &self.rules);
+        state.cache_min_count(self.service, self.slot, self.label, &self.rules);
     }
 
     fn phase(&self, state: &State) -> u64 {
-        self.fewest(state).into()
+        self.min_count(state).into()
     }
 
     fn label(&self) -> Option<LabelId> {
         Some(self.label)
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         format!("too many replicas are {}", state.world.column(self.label).location(node))
     }
 
@@ -144,7 +144,7 @@ impl Hard for MaxSkew {
     }
 
     fn similar_node(&self, _state: &State, _node: NodeId) -> SimilarNode {
-        SimilarNode::Refused
+        SimilarNode::Rejected
     }
 }
 
@@ -156,7 +156,7 @@ mod tests {
     use crate::examples::{counts, prefer, solved, three, with};
 
     #[test]
-    fn no_domain_runs_ahead() {
+    fn max_skew_is_enforced() {
         let mut fleet = three();
         let mut web = with(|web| {
             web.indexes = ReplicaIndex::first(6).collect();

@@ -1,24 +1,24 @@
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
-use crate::engine::{LabelId, NodeId, ServiceId, Side, State, World};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
+use crate::engine::{LabelId, NodeId, ServiceId, ReplicaSubset, State, World};
 
-/// Hard rule: the service's replicas are in at least `least` domains once all are placed. A node without the label is in no domain.
+/// Hard rule: the service's replicas are in at least `min` domains once all are placed. A node without the label is in no domain.
 #[derive(Debug, Clone)]
 pub(super) struct MinDomains {
     service: ServiceId,
-    side: Side,
+    side: ReplicaSubset,
     label: LabelId,
     slot: usize,
-    least: u32,
+    min: u32,
 }
 
 impl MinDomains {
-    pub(super) fn new(service: ServiceId, side: Side, label: LabelId, slot: usize, least: u32) -> Self {
-        Self { service, side, label, slot, least }
+    pub(super) fn new(service: ServiceId, side: ReplicaSubset, label: LabelId, slot: usize, min: u32) -> Self {
+        Self { service, side, label, slot, min }
     }
 
-    /// Raises the minimum to `least`, if that is more: of two minimums for the same label, the higher one implies the other.
-    pub(super) fn raise(&mut self, least: u32) {
-        self.least = self.least.max(least);
+    /// Raises the minimum to `min`, if that is more: of two minimums for the same label, the higher one implies the other.
+    pub(super) fn raise(&mut self, min: u32) {
+        self.min = self.min.max(min);
     }
 
     pub(super) fn is_about(&self, label: LabelId) -> bool {
@@ -26,7 +26,7 @@ impl MinDomains {
     }
 
     /// Returns the most domains that the service can still reach if the next replica goes to a domain that already has one.
-    fn within_reach(&self, state: &State) -> usize {
+    fn reachable_domains(&self, state: &State) -> usize {
         let tally = state.tally(self.service);
         tally.domains(self.slot) + self.wanted(state).saturating_sub(tally.total_of(self.side) as usize + 1)
     }
@@ -41,14 +41,14 @@ impl MinDomains {
     }
 }
 
-impl Hard for MinDomains {
+impl HardRule for MinDomains {
     fn name(&self, world: &World) -> String {
-        format!("spread {} min_domains {}", world.column(self.label).label, self.least)
+        format!("spread {} min_domains {}", world.column(self.label).label, self.min)
     }
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
-        let least = self.least as usize;
-        self.wanted(state) >= least && (self.is_new(state, node) || self.within_reach(state) >= least)
+        let min = self.min as usize;
+        self.wanted(state) >= min && (self.is_new(state, node) || self.reachable_domains(state) >= min)
     }
 
     fn may_admit_later(&self) -> bool {
@@ -56,7 +56,7 @@ impl Hard for MinDomains {
     }
 
     fn phase(&self, state: &State) -> u64 {
-        (self.within_reach(state) >= self.least as usize).into()
+        (self.reachable_domains(state) >= self.min as usize).into()
     }
 
     fn label(&self) -> Option<LabelId> {
@@ -71,14 +71,14 @@ impl Hard for MinDomains {
         true
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         format!("too many replicas are {}", state.world.column(self.label).location(node))
     }
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
         let label = &excluded.state.world.column(self.label).label;
         let reach =
-            if self.is_new(excluded.state, excluded.node) { usize::MAX } else { self.within_reach(excluded.state) };
+            if self.is_new(excluded.state, excluded.node) { usize::MAX } else { self.reachable_domains(excluded.state) };
         Remedy::new(
             match reach.min(self.wanted(excluded.state)) {
                 0 => format!("drop the min_domains of spread {label}"),
@@ -89,7 +89,7 @@ impl Hard for MinDomains {
     }
 
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
-        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Refused }
+        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
 }
 

@@ -1,24 +1,23 @@
-use super::{AppliesTo, ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
+use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{Group, NodeId, QuotaId, ResourceId, State, World};
 
-/// Hard rule for arriving replicas: the placed replicas of a namespace together need no more than its quota. Replicas
-/// that already run when a quota is lowered go on running.
+/// Hard rule at scheduling time: a namespace's replicas stay within its quota. Lowering a quota does not evict running replicas.
 pub(super) struct Quota {
     quota: QuotaId,
     /// The limited resource; `None` if the number of replicas is limited.
     resource: Option<ResourceId>,
     need: i64,
-    most: i64,
+    max: i64,
 }
 
-/// Makes one rule for each limit of the quota that `group` counts towards.
+/// Creates one rule for each limit of the quota that `group` counts towards.
 pub(super) fn compile(group: &Group, world: &World) -> Vec<Quota> {
     let Some(quota) = group.quota else { return Vec::new() };
     let limits = &world.quotas[quota.at()];
-    let count = limits.replicas.map(|most| Quota { quota, resource: None, need: 1, most: most.into() });
+    let count = limits.replicas.map(|max| Quota { quota, resource: None, need: 1, max: max.into() });
     let amounts = world.resources.ids().filter_map(|resource| {
-        let most = limits.amounts[resource.at()]?;
-        Some(Quota { quota, resource: Some(resource), need: group.need[resource.at()], most })
+        let max = limits.amounts[resource.at()]?;
+        Some(Quota { quota, resource: Some(resource), need: group.need[resource.at()], max })
     });
     count.into_iter().chain(amounts.filter(|rule| rule.need > 0)).collect()
 }
@@ -32,17 +31,17 @@ impl Quota {
     }
 }
 
-impl Hard for Quota {
+impl HardRule for Quota {
     fn name(&self, world: &World) -> String {
         format!("quota of {}", world.quotas[self.quota.at()].namespace)
     }
 
     fn admits(&self, state: &State, _node: NodeId) -> bool {
-        self.needed(state) <= i128::from(self.most)
+        self.needed(state) <= i128::from(self.max)
     }
 
     fn retain_admitted(&self, state: &State, nodes: &mut Vec<NodeId>) {
-        if self.needed(state) > i128::from(self.most) {
+        if self.needed(state) > i128::from(self.max) {
             nodes.clear();
         }
     }
@@ -51,8 +50,8 @@ impl Hard for Quota {
         AppliesTo::Arriving
     }
 
-    fn departure(&self, state: &State, _node: NodeId) -> String {
-        format!("the {} is used up", self.name(&state.world))
+    fn eviction_reason(&self, state: &State, _node: NodeId) -> String {
+        format!("the {} is exhausted", self.name(&state.world))
     }
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
@@ -70,7 +69,7 @@ impl Hard for Quota {
     }
 
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
-        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Refused }
+        if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
 }
 

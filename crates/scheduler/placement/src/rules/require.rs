@@ -1,8 +1,8 @@
 use icefield_spec::{CLOCK_LABEL, Condition, IMPLIED_LABELS, Nanos};
 
 use super::spread_max::SpreadMax;
-use super::{ExcludedNode, Hard, NewNodeValue, Remedy, SimilarNode};
-use crate::engine::{Column, LabelId, NodeId, State, World};
+use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
+use crate::engine::{LabelColumn, LabelId, NodeId, State, World};
 
 /// Hard rule: a label of the node meets a condition.
 pub(super) struct Require {
@@ -20,7 +20,7 @@ impl Require {
         label: &str,
         condition: &Condition,
         id: LabelId,
-        column: &Column,
+        column: &LabelColumn,
         limit: Option<SpreadMax>,
     ) -> Self {
         let allowed = column.values().map(|value| condition.admits(Some(value))).collect();
@@ -41,7 +41,7 @@ impl Require {
         IMPLIED_LABELS.contains(&self.label.as_str())
     }
 
-    /// Returns a value of the label as a length of time, if the label is the grade of clocks.
+    /// Returns a label value as a duration, if the label is the clock accuracy grade.
     fn as_clock(&self, value: Option<i64>) -> Option<Nanos> {
         if self.label == CLOCK_LABEL { value.and_then(|nanos| nanos.try_into().ok()).map(Nanos::new) } else { None }
     }
@@ -63,7 +63,7 @@ impl Require {
         if self.as_clock(self.condition.at_most).is_some() {
             return match self.as_clock(number) {
                 Some(grade) => format!("allow a clock error of {grade}"),
-                None => "give a node a source of time that works (`icefield node list --clocks`)".to_owned(),
+                None => "give a node a working time source (`icefield node list --clocks`)".to_owned(),
             };
         }
         let limited = own.is_some_and(|own| self.raise_for(excluded, own).is_some());
@@ -121,7 +121,7 @@ impl Require {
     }
 }
 
-impl Hard for Require {
+impl HardRule for Require {
     fn name(&self, _world: &World) -> String {
         format!("require {}", self.wanted())
     }
@@ -146,7 +146,7 @@ impl Hard for Require {
         true
     }
 
-    fn departure(&self, state: &State, node: NodeId) -> String {
+    fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         let name = state.world.name(node);
         let wanted = self.wanted();
         match self.is_plain() || self.label == CLOCK_LABEL {
@@ -191,7 +191,7 @@ impl Hard for Require {
 
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
         // Another node would have another name.
-        if self.admits(state, node) && self.label != "node" { SimilarNode::Admitted } else { SimilarNode::Refused }
+        if self.admits(state, node) && self.label != "node" { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
 }
 

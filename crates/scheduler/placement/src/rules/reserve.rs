@@ -1,4 +1,4 @@
-use super::Soft;
+use super::SoftRule;
 use crate::Weight;
 use crate::engine::{Group, NodeId, ResourceId, State, World};
 
@@ -9,7 +9,7 @@ pub(super) struct ReserveUse {
     weight: Weight,
 }
 
-/// Makes one rule for each resource that `group` needs and whose reserve may be used.
+/// Creates one rule for each resource that `group` needs and whose reserve may be used.
 pub(super) fn compile(group: &Group, world: &World) -> Vec<ReserveUse> {
     let soft = world.objective.soft_reserve.iter().filter_map(|(name, weight)| {
         let resource = world.resources.find(name)?;
@@ -27,7 +27,7 @@ impl ReserveUse {
     }
 }
 
-impl Soft for ReserveUse {
+impl SoftRule for ReserveUse {
     fn name(&self, world: &World) -> String {
         format!("reserve of {}", world.resources.name(self.resource))
     }

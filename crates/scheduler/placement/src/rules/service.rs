@@ -9,7 +9,7 @@ use super::min_domains::MinDomains;
 use super::spread_max::SpreadMax;
 use super::traffic::Traffic;
 use crate::Demand;
-use crate::engine::{LabelId, ServiceId, Side, State};
+use crate::engine::{LabelId, ServiceId, ReplicaSubset, State};
 
 /// The rules that all replicas of a service share, whatever their revision.
 ///
@@ -18,7 +18,7 @@ use crate::engine::{LabelId, ServiceId, Side, State};
 #[derive(Default)]
 pub(crate) struct ServiceRules {
     spreads: [Spreads; 2],
-    pub(super) is_accompanied: bool,
+    pub(super) has_parallel_set: bool,
     pub(super) near: Vec<AffinityRule>,
     pub(super) apart: Vec<AntiAffinityRule>,
     pub(super) traffic: Vec<Traffic>,
@@ -26,7 +26,7 @@ pub(crate) struct ServiceRules {
     mentioned: Vec<ServiceId>,
 }
 
-/// The limits for spreading the service's own replicas, or those beside them.
+/// The spread constraints of either the main or the parallel set of replicas.
 #[derive(Default)]
 pub(super) struct Spreads {
     pub(super) limits: Vec<SpreadMax>,
@@ -35,7 +35,7 @@ pub(super) struct Spreads {
 }
 
 impl Spreads {
-    fn add(&mut self, state: &mut State, service: ServiceId, side: Side, demand: &Demand) {
+    fn add(&mut self, state: &mut State, service: ServiceId, side: ReplicaSubset, demand: &Demand) {
         for spread in &demand.rules.spread {
             if spread.max.is_none() && spread.max_skew.is_none() && spread.min_domains.is_none() {
                 continue;
@@ -66,22 +66,22 @@ impl Spreads {
 
 impl ServiceRules {
     pub(crate) fn new(state: &mut State, service: ServiceId, demands: &[Arc<Demand>]) -> Self {
-        let is_accompanied = demands.iter().any(|demand| demand.beside && !demand.indexes.is_empty());
-        let mut rules = Self { is_accompanied, ..Self::default() };
+        let has_parallel_set = demands.iter().any(|demand| demand.beside && !demand.indexes.is_empty());
+        let mut rules = Self { has_parallel_set, ..Self::default() };
         for demand in demands.iter().filter(|demand| !demand.indexes.is_empty()) {
             rules.one_per_node |= demand.one_per_node;
-            let side = Side::of(demand, is_accompanied);
+            let side = ReplicaSubset::of(demand, has_parallel_set);
             rules.spreads[usize::from(demand.beside)].add(state, service, side, demand);
             for other in &demand.rules.affinity {
-                let (id, label, slot) = rules.company(state, &other.service, &other.label);
+                let (id, label, slot) = rules.affinity_rule(state, &other.service, &other.label);
                 let rule = AffinityRule::new(service, id, label, slot);
                 if !rules.near.contains(&rule) {
                     rules.near.push(rule);
                 }
             }
             for other in &demand.rules.anti_affinity {
-                let (id, label, slot) = rules.company(state, &other.service, &other.label);
-                rules.keep_apart(AntiAffinityRule::new(service, id, label, slot, false));
+                let (id, label, slot) = rules.affinity_rule(state, &other.service, &other.label);
+                rules.add_anti_affinity(AntiAffinityRule::new(service, id, label, slot, false));
             }
             for other in demand.rules.talks_to.keys() {
                 rules.mention(state, other);
@@ -97,10 +97,10 @@ impl ServiceRules {
         &self.spreads[usize::from(demand.beside)]
     }
 
-    fn company(&mut self, state: &mut State, other: &ServiceName, label: &str) -> (ServiceId, LabelId, usize) {
+    fn affinity_rule(&mut self, state: &mut State, other: &ServiceName, label: &str) -> (ServiceId, LabelId, usize) {
         let id = self.mention(state, other);
         let label = state.world.columns.intern(label, &state.world.nodes);
-        let slot = state.count_by(id, Side::All, label);
+        let slot = state.count_by(id, ReplicaSubset::All, label);
         (id, label, slot)
     }
 
@@ -113,7 +113,7 @@ impl ServiceRules {
         id
     }
 
-    /// Adds the `anti_affinity` rules by which other services are kept apart from `service`.
+    /// Adds the `anti_affinity` rules that other services declare against `service`.
     fn add_rules_of_others(&mut self, state: &mut State, service: ServiceId) {
         let name = state.world.service(service).name.clone();
         let mut others = state.world.service(service).mentioned_by.clone();
@@ -129,14 +129,14 @@ impl ServiceRules {
                 }
                 for rule in demand.rules.anti_affinity.iter().filter(|rule| rule.service == name) {
                     let label = state.world.columns.intern(&rule.label, &state.world.nodes);
-                    let slot = state.count_by(other, Side::All, label);
-                    self.keep_apart(AntiAffinityRule::new(service, other, label, slot, true));
+                    let slot = state.count_by(other, ReplicaSubset::All, label);
+                    self.add_anti_affinity(AntiAffinityRule::new(service, other, label, slot, true));
                 }
             }
         }
     }
 
-    fn keep_apart(&mut self, rule: AntiAffinityRule) {
+    fn add_anti_affinity(&mut self, rule: AntiAffinityRule) {
         if !self.apart.iter().any(|known| known.is_like(&rule)) {
             self.apart.push(rule);
         }
@@ -147,8 +147,8 @@ impl ServiceRules {
         &self.mentioned
     }
 
-    /// Returns the services that must be kept apart from it, by a rule of either service.
-    pub(crate) fn kept_apart(&self) -> Vec<ServiceId> {
+    /// Returns the services that have anti-affinity with it, declared on either side.
+    pub(crate) fn anti_affine_services(&self) -> Vec<ServiceId> {
         self.apart.iter().map(|rule| rule.other()).collect()
     }
 }

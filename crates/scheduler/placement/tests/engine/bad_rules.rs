@@ -1,4 +1,4 @@
-//! Tests of rules and weights that make no sense: the engine must answer each of them, and soon.
+//! Nonsensical rules and weights, which the engine must handle promptly.
 
 use icefield_placement::{Assignment, Balance, Demand, Host, Weight};
 use icefield_spec::{Affinity, Amount, Bytes, Condition, Cpu, Quota, ReplicaIndex, Spread};
@@ -76,7 +76,7 @@ fn a_replica_that_is_larger_than_any_node() {
 }
 
 #[test]
-fn services_that_are_kept_with_each_other_in_a_ring() {
+fn affinity_cycle() {
     let mut fleet = three();
     let near = |other: &str| vec![Affinity { service: name(other), label: "zone".into() }];
     for (service, other) in [("a", "b"), ("b", "c"), ("c", "a")] {
@@ -99,7 +99,7 @@ fn services_that_are_kept_with_each_other_in_a_ring() {
 }
 
 #[test]
-fn a_service_that_is_kept_from_itself_and_with_itself() {
+fn self_affinity_with_self_anti_affinity() {
     let mut fleet = three();
     let own = vec![Affinity { service: name("web"), label: "zone".into() }];
     let web = with(|web| {
@@ -147,7 +147,7 @@ fn quotas_of_nothing_and_of_everything() {
 }
 
 #[test]
-fn what_moves_finds_nothing_free() {
+fn moving_replica_without_free_capacity() {
     let mut fleet = three();
     fleet.objective.transient.extend(["memory".into(), "nothing".into()]);
     fleet.add_service("web", [with(|web| web.memory = Bytes::new(8 << 30))]);
@@ -191,11 +191,11 @@ fn extreme_weights() {
 }
 
 #[test]
-fn ties_to_nodes_that_are_not_there() {
+fn pins_to_unknown_nodes() {
     let mut fleet = three();
     fleet.add_service(
         "db",
-        [with(|db| db.ties = [(ReplicaIndex::new(0), name("n9")), (ReplicaIndex::new(77), name("n1"))].into())],
+        [with(|db| db.pins = [(ReplicaIndex::new(0), name("n9")), (ReplicaIndex::new(77), name("n1"))].into())],
     );
     fleet.put("db/0", "n8", "one", &[]);
     assert_eq!(outcome(&fleet), (2, vec!["give up its data on n9".into()]));

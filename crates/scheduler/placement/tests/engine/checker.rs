@@ -1,35 +1,35 @@
-//! Finds the broken rules of a placement in a slow and simple way.
+//! Finds the violated rules of a placement in a slow and simple way.
 
 mod amounts;
 mod arrival;
-mod company;
+mod topology;
 mod node;
 
 use std::collections::BTreeMap;
 
-use icefield_placement::{Acceptance, Assignment, Change, ChangeKind, Demand, Host, ReplicaId, Solution};
+use icefield_placement::{Schedulability, Assignment, Change, ChangeKind, Demand, Host, ReplicaId, Solution};
 use icefield_spec::{Amount, Bytes, Cpu, Name, Port, PortClaim, ReplicaIndex, ServiceName};
 
 use crate::fleet::Fleet;
 pub(crate) use amounts::{has, kept, limit, need, resources};
-pub(crate) use arrival::breaches as arrivals;
+pub(crate) use arrival::violated_rules as arrivals;
 
 /// Returns the demand that asks for `replica`; the first one if there are two.
 pub(crate) fn demand_of<'a>(fleet: &'a Fleet, replica: &ReplicaId) -> Option<&'a Demand> {
     fleet.services.get(&replica.service)?.iter().find(|demand| demand.indexes.contains(&replica.index))
 }
 
-/// True if a replica leaves for others of higher priority.
-pub(crate) fn gives_way(change: &Change) -> bool {
-    change.reason.starts_with("gives way to ")
+/// True if a replica is preempted.
+pub(crate) fn is_preempted(change: &Change) -> bool {
+    change.reason.starts_with("preempted by ")
 }
 
-/// True if a replica that could stay is moved to make room for another one.
-pub(crate) fn makes_room(change: &Change) -> bool {
-    change.reason == "makes room for other replicas"
+/// True if a replica that could stay is moved to free capacity for another one.
+pub(crate) fn is_repacked(change: &Change) -> bool {
+    change.reason == "moved to free capacity for other replicas"
 }
 
-/// Returns the wanted replicas of `service` that are placed.
+/// Returns the desired replicas of `service` that are placed.
 pub(crate) fn placed<'a>(
     fleet: &'a Fleet,
     service: &'a ServiceName,
@@ -43,7 +43,7 @@ pub(crate) fn label_of<'a>(fleet: &'a Fleet, node: &Name, label: &str) -> Option
     fleet.hosts.get(node)?.labels.get(label)
 }
 
-/// Returns every breach of a hard rule by a replica that is placed in `fleet`, whether it has just arrived or not.
+/// Returns every violation of a hard rule by a replica that is placed in `fleet`, whether it has just arrived or not.
 pub(crate) fn violations(fleet: &Fleet) -> Vec<String> {
     let mut found = Vec::new();
     for (id, at) in fleet.placement.iter() {
@@ -51,35 +51,35 @@ pub(crate) fn violations(fleet: &Fleet) -> Vec<String> {
             (None, _) => found.push(format!("{id} is not wanted")),
             (_, None) => found.push(format!("{id}: there is no node {}", at.node)),
             (Some(demand), Some(host)) => {
-                found.extend(node::breaches(demand, &id, at, host));
-                found.extend(company::breaches(fleet, &id, at));
+                found.extend(node::violated_rules(demand, &id, at, host));
+                found.extend(topology::violated_rules(fleet, &id, at));
             }
         }
     }
-    found.extend(node::clashes(fleet));
+    found.extend(node::port_conflicts(fleet));
     found.extend(node::overloads(fleet));
     found
 }
 
-/// True if `node` could take `replica` as a new one without a breach that is not there already.
+/// True if `node` could take `replica` as a new one without a violation that is not there already.
 pub(crate) fn takes(fleet: &Fleet, replica: &ReplicaId, node: &Name) -> bool {
-    let ready = fleet.hosts.get(node).is_some_and(|host| host.acceptance == Acceptance::Ready);
+    let ready = fleet.hosts.get(node).is_some_and(|host| host.schedulability == Schedulability::Ready);
     let with = if ready { fits(fleet, replica, node) } else { None };
     with.is_some_and(|with| arrivals(fleet, &with).is_empty())
 }
 
-/// True if `node` could keep `replica` without a breach that is not there already.
+/// True if `node` could keep `replica` without a violation that is not there already.
 pub(crate) fn keeps(fleet: &Fleet, replica: &ReplicaId, node: &Name) -> bool {
     fits(fleet, replica, node).is_some()
 }
 
-/// Returns the fleet with `replica` on `node`, if that causes no new breach.
+/// Returns the fleet with `replica` on `node`, if that causes no new violation.
 fn fits(fleet: &Fleet, replica: &ReplicaId, node: &Name) -> Option<Fleet> {
     let host = fleet.hosts.get(node)?;
     let demand = demand_of(fleet, replica)?;
     let ports = free_ports(fleet, demand, host)?;
     let at = Assignment { node: node.clone(), revision: demand.revision, ports };
-    if !node::breaches(demand, replica, &at, host).is_empty() {
+    if !node::violated_rules(demand, replica, &at, host).is_empty() {
         return None;
     }
     let mut with = fleet.clone();

@@ -1,4 +1,4 @@
-//! An engine's answers depend only on the facts that it was fed, not on the way in which it was fed.
+//! An engine's results depend only on its current inputs, not on the order of updates.
 
 use icefield_placement::{Engine, ReplicaId};
 use proptest::prelude::*;
@@ -7,7 +7,7 @@ use crate::cases::{Step, fleet, steps};
 use crate::config;
 use crate::fleet::Fleet;
 
-/// Checks that `engine` gives the same answers about `fleet` as a newly created one.
+/// Checks that `engine` gives the same results for `fleet` as a fresh one.
 fn agrees(engine: &mut Engine, fleet: &Fleet) -> Result<(), TestCaseError> {
     let mut fresh = fleet.engine();
     prop_assert_eq!(engine.solve(), fresh.solve());
@@ -59,7 +59,7 @@ proptest! {
     }
 
     #[test]
-    fn an_engine_that_was_fed_changes_answers_like_a_fresh_one(
+    fn incremental_updates_match_a_fresh_engine(
         mut fleet in fleet(), steps in steps(), often in any::<bool>(),
     ) {
         let mut engine = fleet.engine();
@@ -74,7 +74,7 @@ proptest! {
             if often || accepted || at % 3 == 0 {
                 solution = engine.solve();
             } else {
-                // The last solution is outdated, so none of it may be carried out.
+                // The last solution is outdated, so none of it may be applied.
                 solution.changes.clear();
             }
         }
@@ -91,9 +91,9 @@ proptest! {
         }
     }
 
-    /// For a while, all demands of a service but the first are for replicas beside its own.
+    /// For a while, all demands of a service but the first are for replicas alongside its own.
     #[test]
-    fn what_comes_to_stand_beside_others_leaves_no_trace(fleet in fleet()) {
+    fn parallel_replica_set_leaves_no_trace(fleet in fleet()) {
         let mut engine = fleet.engine();
         engine.solve();
         let mut accompanied = fleet.clone();

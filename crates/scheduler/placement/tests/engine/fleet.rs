@@ -35,7 +35,7 @@ impl Fleet {
         self.engine().solve()
     }
 
-    /// Returns the fleet after `solution` was carried out.
+    /// Returns the fleet after `solution` was applied.
     pub(crate) fn after(&self, solution: &Solution) -> Self {
         let mut after = self.clone();
         for change in &solution.changes {
@@ -104,7 +104,7 @@ pub(crate) fn demand(replicas: u32) -> Demand {
         privileges: Vec::new(),
         priority: 0,
         namespace: None,
-        ties: BTreeMap::new(),
+        pins: BTreeMap::new(),
         survives_loss: false,
         beside: false,
         optional: false,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use icefield_placement::{Acceptance, ChangeKind, Demand};
+use icefield_placement::{Schedulability, ChangeKind, Demand};
 use icefield_spec::{Affinity, Cpu};
 use proptest::prelude::*;
 
@@ -39,7 +39,7 @@ fn solved(fleet: &Fleet) -> Fleet {
 }
 
 #[test]
-fn a_gang_without_room_for_all_leaves_the_room_to_others() {
+fn gang_that_does_not_fit_leaves_the_capacity_to_others() {
     let mut fleet = racks(&["a", "a", "a"]);
     fleet.add_service("sim", [gang(4, 3, None)]).add_service("web", [cores(3, 2)]);
     let solution = fleet.solve();
@@ -48,21 +48,21 @@ fn a_gang_without_room_for_all_leaves_the_room_to_others() {
     fleet.add_service("web", [cores(0, 2)]);
     let reason = fleet.solve().unplaced[0].reasons[0].clone();
     assert_eq!((reason.rule.as_str(), reason.nodes), ("gang of 4", 3));
-    assert_eq!(reason.fix, "make room for 4, where there is room for 3, or drop gang");
+    assert_eq!(reason.fix, "add capacity for 4, where only 3 can fit, or drop gang");
     assert_eq!(fleet.engine().explain_service(&name("sim"))[0].excluded, [reason]);
     fleet.add_host(host("more", &[]));
     assert_eq!(nodes_of(&solved(&fleet), "sim").len(), 4);
 }
 
 #[test]
-fn a_gang_goes_to_the_rack_that_has_room_for_all() {
+fn gang_goes_to_the_rack_that_fits_all_replicas() {
     let mut fleet = racks(&["a", "a", "b", "c", "c", "c"]);
     fleet.add_service("sim", [gang(3, 3, Some("rack"))]);
     assert_eq!(nodes_of(&solved(&fleet), "sim"), ["n3", "n4", "n5"]);
     fleet.add_service("sim", [gang(4, 3, Some("rack"))]);
     assert_eq!(
         fleet.solve().unplaced[0].reasons[0].fix,
-        "make room for 4 in one rack, where there is room for 3, or drop gang"
+        "add capacity for 4 in one rack, where only 3 can fit, or drop gang"
     );
 }
 
@@ -83,12 +83,12 @@ fn the_survivors_of_a_gang_stay_while_the_lost_replicas_wait_together() {
     let mut fleet = racks(&["a", "a"]);
     fleet.add_service("sim", [gang(4, 2, None)]);
     let mut fleet = solved(&fleet);
-    fleet.host("n0").acceptance = Acceptance::Lost;
+    fleet.host("n0").schedulability = Schedulability::Lost;
     assert!(
         fleet.solve().unplaced[0]
             .reasons
             .iter()
-            .all(|reason| reason.fix.ends_with("2 replicas that need room at once"))
+            .all(|reason| reason.fix.ends_with("2 replicas that must be placed together"))
     );
     fleet.add_host(host("small", &[])).host("small").cpu = Cpu::from_millis(2_000);
     let solution = fleet.solve();
@@ -101,7 +101,7 @@ fn the_survivors_of_a_gang_stay_while_the_lost_replicas_wait_together() {
 
 proptest! {
     #[test]
-    fn a_gang_is_placed_if_and_only_if_one_rack_has_room(
+    fn gang_is_placed_if_and_only_if_it_fits_one_rack(
         nodes in prop::collection::vec((0..12_u8, 1..=8_u64), 1..30),
         replicas in 1..12_u32,
         each in 1..=4_u64,

@@ -1,10 +1,10 @@
-//! Properties of preemption: which replicas give way to which others.
+//! Properties of preemption.
 
 use icefield_spec::ServiceName;
 use proptest::prelude::*;
 
-use crate::cases::{fleet, still_fleet};
-use crate::checker::{demand_of, gives_way, takes};
+use crate::cases::{fleet, fleet_without_transients};
+use crate::checker::{demand_of, is_preempted, takes};
 use crate::config;
 use crate::fleet::name;
 
@@ -12,11 +12,11 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn only_lower_priorities_give_way_and_to_what_is_there_then(fleet in fleet()) {
+    fn only_lower_priorities_are_preempted_and_the_preemptor_is_placed(fleet in fleet()) {
         let solution = fleet.solve();
         let after = fleet.after(&solution);
-        for change in solution.changes.iter().filter(|change| gives_way(change)) {
-            let words = change.reason.trim_start_matches("gives way to ");
+        for change in solution.changes.iter().filter(|change| is_preempted(change)) {
+            let words = change.reason.trim_start_matches("preempted by ");
             let winner: ServiceName = name(words.split(',').next().unwrap());
             let priority = demand_of(&fleet, &change.replica).unwrap().priority;
             prop_assert!(fleet.services[&winner].iter().any(|demand| demand.priority > priority), "{change:?}");
@@ -28,7 +28,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_is_nowhere_for_which_lower_priorities_could_leave_a_node(fleet in still_fleet()) {
+    fn nothing_is_nowhere_for_which_lower_priorities_could_leave_a_node(fleet in fleet_without_transients()) {
         let solution = fleet.solve();
         let after = fleet.after(&solution);
         for unplaced in &solution.unplaced {

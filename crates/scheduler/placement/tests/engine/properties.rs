@@ -1,14 +1,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use icefield_placement::{Acceptance, Assignment, ChangeKind, ReplicaId, ScorePart};
+use icefield_placement::{Schedulability, Assignment, ChangeKind, ReplicaId, ScorePart};
 use proptest::prelude::*;
 
-use crate::cases::{fleet, other_node, simple_fleet, still_fleet};
-use crate::checker::{arrivals, demand_of, gives_way, in_transit, keeps, makes_room, takes, violations};
+use crate::cases::{fleet, other_node, simple_fleet, fleet_without_transients};
+use crate::checker::{arrivals, demand_of, is_preempted, in_transit, keeps, is_repacked, takes, violations};
 use crate::config;
 use crate::fleet::{Fleet, host};
-use crate::remedy::carry_out;
+use crate::remedy::apply;
 
 /// Returns all replicas that `fleet` wants.
 fn wanted(fleet: &Fleet) -> BTreeSet<ReplicaId> {
@@ -18,14 +18,14 @@ fn wanted(fleet: &Fleet) -> BTreeSet<ReplicaId> {
     ids.collect()
 }
 
-/// True if the services have different priorities, so that replicas may have to give way.
+/// True if the services have different priorities, so that preemption is possible.
 fn has_priorities(fleet: &Fleet) -> bool {
     let priorities: BTreeSet<i32> = fleet.services.values().flatten().map(|demand| demand.priority).collect();
     priorities.len() > 1
 }
 
-/// True if any service must be near another one.
-fn follows(fleet: &Fleet) -> bool {
+/// True if any service has an affinity rule.
+fn has_affinity(fleet: &Fleet) -> bool {
     fleet.services.values().flatten().any(|demand| !demand.rules.affinity.is_empty())
 }
 
@@ -34,9 +34,9 @@ fn follows(fleet: &Fleet) -> bool {
 fn brings_together(fleet: &Fleet, fix: &str) -> bool {
     let rules = fleet.services.values().flatten().map(|demand| &demand.rules);
     let mut labels = rules.flat_map(|rules| {
-        let companies = rules.affinity.iter().chain(&rules.anti_affinity).map(|company| &company.label);
+        let affinities = rules.affinity.iter().chain(&rules.anti_affinity).map(|affinity_rule| &affinity_rule.label);
         let spreads = rules.spread.iter().filter(|spread| spread.min_domains.is_some()).map(|spread| &spread.label);
-        companies.chain(spreads)
+        affinities.chain(spreads)
     });
     labels.any(|label| {
         let changes =
@@ -54,7 +54,7 @@ proptest! {
         let after = fleet.after(&solution);
         prop_assert_eq!(violations(&after), Vec::<String>::new());
         let mut arrivals = arrivals(&fleet, &after);
-        if has_priorities(&fleet) || follows(&fleet) {
+        if has_priorities(&fleet) || has_affinity(&fleet) {
             // A replica that was placed and then evicted may have left its domain behind others that were not ahead before.
             arrivals.retain(|found| !found.contains("skew"));
         }
@@ -68,10 +68,10 @@ proptest! {
     }
 
     #[test]
-    fn changes_say_what_is_so(fleet in fleet()) {
+    fn reported_changes_are_accurate(fleet in fleet()) {
         for change in fleet.solve().changes {
             let before = fleet.placement.get(&change.replica);
-            let ready = |to: &Assignment| fleet.hosts[&to.node].acceptance == Acceptance::Ready;
+            let ready = |to: &Assignment| fleet.hosts[&to.node].schedulability == Schedulability::Ready;
             let node = before.map(|at| &at.node);
             let holds = match &change.kind {
                 ChangeKind::Place { to } => before.is_none() && ready(to),
@@ -84,12 +84,12 @@ proptest! {
     }
 
     #[test]
-    fn what_is_settled_stays(fleet in simple_fleet(), extra in any::<bool>()) {
+    fn settled_placement_is_stable(fleet in simple_fleet(), extra in any::<bool>()) {
         let solution = fleet.solve();
         let mut settled = fleet.after(&solution);
         let again = settled.solve();
         if again.unplaced.len() < solution.unplaced.len() {
-            // The second decision started from another layout and found more room.
+            // The second decision started from another layout and found more capacity.
             prop_assume!(again.changes.iter().any(|change| matches!(change.kind, ChangeKind::Place { .. })));
             return Ok(());
         }
@@ -103,13 +103,13 @@ proptest! {
             settled.add_host(host(other_node().as_str(), &[("zone", "c"), ("disk", "ssd")]));
         }
         for change in settled.solve().changes {
-            let holds = matches!(change.kind, ChangeKind::Place { .. }) || gives_way(&change) || makes_room(&change);
+            let holds = matches!(change.kind, ChangeKind::Place { .. }) || is_preempted(&change) || is_repacked(&change);
             prop_assert!(holds, "{change:?}");
         }
     }
 
     #[test]
-    fn what_breaks_no_rule_is_not_moved(fleet in simple_fleet(), revised in any::<bool>()) {
+    fn valid_replicas_are_not_moved(fleet in simple_fleet(), revised in any::<bool>()) {
         let solution = fleet.solve();
         let mut settled = fleet.after(&solution);
         if revised {
@@ -131,11 +131,11 @@ proptest! {
     }
 
     #[test]
-    fn what_stands_is_moved_only_if_it_must(fleet in still_fleet()) {
+    fn running_replicas_move_only_when_necessary(fleet in fleet_without_transients()) {
         // With all other replicas at their final places, a replica that had to leave could not be back on its old node.
         let solution = fleet.solve();
         let after = fleet.after(&solution);
-        if solution.changes.iter().any(|change| gives_way(change) || makes_room(change)) || follows(&fleet) {
+        if solution.changes.iter().any(|change| is_preempted(change) || is_repacked(change)) || has_affinity(&fleet) {
             // A replica may have had to leave for another one that then had to leave itself.
             return Ok(());
         }
@@ -158,7 +158,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_placed_nowhere_fits_nowhere(mut fleet in simple_fleet(), transient in fleet()) {
+    fn unplaced_replicas_fit_nowhere(mut fleet in simple_fleet(), transient in fleet()) {
         fleet.objective.transient = transient.objective.transient;
         let solution = fleet.solve();
         let after = in_transit(&fleet, &solution);
@@ -172,17 +172,20 @@ proptest! {
     }
 
     #[test]
-    fn every_fix_is_true(fleet in still_fleet()) {
+    fn every_fix_is_true(fleet in fleet_without_transients()) {
         let solution = fleet.solve();
         let after = fleet.after(&solution);
         for unplaced in &solution.unplaced {
-            let follows = fleet.services[&unplaced.replica.service].iter().any(|demand| !demand.rules.affinity.is_empty());
+            let has_affinity = fleet.services[&unplaced.replica.service].iter().any(|demand| !demand.rules.affinity.is_empty());
             // The fix may remove a replica that this one must be near.
-            let parts = |fix: &str| follows && (fix.contains("(used by") || fix.contains("take "));
+            let parts = |fix: &str| has_affinity && (fix.contains("(used by") || fix.contains("take "));
             let reasons = unplaced.reasons.iter();
             let reasons = reasons.filter(|reason| !brings_together(&fleet, &reason.fix) && !parts(&reason.fix));
-            for reason in reasons.filter(|_| !after.hosts.is_empty()) {
-                for fixed in carry_out(&after, &unplaced.replica, &reason.fix) {
+            if after.hosts.is_empty() {
+                continue;
+            }
+            for reason in reasons {
+                for fixed in apply(&after, &unplaced.replica, &reason.fix) {
                     let taken = fixed.hosts.keys().any(|node| takes(&fixed, &unplaced.replica, node));
                     prop_assert!(taken, "{}: {reason:?}", unplaced.replica);
                 }
@@ -191,7 +194,7 @@ proptest! {
     }
 
     #[test]
-    fn the_best_node_is_taken(fleet in still_fleet()) {
+    fn the_best_node_is_taken(fleet in fleet_without_transients()) {
         // If all replicas of a single service are new, the last one was placed in the same state that its explanation describes.
         let mut fleet = Fleet { placement: Default::default(), ..fleet };
         while fleet.services.len() > 1 {
@@ -215,7 +218,7 @@ proptest! {
     }
 
     #[test]
-    fn explanations_agree_with_the_solution(fleet in still_fleet()) {
+    fn explanations_agree_with_the_solution(fleet in fleet_without_transients()) {
         let mut engine = fleet.engine();
         let solution = engine.solve();
         let after = fleet.after(&solution);

@@ -1,9 +1,9 @@
-use icefield_placement::{Acceptance, Host};
+use icefield_placement::{Schedulability, Host};
 
 use super::placed::PlacedReplicas;
 use super::{Case, Violations};
 
-/// Checks what depends on a replica and its node only: revision, the node's acceptance, labels, taints and ties.
+/// Checks the constraints between one replica and its node: revision, schedulability, labels, taints and pins.
 pub(super) fn check(case: &Case<'_>, placed: &PlacedReplicas<'_>, violations: &mut Violations) {
     for replica in &placed.replicas {
         let host = placed.hosts[replica.host];
@@ -14,14 +14,14 @@ pub(super) fn check(case: &Case<'_>, placed: &PlacedReplicas<'_>, violations: &m
         if replica.at.revision != demand.revision {
             report(format!("is of revision {:?} instead of {:?}", replica.at.revision, demand.revision));
         }
-        let refused = match host.acceptance {
-            Acceptance::Ready => None,
-            Acceptance::Suspect => case.cold.then_some("the node is suspect"),
-            Acceptance::Full => case.cold.then_some("the node has a full disk"),
-            Acceptance::Cordoned => case.cold.then_some("the node is cordoned"),
-            Acceptance::Draining => case.cold.then_some("the node is draining"),
-            Acceptance::Evicting => Some("the node is draining"),
-            Acceptance::Lost => (!demand.survives_loss).then_some("the node is lost"),
+        let refused = match host.schedulability {
+            Schedulability::Ready => None,
+            Schedulability::Suspect => case.cold.then_some("the node is suspect"),
+            Schedulability::Full => case.cold.then_some("the node has a full disk"),
+            Schedulability::Cordoned => case.cold.then_some("the node is cordoned"),
+            Schedulability::Draining => case.cold.then_some("the node is draining"),
+            Schedulability::Evicting => Some("the node is draining"),
+            Schedulability::Lost => (!demand.survives_loss).then_some("the node is lost"),
         };
         if let Some(refused) = refused {
             report(refused.to_owned());
@@ -34,8 +34,8 @@ pub(super) fn check(case: &Case<'_>, placed: &PlacedReplicas<'_>, violations: &m
         if let Some(taint) = untolerated(host, &demand.rules.tolerate) {
             report(format!("does not tolerate {taint}"));
         }
-        if let Some(tie) = demand.ties.get(&replica.index).filter(|tie| *tie != node) {
-            report(format!("is tied to {tie}"));
+        if let Some(tie) = demand.pins.get(&replica.index).filter(|tie| *tie != node) {
+            report(format!("is pinned to {tie}"));
         }
     }
 }

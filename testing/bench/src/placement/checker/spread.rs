@@ -1,10 +1,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use icefield_placement::{Acceptance, Demand, Host};
+use icefield_placement::{Schedulability, Demand, Host};
 use icefield_spec::Spread;
 
 use super::domains::{Domain, Domains};
-use super::placed::{PlacedReplicas, Replica, WantedService};
+use super::placed::{PlacedReplicas, Replica, DesiredService};
 use super::{Case, Violations, single_replica};
 
 /// Checks the rules that count a service's replicas: one per node, and the limits of a spread.
@@ -35,12 +35,12 @@ pub(super) fn check(
     }
 }
 
-fn one_per_node(service: &WantedService<'_>, replicas: &[Replica<'_>], violations: &mut Violations) {
+fn one_per_node(service: &DesiredService<'_>, replicas: &[Replica<'_>], violations: &mut Violations) {
     let mut nodes = HashSet::new();
     for replica in replicas {
         if !nodes.insert(replica.host) {
             violations.report(|| {
-                format!("{}/{} is not alone of its service on {}", service.name, replica.index, replica.at.node)
+                format!("{}/{} is not the only replica of its service on {}", service.name, replica.index, replica.at.node)
             });
         }
     }
@@ -56,7 +56,7 @@ pub(super) fn count(replicas: &[Replica<'_>], domain: &Domain) -> BTreeMap<usize
 }
 
 struct Limits<'a> {
-    service: &'a WantedService<'a>,
+    service: &'a DesiredService<'a>,
     spread: &'a Spread,
     domain: &'a Domain,
     counts: &'a BTreeMap<usize, usize>,
@@ -107,7 +107,7 @@ impl Limits<'_> {
 
 fn admits(host: &Host, demand: &Demand) -> bool {
     let value = |label: &String| host.labels.get(label).map(String::as_str);
-    host.acceptance == Acceptance::Ready
+    host.schedulability == Schedulability::Ready
         && demand.rules.require.iter().all(|(label, condition)| condition.admits(value(label)))
         && single_replica::untolerated(host, &demand.rules.tolerate).is_none()
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_placement::{Acceptance, Assignment, Demand, Exclusion, Host, Placement, ReplicaId, Unplaced};
+use icefield_placement::{Schedulability, Assignment, Demand, Exclusion, Host, Placement, ReplicaId, Unplaced};
 use icefield_spec::{
     Affinity, Amount, Bytes, Condition, Cpu, Name, Port, Quota, ReplicaIndex, Reserve, Revision, ServiceName, Spread,
 };
@@ -39,7 +39,7 @@ fn demand(revision: &str, replicas: u32) -> Demand {
         privileges: Vec::new(),
         priority: 0,
         namespace: None,
-        ties: BTreeMap::new(),
+        pins: BTreeMap::new(),
         survives_loss: false,
         beside: false,
         optional: false,
@@ -122,30 +122,30 @@ fn nowhere(replica: &str) -> Unplaced {
 }
 
 #[test]
-fn what_is_right_is_not_reported() {
+fn a_valid_placement_has_no_violations() {
     assert_eq!(after(|_| {}), [""; 0]);
 }
 
 #[test]
-fn what_is_placed_and_what_is_wanted() {
-    assert_eq!(after(|scenario| scenario.put("a/2", "n2")), ["a/2 is placed but not wanted"]);
-    assert_eq!(after(|scenario| scenario.put("b/0", "n2")), ["b/0 is placed but not wanted"]);
+fn placed_replicas_match_desired_replicas() {
+    assert_eq!(after(|scenario| scenario.put("a/2", "n2")), ["a/2 is placed but not desired"]);
+    assert_eq!(after(|scenario| scenario.put("b/0", "n2")), ["b/0 is placed but not desired"]);
     assert_eq!(after(|scenario| scenario.put("a/1", "n5")), ["a/1 is on n5, which does not exist"]);
     let lost = |scenario: &mut Scenario| drop(scenario.placement.remove(&"a/1".parse().unwrap()));
-    assert_eq!(after(lost), ["a/1 is placed nowhere and nothing is said of it"]);
+    assert_eq!(after(lost), ["a/1 is neither placed nor reported as unschedulable"]);
     assert_eq!(after(|scenario| (lost(scenario), scenario.unplaced.push(nowhere("a/1"))).1), [""; 0]);
     let message = |replica| after(|scenario| scenario.unplaced.push(nowhere(replica)));
-    assert_eq!(message("a/1"), ["a/1 is placed but said to fit nowhere"]);
-    assert_eq!(message("a/2"), ["a/2 is said to fit nowhere but is not wanted"]);
-    assert_eq!(message("b/0"), ["b/0 is said to fit nowhere but is not wanted"]);
+    assert_eq!(message("a/1"), ["a/1 is placed but reported as unschedulable"]);
+    assert_eq!(message("a/2"), ["a/2 is reported as unschedulable but is not desired"]);
+    assert_eq!(message("b/0"), ["b/0 is reported as unschedulable but is not desired"]);
     let without_reason = |scenario: &mut Scenario| {
         lost(scenario);
         scenario.unplaced.push(Unplaced { reasons: Arc::default(), ..nowhere("a/1") });
     };
-    assert_eq!(after(without_reason), ["a/1 is said to fit nowhere without a reason"]);
+    assert_eq!(after(without_reason), ["a/1 is reported as unschedulable without a reason"]);
     let twice =
         |scenario: &mut Scenario| (lost(scenario), scenario.unplaced.extend([nowhere("a/1"), nowhere("a/1")])).1;
-    assert_eq!(after(twice), ["a/1 is said to fit nowhere twice"]);
+    assert_eq!(after(twice), ["a/1 is reported as unschedulable twice"]);
 }
 
 #[test]
@@ -166,30 +166,30 @@ fn the_first_demand_has_an_index() {
 }
 
 #[test]
-fn acceptance() {
-    let with = |acceptance| after(|scenario| scenario.host("n1").acceptance = acceptance);
-    assert_eq!(with(Acceptance::Lost), ["a/0 on n1: the node is lost"]);
-    assert_eq!(with(Acceptance::Evicting), ["a/0 on n1: the node is draining"]);
-    assert_eq!(with(Acceptance::Cordoned), ["a/0 on n1: the node is cordoned"]);
+fn schedulability() {
+    let with = |schedulability| after(|scenario| scenario.host("n1").schedulability = schedulability);
+    assert_eq!(with(Schedulability::Lost), ["a/0 on n1: the node is lost"]);
+    assert_eq!(with(Schedulability::Evicting), ["a/0 on n1: the node is draining"]);
+    assert_eq!(with(Schedulability::Cordoned), ["a/0 on n1: the node is cordoned"]);
     let kept = after(|scenario| {
-        scenario.host("n1").acceptance = Acceptance::Cordoned;
+        scenario.host("n1").schedulability = Schedulability::Cordoned;
         scenario.cold = false;
     });
     assert_eq!(kept, [""; 0]);
 }
 
 #[test]
-fn labels_and_taints_and_ties() {
+fn labels_taints_and_pins() {
     let require =
         |scenario: &mut Scenario| drop(scenario.a().rules.require.insert("zone".into(), Condition::one_of(["x"])));
     assert_eq!(after(require), ["a/1 on n3: the node's zone is not as required"]);
     let taint = |scenario: &mut Scenario| scenario.host("n1").taints = BTreeSet::from(["old".into()]);
     assert_eq!(after(taint), ["a/0 on n1: does not tolerate old"]);
     assert_eq!(after(|scenario| (taint(scenario), scenario.a().rules.tolerate.push("old".into())).1), [""; 0]);
-    assert_eq!(after(|scenario| drop(scenario.a().ties.insert(ReplicaIndex::new(0), name("n1")))), [""; 0]);
+    assert_eq!(after(|scenario| drop(scenario.a().pins.insert(ReplicaIndex::new(0), name("n1")))), [""; 0]);
     assert_eq!(
-        after(|scenario| drop(scenario.a().ties.insert(ReplicaIndex::new(0), name("n2")))),
-        ["a/0 on n1: is tied to n2"]
+        after(|scenario| drop(scenario.a().pins.insert(ReplicaIndex::new(0), name("n2")))),
+        ["a/0 on n1: is pinned to n2"]
     );
 }
 
@@ -236,20 +236,20 @@ fn ports() {
     };
     assert_eq!(with(Port::Fixed(80), [80, 80], "n3"), [""; 0]);
     assert_eq!(with(Port::Fixed(80), [80, 81], "n3"), ["a/1 on n3: port main is 81"]);
-    assert_eq!(with(Port::Fixed(80), [80, 80], "n1"), ["a/1 on n1: port 80 is another's too"]);
+    assert_eq!(with(Port::Fixed(80), [80, 80], "n1"), ["a/1 on n1: port 80 is already in use"]);
     assert_eq!(with(Port::Dynamic, [20_000, 20_001], "n1"), [""; 0]);
-    assert_eq!(with(Port::Dynamic, [20_000, 20_000], "n1"), ["a/1 on n1: port 20000 is another's too"]);
+    assert_eq!(with(Port::Dynamic, [20_000, 20_000], "n1"), ["a/1 on n1: port 20000 is already in use"]);
     assert_eq!(with(Port::Dynamic, [20_000, 19_999], "n1"), ["a/1 on n1: port main is 19999"]);
     let missing = after(|scenario| scenario.a().ports = BTreeMap::from([(name("main"), Port::Dynamic)]));
-    assert_eq!(missing, ["a/0 on n1: has other ports than it asks for", "a/1 on n3: has other ports than it asks for"]);
-    assert_eq!(after(|scenario| scenario.port("a/0", "more", 20_000)), ["a/0 on n1: has other ports than it asks for"]);
+    assert_eq!(missing, ["a/0 on n1: ports differ from its spec", "a/1 on n3: ports differ from its spec"]);
+    assert_eq!(after(|scenario| scenario.port("a/0", "more", 20_000)), ["a/0 on n1: ports differ from its spec"]);
 }
 
 #[test]
 fn one_per_node() {
     let with = |node: &str| after(|scenario| (scenario.a().one_per_node = true, scenario.put("a/1", node)).1);
     assert_eq!(with("n2"), [""; 0]);
-    assert_eq!(with("n1"), ["a/1 is not alone of its service on n1"]);
+    assert_eq!(with("n1"), ["a/1 is not the only replica of its service on n1"]);
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn skew_of_a_spread() {
     assert_eq!(after(|scenario| (skewed(scenario), scenario.put("a/1", "n3")).1), [""; 0]);
     // A zone without a node that admits the service does not count, and the skew is only checked if all was placed at
     // once.
-    assert_eq!(after(|scenario| (skewed(scenario), scenario.host("n3").acceptance = Acceptance::Lost).1), [""; 0]);
+    assert_eq!(after(|scenario| (skewed(scenario), scenario.host("n3").schedulability = Schedulability::Lost).1), [""; 0]);
     assert_eq!(
         after(|scenario| (skewed(scenario), scenario.host("n3").taints = BTreeSet::from(["old".into()])).1),
         [""; 0]
@@ -284,7 +284,7 @@ fn skew_of_a_spread() {
 }
 
 #[test]
-fn fewest_domains_of_a_spread() {
+fn min_domains_of_a_spread() {
     let with = |least| {
         after(|scenario| scenario.a().rules.spread = vec![Spread { min_domains: least, ..Spread::over("zone") }])
     };

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_placement::Acceptance;
+use icefield_placement::Schedulability;
 
 use super::basic;
 use super::batches::{Batches, asked};
@@ -23,7 +23,7 @@ pub(super) fn run(sizes: &Sizes, inspect: bool) -> ShapeRun {
     engine.solve();
     engine.take_timings();
     let mut churn = Churn { random: Random::new(sizes.seed), oldest: 0, next: sizes.nodes, removed: BTreeSet::new() };
-    let mut batches = Batches::new(sizes.split(Sizes::OF_A_SERVICE));
+    let mut batches = Batches::new(sizes.split(Sizes::REPLICAS_PER_SERVICE));
     let mut number = 0;
     while batches.ask(&mut engine) {
         engine.solve();
@@ -63,7 +63,7 @@ impl Churn {
         }
         if let Some(lost) = engine.fleet.hosts.get::<icefield_spec::Name>(&name("node", self.oldest)).cloned() {
             engine.set_host(host(self.next, lost.cpu.millis(), lost.memory.get()));
-            engine.set_host(icefield_placement::Host { acceptance: Acceptance::Lost, ..lost });
+            engine.set_host(icefield_placement::Host { schedulability: Schedulability::Lost, ..lost });
             self.oldest += 1;
             self.next += 1;
         }

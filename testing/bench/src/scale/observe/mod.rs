@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use self::agents::AgentCost;
 use super::agent::Agent;
 use super::fleet::{FleetCounts, SimulatedFleet};
-use super::{CALM, WAIT_TIMEOUT, allow_connections, spec, steady, until_healthy};
+use super::{SETTLE_TIME, WAIT_TIMEOUT, allow_connections, spec, steady, until_healthy};
 use crate::dev_cluster::DevCluster;
 use crate::machine::Machine;
 use crate::server_group::{ServerGroup, token};
@@ -33,12 +33,12 @@ pub(crate) struct ObserveArguments {
     /// Time to measure the leader with samples, and the agents, in seconds
     #[arg(long, default_value_t = 120)]
     seconds: u64,
-    /// Leave out the figures that need Node.js and Chromium
+    /// Skip the measurements that need Node.js and Chromium
     #[arg(long)]
     no_browser: bool,
 }
 
-/// The figures of the history, of the dashboard and of an agent.
+/// The results for the metrics history, the dashboard and an agent.
 #[derive(Debug, Serialize)]
 pub(crate) struct Observe {
     name: &'static str,
@@ -80,9 +80,9 @@ struct HistoryCost {
 struct Page {
     /// The bytes of the page, its scripts and its styles.
     bytes: u64,
-    /// The time from the request for the page until the fleet's picture is painted.
+    /// The time from the page request until the fleet view is rendered.
     drawn_ms: PageTimes,
-    /// The time from a request that cordons a node until the picture shows that.
+    /// The time from cordoning a node until the fleet view shows it.
     follow_ms: PageTimes,
 }
 
@@ -129,8 +129,8 @@ pub(crate) async fn measure(common: &Common, arguments: ObserveArguments) -> Res
         ("history: 300 MiB of memory", history.resident_mib <= 300.0),
         ("history: 2 GiB of disk", history.disk_mib <= 2_048.0),
         ("history: 10 % of a core", history.cpu_percent <= 10.0),
-        ("fleet: drawn in 1 s", holds(&with.page, |page| page.drawn_ms.p50 <= 1_000)),
-        ("fleet: follows within 1 s", holds(&with.page, |page| page.follow_ms.max <= 1_000)),
+        ("fleet: rendered in 1 s", holds(&with.page, |page| page.drawn_ms.p50 <= 1_000)),
+        ("fleet: updated within 1 s", holds(&with.page, |page| page.follow_ms.max <= 1_000)),
         ("first page: 300 kB", holds(&first_page, |page| page.bytes <= 300_000)),
         ("first page: usable in 500 ms", holds(&first_page, |page| page.drawn_ms.p50 <= 500)),
         ("agent: 0.05 % of a core", agent.cpu_percent <= 0.05),
@@ -159,7 +159,7 @@ async fn run(common: &Common, arguments: ObserveArguments, history: Option<&Path
     let servers = ServerGroup::start_with(common, history.as_slice()).await?;
     allow_connections()?;
     let apply = async |replicas| {
-        Ok::<_, Failure>(servers.client.apply(&ApplyRequest::whatever_is_there(spec(nodes, replicas)?)).await?)
+        Ok::<_, Failure>(servers.client.apply(&ApplyRequest::unconditional(spec(nodes, replicas)?)).await?)
     };
     apply(0).await?;
     let fleet = Arc::new(SimulatedFleet::new(servers.addresses.clone(), None));
@@ -176,9 +176,9 @@ async fn run(common: &Common, arguments: ObserveArguments, history: Option<&Path
         fleet.is_sampling.send_replace(true);
         until(&fleet, |counts| counts.samples >= nodes as usize).await?;
     }
-    tokio::time::sleep(CALM).await;
+    tokio::time::sleep(SETTLE_TIME).await;
     let leader = servers.leader().await?;
-    let at = servers.addresses.iter().position(|address| *address == leader).ok_or("an unknown server leads")?;
+    let at = servers.addresses.iter().position(|address| *address == leader).ok_or("the leader is an unknown server")?;
     let before = fleet.counts().clone();
     let load = steady(&servers.pids()[at..=at], Duration::from_secs(seconds.max(1))).await?;
     let after = fleet.counts().clone();
@@ -200,7 +200,7 @@ async fn until(fleet: &SimulatedFleet, is_so: impl Fn(&FleetCounts) -> bool) -> 
     let began = Instant::now();
     while !is_so(&fleet.counts()) {
         if began.elapsed() > WAIT_TIMEOUT {
-            return Err(format!("the agents take too long: {:?}", fleet.counts()).into());
+            return Err(format!("timed out waiting for the agents: {:?}", fleet.counts()).into());
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

@@ -1,14 +1,20 @@
-//! The parts of an agent's configuration that follow from its machine.
+//! The agent settings that are detected from the host.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::IpAddr;
+use std::net::Ipv4Addr;
+use std::net::SocketAddr;
+use std::net::ToSocketAddrs;
+use std::net::UdpSocket;
+use icefield_command::CommandError;
+use icefield_agent::HostConfig;
+use icefield_agent::is_public;
+use icefield_dns::Forward;
+use icefield_spec::Bytes;
+use icefield_spec::Cpu;
+use super::AgentArgs;
 
-use icefield_command::{CommandError};
-use icefield_agent::{HostConfig, is_public};
-use icefield_dns::{Forward};
-use icefield_spec::{Bytes, Cpu};
 
-use super::{AgentArgs};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
@@ -16,21 +22,21 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 pub(super) fn resolve(address: &str) -> Result<IpAddr, CommandError> {
     let found = (address, 0).to_socket_addrs().ok().and_then(|mut all| all.next());
     found.map(|found| found.ip()).ok_or_else(|| {
-        CommandError::new(format!("{address:?} is no address of this machine"))
-            .hint("--listen ADDRESS:PORT says where to listen")
+        CommandError::new(format!("{address:?} is not an address of this machine"))
+            .hint("set the listen address with --listen ADDRESS:PORT")
     })
 }
 
 /// Returns the address of the agent's DNS server, if it has one.
 pub(super) fn dns_address(arguments: &AgentArgs) -> Option<SocketAddr> {
-    /// A loopback address that no usual resolver has.
+    /// A loopback address that no common resolver uses.
     const OWN: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 77);
     if arguments.dns.is_some() || !arguments.manage_host {
         return arguments.dns;
     }
     if let Err(error) = UdpSocket::bind((OWN, 53)) {
         // Containers and virtual machines can use any port.
-        tracing::warn!(%error, "cannot answer DNS on {OWN}:53");
+        tracing::warn!(%error, "cannot serve DNS on {OWN}:53");
         return Some((OWN, 8053).into());
     }
     Some((OWN, 53).into())
@@ -64,13 +70,13 @@ pub(super) fn memory() -> Result<Bytes, CommandError> {
     let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kibibytes = line.and_then(|line| line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
     let kibibytes =
-        kibibytes.ok_or_else(|| CommandError::new("/proc/meminfo does not say how much memory there is"))?;
+        kibibytes.ok_or_else(|| CommandError::new("cannot read the total memory from /proc/meminfo"))?;
     Ok(Bytes::new(kibibytes * 1024))
 }
 
-/// Returns the variables that every replica gets: enough to find programs and to write text.
+/// Returns the minimal environment that every replica inherits, such as `PATH` and the locale.
 pub(super) fn base_environment() -> BTreeMap<String, String> {
-    const PASSED_ON: [&str; 10] =
+    const INHERITED: [&str; 10] =
         ["PATH", "HOME", "LANG", "LC_ALL", "LOCALE_ARCHIVE", "TZ", "TZDIR", "TMPDIR", "USER", "SHELL"];
-    PASSED_ON.iter().filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect()
+    INHERITED.iter().filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect()
 }

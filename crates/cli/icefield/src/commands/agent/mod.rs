@@ -1,33 +1,68 @@
 mod host;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
+use std::net::SocketAddr;
 use std::path::PathBuf;
+use icefield_command::token_argument::join_token;
+use icefield_command::environment::variable;
+use icefield_command::CommandError;
+use clap::Args;
+use icefield_agent::Agent;
+use icefield_agent::AgentConfig;
+use icefield_agent::AgentError;
+use icefield_agent::DnsConfig;
+use icefield_agent::ExchangeConfig;
+use icefield_agent::LogLimits;
+use icefield_agent::LogRetention;
+use icefield_agent::Security;
+use icefield_agent::ServiceUsers;
+use icefield_agent::Sources;
+use icefield_agent::SystemConfig;
+use icefield_agent::SystemdConfig;
+use icefield_agent::Timings;
+use icefield_api::Capacity;
+use icefield_api::ErrorCode;
+use icefield_client::ClientError;
+use icefield_client::IdentityDirectory;
+use icefield_client::JoinError;
+use icefield_client::Keyring;
+use icefield_client::KeyringContent;
+use icefield_pki::Identity;
+use icefield_pki::JoinToken;
+use icefield_provision::install::AGENT_PORT;
+use icefield_spec::Bytes;
+use icefield_spec::Capability;
+use icefield_spec::Host;
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use icefield_spec::PortRange;
+use icefield_spec::Privilege;
+use icefield_spec::SystemGroup;
+use icefield_spec::SystemUser;
+use rustix::process::geteuid;
+use self::host::base_environment;
+use self::host::cpu;
+use self::host::dns_address;
+use self::host::dns_forwarding;
+use self::host::host_config;
+use self::host::memory;
+use self::host::resolve;
+use crate::args::ClusterArgs;
+use crate::building::NixArgs;
+use crate::clock_arguments::ClockArgs;
+use crate::connect;
+use crate::daemon::die_with_parent;
+use crate::daemon::log_to_stderr;
+use crate::daemon::shutdown_signal;
+use crate::guest_arguments::GuestArgs;
+use crate::open_files::keep_open_files;
 
-use icefield_command::token_argument::{join_token};
-use icefield_command::environment::{variable};
-use icefield_command::{CommandError};
-use clap::{Args};
-use icefield_agent::{Agent, AgentConfig, AgentError, DnsConfig, ExchangeConfig, LogLimits, LogRetention, Security, ServiceUsers, Sources, SystemConfig, SystemdConfig, Timings};
-use icefield_api::{Capacity, ErrorCode};
-use icefield_client::{ClientError, IdentityDirectory, JoinError, Keyring, KeyringContent};
-use icefield_pki::{Identity, JoinToken};
-use icefield_provision::install::{AGENT_PORT};
-use icefield_spec::{Bytes, Capability, Host, Millis, Name, PortRange, Privilege, SystemGroup, SystemUser};
-use rustix::process::{geteuid};
 
-use self::host::{base_environment, cpu, dns_address, dns_forwarding, host_config, memory, resolve};
-use crate::args::{ClusterArgs};
-use crate::building::{NixArguments};
-use crate::clock_arguments::{ClockArguments};
-use crate::{connect};
-use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::guest_arguments::{GuestArguments};
-use crate::open_files::{keep_open_files};
 
-/// Runs the agent of a node, which starts its replicas
+/// Runs the node agent, which starts and supervises replicas
 ///
-/// SIGTERM ends the agent and leaves its replicas running; the next agent with the same --data adopts them. SIGINT stops the
-/// replicas first.
+/// SIGTERM stops the agent and leaves its replicas running; the next agent with the same --data adopts them. SIGINT stops the replicas
+/// first.
 #[derive(Debug, Args)]
 pub(crate) struct AgentArgs {
     /// The node's name, as the file declares it
@@ -35,54 +70,52 @@ pub(crate) struct AgentArgs {
     node: Name,
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Join the cluster with this token (`icefield join-token create --node NAME`), or with the one in @FILE. Once it has
-    /// joined, the agent uses the identity in its data directory, and FILE may be deleted; another token makes it join again
+    /// The join token (`icefield auth join-token create --node NAME`), or @FILE to read it from a file. After joining, the agent uses the
+    /// certificate in its data directory, and FILE may be deleted. A different token makes it rejoin
     #[arg(long, env = "ICEFIELD_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     join: Option<String>,
-    /// The address and port for the agent's own API, which only servers use; a free port of --address if it is not given
+    /// The listen address of the agent API, which only servers use [default: a free port on --address]
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: Option<SocketAddr>,
     /// The directory for the agent's state, and for its replicas' logs and files
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// The address that replicas listen on and are reached by: an IP address or a host name
+    /// The IP address or hostname that replicas listen on and advertise
     #[arg(long)]
     address: Host,
-    /// Be the machine's own agent, as on installed machines, images and NixOS: listen on ports 7701 and 7702, answer DNS on
-    /// 127.0.0.77:53 and stay first in /etc/resolv.conf, and on a public address, close the ports of replicas to all but nodes
+    /// Manage the host, as on installed machines, images and NixOS: listen on ports 7701 and 7702, serve DNS on 127.0.0.77:53 as the first
+    /// resolver in /etc/resolv.conf, and, on a public address, firewall replica ports from everything but other nodes
     #[arg(long)]
     manage_host: bool,
-    /// The time for which the output of replicas is kept that have left this node
+    /// The retention time for logs of replicas that have left this node
     #[arg(long, value_name = "DURATION", default_value = "24h")]
-    keep_logs: Millis,
-    /// The space for that output. The oldest goes first
+    log_retention: Millis,
+    /// The size limit for those logs; the oldest are deleted first
     #[arg(long, value_name = "SIZE", default_value = "64MiB")]
-    keep_logs_size: Bytes,
-    /// The range that dynamic ports are taken from, instead of the one that the file declares
+    log_max_size: Bytes,
+    /// Override the range of dynamic ports that the file declares
     #[arg(long, value_name = "FIRST-LAST")]
     ports: Option<PortRange>,
-    /// The directory that `exec` programs are started in, instead of one for each replica
+    /// A shared working directory for `exec` services, instead of one per replica
     #[arg(long, value_name = "DIR")]
     exec_dir: Option<PathBuf>,
-    /// Let services that ask for it run as this user of the machine, by name or number; may be given several times. Without it,
-    /// each service has a user of its own
+    /// Allow services to run as this host user, by name or UID; may be repeated. By default, each service gets its own user
     #[arg(long, env = "ICEFIELD_ALLOW_USER", value_name = "USER", value_delimiter = ',')]
     allow_user: Vec<SystemUser>,
-    /// Let services that ask for it be in this group of the machine, by name or number; may be given several times. The groups of
-    /// users that --allow-user names are allowed, too
+    /// Allow services to join this host group, by name or GID; may be repeated. The groups of --allow-user users are also allowed
     #[arg(long, env = "ICEFIELD_ALLOW_GROUP", value_name = "GROUP", value_delimiter = ',')]
     allow_group: Vec<SystemGroup>,
-    /// Let services that ask for it have this capability, such as NET_ADMIN; may be given several times
+    /// Allow services to request this Linux capability, such as NET_ADMIN; may be repeated
     #[arg(long, env = "ICEFIELD_ALLOW_CAPABILITY", value_name = "CAPABILITY", value_delimiter = ',')]
     allow_capability: Vec<Capability>,
-    /// Let services reach the cloud's metadata service, which --manage-host blocks. It has the machine's credentials and join token
+    /// Allow services to reach the cloud metadata service, which --manage-host blocks. It exposes the machine's credentials and join token
     #[arg(long, env = "ICEFIELD_ALLOW_CLOUD_METADATA")]
     allow_cloud_metadata: bool,
     /// Switch this node to the NixOS system of its base with this profile (/nix/var/nix/profiles/system on a NixOS host).
     /// Without it, the agent does not change the node's system
     #[arg(long, env = "ICEFIELD_SYSTEM_PROFILE", value_name = "PROFILE", help_heading = "NixOS system of the node")]
     system_profile: Option<PathBuf>,
-    /// The directory with the links current-system and booted-system
+    /// The directory with the current-system and booted-system symlinks
     #[arg(
         long,
         value_name = "DIR",
@@ -91,7 +124,7 @@ pub(crate) struct AgentArgs {
         help_heading = "NixOS system of the node"
     )]
     system_run: PathBuf,
-    /// The command that restarts this machine
+    /// The command that reboots this machine
     #[arg(
         long,
         value_name = "COMMAND",
@@ -104,47 +137,42 @@ pub(crate) struct AgentArgs {
     #[arg(long, hide = true, value_name = "FILE", default_value = "/proc/sys/kernel/random/boot_id")]
     boot_id: PathBuf,
     #[command(flatten, next_help_heading = "Nix")]
-    nix: NixArguments,
-    /// Fetch what Nix has built from this binary cache first, before those in Nix's own configuration; may be given several
-    /// times
+    nix: NixArgs,
+    /// A binary cache to try before the substituters in Nix's configuration; may be repeated
     #[arg(long, value_name = "URL", help_heading = "Nix")]
     substituter: Vec<String>,
-    /// Trust store paths that are signed with this key (NAME:BASE64), besides the keys in Nix's own configuration; may be given
-    /// several times
+    /// Trust store paths that are signed with this key (NAME:BASE64), besides the keys in Nix's own configuration; may be repeated
     #[arg(long, value_name = "KEY", help_heading = "Nix")]
     trusted_key: Vec<String>,
-    /// The address and port that other nodes of the cluster fetch closures from; a free port of the address of --listen if it
-    /// is not given
+    /// The address on which closures are served to other nodes [default: a free port on the --listen address]
     #[arg(long, value_name = "ADDRESS:PORT", conflicts_with = "no_peers", help_heading = "Nix")]
     cache_listen: Option<SocketAddr>,
-    /// Neither fetch closures from other nodes nor serve them any
+    /// Disable peer-to-peer closure distribution, in both directions
     #[arg(long, help_heading = "Nix")]
     no_peers: bool,
-    /// Run nix() services as units of this systemd.
-    /// `user` is the systemd of the agent's own user
+    /// Run nix() services as units of this systemd instance
     #[arg(long, env = "ICEFIELD_SYSTEMD", value_name = "MANAGER", value_enum, help_heading = "Services in systemd")]
     systemd: Option<Manager>,
-    /// Link units into this directory of systemd's, instead of the one for runtime units
+    /// Link units into this directory, instead of systemd's runtime unit directory
     #[arg(long, value_name = "DIR", requires = "systemd", help_heading = "Services in systemd")]
     unit_dir: Option<PathBuf>,
-    /// Answer DNS queries for the names of services on this address: one of this node, or a loopback address such as
-    /// 127.0.0.1:53
+    /// Serve service discovery DNS on this address: one of this node, or a loopback address such as 127.0.0.1:53
     #[arg(long, value_name = "ADDRESS:PORT", help_heading = "DNS")]
     dns: Option<SocketAddr>,
-    /// Forward all other DNS queries to this resolver, instead of those in /etc/resolv.conf; may be given several times
+    /// Forward all other DNS queries to this resolver, instead of those in /etc/resolv.conf; may be repeated
     #[arg(long, value_name = "ADDRESS:PORT", help_heading = "DNS")]
     dns_forward: Vec<SocketAddr>,
-    /// Serve /metrics on this address, to anybody and without TLS. Servers pass the same on to those with a token
+    /// Serve /metrics on this address, without authentication or TLS. Servers also proxy these metrics to authenticated clients
     #[arg(long, value_name = "ADDRESS:PORT")]
     metrics: Option<SocketAddr>,
     #[command(flatten)]
-    guests: GuestArguments,
+    guests: GuestArgs,
     #[command(flatten)]
-    clock: ClockArguments,
-    /// The file with the token of a cluster that speaks plain HTTP on this machine
+    clock: ClockArgs,
+    /// The token file of a local plain HTTP cluster
     #[arg(long, hide = true, value_name = "FILE")]
     plain: Option<PathBuf>,
-    /// End when the process that started this one ends
+    /// Exit when the parent process exits
     #[arg(long, hide = true, value_name = "PID")]
     die_with_parent: Option<i32>,
 }
@@ -152,9 +180,9 @@ pub(crate) struct AgentArgs {
 /// The systemd that runs services.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum Manager {
-    /// The machine's systemd
+    /// The system instance
     System,
-    /// The systemd of the agent's user
+    /// The user instance of the agent's user
     User,
 }
 
@@ -165,11 +193,11 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
     keep_open_files();
     log_to_stderr();
     if arguments.cluster.server.is_empty() {
-        return Err(CommandError::new("no server is named").hint("--server URL names one; may be given several times"));
+        return Err(CommandError::new("no server specified").hint("pass --server URL, once for each server"));
     }
     // Joining writes to the directory before the agent starts.
     icefield_agent::check_format(&arguments.data)
-        .map_err(|error| CommandError::caused_by("the agent cannot start", &error))?;
+        .map_err(|error| CommandError::caused_by("cannot start the agent", &error))?;
     let runtime = connect::runtime()?;
     let security = runtime.block_on(security(&arguments))?;
     let [api_port, cache_port] = if arguments.manage_host { [AGENT_PORT, AGENT_PORT + 1] } else { [0, 0] };
@@ -178,7 +206,7 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
         (None, Security::Plain(_)) => (Ipv4Addr::LOCALHOST, api_port).into(),
         (None, Security::Tls(_)) => (resolve(&arguments.address)?, api_port).into(),
     };
-    // A cluster without certificates runs on this machine only.
+    // A cluster without TLS runs on this machine only.
     let is_local = matches!(security, Security::Plain(_));
     let sources = Sources {
         substituters: arguments.substituter.clone(),
@@ -188,10 +216,10 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
     let system = system(&arguments, &sources);
     let cache_listen = arguments.cache_listen.unwrap_or_else(|| SocketAddr::new(listen.ip(), cache_port));
     if let Some(open) = [listen, cache_listen].into_iter().find(|address| is_local && !address.ip().is_loopback()) {
-        return Err(CommandError::new(format!("{open} is open to other machines, so it needs TLS"))
-            .hint("a cluster without certificates runs on one machine; its agents listen on loopback addresses"));
+        return Err(CommandError::new(format!("{open} is reachable from other machines, so it needs TLS"))
+            .hint("a cluster without TLS is limited to one machine; its agents must listen on loopback addresses"));
     }
-    let authorities = connect::authorities_file();
+    let authorities = connect::ca_bundle_path();
     let exchange = (!arguments.no_peers).then_some(ExchangeConfig { listen: cache_listen, authorities });
     let systemd = systemd(&arguments)?;
     let users = users(&arguments, !is_local)?;
@@ -216,7 +244,7 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
         secrets_on_disk: is_local,
         timings: Timings::default(),
         log: LogLimits::default(),
-        ended_logs: LogRetention { keep_for: arguments.keep_logs, bytes: arguments.keep_logs_size },
+        archived_logs: LogRetention { keep_for: arguments.log_retention, bytes: arguments.log_max_size },
         system,
         systemd,
         guests: arguments.guests.config(),
@@ -225,7 +253,7 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
         host,
         dns: dns.map(|listen| DnsConfig { listen, forward: dns_forwarding(arguments.dns_forward) }),
     };
-    runtime.block_on(serve(config)).map_err(|error| CommandError::caused_by("the agent cannot go on", &error))?;
+    runtime.block_on(serve(config)).map_err(|error| CommandError::caused_by("the agent failed", &error))?;
     Ok(0)
 }
 
@@ -238,8 +266,7 @@ async fn serve(config: AgentConfig) -> Result<(), AgentError> {
     agent.shut_down(how).await
 }
 
-/// Returns the users that services run as. A cluster without certificates belongs to a developer, and its programs run as that
-/// person.
+/// Returns the users that services run as. In a dev cluster, they run as the developer.
 fn users(arguments: &AgentArgs, is_fleet: bool) -> Result<ServiceUsers, CommandError> {
     let users = arguments.allow_user.iter().cloned().map(Privilege::User);
     let groups = arguments.allow_group.iter().cloned().map(Privilege::Group);
@@ -250,16 +277,16 @@ fn users(arguments: &AgentArgs, is_fleet: bool) -> Result<ServiceUsers, CommandE
         (true, false, _) => Ok(ServiceUsers::Named),
         (false, _, None) => {
             tracing::info!(
-                "this agent is not root: all services run as its user, without ports below 1024, volumes on the network, or \
-                 users, groups and capabilities of the node"
+                "this agent is not root: all services run as its user, and cannot use privileged ports, network volumes, or the \
+                 node's users, groups and capabilities"
             );
             Ok(ServiceUsers::Agent)
         }
         (false, _, Some(first)) => {
             let option = first.option();
-            let message = "needs an agent that is root: others can run services as themselves alone";
+            let message = "requires the agent to run as root: an unprivileged agent can only run services as its own user";
             Err(CommandError::new(format!("{option} {message}"))
-                .hint(format!("start the agent as root, or leave {option} out")))
+                .hint(format!("start the agent as root, or omit {option}")))
         }
     }
 }
@@ -271,9 +298,9 @@ fn systemd(arguments: &AgentArgs) -> Result<Option<SystemdConfig>, CommandError>
         Some(Manager::System) => SystemdConfig::system(),
         Some(Manager::User) => {
             let directory = variable("XDG_RUNTIME_DIR");
-            let missing = "a user's systemd is found by the variable XDG_RUNTIME_DIR, which is not set";
+            let missing = "cannot find the systemd user instance: XDG_RUNTIME_DIR is not set";
             SystemdConfig::user(
-                directory.ok_or_else(|| CommandError::new(missing).hint("`--systemd system` uses the machine's"))?,
+                directory.ok_or_else(|| CommandError::new(missing).hint("use `--systemd system` for the system instance"))?,
             )
         }
     };
@@ -288,42 +315,42 @@ fn system(arguments: &AgentArgs, sources: &Sources) -> Option<SystemConfig> {
     let profile = arguments.system_profile.clone()?;
     let mut environment = base_environment();
     environment.extend(std::env::vars().filter(|(name, _)| name.starts_with("NIX_")));
-    // The switch may restart the agent. It runs in a unit of its own, so that it survives that; `--pipe` connects its output to
-    // the file that the agent gives it.
-    let apart = ["systemd-run", "--quiet", "--collect", "--wait", "--pipe", "--unit=icefield-activation"];
-    let is_apart = std::path::Path::new("/run/systemd/system").exists() && arguments.system_run == *"/run";
+    // The switch may restart the agent. It runs in its own unit, so that it survives that; `--pipe` connects its output to the file that
+    // the agent gives it.
+    let isolated = ["systemd-run", "--quiet", "--collect", "--wait", "--pipe", "--unit=icefield-activation"];
+    let is_isolated = std::path::Path::new("/run/systemd/system").exists() && arguments.system_run == *"/run";
     Some(SystemConfig {
         profile,
         run: arguments.system_run.clone(),
         environment,
         sources: sources.clone(),
-        switch: if is_apart { apart.map(str::to_owned).to_vec() } else { Vec::new() },
+        switch: if is_isolated { isolated.map(str::to_owned).to_vec() } else { Vec::new() },
         reboot: arguments.reboot_command.split_whitespace().map(str::to_owned).collect(),
         boot_id: arguments.boot_id.clone(),
     })
 }
 
-/// Returns the agent's credentials: the token of a cluster that speaks plain HTTP; else the identity in its directory; else, or if
-/// --join has a new token, the identity that it gets by joining.
+/// Returns the agent's credentials: the token of a plain HTTP cluster, or else the stored identity. Joins first if there is no identity or
+/// --join has a new token.
 async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
     let servers = connect::server_urls(&arguments.cluster.server)?;
     let directory = IdentityDirectory::new(&arguments.data);
     if servers.iter().all(|url| url.starts_with("http://")) {
         if directory.identity().exists() {
             let message =
-                format!("the node in {} has an identity, and never speaks plain HTTP", arguments.data.display());
-            return Err(CommandError::new(message).hint("name the servers by https://, or --data another directory"));
+                format!("the node in {} has a certificate and cannot use plain HTTP", arguments.data.display());
+            return Err(CommandError::new(message).hint("use https:// server URLs, or another --data directory"));
         }
         let token = match &arguments.plain {
             Some(file) => Some(connect::read_local_token(file)?),
             None => connect::local_token(&servers)?,
         };
         return token.map(Security::Plain).ok_or_else(|| {
-            CommandError::new("the cluster requires its token, and none was given")
-                .hint("ICEFIELD_TOKEN gives it; it is in the file `token` of the cluster's data directory")
+            CommandError::new("the cluster requires a token, and none was given")
+                .hint("set ICEFIELD_TOKEN to the contents of the file `token` in the cluster's data directory")
         });
     }
-    let failed = |error: &dyn std::error::Error| CommandError::caused_by("the agent has no identity", error);
+    let failed = |error: &dyn std::error::Error| CommandError::caused_by("cannot load the agent's identity", error);
     let own = Identity::Node(arguments.node.clone());
     let token = match join_token(arguments.join.as_deref(), directory.identity().exists())? {
         Some(token) => Some(token.parse::<JoinToken>().map_err(|error| failed(&error))?),
@@ -337,32 +364,32 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
         return match found {
             Some(found) if found == own => {
                 let keyring = saved_keyring(directory, content);
-                // Servers may have been removed while the agent was off. It must not believe those any more.
-                if let Err(error) = keyring.survey(&servers).await {
-                    tracing::warn!(%error, "most of the servers are not trusted here; this node may have to join again");
+                // Servers may have been removed while the agent was down, and must no longer be trusted.
+                if let Err(error) = keyring.discover(&servers).await {
+                    tracing::warn!(%error, "this node does not trust most of the servers; it may have to rejoin");
                 }
                 Ok(Security::Tls(keyring))
             }
             found => {
                 let found = found.map_or_else(|| "nobody".into(), |found| found.to_string());
                 let message =
-                    format!("the identity in {} is that of {found}, and this is {own}", arguments.data.display());
-                Err(CommandError::new(message).hint("give each node a directory of its own"))
+                    format!("the identity in {} belongs to {found}, not {own}", arguments.data.display());
+                Err(CommandError::new(message).hint("give each node its own data directory"))
             }
         };
     }
     let Some(token) = token else {
         return Err(CommandError::new(format!("node {} has not joined yet", arguments.node)).hint(format!(
-            "`icefield join-token create --node {}` makes a token, --join gives it to the agent",
+            "create a token with `icefield auth join-token create --node {}`, and pass it with --join",
             arguments.node
         )));
     };
     let content =
         icefield_client::join(&directory, &servers, &token, own.into()).await.map_err(|error| match error {
             JoinError::Refused { source, .. } => match *source {
-                ClientError::Refused(body) if body.code == ErrorCode::Unauthenticated => {
+                ClientError::Rejected(body) if body.code == ErrorCode::Unauthenticated => {
                     CommandError::new(body.message)
-                        .hint(format!("`icefield join-token create --node {}` makes a new token", arguments.node))
+                        .hint(format!("create a new token with `icefield auth join-token create --node {}`", arguments.node))
                 }
                 source => CommandError::from(source),
             },
@@ -377,7 +404,7 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
 fn saved_keyring(directory: IdentityDirectory, content: KeyringContent) -> Keyring {
     Keyring::with_listener(content, move |content| {
         if let Err(error) = directory.save(content) {
-            tracing::warn!(%error, "cannot save the cluster's authorities; they are fetched again");
+            tracing::warn!(%error, "cannot save the cluster's CA bundle; it will be fetched again");
         }
     })
 }

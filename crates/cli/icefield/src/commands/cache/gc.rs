@@ -1,27 +1,29 @@
 use std::path::PathBuf;
 use std::time::Duration;
+use icefield_command::CommandError;
+use icefield_build::cache::read;
+use clap::Args;
+use icefield_cache::GcOptions;
+use icefield_cache::PathHash;
+use icefield_cache::StorePath;
+use icefield_spec::Millis;
+use super::source::existing;
+use crate::args::JsonArgs;
+use crate::output;
+use crate::render::count;
+use crate::render::size;
 
-use icefield_command::{CommandError};
-use icefield_build::cache::{read};
-use clap::{Args};
-use icefield_cache::{GcOptions, PathHash, StorePath};
-use icefield_spec::{Millis};
 
-use super::source::{existing};
-use crate::args::{JsonArgs};
-use crate::{output};
-use crate::render::{count, size};
 
-/// Removes store paths that are no longer needed from a cache's directory
+/// Garbage-collects store paths in a cache directory
 ///
-/// The cache may be served meanwhile: downloads that have begun are completed, and an upload whose references were removed is
-/// refused.
+/// Safe while the cache is being served: downloads in progress complete, and an upload whose references were removed is rejected.
 #[derive(Debug, Args)]
 pub(crate) struct GcArgs {
     /// The cache's directory
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Keep the store paths in this file, one a line, and everything that they refer to
+    /// Keep the closures of the store paths in this file, one per line
     #[arg(long, value_name = "FILE")]
     keep_roots: Option<PathBuf>,
     /// Remove only paths that are older than this and that no newer path needs; an hour if only --keep-roots is given
@@ -34,8 +36,8 @@ pub(crate) struct GcArgs {
     json: JsonArgs,
 }
 
-/// The default for --older-than: an upload's paths need time until something refers to them.
-const GRACE: Duration = Duration::from_secs(3600);
+/// The default for --older-than. It protects fresh uploads that no root refers to yet.
+const GRACE_PERIOD: Duration = Duration::from_secs(3600);
 
 pub(super) fn run(arguments: &GcArgs) -> Result<u8, CommandError> {
     let directory = existing(&arguments.dir)?;
@@ -48,16 +50,16 @@ pub(super) fn run(arguments: &GcArgs) -> Result<u8, CommandError> {
                 let name = line.rsplit_once('/').map_or(line, |(_, name)| name);
                 name.parse::<StorePath>().map(|path| path.hash()).map_err(|error| {
                     CommandError::caused_by(format!("{}, line {number}", file.display()), &error)
-                        .hint("nothing was removed; write whole store paths, one a line")
+                        .hint("nothing was removed; list full store paths, one per line")
                 })
             });
             Some(roots.collect::<Result<Vec<PathHash>, _>>()?)
         }
     };
-    let older_than = arguments.older_than.map_or(GRACE, |millis| Duration::from_millis(millis.get()));
+    let older_than = arguments.older_than.map_or(GRACE_PERIOD, |millis| Duration::from_millis(millis.get()));
     let options = GcOptions { roots, older_than, dry_run: arguments.dry_run };
     let collected = directory.collect(&options).map_err(|error| {
-        CommandError::caused_by(format!("{} cannot be cleaned up", arguments.dir.display()), &error)
+        CommandError::caused_by(format!("cannot garbage-collect {}", arguments.dir.display()), &error)
     })?;
     if arguments.json.json {
         output::json(&collected)?;

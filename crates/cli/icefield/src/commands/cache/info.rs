@@ -1,20 +1,25 @@
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
+use icefield_command::CommandError;
+use icefield_build::cache::http;
+use clap::Args;
+use icefield_cache::NarInfo;
+use icefield_cache::PathHash;
+use icefield_cache::PublicKey;
+use icefield_client::read_body;
+use serde::Serialize;
+use super::source::existing;
+use super::source::public_key;
+use crate::args::JsonArgs;
+use crate::connect;
+use crate::output;
 
-use icefield_command::{CommandError};
-use icefield_build::cache::{http};
-use clap::{Args};
-use icefield_cache::{NarInfo, PathHash, PublicKey};
-use icefield_client::{read_body};
-use serde::{Serialize};
 
-use super::source::{existing, public_key};
-use crate::args::{JsonArgs};
-use crate::{connect, output};
 
-/// The most bytes of a response: a narinfo with its references.
-const MAX_ANSWER: usize = 4 << 20;
+/// The maximum number of bytes of a response: a narinfo with its references.
+const MAX_RESPONSE_SIZE: usize = 4 << 20;
 
-/// Shows the description of a cache, or of a store path in it
+/// Shows a cache's metadata, or the narinfo of a store path
 #[derive(Debug, Args)]
 pub(crate) struct InfoArgs {
     /// The store path, or its hash: the first 32 characters of its name. Without it, the cache itself is shown
@@ -23,7 +28,7 @@ pub(crate) struct InfoArgs {
     /// The cache: its URL, or a directory
     #[arg(long, value_name = "URL|DIR", default_value = "http://127.0.0.1:7790")]
     from: String,
-    /// Check that this public key (NAME:BASE64) has signed the path; may be given several times, and one of the keys is enough
+    /// Check that this public key (NAME:BASE64) has signed the path; may be repeated, and one of the keys is enough
     #[arg(long, value_name = "KEY", value_parser = public_key)]
     trusted_key: Vec<PublicKey>,
     #[command(flatten)]
@@ -52,19 +57,19 @@ struct PathJson {
 pub(super) fn run(arguments: &InfoArgs) -> Result<u8, CommandError> {
     let Some(path) = &arguments.path else {
         let text = get(&arguments.from, "nix-cache-info")?;
-        let text = text.ok_or_else(|| CommandError::new(format!("{} is no Nix binary cache", arguments.from)))?;
+        let text = text.ok_or_else(|| CommandError::new(format!("{} is not a Nix binary cache", arguments.from)))?;
         output::print(&text)?;
         return Ok(0);
     };
     let name = path.rsplit_once('/').map_or(path.as_str(), |(_, name)| name);
     let hash: PathHash = name.get(..32).unwrap_or(name).parse().map_err(|_| {
-        CommandError::new(format!("{path:?} is no store path"))
-            .hint("one is like /nix/store/q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello")
+        CommandError::new(format!("{path:?} is not a store path"))
+            .hint("expected a path like /nix/store/q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello")
     })?;
     let text = get(&arguments.from, &format!("{hash}.narinfo"))?;
     let text = text.ok_or_else(|| CommandError::new(format!("{} does not have {path}", arguments.from)))?;
     let info: NarInfo = text.parse().map_err(|error| {
-        CommandError::caused_by(format!("its description in {} is damaged", arguments.from), &error)
+        CommandError::caused_by(format!("invalid narinfo in {}", arguments.from), &error)
     })?;
     let trusted = (!arguments.trusted_key.is_empty()).then(|| info.is_signed_by(&arguments.trusted_key));
     if arguments.json.json {
@@ -72,7 +77,7 @@ pub(super) fn run(arguments: &InfoArgs) -> Result<u8, CommandError> {
     } else {
         output::print(&info.to_string())?;
         if let Some(trusted) = trusted {
-            output::line(if trusted { "signed by a key that is given" } else { "signed by no key that is given" })?;
+            output::line(if trusted { "signed by a trusted key" } else { "not signed by any trusted key" })?;
         }
     }
     Ok(u8::from(trusted == Some(false)))
@@ -111,17 +116,17 @@ fn get(from: &str, name: &str) -> Result<Option<String>, CommandError> {
     let http = http(&url)?;
     connect::runtime()?.block_on(async {
         let failed = |error| {
-            CommandError::caused_by(format!("{url} cannot be asked"), &error)
-                .hint("is the cache running? `icefield cache serve` starts one, --from names another")
+            CommandError::caused_by(format!("cannot reach {url}"), &error)
+                .hint("is the cache running? Start one with `icefield cache serve`, or select another with --from")
         };
-        let answer = http.client().get(format!("{url}/{name}")).send().await.map_err(failed)?;
-        match answer.status().as_u16() {
+        let response = http.client().get(format!("{url}/{name}")).send().await.map_err(failed)?;
+        match response.status().as_u16() {
             200 => {
-                let text = read_body(answer, MAX_ANSWER).await.map_err(failed)?;
+                let text = read_body(response, MAX_RESPONSE_SIZE).await.map_err(failed)?;
                 Ok(Some(String::from_utf8_lossy(&text).into_owned()))
             }
             404 => Ok(None),
-            status => Err(CommandError::new(format!("{url} answers {status} for {name}"))),
+            status => Err(CommandError::new(format!("{url} returned {status} for {name}"))),
         }
     })
 }

@@ -1,14 +1,15 @@
 use std::path::PathBuf;
+use icefield_command::CommandError;
+use icefield_build::cache::secret_key;
+use clap::Args;
+use clap::Subcommand;
+use icefield_cache::SecretKey;
+use icefield_fs::write_private;
+use crate::output;
 
-use icefield_command::{CommandError};
-use icefield_build::cache::{secret_key};
-use clap::{Args, Subcommand};
-use icefield_cache::{SecretKey};
-use icefield_fs::{write_private};
 
-use crate::{output};
 
-/// Makes the keys that sign store paths
+/// Manages signing keys for store paths
 #[derive(Debug, Args)]
 pub(crate) struct KeyArgs {
     #[command(subcommand)]
@@ -17,17 +18,17 @@ pub(crate) struct KeyArgs {
 
 #[derive(Debug, Subcommand)]
 enum KeyCommand {
-    /// Makes a key: the secret half is written to a file that only you can read, the public half is printed
+    /// Generates a key pair: writes the secret key to a private file, and prints the public key
     Generate {
-        /// The key's name, such as cache.example.org-1; give each new key another one
+        /// A unique name for the key, such as cache.example.org-1
         name: String,
-        /// The file for the secret half
+        /// The file to write the secret key to
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Prints the public half of a key, in the form that `trusted-public-keys` in nix.conf takes
+    /// Prints the public key, in the format of `trusted-public-keys` in nix.conf
     Public {
-        /// The file with the secret half
+        /// The secret key file
         file: PathBuf,
     },
 }
@@ -36,8 +37,8 @@ pub(super) fn run(arguments: &KeyArgs) -> Result<u8, CommandError> {
     let key = match &arguments.command {
         KeyCommand::Generate { name, out } => {
             if out.exists() {
-                return Err(CommandError::new(format!("{} is there already", out.display()))
-                    .hint("move it away, or choose another file: who trusts the old key does not trust a new one"));
+                return Err(CommandError::new(format!("{} already exists", out.display()))
+                    .hint("move it or choose another file; clients that trust the old key will not trust a new one"));
             }
             let key = SecretKey::generate(name).map_err(|error| CommandError::new(error.to_string()))?;
             write_private(out, format!("{}\n", key.reveal()).as_bytes())

@@ -8,11 +8,12 @@ mod serve;
 pub(crate) mod source;
 mod verify;
 
-use icefield_command::{CommandError};
-use clap::{Args, Subcommand};
+use icefield_command::CommandError;
+use clap::Args;
+use clap::Subcommand;
 
 
-/// Serves, fills and cleans up a binary cache for Nix
+/// Serves and manages a Nix binary cache
 #[derive(Debug, Args)]
 pub(crate) struct CacheArgs {
     #[command(subcommand)]

@@ -1,21 +1,30 @@
 use std::path::PathBuf;
 use std::sync::Arc;
+use icefield_command::token_argument::token_or_file;
+use icefield_command::CommandError;
+use icefield_build::cache::http;
+use icefield_build::cache::open;
+use icefield_build::cache::secret_key;
+use clap::Args;
+use icefield_cache::Destination;
+use icefield_cache::Push;
+use icefield_cache::PushError;
+use icefield_cache::Pushed;
+use icefield_cache::StorePath;
+use serde::Serialize;
+use super::source::StoreArgs;
+use super::source::shared;
+use crate::args::JsonArgs;
+use crate::render::count;
+use crate::render::size;
+use crate::connect;
+use crate::output;
 
-use icefield_command::token_argument::{token_or_file};
-use icefield_command::{CommandError};
-use icefield_build::cache::{http, open, secret_key};
-use clap::{Args};
-use icefield_cache::{Destination, Push, PushError, Pushed, StorePath};
-use serde::{Serialize};
 
-use super::source::{StoreArgs, shared};
-use crate::args::{JsonArgs};
-use crate::render::{count, size};
-use crate::{connect, output};
 
-/// Copies store paths and everything that they refer to into a cache
+/// Uploads store paths and their closures to a cache
 ///
-/// Paths that the cache has are not sent again, so a push that was interrupted continues where it stopped.
+/// Paths that the cache already has are skipped, so an interrupted push can be resumed.
 #[derive(Debug, Args)]
 pub(crate) struct PushArgs {
     /// The store paths, or links to them such as `result`
@@ -26,10 +35,10 @@ pub(crate) struct PushArgs {
     to: String,
     #[command(flatten)]
     store: StoreArgs,
-    /// Sign the paths with the secret key in this file; may be given several times
+    /// Sign the paths with the secret key in this file; may be repeated
     #[arg(long, value_name = "FILE")]
     key: Vec<PathBuf>,
-    /// The token that the cache requires for uploads, or @FILE with it
+    /// The upload token, or @FILE to read it from a file
     #[arg(long, env = "ICEFIELD_CACHE_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     token: Option<String>,
     /// The Zstandard compression level from 1 to 19; 0 does not compress
@@ -78,7 +87,7 @@ pub(super) fn run(arguments: PushArgs) -> Result<u8, CommandError> {
     } else {
         let sent = count(report.sent.len() as u64, "path");
         let size = size(report.sent_bytes);
-        output::line(&format!("{sent} sent ({size}), {} there already", report.there))?;
+        output::line(&format!("{sent} sent ({size}), {} already present", report.there))?;
     }
     Ok(0)
 }
@@ -93,17 +102,17 @@ fn store_path(path: &PathBuf, store: &icefield_cache::NixStore) -> Result<StoreP
     let target = std::fs::canonicalize(path)
         .map_err(|error| CommandError::caused_by(format!("cannot read {}", path.display()), &error))?;
     store.dir().path(&target.to_string_lossy()).map_err(|_| {
-        CommandError::new(format!("{} does not lead into {}", path.display(), store.dir()))
-            .hint("`nix-store --add PATH` brings a file into the store")
+        CommandError::new(format!("{} does not resolve to a path in {}", path.display(), store.dir()))
+            .hint("add a file to the store with `nix-store --add PATH`")
     })
 }
 
 fn failed(to: &str, error: &PushError) -> CommandError {
-    let command = CommandError::caused_by(format!("not all is in {to}"), error);
+    let command = CommandError::caused_by(format!("cannot push all paths to {to}"), error);
     match error {
         PushError::Refused { problem, .. } if problem.contains("401") || problem.contains("403") => {
-            command.hint("--token needs a token that is in the file of `icefield cache serve --tokens`")
+            command.hint("--token must be listed in the file passed to `icefield cache serve --tokens`")
         }
-        _ => command.hint("run it again: what is there is not sent again"),
+        _ => command.hint("retry; paths that were already uploaded are skipped"),
     }
 }

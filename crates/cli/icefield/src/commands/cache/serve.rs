@@ -1,24 +1,47 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use icefield_command::CommandError;
+use icefield_build::cache::http;
+use icefield_build::cache::open;
+use icefield_build::cache::read;
+use icefield_build::cache::secret_key;
+use clap::Args;
+use icefield_cache::Cache;
+use icefield_cache::CacheInfo;
+use icefield_cache::Fetcher;
+use icefield_cache::Limits;
+use icefield_cache::Peer;
+use icefield_cache::Peers;
+use icefield_cache::PublicKey;
+use icefield_cache::Security;
+use icefield_cache::Server;
+use icefield_cache::Source;
+use icefield_cache::Tokens;
+use icefield_cache::certificate_config;
+use icefield_client::HttpOptions;
+use icefield_client::IdentityDirectory;
+use icefield_client::Keyring;
+use icefield_pki::ExpectedPeer;
+use icefield_spec::Bytes;
+use icefield_spec::Name;
+use super::source::StoreArgs;
+use super::source::public_key;
+use super::source::shared;
+use super::source::store_dir;
+use crate::connect;
+use crate::output;
+use crate::daemon::die_with_parent;
+use crate::daemon::log_to_stderr;
+use crate::daemon::shutdown_signal;
+use crate::open_files::raise_file_limit;
 
-use icefield_command::{CommandError};
-use icefield_build::cache::{http, open, read, secret_key};
-use clap::{Args};
-use icefield_cache::{Cache, CacheInfo, Fetcher, Limits, Peer, Peers, PublicKey, Security, Server, Source, Tokens, certificate_config};
-use icefield_client::{HttpOptions, IdentityDirectory, Keyring};
-use icefield_pki::{ExpectedPeer};
-use icefield_spec::{Bytes, Name};
 
-use super::source::{StoreArgs, public_key, shared, store_dir};
-use crate::{connect, output};
-use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::open_files::{allow_many_files};
 
 /// Serves a Nix binary cache: a directory, this machine's store, and paths from other caches
 ///
-/// Without --dir and --from-store it serves the store. On any address but a loopback one it speaks TLS, with the --identity of
-/// a cluster's machine or a --certificate.
+/// Without --dir and --from-store, it serves the local store. Non-loopback addresses require TLS, with a cluster machine's --identity or a
+/// --certificate.
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
     /// The address and port to listen on
@@ -30,21 +53,19 @@ pub(crate) struct ServeArgs {
     /// Serve the paths in the Nix store
     #[arg(long)]
     from_store: bool,
-    /// Sign the paths that are served with the secret key in this file; may be given several times
+    /// Sign the paths that are served with the secret key in this file; may be repeated
     #[arg(long, value_name = "FILE")]
     key: Vec<PathBuf>,
-    /// Accept uploads from clients with one of the tokens in this file, one a line
+    /// Accept uploads from clients with a token listed in this file, one per line
     #[arg(long, value_name = "FILE", requires = "dir", help_heading = "Uploads")]
     tokens: Option<PathBuf>,
-    /// Accept only paths that this public key (NAME:BASE64) has signed, from clients and from other caches; may be given
-    /// several times
+    /// Accept only paths that this public key (NAME:BASE64) has signed, from clients and from other caches; may be repeated
     #[arg(long, value_name = "KEY", value_parser = public_key)]
     trusted_key: Vec<PublicKey>,
-    /// Fetch paths that are missing here from this cache, and keep them; the first one that has a path is used. May be given
-    /// several times
+    /// Fetch and store missing paths from this upstream cache; may be repeated, and the first that has a path is used
     #[arg(long, value_name = "URL", requires = "dir", requires = "trusted_key", help_heading = "Other caches")]
     upstream: Vec<String>,
-    /// Another node that serves its paths, and is asked before any --upstream; may be given several times
+    /// A peer cache, tried before any --upstream; may be repeated
     #[arg(long, value_name = "NAME=URL[@ZONE]", requires = "name", value_parser = peer, help_heading = "Other caches")]
     peer: Vec<(Name, String, String)>,
     /// This node's name, as its peers know it
@@ -53,25 +74,24 @@ pub(crate) struct ServeArgs {
     /// The zone of this node: the nodes of a zone fetch paths from each other, and only one of them from elsewhere
     #[arg(long, default_value = "", help_heading = "Other caches")]
     zone: String,
-    /// The cache's priority: clients ask the cache with the smallest number first; Nix's public cache has 40
+    /// The cache's priority: clients try the lowest number first; cache.nixos.org has 40
     #[arg(long, value_name = "NUMBER")]
     priority: Option<u32>,
     /// The largest NAR to accept
     #[arg(long, value_name = "SIZE", default_value = "16GiB", help_heading = "Uploads")]
     max_nar_size: Bytes,
-    /// Speak TLS with the identity in this directory, which is that of a server or a node of a cluster; --peer nodes of the
-    /// cluster are then reached with it too
+    /// Serve TLS with the server or node certificate in this directory; it is also used for mTLS to --peer nodes
     #[arg(long, value_name = "DIR", conflicts_with = "certificate", help_heading = "TLS")]
     identity: Option<PathBuf>,
-    /// Speak TLS with the certificates in this PEM file
+    /// Serve TLS with the certificate chain in this PEM file
     #[arg(long, value_name = "FILE", requires = "certificate_key", help_heading = "TLS")]
     certificate: Option<PathBuf>,
-    /// The key to --certificate, a PEM file
+    /// The PEM file with the private key for --certificate
     #[arg(long, value_name = "FILE", requires = "certificate", help_heading = "TLS")]
     certificate_key: Option<PathBuf>,
     #[command(flatten, next_help_heading = "Nix store")]
     store: StoreArgs,
-    /// End when the process that started this one ends
+    /// Exit when the parent process exits
     #[arg(long, hide = true, value_name = "PID")]
     die_with_parent: Option<i32>,
 }
@@ -81,7 +101,7 @@ pub(super) fn run(arguments: ServeArgs) -> Result<u8, CommandError> {
         die_with_parent(parent)?;
     }
     log_to_stderr();
-    allow_many_files();
+    raise_file_limit();
     let keyring = arguments.identity.as_ref().map(keyring).transpose()?;
     let security = security(&arguments, keyring.clone())?;
     let address = arguments.listen;
@@ -91,7 +111,7 @@ pub(super) fn run(arguments: ServeArgs) -> Result<u8, CommandError> {
         let (cache, _alone) = cache(arguments, keyring.as_ref())?;
         let server = Server::bind(address, cache).await.map_err(|error| {
             CommandError::caused_by(format!("cannot listen on {address}"), &error)
-                .hint("--listen ADDRESS:PORT names another one")
+                .hint("choose another address with --listen ADDRESS:PORT")
         })?;
         output::line(&format!("serving on {scheme}://{}", server.address()))?;
         server
@@ -122,8 +142,8 @@ fn cache(arguments: ServeArgs, keyring: Option<&Keyring>) -> Result<(Cache, Opti
     let takes = arguments.tokens.is_some() || !arguments.upstream.is_empty() || !arguments.peer.is_empty();
     let alone = match &directory {
         Some(directory) if takes => Some(directory.sweep().map_err(|error| {
-            CommandError::caused_by("the directory cannot take uploads", &error)
-                .hint("a directory is written to by one `icefield cache serve` at a time")
+            CommandError::caused_by("cannot open the cache directory for uploads", &error)
+                .hint("only one `icefield cache serve` can write to a directory at a time")
         })?),
         _ => None,
     };
@@ -138,10 +158,10 @@ fn cache(arguments: ServeArgs, keyring: Option<&Keyring>) -> Result<(Cache, Opti
     };
     let tokens = arguments.tokens.as_deref().map(read).transpose()?.map(|text| Tokens::read(&text));
     if tokens.as_ref().is_some_and(Tokens::is_empty) {
-        return Err(CommandError::new("there is no token in the file of --tokens").hint("write one a line"));
+        return Err(CommandError::new("the --tokens file contains no token").hint("list one token per line"));
     }
     let keys = arguments.key.iter().map(|path| secret_key(path)).collect::<Result<_, _>>()?;
-    let limits = Limits { largest_nar: arguments.max_nar_size.get(), ..Limits::default() };
+    let limits = Limits { max_nar_size: arguments.max_nar_size.get(), ..Limits::default() };
     let trusted = arguments.trusted_key;
     let tokens = tokens.unwrap_or_default();
     Ok((Cache { info, directory, store, fetcher, closures: None, keys, trusted, tokens, limits }, alone))
@@ -171,27 +191,27 @@ fn peers(arguments: &ServeArgs, keyring: Option<&Keyring>) -> Result<Option<Peer
 
 fn keyring(directory: &PathBuf) -> Result<Keyring, CommandError> {
     let held = IdentityDirectory::new(directory).load();
-    let held = held.map_err(|error| CommandError::caused_by("the identity cannot be used", &error))?;
-    let held = held.ok_or_else(|| CommandError::new(format!("there is no identity in {}", directory.display())))?;
+    let held = held.map_err(|error| CommandError::caused_by("cannot load the identity", &error))?;
+    let held = held.ok_or_else(|| CommandError::new(format!("no identity found in {}", directory.display())))?;
     Ok(Keyring::new(held))
 }
 
 fn security(arguments: &ServeArgs, keyring: Option<Keyring>) -> Result<Security, CommandError> {
     if let (Some(chain), Some(key)) = (&arguments.certificate, &arguments.certificate_key) {
         let config = certificate_config(&read(chain)?, &read(key)?)
-            .map_err(|error| CommandError::caused_by(format!("{} cannot be used", chain.display()), &error))?;
+            .map_err(|error| CommandError::caused_by(format!("cannot use {}", chain.display()), &error))?;
         return Ok(Security::Certificate(config));
     }
     match keyring {
         Some(keyring) => Ok(Security::Keyring(keyring)),
         None if arguments.listen.ip().is_loopback() => Ok(Security::Plain),
-        None => Err(CommandError::new(format!("{} is open to other machines, so it needs TLS", arguments.listen))
-            .hint("--certificate FILE --certificate-key FILE, or --identity DIR of a cluster's node")),
+        None => Err(CommandError::new(format!("{} is reachable from other machines, so it needs TLS", arguments.listen))
+            .hint("pass --certificate FILE --certificate-key FILE, or a cluster node's --identity DIR")),
     }
 }
 
 fn peer(text: &str) -> Result<(Name, String, String), String> {
-    let wrong = || "write it like n2=http://10.0.0.2:7790@zone-a; the zone may be left out".to_owned();
+    let wrong = || "expected NAME=URL[@ZONE], such as n2=http://10.0.0.2:7790@zone-a".to_owned();
     let (name, rest) = text.split_once('=').ok_or_else(wrong)?;
     let (url, zone) = rest.rsplit_once('@').unwrap_or((rest, ""));
     let name = Name::new(name).map_err(|error| error.to_string())?;

@@ -1,11 +1,16 @@
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
+use icefield_command::environment::variable;
+use icefield_command::CommandError;
+use icefield_build::cache::open;
+use clap::Args;
+use icefield_cache::Directory;
+use icefield_cache::Nix;
+use icefield_cache::NixStore;
+use icefield_cache::PublicKey;
+use icefield_cache::StoreDir;
 
-use icefield_command::environment::{variable};
-use icefield_command::{CommandError};
-use icefield_build::cache::{open};
-use clap::{Args};
-use icefield_cache::{Directory, Nix, NixStore, PublicKey, StoreDir};
 
 
 /// The options that select a Nix store.
@@ -14,7 +19,7 @@ pub(super) struct StoreArgs {
     /// The root of the Nix store, if not the machine's own: its paths are in ROOT/nix/store
     #[arg(long, value_name = "ROOT")]
     store_root: Option<PathBuf>,
-    /// The `nix` program to use
+    /// The Nix executable
     #[arg(long, value_name = "PROGRAM", default_value = "nix")]
     nix: PathBuf,
 }
@@ -31,8 +36,8 @@ impl StoreArgs {
             }
         };
         if !real.is_dir() {
-            return Err(CommandError::new(format!("there is no Nix store in {}", real.display()))
-                .hint("--store-root ROOT names the root of another one"));
+            return Err(CommandError::new(format!("no Nix store found in {}", real.display()))
+                .hint("select another store with --store-root ROOT"));
         }
         Ok(NixStore::new(Nix::new(&self.nix, store), dir, real))
     }
@@ -42,14 +47,14 @@ impl StoreArgs {
 pub(super) fn store_dir() -> Result<StoreDir, CommandError> {
     let Some(text) = variable("NIX_STORE_DIR") else { return Ok(StoreDir::default()) };
     let store = text.to_string_lossy().parse::<StoreDir>();
-    store.map_err(|error| CommandError::caused_by("NIX_STORE_DIR is not the directory of a store", &error))
+    store.map_err(|error| CommandError::caused_by("NIX_STORE_DIR is not a valid store directory", &error))
 }
 
 /// Opens the cache in an existing directory.
 pub(super) fn existing(path: &Path) -> Result<Directory, CommandError> {
     if !path.join("nix-cache-info").is_file() {
-        return Err(CommandError::new(format!("{} is no Nix binary cache", path.display()))
-            .hint("a cache is a directory with the file nix-cache-info; `icefield cache push --to DIR` makes one"));
+        return Err(CommandError::new(format!("{} is not a Nix binary cache", path.display()))
+            .hint("a cache directory contains nix-cache-info; create one with `icefield cache push --to DIR`"));
     }
     open(path, None)
 }

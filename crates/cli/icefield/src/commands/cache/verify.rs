@@ -1,25 +1,26 @@
 use std::path::PathBuf;
+use icefield_command::CommandError;
+use clap::Args;
+use icefield_cache::PublicKey;
+use super::source::existing;
+use super::source::public_key;
+use crate::args::JsonArgs;
+use crate::output;
+use crate::render::count;
+use crate::render::size;
 
-use icefield_command::{CommandError};
-use clap::{Args};
-use icefield_cache::{PublicKey};
 
-use super::source::{existing, public_key};
-use crate::args::{JsonArgs};
-use crate::{output};
-use crate::render::{count, size};
 
-/// Reads all files of a cache's directory and lists damaged ones; exit code 1 if there are any
+/// Checks a cache directory for corrupt files; exits with 1 if there are any
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
     /// The cache's directory
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Also check that this public key (NAME:BASE64) has signed each path; may be given several times, and one of the keys is
-    /// enough
+    /// Also check that this public key (NAME:BASE64) has signed each path; may be repeated, and one of the keys is enough
     #[arg(long, value_name = "KEY", value_parser = public_key)]
     trusted_key: Vec<PublicKey>,
-    /// Move damaged files to .quarantine in the directory, so that they can be pushed again
+    /// Move corrupt files to .quarantine in the directory, so that they can be pushed again
     #[arg(long)]
     repair: bool,
     #[command(flatten)]
@@ -30,7 +31,7 @@ pub(super) fn run(arguments: &VerifyArgs) -> Result<u8, CommandError> {
     let directory = existing(&arguments.dir)?;
     let verification = directory
         .verify(&arguments.trusted_key, arguments.repair)
-        .map_err(|error| CommandError::caused_by(format!("{} cannot be read", arguments.dir.display()), &error))?;
+        .map_err(|error| CommandError::caused_by(format!("cannot read {}", arguments.dir.display()), &error))?;
     let bad = verification.bad.len();
     if arguments.json.json {
         output::json(&verification)?;
@@ -41,8 +42,8 @@ pub(super) fn run(arguments: &VerifyArgs) -> Result<u8, CommandError> {
         }
         let paths = count(verification.paths as u64, "path");
         let size = size(verification.bytes);
-        let mistakes = count(bad as u64, "mistake");
-        output::line(&format!("{paths} ({size}) looked at, {mistakes}"))?;
+        let errors = count(bad as u64, "error");
+        output::line(&format!("{paths} ({size}) checked, {errors}"))?;
     }
     Ok(u8::from(bad > 0))
 }

@@ -2,21 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-
 use icefield_command::CommandError;
 use icefield_compose::compose::ProjectFiles;
-use icefield_gitops::{BuildJob, Evaluator, run_build};
+use icefield_gitops::BuildJob;
+use icefield_gitops::Evaluator;
+use icefield_gitops::run_build;
 use icefield_lang::TeamContext;
 use icefield_spec::Spec;
-
 use crate::build_view::BuildView;
-use crate::building::BuildArguments;
+use crate::building::BuildArgs;
 use crate::commands::ComposeDirectory;
 use crate::output;
 use crate::source::Source;
 
-/// Carries out a job, and returns the exit code.
-pub(super) fn run(job: BuildJob, build: &BuildArguments) -> u8 {
+
+
+/// Runs a job, and returns the exit code.
+pub(super) fn run(job: BuildJob, build: &BuildArgs) -> u8 {
     let result = run_build(job, build.options(), &Starlark, &BuildView::new(true), &mut std::io::stdout());
 let Err(error) = result else { return 0 };
     // The pusher can neither read the server's files nor give it options.

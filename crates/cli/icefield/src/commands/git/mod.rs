@@ -5,24 +5,29 @@ mod ssh;
 
 use std::io::Read as _;
 use std::path::PathBuf;
+use icefield_command::environment::variable;
+use icefield_command::CommandError;
+use clap::Args;
+use clap::Subcommand;
+use icefield_api::SshKey;
+use icefield_api::operations::ListRepositories;
+use icefield_gitops::Task;
+use icefield_gitops::call_socket;
+use self::options::EndpointArgs;
+use self::serve::GitServeArgs;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::building::BuildArgs;
+use crate::connect;
+use crate::output;
+use crate::render;
 
-use icefield_command::environment::{variable};
-use icefield_command::{CommandError};
-use clap::{Args, Subcommand};
-use icefield_api::{SshKey};
-use icefield_api::operations::{ListRepositories};
-use icefield_gitops::{Task, ask_socket};
 
-use self::options::{EndpointArgs};
-use self::serve::{GitServeArgs};
-use crate::args::{ClusterArgs, JsonArgs};
-use crate::building::{BuildArguments};
-use crate::{connect, output, render};
 
 /// Serves `git push`, and lists the repositories
 ///
-/// A push to the endpoint of any server deploys the branch: `main` is production, and any other one an environment of its own.
-/// docs/push.md has the whole story.
+/// A push to any server's git endpoint deploys the branch: `main` is production, and every other branch gets its own environment. See
+/// docs/push.md.
 #[derive(Debug, Args)]
 pub(crate) struct GitArgs {
     #[command(subcommand)]
@@ -36,15 +41,15 @@ enum GitCommand {
         #[command(flatten)]
         json: JsonArgs,
     },
-    /// Prints the cluster's certificate authority, which git needs for HTTPS unless the endpoints have a certificate of their own
-    Authority,
+    /// Prints the cluster's CA certificate, which git needs for HTTPS unless the endpoints use a custom certificate
+    Ca,
     Serve(Box<GitServeArgs>),
-    /// Prints the line of authorized_keys for a user's key; it is the AuthorizedKeysCommand of the system's sshd
+    /// Prints the authorized_keys line for a user's key; use it as sshd's AuthorizedKeysCommand
     Keys(SshdKeyArgs),
-    /// Runs the command of a user whom sshd has let in
+    /// Runs the command of a user whom sshd has authenticated
     #[command(hide = true)]
     Shell(SshdKeyArgs),
-    /// Answers one request of an endpoint
+    /// Handles one request for an endpoint
     #[command(hide = true)]
     Session {
         #[command(flatten)]
@@ -53,10 +58,10 @@ enum GitCommand {
     },
     /// Builds a commit within a sandbox
     #[command(hide = true)]
-    Build(Box<BuildArguments>),
+    Build(Box<BuildArgs>),
 }
 
-/// A key that has reached the system's sshd.
+/// A public key offered to the system's sshd.
 #[derive(Debug, Args)]
 struct SshdKeyArgs {
     /// The endpoint's socket
@@ -72,8 +77,8 @@ impl SshdKeyArgs {
     fn ask(&self, command: Option<(String, String)>) -> Result<(SshKey, u8), CommandError> {
         let key: SshKey =
             format!("{} {}", self.kind, self.key).parse().map_err(|error| CommandError::new(format!("{error}")))?;
-        let code = ask_socket(&self.socket, key.clone(), command);
-        Ok((key, code.map_err(|error| CommandError::caused_by("the git endpoint does not answer", &error))?))
+        let code = call_socket(&self.socket, key.clone(), command);
+        Ok((key, code.map_err(|error| CommandError::caused_by("cannot reach the git endpoint", &error))?))
     }
 }
 
@@ -84,7 +89,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
             if json.json { output::json(&found) } else { output::print(&render::repositories(&found.repositories)) }
                 .map(|()| 0)
         }
-        GitCommand::Authority => {
+        GitCommand::Ca => {
             let trust = connect::runtime()?.block_on(connect::require(cluster)?.trust())?;
             output::content(&trust.bundle.to_pem()).map(|()| 0)
         }
@@ -106,11 +111,11 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
         }
         GitCommand::Session { endpoint, directory } => {
             let session = endpoint.session(cluster, &directory)?;
-let settings = endpoint.workshop();
+let settings = endpoint.build_settings();
 match &session.ticket.task {
 Task::Git(request) => Ok(icefield_gitops::push(&session, &settings, request)),
 Task::Command(words) => ssh::run(&session, &settings, words),
-Task::Round { declaration, turn } => icefield_gitops::sync(&session, &settings, declaration.as_ref(), *turn).map(|()| 0),
+Task::Round { stack, turn } => icefield_gitops::sync(&session, &settings, stack.as_ref(), *turn).map(|()| 0),
 }
         }
         GitCommand::Build(build) => {

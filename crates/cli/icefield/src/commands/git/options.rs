@@ -1,47 +1,58 @@
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::path::PathBuf;
+use icefield_gitops::BuildSettings;
+use icefield_gitops::Connections;
+use icefield_gitops::Directories;
+use icefield_gitops::Network;
+use icefield_gitops::SandboxSettings;
+use icefield_gitops::Session;
+use icefield_command::environment::variable;
+use icefield_command::CommandError;
+use clap::Args;
+use clap::ValueEnum;
+use icefield_client::Http;
+use icefield_client::HttpOptions;
+use icefield_client::IdentityDirectory;
+use icefield_client::Keyring;
+use icefield_client::KeyringContent;
+use icefield_pki::ExpectedPeer;
+use crate::args::ClusterArgs;
+use crate::building::BuildArgs;
+use crate::connect;
+use crate::daemon::die_with_parent;
 
-use icefield_gitops::{BuildSettings, Connections, Directories, Network, SandboxSettings, Session};
-use icefield_command::environment::{variable};
-use icefield_command::{CommandError};
-use clap::{Args, ValueEnum};
-use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent};
-use icefield_pki::{ExpectedPeer};
 
-use crate::args::{ClusterArgs};
-use crate::building::{BuildArguments};
-use crate::{connect};
-use crate::daemon::{die_with_parent};
 
 /// The options that an endpoint shares with its sessions.
 #[derive(Debug, Clone, Args)]
 pub(super) struct EndpointArgs {
-    /// The directory of the server on this machine. The endpoint uses its certificate
+    /// The local server's data directory. The endpoint uses its certificate
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// The directory for copies of repositories and for what builds keep; by default that of --data, with `-git` added
+    /// The directory for repository clones and build caches [default: --data with the suffix `-git`]
     #[arg(long, value_name = "DIR")]
     work: Option<PathBuf>,
-    /// The network of builds and of fetches from followed repositories
+    /// The network access of builds and GitOps fetches
     #[arg(long, value_enum, default_value_t = BuildNetwork::Outside)]
     build_network: BuildNetwork,
-    /// Speak plain HTTP on this machine, with the token in this file
+    /// Use plain HTTP on loopback, with the token in this file
     #[arg(long, hide = true, value_name = "FILE")]
     pub(super) plain: Option<PathBuf>,
-    /// End when the process that started this one ends
+    /// Exit when the parent process exits
     #[arg(long, hide = true, value_name = "PID")]
     pub(super) die_with_parent: Option<i32>,
     #[command(flatten)]
-    build: BuildArguments,
+    build: BuildArgs,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum BuildNetwork {
     /// Other machines, but neither this one's loopback addresses nor a cloud's metadata service
     Outside,
-    /// Everything that this machine reaches
+    /// The host's network, unrestricted
     Host,
-    /// Nothing
+    /// No network
     None,
 }
 
@@ -55,11 +66,11 @@ impl EndpointArgs {
 
     /// Reads the server's identity, which the server renews.
     pub(super) fn identity(&self) -> Result<KeyringContent, CommandError> {
-        let failed = || format!("{} has no identity of a server", self.data.display());
+        let failed = || format!("no server identity found in {}", self.data.display());
         let found =
             IdentityDirectory::new(&self.data).load().map_err(|error| CommandError::caused_by(failed(), &error))?;
         found.ok_or_else(|| {
-            CommandError::new(failed()).hint("--data names the directory of a server that has joined its cluster")
+            CommandError::new(failed()).hint("--data must be the data directory of a server that has joined its cluster")
         })
     }
 
@@ -67,8 +78,8 @@ impl EndpointArgs {
     pub(super) fn connections(&self, cluster: &ClusterArgs) -> Result<(Connections, Option<Keyring>), CommandError> {
         let named = connect::server_urls(&cluster.server)?;
         if named.is_empty() {
-            return Err(CommandError::new("no server is named")
-                .hint("--server https://ADDRESS:PORT names the one of this machine"));
+            return Err(CommandError::new("no server specified")
+                .hint("pass this machine's server with --server https://ADDRESS:PORT"));
         }
         if let Some(file) = &self.plain {
             let http = Http::local(HttpOptions::default(), &connect::read_local_token(file)?);
@@ -107,7 +118,7 @@ impl EndpointArgs {
         )?)
     }
 
-    pub(super) fn workshop(&self) -> BuildSettings {
+    pub(super) fn build_settings(&self) -> BuildSettings {
         let network = match self.build_network {
             BuildNetwork::Outside => Network::Outside,
             BuildNetwork::Host => Network::Host,
@@ -115,7 +126,7 @@ impl EndpointArgs {
         };
         // Within the sandbox, Nix builds as its only user.
         let nix = format!("{}\nbuild-users-group =\n", variable("NIX_CONFIG").unwrap_or_default().display());
-        let authorities = connect::authorities_file();
+        let authorities = connect::ca_bundle_path();
         let mut variables = vec![("NIX_CONFIG".into(), nix.into())];
         variables.extend(
             ["SSL_CERT_FILE", "GIT_SSL_CAINFO", "NIX_SSL_CERT_FILE"]

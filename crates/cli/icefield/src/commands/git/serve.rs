@@ -1,30 +1,45 @@
 use std::net::SocketAddr;
-use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::FileTypeExt as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
-
-use icefield_fleet::ssh_keys::{read_ssh_keys, read_text};
-use icefield_command::{CommandError};
-use icefield_gitops::{check_programs, Developer, Endpoint, HostKey, serve_https, serve_rounds, serve_socket, serve_ssh};
-use clap::{Args};
-use icefield_cache::{certificate_config};
-use icefield_client::{Client, Keyring};
-use icefield_listen::{Security};
-use tokio::net::{TcpListener, UnixListener};
-use tokio::task::{JoinSet};
-
-use super::options::{EndpointArgs};
-use crate::args::{ClusterArgs};
-use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::open_files::{allow_many_files, keep_open_files};
+use icefield_fleet::ssh_keys::read_ssh_keys;
+use icefield_fleet::ssh_keys::read_text;
+use icefield_command::CommandError;
+use icefield_gitops::check_tools;
+use icefield_gitops::Developer;
+use icefield_gitops::Endpoint;
+use icefield_gitops::HostKey;
+use icefield_gitops::serve_https;
+use icefield_gitops::serve_rounds;
+use icefield_gitops::serve_socket;
+use icefield_gitops::serve_ssh;
+use clap::Args;
+use icefield_cache::certificate_config;
+use icefield_client::Client;
+use icefield_client::Keyring;
+use icefield_listen::Security;
+use tokio::net::TcpListener;
+use tokio::net::UnixListener;
+use tokio::task::JoinSet;
+use super::options::EndpointArgs;
+use crate::args::ClusterArgs;
+use crate::daemon::die_with_parent;
+use crate::daemon::log_to_stderr;
+use crate::daemon::shutdown_signal;
 use crate::connect;
+use crate::open_files::raise_file_limit;
+use crate::open_files::keep_open_files;
+
+
 
 /// Runs the git endpoint of the server on this machine
 ///
-/// It takes pushes, and fetches the branches that the cluster follows. It needs git and bubblewrap, and for builds slirp4netns,
-/// ip, and Nix or Podman. Run one beside every server: they share the repositories and the SSH host key.
+/// Accepts pushes and syncs GitOps sources. Requires git and bubblewrap; builds also need slirp4netns, ip, and Nix or Podman. Run one on
+/// every server: they share the repositories and the SSH host key.
 #[derive(Debug, Args)]
 pub(super) struct GitServeArgs {
     /// Serve SSH at this address
@@ -39,7 +54,7 @@ pub(super) struct GitServeArgs {
     /// The private key of --certificate
     #[arg(long, value_name = "FILE", requires = "certificate")]
     certificate_key: Option<PathBuf>,
-    /// Serve the system's own sshd on this socket. Members of --socket-group can use it, and so be any user
+    /// Accept sessions from the system's sshd on this socket. Members of --socket-group can use it to impersonate any user
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
     /// The group of the account that sshd runs the forced command as
@@ -56,15 +71,15 @@ pub(super) struct GitServeArgs {
 }
 
 /// The interval at which the server's certificate is read again.
-const RELOAD: Duration = Duration::from_secs(5);
+const CERT_RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8, CommandError> {
     let options = &arguments.endpoint;
     options.die_with_parent.map_or(Ok(()), die_with_parent)?;
     keep_open_files();
     log_to_stderr();
-    allow_many_files();
-    check_programs()?;
+    raise_file_limit();
+    check_tools()?;
     let (connections, keyring) = options.connections(cluster)?;
     let developer = match &options.plain {
         Some(file) => {
@@ -77,17 +92,17 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
     connect::runtime()?.block_on(async {
         let serving = async {
             let _tasks = start(arguments, &endpoint, &client, keyring.as_ref()).await?;
-            // After an upgrade, systemd starts the new program.
+            // After an upgrade, systemd starts the new binary.
             while !endpoint.is_idle() || std::env::current_exe().is_ok_and(|program| program.exists()) {
-                tokio::time::sleep(RELOAD).await;
+                tokio::time::sleep(CERT_RELOAD_INTERVAL).await;
             }
-            tracing::info!("the program was replaced, so this process ends");
+            tracing::info!("the binary was replaced; exiting");
             Ok(0)
         };
         // Also during the start, which needs the cluster: after a long time off, the server has yet to replace its certificate.
         let reloading = async {
             loop {
-                tokio::time::sleep(RELOAD).await;
+                tokio::time::sleep(CERT_RELOAD_INTERVAL).await;
                 if let (Some(keyring), Ok(identity)) = (&keyring, options.identity()) {
                     keyring.update(|content| *content = identity);
                 }
@@ -102,7 +117,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
 }
 
 
-/// Starts to serve. It ends when the returned tasks are dropped.
+/// Starts serving, until the returned tasks are dropped.
 async fn start(
     arguments: &GitServeArgs,
     endpoint: &Arc<Endpoint>,
@@ -119,7 +134,7 @@ async fn start(
         let security = match (&arguments.certificate, &arguments.certificate_key, keyring) {
             (Some(chain), Some(key), _) => Security::Certificate(
                 certificate_config(&read_text(chain)?, &read_text(key)?)
-                    .map_err(|error| CommandError::caused_by(format!("{} cannot be used", chain.display()), &error))?,
+                    .map_err(|error| CommandError::caused_by(format!("cannot use {}", chain.display()), &error))?,
             ),
             (_, _, keyring) => keyring.map_or(Security::Plain, |keyring| Security::Rotating(keyring.server_configs())),
         };
@@ -138,7 +153,7 @@ async fn start(
                 None => HostKey::of_cluster(client).await,
             };
             match found {
-                Err(error) if error.is_passing() => tracing::warn!(%error, "waiting for the host key"),
+                Err(error) if error.is_transient() => tracing::warn!(%error, "waiting for the host key"),
                 found => break found?,
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -161,7 +176,7 @@ fn open_socket(path: &Path, group: Option<&str>) -> std::io::Result<UnixListener
     let listener = listener?;
     if let Some(group) = group {
         if !Command::new("chgrp").args(["--", group]).arg(path).status()?.success() {
-            return Err(std::io::Error::other(format!("it cannot be given to the group {group}")));
+            return Err(std::io::Error::other(format!("cannot change the socket's group to {group}")));
         }
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660))?;
     }

@@ -1,18 +1,29 @@
-//! The commands that a user has by SSH besides git's.
+//! The non-git commands available over SSH.
 
 use std::collections::BTreeMap;
+use icefield_command::client::applied_spec;
+use icefield_command::rollout::RolloutScope;
+use icefield_command::CommandError;
+use icefield_command::Reporter as _;
+use icefield_gitops::BuildSettings;
+use icefield_gitops::addresses;
+use icefield_gitops::rollback;
+use icefield_gitops::Session;
+use clap::Parser;
+use clap::Subcommand;
+use icefield_api::operations::GetReleases;
+use icefield_api::Stack;
+use icefield_gitops::LockedRepository;
+use icefield_spec::StackName;
+use icefield_spec::ServiceName;
+use crate::output::Terminal;
+use crate::commands::logs;
+use crate::commands::logs::LogsArgs;
+use crate::connect;
+use crate::output;
+use crate::render;
 
-use icefield_command::client::{in_force};
-use icefield_command::rollout::{Followed};
-use icefield_command::{CommandError, Reporter as _};
-use icefield_gitops::{BuildSettings, addresses, rollback, Session};
-use clap::{Parser, Subcommand};
-use icefield_api::operations::{GetReleases};
-use icefield_spec::{DeclarationName, ServiceName};
 
-use crate::output::{Terminal};
-use crate::commands::logs::{self, LogsArgs};
-use crate::{connect, output, render};
 
 /// This is Icefield. It has no shell: deploy with `git push`, and use these commands.
 #[derive(Debug, Parser)]
@@ -24,21 +35,21 @@ struct SshCommandLine {
 
 #[derive(Debug, Subcommand)]
 enum SshCommand {
-    /// Shows what your branches run
+    /// Shows the status of your stacks
     Status {
         /// Only this one: shop, shop/blog, or shop@staging for a branch
-        name: Option<DeclarationName>,
+        name: Option<StackName>,
     },
     Logs(LogsArgs),
-    /// Goes back to the release before the present one, and moves the branch to its commit
+    /// Rolls back to the previous release, and resets the branch to its commit
     Rollback {
         /// The repository, with the branch if that is not main: shop, shop/blog, shop@staging
-        name: DeclarationName,
+        name: StackName,
     },
 }
 
-/// Carries out a command, and returns the exit code.
-pub(super) fn run(session: &Session, workshop: &BuildSettings, words: &[String]) -> Result<u8, CommandError> {
+/// Runs a command, and returns the exit code.
+pub(super) fn run(session: &Session, build_settings: &BuildSettings, words: &[String]) -> Result<u8, CommandError> {
     let command = match SshCommandLine::try_parse_from(words) {
         Ok(line) => line.command,
         Err(error) => {
@@ -48,10 +59,10 @@ pub(super) fn run(session: &Session, workshop: &BuildSettings, words: &[String])
     };
     match command {
         SshCommand::Status { name } => status(session, name.as_ref()).map(|()| 0),
-        SshCommand::Rollback { name } => rollback(session, workshop, &name, &|text| Terminal.info(text.trim_end())).map(|()| 0),
+        SshCommand::Rollback { name } => rollback(session, build_settings, &name, &|text| Terminal.info(text.trim_end())).map(|()| 0),
         SshCommand::Logs(arguments) => {
             Session::on_hang_up(|| std::process::exit(1));
-            let spec = session.wait(in_force(&session.client))?;
+            let spec = session.wait(applied_spec(&session.client))?;
             let may_read = |service: &ServiceName| {
                 let namespace = service.namespace().unwrap_or_default();
                 let team = spec.namespaces.get(namespace).and_then(|quota| quota.team.as_ref());
@@ -62,10 +73,10 @@ pub(super) fn run(session: &Session, workshop: &BuildSettings, words: &[String])
     }
 }
 
-fn status(session: &Session, only: Option<&DeclarationName>) -> Result<(), CommandError> {
+fn status(session: &Session, only: Option<&StackName>) -> Result<(), CommandError> {
     let status = session.wait(session.client.status(None, connect::NO_WAIT))?;
     let is_wanted =
-        |name: &&DeclarationName| session.is_of(name.team().as_str()) && only.is_none_or(|only| only == *name);
+        |name: &&StackName| session.is_of(name.team().as_str()) && only.is_none_or(|only| only == *name);
     let mut shown = BTreeMap::new();
     for name in status.declared_by.values().filter(is_wanted) {
         if shown.contains_key(name) {
@@ -74,7 +85,7 @@ fn status(session: &Session, only: Option<&DeclarationName>) -> Result<(), Comma
         let releases = session.wait(session.client.call(GetReleases, [name], &()))?.releases;
         let Some(release) = releases.first() else { continue };
         let mut own = status.clone();
-        Followed { part: Some(name), ..Followed::default() }.restrict(&mut own);
+        RolloutScope { part: Some(name), ..RolloutScope::default() }.restrict(&mut own);
         let commit = release.commit.as_ref().map_or_else(String::new, |commit| format!(" · commit {}", commit.short()));
         let by =
             release.entry.by.as_ref().filter(|by| *by != "local").map_or_else(String::new, |by| format!(" by {by}"));
@@ -85,8 +96,8 @@ fn status(session: &Session, only: Option<&DeclarationName>) -> Result<(), Comma
         shown.insert(name, blocks.into_iter().filter(|block| !block.is_empty()).collect::<Vec<_>>().join("\n"));
     }
     match (shown.is_empty(), only) {
-        (true, Some(name)) => Err(CommandError::new(format!("your namespaces have no declaration {name}"))),
-        (true, None) => output::line("Nothing of yours runs yet; `git push` deploys a repository."),
+        (true, Some(name)) => Err(CommandError::new(format!("your namespaces have no stack {name}"))),
+        (true, None) => output::line("You have no stacks yet; deploy a repository with `git push`."),
         (false, _) => output::print(&shown.into_values().collect::<Vec<_>>().join("\n")),
     }
 }

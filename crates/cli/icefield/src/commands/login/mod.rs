@@ -1,27 +1,29 @@
 mod browser;
 mod sso;
 
-use std::io::{IsTerminal as _, Read as _};
+use std::io::IsTerminal as _;
+use std::io::Read as _;
+use icefield_command::CommandError;
+use clap::Args;
+use console::Term;
+use icefield_client::Client;
+use crate::login_file::LoginFile;
+use crate::connect;
+use crate::output;
 
-use icefield_command::{CommandError};
-use clap::{Args};
-use console::{Term};
-use icefield_client::{Client};
 
-use crate::login_file::{LoginFile};
-use crate::{connect, output};
 
 /// Logs in to a cluster, with a token or single sign-on
 ///
-/// The token is read from standard input if neither --token nor ICEFIELD_TOKEN gives one. A terminal asks for it, and does not
-/// show what you type. If the input is empty, the token of your present login is used again. The token, the servers' URLs and
-/// the cluster's certificates are kept in cluster.json in $ICEFIELD_HOME or ~/.config/icefield. Only you can read that file.
+/// Without --token or ICEFIELD_TOKEN, the token is read from stdin, or from a hidden prompt on a terminal. Empty input reuses your current
+/// token. The token, the server URLs and the CA bundle are saved to cluster.json in $ICEFIELD_HOME or ~/.config/icefield, readable only by
+/// you.
 #[derive(Debug, Args)]
 pub(crate) struct LoginArgs {
     /// The URL of any server; several may be given, separated by commas. Single sign-on defaults to those of your last login
     #[arg(required_unless_present = "flow", value_delimiter = ',', value_name = "URL")]
     urls: Vec<String>,
-    /// The token. Others on this machine may see it on the command line; standard input is safer
+    /// The token. Others on this machine may see it on the command line; stdin is safer
     #[arg(long, env = "ICEFIELD_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     token: Option<String>,
     #[command(flatten)]
@@ -32,7 +34,7 @@ pub(crate) fn run(arguments: &LoginArgs) -> Result<u8, CommandError> {
     let urls = arguments.urls.iter().map(|url| connect::checked(url)).collect::<Result<Vec<_>, _>>()?;
     if !urls.iter().all(|url| url.starts_with("https://")) {
         return Err(
-            CommandError::new("a cluster that speaks plain HTTP needs no login").hint("use --server with its URL")
+            CommandError::new("a plain HTTP cluster needs no login").hint("use --server with its URL")
         );
     }
     let login = LoginFile::load()?;
@@ -57,7 +59,7 @@ pub(crate) fn run(arguments: &LoginArgs) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-/// Checks a token with the cluster at `urls`, keeps it for later commands, and says so.
+/// Verifies a token against the cluster at `urls`, and saves the login.
 pub(crate) fn log_in(urls: Vec<String>, token: &str) -> Result<(), CommandError> {
     let token = connect::read_token(token)?;
     let client: Client = connect::pinned(urls.clone(), &token);
@@ -68,7 +70,7 @@ pub(crate) fn log_in(urls: Vec<String>, token: &str) -> Result<(), CommandError>
     })?;
     if !trust.bundle.contains(token.authority()) {
         return Err(CommandError::new(
-            "the bundle that the cluster gave does not hold the authority that the token names",
+            "the cluster's CA bundle does not contain the CA pinned in the token",
         ));
     }
     // The URLs that the user gave are known to work from here, so they come first.
@@ -77,17 +79,17 @@ pub(crate) fn log_in(urls: Vec<String>, token: &str) -> Result<(), CommandError>
     let count = all.len();
     LoginFile::new(all, trust, token.reveal()).save()?;
     let servers = crate::render::count(count as u64, "server");
-    output::line(&format!("logged in; {} holds the token and the URLs of {servers}", LoginFile::path()?.display()))
+    output::line(&format!("logged in; updated {} with the token and the URLs of {servers}", LoginFile::path()?.display()))
 }
 
-/// Asks a person for the token, and does not show what is typed.
+/// Prompts for the token without echo.
 fn ask_for_token(is_logged_in: bool) -> Result<String, CommandError> {
     // One of the two outputs may be a file.
     let Some(term) = [Term::stderr(), Term::stdout()].into_iter().find(Term::is_term) else {
-        return Err(CommandError::new("cannot ask for the token, because the output is not a terminal")
+        return Err(CommandError::new("cannot prompt for the token: the output is not a terminal")
             .hint("`icefield login URL < FILE` reads it from a file"));
     };
-    let or_none = if is_logged_in { " (Enter alone keeps the present one)" } else { "" };
+    let or_none = if is_logged_in { " (Enter keeps the current one)" } else { "" };
     term.write_str(&format!("Token{or_none}: "))?;
     Ok(term.read_secure_line()?)
 }

@@ -1,17 +1,27 @@
 //! Logins through single sign-on.
 
-use std::io::{IsTerminal as _, Read as _};
-use std::time::{Duration, Instant};
+use std::io::IsTerminal as _;
+use std::io::Read as _;
+use std::time::Duration;
+use std::time::Instant;
+use icefield_command::CommandError;
+use clap::Args;
+use icefield_api::operations::AuthorizeDevice;
+use icefield_api::operations::LogIn;
+use icefield_api::LoginGrant;
+use icefield_api::LoginRequest;
+use icefield_api::LoginResponse;
+use icefield_api::Role;
+use icefield_api::SessionToken;
+use icefield_client::Client;
+use icefield_client::ClientError;
+use icefield_pki::Fingerprint;
+use crate::login_file::LoginFile;
+use crate::connect;
+use crate::output;
+use crate::render;
 
-use icefield_command::{CommandError};
-use clap::{Args};
-use icefield_api::operations::{AuthorizeDevice, LogIn};
-use icefield_api::{LoginGrant, LoginRequest, LoginResponse, Role, SessionToken};
-use icefield_client::{Client, ClientError};
-use icefield_pki::{Fingerprint};
 
-use crate::login_file::{LoginFile};
-use crate::{connect, output, render};
 
 const MAX_ID_TOKEN_SIZE: u64 = 64 << 10;
 
@@ -23,13 +33,13 @@ pub(super) struct SsoLoginArgs {
     /// Single sign-on with a device code, in a browser anywhere
     #[arg(long, group = "flow")]
     device: bool,
-    /// Exchange the OIDC ID token of a CI job, read from standard input
+    /// Exchange the OIDC ID token of a CI job, read from stdin
     #[arg(long, group = "flow")]
     id_token: bool,
-    /// The fingerprint of the cluster's CA, for the first single sign-on; `icefield sso show` prints it
+    /// The fingerprint of the cluster's CA, for the first single sign-on; `icefield auth sso show` prints it
     #[arg(long, value_name = "FINGERPRINT", requires = "flow")]
     ca: Option<Fingerprint>,
-    /// Take this role instead of your highest one
+    /// Assume this role instead of your highest one
     #[arg(long, requires = "flow")]
     role: Option<Role>,
     /// Print the session's token instead of saving it: for ICEFIELD_TOKEN, or `git push` over HTTPS
@@ -62,7 +72,7 @@ pub(super) fn run(
         (None, Some(last)) if last.has(&urls) => last.anonymous_client(urls.clone()),
         _ => {
             return Err(CommandError::new("the first login to a cluster needs its URL and --ca")
-                .hint("ask an admin for the command that `icefield sso show` prints"));
+                .hint("ask an admin for the command that `icefield auth sso show` prints"));
         }
     };
     let runtime = connect::runtime()?;
@@ -75,7 +85,7 @@ pub(super) fn run(
     client.set_servers(urls.clone());
     let session = runtime.block_on(open_session(&client, arguments))?;
     let until = render::time(session.expires, "%Y-%m-%d %H:%M");
-    output::print_to_stderr(&format!("you are {}, {}, until {until}\n", session.user, session.rights));
+    output::print_to_stderr(&format!("you are {}, {}, until {until}\n", session.user, session.permissions));
     let token = session.token.text().unwrap_or_default();
     if arguments.print_token {
         return output::line(token);
@@ -123,7 +133,7 @@ fn read_id_token() -> Result<String, CommandError> {
         std::io::stdin().take(MAX_ID_TOKEN_SIZE).read_to_string(&mut token)?;
     }
     if token.trim().is_empty() {
-        return Err(CommandError::new("no ID token on standard input").hint("pipe it into this command"));
+        return Err(CommandError::new("no ID token on stdin").hint("pipe it into this command"));
     }
     Ok(token.trim().into())
 }
@@ -131,7 +141,7 @@ fn read_id_token() -> Result<String, CommandError> {
 /// Omits the usual hints, which recommend logging in.
 fn login_error(error: ClientError) -> CommandError {
     match error {
-        ClientError::Refused(body) => CommandError::new(body.message),
+        ClientError::Rejected(body) => CommandError::new(body.message),
         error => error.into(),
     }
 }

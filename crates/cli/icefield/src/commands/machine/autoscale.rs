@@ -1,10 +1,23 @@
 use clap::Args;
 use icefield_command::CommandError;
-use icefield_fleet::autoscaler::{Autoscaler, AutoscalerConfig};
-use icefield_spec::{Millis, Name};
-
+use icefield_fleet::autoscaler::Autoscaler;
+use icefield_fleet::autoscaler::AutoscalerConfig;
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use super::reservation::any_is_empty;
+use super::reservation::current_spec;
+use super::reservation::expected_replicas;
+use super::reservation::is_usable;
+use super::reservation::lacks_capacity;
+use super::reservation::needed_machines;
 use crate::args::ClusterArgs;
-use crate::{connect, daemon, output};
+use crate::commands::auth::join_token;
+use crate::commands::auth::join_token::TokenHolder;
+use crate::render::count;
+use crate::connect;
+use crate::daemon;
+use crate::output;
+
 
 /// Starts and ends the machines of a pool as the load needs them
 ///
@@ -29,7 +42,7 @@ pub(crate) struct AutoscaleArgs {
     scale_down_delay: Millis,
     /// The time that a machine takes to join, until one was measured
     #[arg(long, value_name = "TIME", default_value = "5m")]
-    lead: Millis,
+    startup_time: Millis,
 }
 
 pub(super) fn run(cluster: &ClusterArgs, arguments: AutoscaleArgs) -> Result<(), CommandError> {

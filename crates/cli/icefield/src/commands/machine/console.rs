@@ -1,24 +1,27 @@
-use std::io::{self, IsTerminal as _, Read as _, Write as _};
+use std::io;
+use std::io::IsTerminal as _;
+use std::io::Read as _;
+use std::io::Write as _;
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
+use icefield_command::CommandError;
+use icefield_fleet::local::Site;
+use clap::Args;
+use icefield_spec::Name;
+use crate::commands::reach::terminal::RawTerminal;
+use crate::output;
 
-use icefield_command::{CommandError};
-use icefield_fleet::local::{Site};
-use clap::{Args};
-use icefield_spec::{Name};
 
-use crate::commands::reach::terminal::{RawTerminal};
-use crate::{output};
 
 /// The key that leaves the console: Ctrl-].
 const ESCAPE: u8 = 0x1d;
 
-/// Connects to the serial console of a virtual machine, which has a root shell; Ctrl-] leaves it
+/// Attaches to a VM's serial console, which has a root shell; Ctrl-] detaches
 #[derive(Debug, Args)]
 pub(super) struct ConsoleArgs {
     /// The machine
     name: Name,
-    /// Print what it has shown since it was switched on, instead
+    /// Print the console output since power-on instead
     #[arg(long)]
     log: bool,
 }
@@ -31,32 +34,32 @@ pub(super) fn run(arguments: &ConsoleArgs) -> Result<(), CommandError> {
         return output::line(&console::strip_ansi_codes(&log).replace('\r', ""));
     }
     if !io::stdin().is_terminal() {
-        return Err(CommandError::new("the console needs a terminal").hint("--log prints what it has shown"));
+        return Err(CommandError::new("the console needs a terminal").hint("use --log to print the console output"));
     }
     let mut screen = machine.console().map_err(|_| {
         CommandError::new(format!("{name} is off"))
-            .hint(format!("`icefield machine start {name}` switches it on; --log prints what it showed last"))
+            .hint(format!("start it with `icefield machine start {name}`, or use --log to print its last console output"))
     })?;
     let keyboard = screen.try_clone()?;
-    output::line(&format!("connected to {name}; press Enter for a prompt, and Ctrl-] to leave"))?;
+    output::line(&format!("connected to {name}; press Enter for a prompt, and Ctrl-] to detach"))?;
     let terminal = RawTerminal::enter()?;
     // The thread may wait for a key until the process ends.
     std::thread::spawn(move || {
-        let _ = pass_keys(&keyboard);
+        let _ = forward_input(&keyboard);
         let _ = keyboard.shutdown(Shutdown::Both);
     });
     let mut out = io::stdout();
-    let mut piece = [0; 4_096];
-    while let Ok(read @ 1..) = screen.read(&mut piece) {
-        out.write_all(&piece[..read])?;
+    let mut chunk = [0; 4_096];
+    while let Ok(read @ 1..) = screen.read(&mut chunk) {
+        out.write_all(&chunk[..read])?;
         out.flush()?;
     }
     drop(terminal);
     output::line("")
 }
 
-/// Sends what is typed to the machine, until that is [`ESCAPE`].
-fn pass_keys(mut machine: &UnixStream) -> io::Result<()> {
+/// Forwards keyboard input to the machine until [`ESCAPE`].
+fn forward_input(mut machine: &UnixStream) -> io::Result<()> {
     for key in io::stdin().lock().bytes() {
         match key? {
             ESCAPE => break,

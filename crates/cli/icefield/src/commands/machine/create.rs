@@ -1,28 +1,42 @@
 use std::collections::BTreeMap;
 use std::process::Command;
-
 use icefield_build::pool_image::find_pool;
-use icefield_command::{CommandError};
-use icefield_fleet::local::{Site, VmTemplate, declare_machines, wait};
-use clap::{Args, ValueEnum};
-use icefield_provision::image::{Format};
-use icefield_provision::local::{LocalMachine, SeedForm};
-use icefield_spec::{Bytes, Millis, Name};
+use icefield_command::CommandError;
+use icefield_fleet::local::Site;
+use icefield_fleet::local::VmTemplate;
+use icefield_fleet::local::declare_machines;
+use icefield_fleet::local::wait;
+use clap::Args;
+use clap::ValueEnum;
+use icefield_provision::image::Format;
+use icefield_provision::local::LocalMachine;
+use icefield_provision::local::SeedForm;
+use icefield_spec::Bytes;
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use icefield_client::Client;
+use super::site;
+use crate::build_view::BuildView;
+use crate::building::ImageBuildArgs;
+use super::seed::SshKeyArgs;
+use super::join::CONSOLE_PREFIX;
+use crate::args::ClusterArgs;
+use crate::args::SourceArgs;
+use crate::commands::image::summary;
+use crate::source::Source;
+use crate::commands::auth::join_token;
+use crate::commands::auth::join_token::TokenHolder;
+use crate::connect;
+use crate::output;
+use crate::render;
 
-use super::{site};
-use crate::build_view::{BuildView};
-use crate::building::{ImageBuildArgs};
-use super::seed::{SshKeyArgs};
-use crate::args::{ClusterArgs, SourceArgs};
-use crate::commands::image::{summary};
-use crate::source::{Source};
-use crate::{connect, output, render};
 
 
-/// Boots virtual machines of a pool on this computer, until they are nodes
+
+/// Boots local VMs for a pool, and waits for them to join
 ///
-/// It builds the pool's image, and gives each machine a seed and a disk that holds only its differences from the image. Machines
-/// that exist already count, and are switched on if they are off. They keep running when the command ends.
+/// Builds the pool's image, and gives each machine a seed and a copy-on-write disk. Existing machines count towards the total, and are
+/// started if they are off. They keep running after the command exits.
 ///
 /// Each machine has the pool's CPUs, and its memory with 512 MiB more for the system.
 ///
@@ -37,10 +51,10 @@ pub(super) struct CreateArgs {
     /// The number of the pool's machines on this computer; by default all that it declares
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     count: Option<u32>,
-    /// The place where the machines run
+    /// The hypervisor
     #[arg(long, value_enum, default_value = "qemu")]
     on: Hypervisor,
-    /// The way in which machines get their seeds; several are used in turn
+    /// The seed delivery method; several are assigned round-robin
     #[arg(long, value_enum, value_name = "FORM", value_delimiter = ',', default_value = "volume")]
     seed: Vec<SeedChoice>,
     /// The size of each disk
@@ -51,13 +65,13 @@ pub(super) struct CreateArgs {
     /// Emulate the machines even where KVM exists
     #[arg(long)]
     emulate: bool,
-    /// Return once the machines are switched on
+    /// Return once the machines are powered on
     #[arg(long)]
     no_wait: bool,
-    /// The longest time to wait for them
+    /// The timeout for the machines to join
     #[arg(long, value_name = "TIME", default_value = "15m")]
     timeout: Millis,
-    /// Further options for QEMU, which the new machines keep
+    /// Extra QEMU arguments, saved with the new machines
     #[arg(last = true, value_name = "OPTION")]
     qemu: Vec<String>,
     #[command(flatten)]
@@ -78,9 +92,9 @@ enum SeedChoice {
     Kernel,
     /// A URL as the DMI serial number. Other users of this computer can see it, and fetch the seed until the machine has joined
     Serial,
-    /// A credential of systemd in an SMBIOS string
+    /// A systemd credential in an SMBIOS string
     Smbios,
-    /// A credential of systemd in QEMU's firmware configuration
+    /// A systemd credential in QEMU's firmware configuration
     FwCfg,
 }
 
@@ -136,7 +150,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
     if existing > 0 {
         let keep = if keys.is_empty() { "" } else { "; only new ones get --ssh-key" };
         output::line(&format!(
-            "{} of {} here already{keep}",
+            "{} of {} already created{keep}",
             render::count(existing.into(), "machine"),
             arguments.pool
         ))?;
@@ -151,7 +165,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
                 .find(|node| node.name == machine.name)
                 .and_then(|node| Some((node.name.clone(), node.started?))),
         );
-        site.switch_on(machine, &output::Terminal)?;
+        site.power_on(machine, &output::Terminal)?;
     }
     drop(lock);
     if arguments.no_wait {

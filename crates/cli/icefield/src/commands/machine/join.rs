@@ -1,36 +1,42 @@
 use std::ffi::OsString;
 use std::io::Write as _;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
+use icefield_command::paint::one_line;
+use icefield_command::CommandError;
+use icefield_fleet::local::CONSOLE_PREFIX;
+use clap::Args;
+use icefield_client::JoinError;
+use icefield_provision::boot::Boot;
+use icefield_provision::boot::BootError;
+use icefield_provision::boot::Booted;
+use icefield_provision::boot::ClockCheck;
+use icefield_provision::boot::JoinedCluster;
+use icefield_provision::install::AGENT_DATA;
+use icefield_provision::install::AGENT_PORT;
+use rustix::fs::OFlags;
+use crate::connect;
+use crate::daemon::log_to_stderr;
 
-use icefield_command::paint::{one_line};
-use icefield_command::{CommandError};
-use icefield_fleet::local::{CONSOLE_PREFIX};
-use clap::{Args};
-use icefield_client::{JoinError};
-use icefield_provision::boot::{Boot, BootError, Booted, ClockCheck, JoinedCluster};
-use icefield_provision::install::{AGENT_DATA, AGENT_PORT};
-use rustix::fs::{OFlags};
-
-use crate::{connect};
-use crate::daemon::{log_to_stderr};
 
 
-/// The first pause between two attempts, and the longest one.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// The pause after the cluster has refused the machine. Each refusal is an entry of its audit log.
-const AFTER_REFUSAL: Duration = Duration::from_secs(30);
 
-/// Makes this machine a node by its seed, and runs its agent; images do this at boot
+/// The initial and maximum retry backoff.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// The backoff after the cluster rejects the machine. Each rejection adds an audit log entry.
+const REJECTION_BACKOFF: Duration = Duration::from_secs(30);
+
+/// Joins this machine using its seed, and runs the agent; images do this at boot
 ///
-/// It looks for the seed in the credential icefield.seed of systemd, at the URL on the kernel's command line or in the DMI serial
-/// number, and in /etc/icefield/seed.json. It sets the host name, the address, the SSH keys and a clock that is far off. It waits
-/// as long as something is missing, and says what that is in its log and on the console. With the seed of a Kubernetes machine, it
-/// runs kubeadm instead of an agent, and then exits with 6.
+/// Looks for the seed in the systemd credential icefield.seed, at a URL on the kernel command line or in the DMI serial number, and in
+/// /etc/icefield/seed.json. Sets the hostname, address and SSH keys, and corrects large clock skew. While something is missing, it retries
+/// and reports the reason in its log and on the console. With a Kubernetes seed, it runs kubeadm instead of an agent, and then exits with
+/// 6.
 #[derive(Debug, Args)]
 pub(super) struct JoinArgs {
     /// The file with the seed
@@ -39,10 +45,10 @@ pub(super) struct JoinArgs {
     /// The directory for the agent's state
     #[arg(long, value_name = "DIR", default_value = AGENT_DATA)]
     data: PathBuf,
-    /// The address of replicas, if not the seed's or the one that leads to the servers
+    /// The address for replicas [default: the seed's, else the one that routes to the servers]
     #[arg(long)]
     address: Option<IpAddr>,
-    /// The port of the agent's API; its cache has the next one. With 0, both are any free ones
+    /// The agent API port; the cache uses the next one. 0 picks free ports for both
     #[arg(long, default_value_t = AGENT_PORT, value_parser = clap::value_parser!(u16).range(..65_535))]
     port: u16,
     /// Leave the machine's host name, network, resolver, firewall, SSH keys and clock alone
@@ -51,7 +57,7 @@ pub(super) struct JoinArgs {
     /// The directory with the machine's DMI data
     #[arg(long, hide = true, value_name = "DIR", default_value = "/sys/class/dmi/id")]
     dmi: PathBuf,
-    /// Further options for `icefield agent`
+    /// Extra arguments for `icefield agent`
     #[arg(last = true, value_name = "OPTION")]
     agent: Vec<OsString>,
 }
@@ -59,33 +65,33 @@ pub(super) struct JoinArgs {
 pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
     log_to_stderr();
     let JoinArgs { seed, data, address, port, no_setup, dmi, agent } = arguments;
-    icefield_agent::check_format(&data).map_err(|error| CommandError::caused_by("the agent cannot start", &error))?;
-    let boot = Boot { seed, data, address, sets_up: !no_setup, dmi };
+    icefield_agent::check_format(&data).map_err(|error| CommandError::caused_by("cannot start the agent", &error))?;
+    let boot = Boot { seed, data, address, configures_host: !no_setup, dmi };
     let Booted { node, address, servers, is_new, clock } = match connect::runtime()?.block_on(until_booted(&boot)) {
         JoinedCluster::Icefield(booted) => booted,
         JoinedCluster::Kubernetes(node) => {
-            announce(&boot, &format!("this machine is {node} of Kubernetes"));
+            announce(&boot, &format!("this machine is Kubernetes node {node}"));
             return Ok(JoinedCluster::NO_AGENT);
         }
     };
     if is_new {
         icefield_agent::accept_any_generation(&boot.data)
-            .map_err(|error| CommandError::caused_by("the agent cannot start", &error))?;
+            .map_err(|error| CommandError::caused_by("cannot start the agent", &error))?;
     }
     announce(&boot, &format!("this machine {} {node}, at {address}", if is_new { "has joined as" } else { "is" }));
     if let Some(check) = clock {
-        announce(&boot, "the clock is wrong, and is set as soon as a server answers");
+        announce(&boot, "the clock is wrong, and will be set once a server responds");
         let mut command = Command::new("systemd-run");
         command
             .args(["--quiet", "--collect", "--unit=icefield-clock"])
             .arg(icefield_command::environment::own_binary())
             .args(["machine", "set-clock"]);
         // It fails if it runs already, since an earlier start of the agent.
-        let _ = command.arg(serde_json::to_string(&check).expect("it has only texts and numbers")).status();
+        let _ = command.arg(serde_json::to_string(&check).expect("strings and numbers always serialize")).status();
     }
     let mut command = Command::new(icefield_command::environment::own_binary());
     command.args(["agent", "--node", node.as_str(), "--address", &address.to_string(), "--server", &servers.join(",")]);
-    if boot.sets_up {
+    if boot.configures_host {
         command.arg("--manage-host");
     }
     if port != 0 {
@@ -97,11 +103,11 @@ pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
     }
     // The agent takes this process's place, so that systemd supervises it, and nothing of this command stays in its memory.
     let error = command.arg("--data").arg(&boot.data).args(agent).env_remove("ICEFIELD_JOIN_TOKEN").exec();
-    Err(CommandError::caused_by("the agent cannot start", &error))
+    Err(CommandError::caused_by("cannot start the agent", &error))
 }
 
 async fn until_booted(boot: &Boot) -> JoinedCluster {
-    let mut pause = PAUSES.0;
+    let mut pause = BACKOFF.0;
     let mut said = String::new();
     loop {
         let error = match boot.attempt().await {
@@ -113,8 +119,8 @@ async fn until_booted(boot: &Boot) -> JoinedCluster {
             announce(boot, &reason);
             said = reason;
         }
-        tokio::time::sleep(if error.is_refusal() { AFTER_REFUSAL } else { pause }).await;
-        pause = (pause * 2).min(PAUSES.1);
+        tokio::time::sleep(if error.is_rejection() { REJECTION_BACKOFF } else { pause }).await;
+        pause = (pause * 2).min(BACKOFF.1);
     }
 }
 
@@ -128,11 +134,11 @@ fn reason(error: &BootError) -> String {
     }
 }
 
-/// Writes a line to the log and to the console, which may be all that a person can see of a machine that does not join.
+/// Writes a line to the log and the console, which may be the only way to debug a machine that does not join.
 fn announce(boot: &Boot, line: &str) {
     let line = one_line(line.to_owned());
     tracing::info!("{line}");
-    if boot.sets_up {
+    if boot.configures_host {
         let flags = (OFlags::NOCTTY | OFlags::NONBLOCK).bits().cast_signed();
         let console = std::fs::File::options().write(true).custom_flags(flags).open("/dev/console");
         let _ = console.and_then(|mut console| console.write_all(format!("\r\n{CONSOLE_PREFIX}{line}\r\n").as_bytes()));
@@ -142,10 +148,10 @@ fn announce(boot: &Boot, line: &str) {
 pub(super) fn set_clock(check: &str) -> Result<(), CommandError> {
     log_to_stderr();
     let check: ClockCheck =
-        serde_json::from_str(check).map_err(|error| CommandError::caused_by("no servers are named", &error))?;
+        serde_json::from_str(check).map_err(|error| CommandError::caused_by("no server specified", &error))?;
     connect::runtime()?.block_on(async {
         while check.correct().await.is_err() {
-            tokio::time::sleep(PAUSES.1).await;
+            tokio::time::sleep(BACKOFF.1).await;
         }
     });
     Ok(())

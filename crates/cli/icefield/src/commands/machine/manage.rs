@@ -1,21 +1,28 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
+use icefield_build::pool_image::image_directory;
+use icefield_command::CommandError;
+use icefield_fleet::local::Site;
+use clap::Args;
+use icefield_api::ErrorCode;
+use icefield_api::NodeAction;
+use icefield_api::NodeState;
+use icefield_client::ClientError;
+use icefield_provision::local::LocalMachine;
+use icefield_provision::local::SeedForm;
+use icefield_spec::Bytes;
+use icefield_spec::Name;
+use serde::Serialize;
+use super::site;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::commands::apply::confirmed;
+use crate::render::Table;
+use crate::render::count;
+use crate::connect;
+use crate::output;
 
-use icefield_build::pool_image::{image_directory};
-use icefield_command::{CommandError};
-use icefield_fleet::local::{Site};
-use clap::{Args};
-use icefield_api::{ErrorCode, NodeAction, NodeState};
-use icefield_client::{ClientError};
-use icefield_provision::local::{LocalMachine, SeedForm};
-use icefield_spec::{Bytes, Name};
-use serde::{Serialize};
 
-use super::{site};
-use crate::args::{ClusterArgs, JsonArgs};
-use crate::commands::apply::{confirmed};
-use crate::render::{Table, count};
-use crate::{connect, output};
 
 /// Deletes virtual machines with their disks, and removes their nodes from the cluster
 #[derive(Debug, Args)]
@@ -26,7 +33,7 @@ pub(super) struct DestroyArgs {
     /// Delete all machines, their network, and their own cluster if they have one
     #[arg(long)]
     all: bool,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
 }
@@ -43,9 +50,9 @@ struct MachineJson {
     name: Name,
     pool: Name,
     address: Ipv4Addr,
-    /// The process id of its QEMU; `None` if it is off.
+    /// The PID of its QEMU; `None` if it is off.
     pid: Option<i32>,
-    /// The state of its node; `None` if the cluster does not answer.
+    /// The node's state; `None` if the cluster is unreachable.
     node: Option<NodeState>,
     cores: u64,
     memory: Bytes,
@@ -76,7 +83,7 @@ pub(super) fn list(json: JsonArgs) -> Result<(), CommandError> {
         return output::json(&MachinesJson { schema: 1, machines });
     }
     if machines.is_empty() {
-        return output::line("there are no machines here; `icefield machine create POOL --on qemu` boots some");
+        return output::line("no local machines; create some with `icefield machine create POOL --on qemu`");
     }
     let mut table = Table::new(["MACHINE", "POWER", "NODE", "ADDRESS", "CORES", "MEMORY", "PID"]);
     for machine in machines {
@@ -97,7 +104,7 @@ pub(super) fn stop(name: &Name) -> Result<(), CommandError> {
     let _lock = Site::lock()?;
     let machine = Site::require()?.machine(name)?;
     machine.process().kill()?;
-    output::line(&format!("{name} is without power; `icefield machine start {name}` gives it back"))
+    output::line(&format!("{name} is powered off; start it with `icefield machine start {name}`"))
 }
 
 pub(super) fn start(name: &Name) -> Result<(), CommandError> {
@@ -105,9 +112,9 @@ pub(super) fn start(name: &Name) -> Result<(), CommandError> {
     let machine = Site::require()?.machine(name)?;
     let site = site::start(&ClusterArgs { server: Vec::new() })?;
     if machine.process().pid().is_some() {
-        output::line(&format!("{name} is on already"))
+        output::line(&format!("{name} is already running"))
     } else {
-        site.switch_on(&machine, &output::Terminal)
+        site.power_on(&machine, &output::Terminal)
     }
 }
 
@@ -120,14 +127,14 @@ pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
         .into_iter()
         .filter(|machine| arguments.all || named.iter().any(|one| one.name == machine.name))
         .collect();
-    let ends_cluster = arguments.all && site.has_own_server();
+    let destroys_cluster = arguments.all && site.has_own_server();
     let question = format!(
         "Delete {} with all data{}?",
         match arguments.all {
             true => count(machines.len() as u64, "machine"),
             false => machines.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", "),
         },
-        if ends_cluster { ", and their cluster" } else { "" }
+        if destroys_cluster { ", and their cluster" } else { "" }
     );
     if !arguments.yes && !confirmed(&question)? {
         return Err(CommandError::new("nothing was deleted"));
@@ -137,14 +144,14 @@ pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
         let name = &machine.name;
         site.destroy(&machine)?;
         output::line(&format!("{name} is deleted"))?;
-        if ends_cluster {
+        if destroys_cluster {
             continue;
         }
         let removed =
             site::client(&site).and_then(|client| match runtime.block_on(client.node(name, NodeAction::ForceRemove)) {
                 // It has never joined.
-                Err(ClientError::Refused(body)) if body.code == ErrorCode::NotFound => Ok(()),
-                answer => Ok(answer.map(drop)?),
+                Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => Ok(()),
+                response => Ok(response.map(drop)?),
             });
         if let Err(error) = removed {
             output::report(
@@ -156,6 +163,6 @@ pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
         return Ok(());
     }
     site::delete(site)?;
-    let cluster = if ends_cluster { ", their cluster and your login to it are" } else { " is" };
+    let cluster = if destroys_cluster { ", their cluster and your login to it are" } else { " is" };
     output::line(&format!("their network{cluster} deleted; images stay in {}", image_directory()?.display()))
 }

@@ -10,16 +10,18 @@ mod seed;
 mod serve;
 mod site;
 
-use icefield_command::{CommandError};
-use clap::{Args, Subcommand};
-use icefield_spec::{Name};
+use icefield_command::CommandError;
+use clap::Args;
+use clap::Subcommand;
+use icefield_spec::Name;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
 
-use crate::args::{ClusterArgs, JsonArgs};
 
-/// Makes machines in clouds or here, and gives them their identity
+/// Provisions cloud machines and local VMs, and builds images
 ///
-/// All machines of a pool boot the same image (`icefield image build`). Each becomes a particular node by its seed: a name, an
-/// address, a host key and a join token.
+/// All machines of a pool boot the same image (`icefield machine image build`). Each gets its identity from a seed: a name, an address, a
+/// host key and a join token.
 #[derive(Debug, Args)]
 pub(crate) struct MachineArgs {
     #[command(subcommand)]
@@ -37,18 +39,19 @@ enum MachineCommand {
         json: JsonArgs,
     },
     Console(console::ConsoleArgs),
-    /// Cuts the power of a virtual machine; its disk stays
+    /// Powers off a VM, and keeps its disk
     Stop {
         /// The machine
         name: Name,
     },
-    /// Switches a virtual machine on again, with its network and its own cluster if they are gone
+    /// Starts a VM, and its network and local cluster if they are down
     Start {
         /// The machine
         name: Name,
     },
     Destroy(manage::DestroyArgs),
     Autoscale(autoscale::AutoscaleArgs),
+    Image(Box<super::image::ImageArgs>),
     Seed(seed::SeedArgs),
     Serve(serve::ServeSeedsArgs),
     Join(join::JoinArgs),
@@ -71,6 +74,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: MachineArgs) -> Result<u8, C
         MachineCommand::Start { name } => manage::start(&name),
         MachineCommand::Destroy(arguments) => manage::destroy(&arguments),
         MachineCommand::Autoscale(arguments) => autoscale::run(cluster, arguments),
+        MachineCommand::Image(arguments) => return super::image::run(cluster, &arguments),
         MachineCommand::Seed(arguments) => seed::run(cluster, &arguments),
         MachineCommand::Serve(arguments) => serve::run(&arguments),
         MachineCommand::Join(arguments) => return join::run(arguments),

@@ -1,23 +1,39 @@
-use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
-
-use icefield_build::pool_image::{find_pool};
-use icefield_command::paint::{style};
-use icefield_fleet::join::{create_token, TokenHolder, free_names, server_urls};
-use icefield_command::{CommandError};
-use icefield_fleet::kubernetes::{KubernetesSeeder, infrastructure_directory};
-use clap::{Args};
+use std::net::IpAddr;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::path::PathBuf;
+use icefield_build::pool_image::find_pool;
+use icefield_command::paint::style;
+use icefield_fleet::join::create_token;
+use icefield_fleet::join::TokenHolder;
+use icefield_fleet::join::free_names;
+use icefield_fleet::join::server_urls;
+use icefield_command::CommandError;
+use icefield_fleet::kubernetes::KubernetesSeeder;
+use icefield_fleet::kubernetes::infrastructure_directory;
+use clap::Args;
 use icefield_api::PoolLimit;
-use icefield_client::{Client};
-use icefield_infra::{Role};
-use icefield_provision::seed::{Interface, Network, Seed, SeedDirectory, authorized_keys};
-use icefield_spec::{MachineFacts, Millis, Name};
-use ipnet::{IpNet};
+use icefield_client::Client;
+use icefield_infra::Role;
+use icefield_provision::seed::Interface;
+use icefield_provision::seed::Network;
+use icefield_provision::seed::Seed;
+use icefield_provision::seed::SeedDirectory;
+use icefield_provision::seed::authorized_keys;
+use icefield_spec::MachineFacts;
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use ipnet::IpNet;
+use crate::args::ClusterArgs;
+use crate::args::SourceArgs;
+use crate::render::count;
+use crate::commands::auth::join_token;
+use crate::source::Evaluated;
+use crate::source::Source;
+use crate::connect;
+use crate::output;
 
-use crate::args::{ClusterArgs, SourceArgs};
-use crate::render::{count};
-use crate::source::{Evaluated, Source};
-use crate::{connect, output};
+
 
 /// Writes the seeds of new machines: name, address, host key and join token
 ///
@@ -26,13 +42,13 @@ use crate::{connect, output};
 /// serial number. DIR/known_hosts has the host keys. Seeds are secrets until their machines have joined.
 #[derive(Debug, Args)]
 pub(super) struct SeedArgs {
-    /// A pool of the cluster; or one node, whose present machine is then replaced
+    /// A pool; or a single node, whose current machine is then replaced
     #[arg(value_name = "POOL|NODE")]
     name: Name,
-    /// The declaration, for a pool of Kubernetes machines: no cluster of Icefield knows those
-    #[arg(long, conflicts_with_all = ["shared", "valid"])]
+    /// The config file, for a pool of Kubernetes machines, which no Icefield cluster knows about
+    #[arg(long, conflicts_with_all = ["shared", "ttl"])]
     file: Option<PathBuf>,
-    /// Set the value that var("NAME") has in --file; may be given several times
+    /// Set var("NAME") in --file; may be repeated
     #[arg(short = 'D', long, value_name = "NAME=VALUE", requires = "file")]
     define: Vec<String>,
     /// The number of machines; by default one for each free name of the pool that has no seed in DIR
@@ -44,9 +60,9 @@ pub(super) struct SeedArgs {
     /// The directory for the seeds
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// The time within which the machines must join: seven days at most
+    /// The lifetime of the join token, at most seven days
     #[arg(long, value_name = "TIME", default_value = "24h")]
-    valid: Millis,
+    ttl: Millis,
     /// The URL at which machines reach `icefield machine serve`
     #[arg(long, value_parser = plain_url)]
     url: Option<String>,
@@ -61,10 +77,10 @@ pub(super) struct SeedArgs {
     /// The interface for that address
     #[arg(long, value_name = "NAME", default_value = "eth0", requires = "address", help_heading = "Network")]
     interface: Interface,
-    /// The default router
+    /// The default gateway
     #[arg(long, value_name = "ADDRESS", requires = "address", help_heading = "Network")]
     gateway: Option<IpAddr>,
-    /// A DNS resolver; may be given several times
+    /// A DNS resolver; may be repeated
     #[arg(long, value_name = "ADDRESS", requires = "address", help_heading = "Network")]
     dns: Vec<IpAddr>,
 }
@@ -72,7 +88,7 @@ pub(super) struct SeedArgs {
 /// The option for logins to new machines.
 #[derive(Debug, Args)]
 pub(super) struct SshKeyArgs {
-    /// Let the public SSH keys in this file log in as root; may be given several times
+    /// Let the public SSH keys in this file log in as root; may be repeated
     #[arg(long, value_name = "FILE")]
     ssh_key: Vec<PathBuf>,
 }
@@ -81,11 +97,11 @@ impl SshKeyArgs {
     pub(super) fn read(&self) -> Result<Vec<String>, CommandError> {
         let mut keys = Vec::new();
         for path in &self.ssh_key {
-            let is_small = path.metadata().is_ok_and(|file| file.is_file() && file.len() <= Seed::LARGEST as u64);
+            let is_small = path.metadata().is_ok_and(|file| file.is_file() && file.len() <= Seed::MAX_SIZE as u64);
             let text = is_small.then(|| std::fs::read_to_string(path).ok()).flatten();
             keys.extend(text.and_then(|text| authorized_keys(&text)).ok_or_else(|| {
-                CommandError::new(format!("{} is not a file with public SSH keys", path.display()))
-                    .hint("name one like ~/.ssh/id_ed25519.pub")
+                CommandError::new(format!("{} is not an SSH public key file", path.display()))
+                    .hint("pass a file such as ~/.ssh/id_ed25519.pub")
             })?);
         }
         Ok(keys)
@@ -93,7 +109,7 @@ impl SshKeyArgs {
 }
 
 /// A seed that is to be written.
-struct WantedSeed {
+struct SeedRequest {
     node: Option<Name>,
     network: Option<Network>,
 }
@@ -111,11 +127,11 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), Com
     let (holder, wanted) = runtime.block_on(arguments.choose(&client, &directory))?;
     let effect = match &holder {
         TokenHolder::Pool(pool) => format!("admits {}", count(pool.limit.into(), "machine")),
-        TokenHolder::Node(_) | TokenHolder::Server => format!("replaces any machine that is {} now", arguments.name),
+        TokenHolder::Node(_) | TokenHolder::Server => format!("replaces any existing machine named {}", arguments.name),
     };
-    let token = runtime.block_on(create_token(&client, holder, arguments.valid))?;
-    let name_of = |seed: &WantedSeed| seed.node.as_ref().unwrap_or(&arguments.name).to_string();
-    let ends = Some(connect::now() + arguments.valid);
+    let token = runtime.block_on(create_token(&client, holder, arguments.ttl))?;
+    let name_of = |seed: &SeedRequest| seed.node.as_ref().unwrap_or(&arguments.name).to_string();
+    let ends = Some(connect::now() + arguments.ttl);
     for one in &wanted {
         let seed = Seed {
             ends,
@@ -134,9 +150,9 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), Com
     let seeds = count(wanted.len() as u64, "seed");
     let out = arguments.out.display();
     output::line(&format!(
-        "{done} {seeds} in {out}: {which}; the join token {} {effect}, and ends in {}",
+        "{done} {seeds} in {out}: {which}; the join token {} {effect}, and expires in {}",
         token.id(),
-        arguments.valid
+        arguments.ttl
     ))
 }
 
@@ -148,7 +164,7 @@ impl SeedArgs {
         let name = &self.name;
         let pool = infrastructure.kubernetes.get(name).ok_or_else(|| {
             CommandError::new(format!("{} has no pool {name} of Kubernetes machines", file.display()))
-                .hint("for nodes of Icefield, leave out --file")
+                .hint("for Icefield nodes, omit --file")
         })?;
         let directory = SeedDirectory::new(&self.out);
         let _lock = directory.lock()?;
@@ -162,9 +178,9 @@ impl SeedArgs {
             let all = pool.count;
             let out = self.out.display();
             return Err(CommandError::new(format!(
-                "{out} has seeds for {seeded} of the {all} machines of pool {name} already"
+                "{out} already has seeds for {seeded} of the {all} machines of pool {name}"
             ))
-            .hint("for another seed, delete the directory of that machine"));
+            .hint("to regenerate a seed, delete that machine's directory"));
         }
         let endpoint = if infrastructure.role(name) == Role::ControlPlane {
             pool.endpoint().to_string().parse::<SocketAddr>().ok()
@@ -173,7 +189,7 @@ impl SeedArgs {
         };
         if let Some((endpoint, own)) = endpoint.zip(self.address).filter(|(endpoint, own)| endpoint.ip() != own.addr())
         {
-            let warning = format!("the endpoint is {endpoint}, so something must lead from there to {}", own.addr());
+            let warning = format!("the endpoint is {endpoint}, so it must route to {}", own.addr());
             output::print_to_stderr(&format!("{} {warning}\n", style("!").yellow()));
         }
         let seeder = KubernetesSeeder::new(&infrastructure_directory(&spec.cluster)?, name, pool, &output::Terminal)?;
@@ -192,23 +208,23 @@ impl SeedArgs {
         &self,
         client: &Client,
         directory: &SeedDirectory,
-    ) -> Result<(TokenHolder, Vec<WantedSeed>), CommandError> {
+    ) -> Result<(TokenHolder, Vec<SeedRequest>), CommandError> {
         let name = &self.name;
         let spec = client.spec().await?;
         let spec = spec.ok_or_else(|| {
             CommandError::new("the cluster declares no machines yet")
-                .hint("`icefield apply FILE` comes first; a pool of Kubernetes machines needs --file instead")
+                .hint("run `icefield apply FILE` first; a pool of Kubernetes machines needs --file instead")
         })?;
         let is_node = !spec.pools.contains_key(name) && spec.fleet_node(name.as_str()).is_some();
         if (is_node || self.shared) && directory.has(name.as_str()) {
-            return Err(CommandError::new(format!("{} has a seed {name} already", self.out.display()))
-                .hint("delete it, or name another --out"));
+            return Err(CommandError::new(format!("{} already has a seed for {name}", self.out.display()))
+                .hint("delete it, or choose another --out"));
         }
         if is_node {
             if self.shared || self.count.is_some_and(|count| count > 1) {
-                return Err(CommandError::new(format!("{name} is one node, and --count and --shared are for pools")));
+                return Err(CommandError::new(format!("{name} is a single node; --count and --shared only apply to pools")));
             }
-            let seed = WantedSeed { node: Some(name.clone()), network: self.network(name, 0)? };
+            let seed = SeedRequest { node: Some(name.clone()), network: self.network(name, 0)? };
             return Ok((TokenHolder::Node(Some(name.clone())), vec![seed]));
         }
         find_pool(&spec, name)?;
@@ -219,28 +235,28 @@ impl SeedArgs {
             let limit = self
                 .count
                 .map_or_else(|| free_names(&nodes, name, None, |_| false).map(|free| free.len() as u32), Ok)?;
-            return Ok((holder(limit), vec![WantedSeed { node: None, network: None }]));
+            return Ok((holder(limit), vec![SeedRequest { node: None, network: None }]));
         }
         let names = free_names(&nodes, name, self.count, |node| directory.has(node.as_str()))?;
         let wanted = names
             .into_iter()
-            .map(|(number, node)| Ok(WantedSeed { network: self.network(&node, number - 1)?, node: Some(node) }));
-        let wanted: Vec<WantedSeed> = wanted.collect::<Result<_, CommandError>>()?;
+            .map(|(number, node)| Ok(SeedRequest { network: self.network(&node, number - 1)?, node: Some(node) }));
+        let wanted: Vec<SeedRequest> = wanted.collect::<Result<_, CommandError>>()?;
         Ok((holder(wanted.len() as u32), wanted))
     }
 
     fn network(&self, node: &Name, steps: u32) -> Result<Option<Network>, CommandError> {
         let Some(address) = self.address else { return Ok(None) };
         if self.gateway.is_some_and(|gateway| gateway.is_ipv4() != address.addr().is_ipv4()) {
-            return Err(CommandError::new("--address and --gateway must both be of IPv4, or both of IPv6"));
+            return Err(CommandError::new("--address and --gateway must both be IPv4 or both be IPv6"));
         }
         let first =
             Network { interface: self.interface.clone(), address, gateway: self.gateway, dns: self.dns.clone() };
         first.shifted(steps).map(Some).ok_or_else(|| {
             CommandError::new(format!(
-                "counting from {address}, {node} would get an address that no machine there can have"
+                "counting from {address}, {node} would not get a usable host address in the subnet"
             ))
-            .hint("begin at another address, or use a larger network")
+            .hint("start at another address, or use a larger subnet")
         })
     }
 }
@@ -248,18 +264,18 @@ impl SeedArgs {
 
 
 fn with_prefix(text: &str) -> Result<IpNet, &'static str> {
-    text.parse().map_err(|_| "write it with the length of its network's prefix, like 10.0.0.11/24")
+    text.parse().map_err(|_| "expected CIDR notation, such as 10.0.0.11/24")
 }
 
 fn plain_url(text: &str) -> Result<String, &'static str> {
     let is_word = text.bytes().all(|letter| letter.is_ascii_alphanumeric() || b":/.-_[]".contains(&letter));
     (text.len() > 7 && text.starts_with("http://") && is_word)
         .then(|| text.to_owned())
-        .ok_or("write it like http://10.0.0.1:7780")
+        .ok_or("expected a URL such as http://10.0.0.1:7780")
 }
 
 fn zone(text: &str) -> Result<String, &'static str> {
     MachineFacts::is_zone(text)
         .then(|| text.to_owned())
-        .ok_or("a zone is 1 to 63 of letters, digits, '.', '_', '/' and '-'")
+        .ok_or("a zone must be 1 to 63 characters: letters, digits, '.', '_', '/' and '-'")
 }

@@ -1,20 +1,22 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use icefield_command::CommandError;
+use clap::Args;
+use icefield_provision::seed::SeedDirectory;
+use icefield_provision::seed::serve;
+use tokio::net::TcpListener;
+use crate::daemon::log_to_stderr;
+use crate::daemon::shutdown_signal;
+use crate::open_files::raise_file_limit;
+use crate::connect;
+use crate::output;
 
-use icefield_command::{CommandError};
-use clap::{Args};
-use icefield_provision::seed::{SeedDirectory, serve};
-use tokio::net::{TcpListener};
 
-use crate::daemon::{log_to_stderr, shutdown_signal};
-use crate::open_files::{allow_many_files};
-use crate::{connect, output};
 
-/// Hands out the seeds of a directory by HTTP, to machines that boot with their URLs
+/// Serves seeds over HTTP to booting machines
 ///
-/// Each seed has a secret URL, and is handed out until its token expires, or until the one machine that it is for has joined by
-/// that URL. Machines that have joined do not ask again. cloud-init speaks plain HTTP here, so listen
-/// only on a network that strangers cannot read.
+/// Each seed has a secret URL, and is served until its token expires, or until its single machine has joined through that URL. Machines do
+/// not fetch it again after joining. cloud-init uses plain HTTP here, so listen only on a trusted network.
 #[derive(Debug, Args)]
 pub(super) struct ServeSeedsArgs {
     /// The directory that `icefield machine seed` wrote
@@ -27,7 +29,7 @@ pub(super) struct ServeSeedsArgs {
 
 pub(super) fn run(arguments: &ServeSeedsArgs) -> Result<(), CommandError> {
     log_to_stderr();
-    allow_many_files();
+    raise_file_limit();
     let directory = SeedDirectory::new(&arguments.directory);
     directory.names()?;
     connect::runtime()?.block_on(async {
@@ -35,7 +37,7 @@ pub(super) fn run(arguments: &ServeSeedsArgs) -> Result<(), CommandError> {
         let listener = listener
             .map_err(|error| CommandError::caused_by(format!("cannot listen on {}", arguments.listen), &error))?;
         output::line(&format!(
-            "handing out the seeds of {} at http://{}",
+            "serving seeds from {} at http://{}",
             arguments.directory.display(),
             listener.local_addr()?
         ))?;

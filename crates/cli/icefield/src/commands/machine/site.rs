@@ -1,15 +1,15 @@
 //! Keeps the user's login in step with the local VMs' cluster.
 
 use std::fs;
-
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_fleet::local::Site;
-
 use crate::args::ClusterArgs;
 use crate::commands::login::log_in;
 use crate::connect;
 use crate::login_file::LoginFile;
+
+
 
     /// Refuses to begin if it is unclear which cluster new machines are for.
     pub(super) fn check_cluster(cluster: &ClusterArgs) -> Result<(), CommandError> {
@@ -18,9 +18,9 @@ use crate::login_file::LoginFile;
                 Ok(())
             }
             Some(site) => {
-                Err(CommandError::new(format!("the machines here belong to the cluster at {}", site.urls().join(", ")))
+                Err(CommandError::new(format!("the local machines belong to the cluster at {}", site.urls().join(", ")))
                     .hint(
-                        "`icefield machine destroy --all` deletes them; another ICEFIELD_HOME has machines of its own",
+                        "delete them with `icefield machine destroy --all`, or set another ICEFIELD_HOME for a separate set",
                     ))
             }
             None => match LoginFile::load()? {

@@ -8,7 +8,7 @@ use crate::observe::Observations;
 use crate::state::{BaseStep, SwitchProgress};
 use crate::{Command, State};
 
-/// Returns the new outcomes of nodes' systems, and the next step of each base that can go on.
+/// Returns the new outcomes of nodes' systems, and the next step of each base that can continue.
 pub(in crate::reconcile) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
     let mut commands = Vec::new();
     let mut has_advanced = false;
@@ -52,39 +52,39 @@ impl BaseView<'_> {
         if rollout.paused.is_some() {
             return None;
         }
-        // Nodes that have begun are brought to an end, even if the rollout has failed.
+        // Nodes that have started to switch finish doing so, even if the rollout has failed.
         if let Some(step) = self.members.iter().find_map(|member| self.of_member(member)) {
             return Some(step);
         }
-        if !rollout.is_under_way() {
+        if !rollout.is_in_progress() {
             return if rollout.is_over() { self.late() } else { None };
         }
-        let under_way = || self.members.iter().filter(|member| member.progress == NodeProgress::UnderWay);
-        if let Some(reason) = under_way().find_map(|member| self.failure(member)) {
+        let in_progress = || self.members.iter().filter(|member| member.progress == NodeProgress::InProgress);
+        if let Some(reason) = in_progress().find_map(|member| self.failure(member)) {
             return Some(BaseStep::Fail { reason });
         }
-        if self.is_through() {
+        if self.is_complete() {
             return Some(BaseStep::Finish);
         }
         if self.is_trial() { self.trial() } else { self.advance(usize::MAX) }
     }
 
-    /// Returns the next step of a node that was asked to run a system. It does not depend on the state of the rollout.
+    /// Returns the next step of a node that was told to run a system. It does not depend on the state of the rollout.
     fn of_member(&self, member: &Member<'_>) -> Option<BaseStep> {
         let progress = member.asked?.progress;
-        if progress.is_proven() {
+        if progress.is_ready_long_enough() {
             return None;
         }
         let node = || member.node.clone();
-        if self.has_proved_itself(member) {
-            return Some(BaseStep::Prove { node: node() });
+        if self.has_become_ready(member) {
+            return Some(BaseStep::MarkReady { node: node() });
         }
         let waits = member.report.is_some_and(|report| report.state == SystemState::NeedsReboot);
         match progress {
             _ if !waits => return None,
-            SwitchProgress::Asked { .. } => return Some(BaseStep::Drain { node: node() }),
+            SwitchProgress::Requested { .. } => return Some(BaseStep::Drain { node: node() }),
             SwitchProgress::Draining { .. } => {}
-            SwitchProgress::MayReboot { .. } | SwitchProgress::Proven { .. } => return None,
+            SwitchProgress::MayReboot { .. } | SwitchProgress::Ready { .. } => return None,
         }
         // An operator may have uncordoned the node since.
         let is_draining = self.state.nodes.get(member.node).is_some_and(|record| record.draining);
@@ -94,49 +94,49 @@ impl BaseView<'_> {
         let is_empty = is_draining
             && self.state.placed.on_node(member.node.as_str()).all(|(replica, _)| must_stay(replica))
             && self.seen.node(member.node.as_str()).is_some_and(|observed| observed.replicas.keys().all(must_stay));
-        is_empty.then(|| BaseStep::Permit { node: node() })
+        is_empty.then(|| BaseStep::AllowReboot { node: node() })
     }
 
-    /// Returns the reason for which the rollout has failed on this node, if it has.
+    /// Returns the reason why the rollout has failed on this node, if it has.
     fn failure(&self, member: &Member<'_>) -> Option<String> {
         let node = member.node;
         let because = |message: &str| if message.is_empty() { String::new() } else { format!(": {message}") };
         if let Some(report) = member.report {
             match report.state {
                 SystemState::RolledBack => {
-                    return Some(format!("{node} went back by itself{}", because(&report.message)));
+                    return Some(format!("{node} rolled back automatically{}", because(&report.message)));
                 }
-                SystemState::Failed => return Some(format!("{node} could not come to it{}", because(&report.message))),
+                SystemState::Failed => return Some(format!("{node} failed to switch{}", because(&report.message))),
                 _ => {}
             }
         }
-        self.is_too_late(member).then(|| {
+        self.is_past_deadline(member).then(|| {
             let stands = match member.report {
-                None => "its agent has not taken it up".to_owned(),
+                None => "its agent has not applied it".to_owned(),
                 Some(report) => format!("{}{}", report.state, because(&report.message)),
             };
-            let within = self.time_to_prove_itself();
-            let unwell = self.unwell(member).map_or(String::new(), |replica| format!("; {replica} does not do well"));
-            format!("{node} did not prove itself within {within} ({stands}{unwell})")
+            let within = self.readiness_deadline();
+            let unhealthy_replica = self.unhealthy_replica(member).map_or(String::new(), |replica| format!("; {replica} is unhealthy"));
+            format!("{node} did not become ready within {within} ({stands}{unhealthy_replica})")
         })
     }
 
     /// Returns true if every node runs the target system, or cannot or must not switch to it now.
-    fn is_through(&self) -> bool {
+    fn is_complete(&self) -> bool {
         let passed = |member: &Member<'_>| {
             matches!(
                 member.progress,
-                NodeProgress::Through | NodeProgress::Away | NodeProgress::Unable | NodeProgress::Held
+                NodeProgress::Updated | NodeProgress::Away | NodeProgress::Unable | NodeProgress::Held
             )
         };
         let is_any = self.members.iter().any(|member| member.progress != NodeProgress::Away);
         let has_passed = match self.record.rollout.phase {
-            // A held rollout is only complete if no node took part in the trial.
-            RolloutPhase::Held => self.count(NodeProgress::Through) == 0,
+            // A held rollout is only complete if it had no canaries.
+            RolloutPhase::Held => self.count(NodeProgress::Updated) == 0,
             // Its nodes may be the canaries of other bases.
             RolloutPhase::Trial => {
                 let trial = self.canaries();
-                self.count(NodeProgress::Through) == 0 || trial.left + trial.under_way == 0
+                self.count(NodeProgress::Updated) == 0 || trial.left + trial.in_progress == 0
             }
             _ => true,
         };
@@ -146,23 +146,23 @@ impl BaseView<'_> {
     fn trial(&self) -> Option<BaseStep> {
         let trial = self.canaries();
         let (share, wait) = match self.update.kind {
-            Strategy::Canary { share, wait } if !self.is_going_back() && !trial.has_passed => {
+            Strategy::Canary { share, wait } if !self.is_rolling_back() && !trial.has_passed => {
                 (share.of(u32::try_from(trial.nodes).unwrap_or(u32::MAX)) as usize, wait)
             }
             _ => return Some(BaseStep::Proceed),
         };
-        let tried = trial.through + trial.under_way;
+        let tried = trial.through + trial.in_progress;
         if tried < share {
             return self.advance(share - tried);
         }
-        if trial.under_way > 0 || share == 0 || trial.leader != Some(self.name) {
+        if trial.in_progress > 0 || share == 0 || trial.leader != Some(self.name) {
             return None;
         }
         match (self.record.rollout.phase, wait) {
             (RolloutPhase::Held, Wait::Hold(time)) => {
                 self.has_passed(self.record.rollout.since, time).then_some(BaseStep::Proceed)
             }
-            (RolloutPhase::Held, Wait::Confirm) => None,
+            (RolloutPhase::Held, Wait::Promotion) => None,
             (_, Wait::Hold(time)) if time.get() == 0 => Some(BaseStep::Proceed),
             _ => Some(BaseStep::Hold),
         }
@@ -174,13 +174,12 @@ impl BaseView<'_> {
         (!nodes.is_empty()).then_some(BaseStep::Advance { nodes })
     }
 
-    /// Returns the next step after the rollout has ended: nodes that join or come back later follow, and one that fails
-    /// is left as it is.
+    /// Returns the next step after the rollout has finished: nodes that join or return later catch up, and one that fails is skipped.
     fn late(&self) -> Option<BaseStep> {
-        let mut under_way = self.members.iter().filter(|member| member.progress == NodeProgress::UnderWay);
-        let failed = under_way.find_map(|member| Some((member.node.clone(), self.failure(member)?)));
+        let mut in_progress = self.members.iter().filter(|member| member.progress == NodeProgress::InProgress);
+        let failed = in_progress.find_map(|member| Some((member.node.clone(), self.failure(member)?)));
         match failed {
-            Some((node, reason)) => Some(BaseStep::Leave { node, reason }),
+            Some((node, reason)) => Some(BaseStep::Skip { node, reason }),
             None => self.advance(usize::MAX),
         }
     }

@@ -26,7 +26,7 @@ pub(super) struct FleetRollout<'a> {
 struct Batch<'a> {
     /// A base that has failed, is paused or is held.
     stopped_by: Option<&'a Name>,
-    /// The trial of the bases that are too small for one of their own.
+    /// The shared canary phase of the bases that are too small for their own.
     trial: Trial<'a>,
 }
 
@@ -36,20 +36,20 @@ pub(super) struct Trial<'a> {
     /// The number of nodes that can take part.
     pub(super) nodes: usize,
     pub(super) through: usize,
-    pub(super) under_way: usize,
+    pub(super) in_progress: usize,
     /// The number of nodes that still have to switch.
     pub(super) left: usize,
-    /// The first base with a node that is through. It holds for all.
+    /// The first base with an updated node. Its hold applies to the whole batch.
     pub(super) leader: Option<&'a Name>,
     pub(super) has_passed: bool,
 }
 
 impl<'a> Trial<'a> {
     fn add(&mut self, view: &BaseView<'a>) {
-        let through = view.count(NodeProgress::Through);
+        let through = view.count(NodeProgress::Updated);
         self.nodes += view.able();
         self.through += through;
-        self.under_way += view.count(NodeProgress::UnderWay);
+        self.in_progress += view.count(NodeProgress::InProgress);
         self.left += view.count(NodeProgress::Old) + view.count(NodeProgress::Unknown);
         if through > 0 {
             self.leader = self.leader.or(Some(view.name));
@@ -80,8 +80,8 @@ pub(crate) fn base_views<'a>(state: &'a State, seen: &'a Observations, now: Time
         }
         let batch = fleet.batches.entry(view.record.batch).or_default();
         let rollout = &view.record.rollout;
-        let rests = rollout.is_under_way() && (rollout.paused.is_some() || rollout.phase == RolloutPhase::Held);
-        if view.has_failed() || rests && batch.stopped_by.is_none() {
+        let is_inactive = rollout.is_in_progress() && (rollout.paused.is_some() || rollout.phase == RolloutPhase::Held);
+        if view.has_failed() || is_inactive && batch.stopped_by.is_none() {
             batch.stopped_by = Some(view.name);
         }
         if view.shares_trial() {
@@ -104,7 +104,7 @@ impl<'a> BaseView<'a> {
         matches!(self.update.kind, Strategy::Canary { share, .. } if share.of(able) >= able)
     }
 
-    /// Returns the trial that this base takes part in.
+    /// Returns the canary phase that this base takes part in.
     pub(super) fn canaries(&self) -> Trial<'a> {
         if self.shares_trial() {
             return self.fleet.batches[&self.record.batch].trial;
@@ -129,7 +129,7 @@ impl<'a> BaseView<'a> {
         }
         let stays = |name: &Name| name != node && !self.fleet.moving.contains_key(name) && !chosen.contains(name);
         let available = voters.iter().filter(|(name, server)| server.answers() && stays(name)).count();
-        // One or two servers cannot keep a quorum, and take turns.
+        // One or two servers cannot keep quorum anyway, so they switch one at a time.
         available >= (voters.len() / 2 + 1).min(voters.len() - 1)
     }
 }

@@ -18,13 +18,13 @@ const ZONE: &str = "zone";
 pub(crate) enum NodeProgress {
     /// Its agent cannot switch systems, so the node is skipped.
     Unable,
-    /// The node keeps its present system until the base gets another one.
+    /// The node keeps its current system until the base gets another one.
     Held,
     /// The node runs the target system and was healthy for long enough.
-    Through,
-    /// The node was asked to run the target system, and has not completed that yet.
-    UnderWay,
-    /// The node is lost. It is asked when it is back.
+    Updated,
+    /// The node was told to run the target system, and has not completed that yet.
+    InProgress,
+    /// The node is lost. It is switched when it returns.
     Away,
     /// The node has not sent a heartbeat recently.
     Unknown,
@@ -38,7 +38,7 @@ pub(crate) struct Member<'a> {
     pub(super) node: &'a Name,
     pub(super) zone: String,
     pub(super) asked: Option<&'a BaseNode>,
-    /// The agent's report about the system that the node was asked to run last.
+    /// The agent's report about the system that the node was told to run last.
     pub(super) report: Option<&'a SystemReport>,
     pub(super) progress: NodeProgress,
 }
@@ -81,9 +81,9 @@ impl<'a> BaseView<'a> {
             let progress = match asked {
                 _ if observed.is_some() && system.is_none() => NodeProgress::Unable,
                 Some(asked) if asked.held => NodeProgress::Held,
-                Some(asked) if asked.system == record.target && asked.progress.is_proven() => NodeProgress::Through,
+                Some(asked) if asked.system == record.target && asked.progress.is_ready_long_enough() => NodeProgress::Updated,
                 Some(asked) if asked.system == record.target && asked.asked >= record.rollout.started => {
-                    NodeProgress::UnderWay
+                    NodeProgress::InProgress
                 }
                 _ if of.lost => NodeProgress::Away,
                 _ if observed.is_none() || seen.health().is_suspect(view.as_str()) => NodeProgress::Unknown,
@@ -114,7 +114,7 @@ impl<'a> BaseView<'a> {
         if self.members.is_empty() {
             return self.declared;
         }
-        self.count(NodeProgress::Old) + self.count(NodeProgress::UnderWay) + self.count(NodeProgress::Unknown)
+        self.count(NodeProgress::Old) + self.count(NodeProgress::InProgress) + self.count(NodeProgress::Unknown)
     }
 
     /// Returns the nodes that run another system, and that the rollout does not wait for, each with the reason.
@@ -123,7 +123,7 @@ impl<'a> BaseView<'a> {
             let reason = match member.progress {
                 NodeProgress::Held => "was rolled back",
                 NodeProgress::Away => "is lost",
-                _ if self.has_drifted(member) => "was switched by hand",
+                _ if self.has_drifted(member) => "was switched manually",
                 _ => return None,
             };
             Some((member.node, reason))
@@ -132,10 +132,10 @@ impl<'a> BaseView<'a> {
 
     fn has_drifted(&self, member: &Member<'_>) -> bool {
         let running = member.report.and_then(|report| report.running.as_ref());
-        member.progress == NodeProgress::Through && running.is_some_and(|system| *system != self.record.target)
+        member.progress == NodeProgress::Updated && running.is_some_and(|system| *system != self.record.target)
     }
 
-    /// Returns the nodes that were switched to another system by hand.
+    /// Returns the nodes that were switched to another system manually.
     pub(crate) fn drifted(&self) -> Vec<Name> {
         self.members.iter().filter(|member| self.has_drifted(member)).map(|member| member.node.clone()).collect()
     }
@@ -149,51 +149,51 @@ impl<'a> BaseView<'a> {
         self.record.revision()
     }
 
-    pub(super) fn is_going_back(&self) -> bool {
+    pub(super) fn is_rolling_back(&self) -> bool {
         self.record.rollout.state == RolloutState::RollingBack
     }
 
-    /// Returns true if the rollout is in its trial, so that only the first nodes may switch.
+    /// Returns true if the rollout is in its canary phase, so that only the first nodes may switch.
     pub(super) fn is_trial(&self) -> bool {
-        self.record.rollout.is_under_way()
+        self.record.rollout.is_in_progress()
             && matches!(self.record.rollout.phase, RolloutPhase::Trial | RolloutPhase::Held)
     }
 
-    /// Returns true if a node runs the system that it was asked to run, and if the node and its replicas are healthy.
-    pub(super) fn has_proved_itself(&self, member: &Member<'_>) -> bool {
+    /// Returns true if a node runs the system that it was told to run, and if the node and its replicas are healthy.
+    pub(super) fn has_become_ready(&self, member: &Member<'_>) -> bool {
         let is_active = member.report.is_some_and(|report| report.state == SystemState::Active);
         let node = member.node.as_str();
         let is_there =
             self.state.nodes.get(node).is_some_and(|record| !record.lost) && !self.seen.health().is_suspect(node);
-        is_active && is_there && self.unwell(member).is_none()
+        is_active && is_there && self.unhealthy_replica(member).is_none()
     }
 
-    /// Returns a replica on the node that is not healthy, or not for long enough. Services with a rollout that is under
-    /// way or has failed do not count, because the node is not to blame for them.
-    pub(super) fn unwell(&self, member: &Member<'_>) -> Option<ReplicaId> {
+    /// Returns a replica on the node that is not healthy, or not for long enough. Services with a rollout in progress or has failed do not
+    /// count, because the node is not to blame for them.
+    pub(super) fn unhealthy_replica(&self, member: &Member<'_>) -> Option<ReplicaId> {
         let services = self.state.spec.as_deref().map(|spec| &spec.services)?;
         let mut on_it = self.state.placed.on_node(member.node.as_str());
-        let unwell = on_it.find(|(replica, _)| {
+        let unhealthy_replica = on_it.find(|(replica, _)| {
             let is_settled = self.state.services.get(&replica.service).is_some_and(|record| record.rollout.is_over());
             if !is_settled || !services.contains_key(&replica.service) {
                 return false;
             }
             let view = ReplicaView::new(self.state, self.seen, (*replica).clone(), self.update.healthy_for, self.now);
-            view.health != ReplicaHealth::Proven
+            view.health != ReplicaHealth::Ready
         });
-        unwell.map(|(replica, _)| replica.clone())
+        unhealthy_replica.map(|(replica, _)| replica.clone())
     }
 
     /// Returns the time that a node has for a switch: the deadline to fetch the system and to be
     /// drained, and once more the deadline for the switch itself.
-    pub(super) fn time_to_prove_itself(&self) -> Millis {
+    pub(super) fn readiness_deadline(&self) -> Millis {
         self.update.deadline * 2
     }
 
     /// Returns true if a node has taken too long for its switch.
-    pub(super) fn is_too_late(&self, member: &Member<'_>) -> bool {
-        let time = self.time_to_prove_itself();
-        // The clock of the leader that asked may have been wrong, so a new leader gives the node the whole time again.
+    pub(super) fn is_past_deadline(&self, member: &Member<'_>) -> bool {
+        let time = self.readiness_deadline();
+        // The previous leader's clock may have been wrong, so a new leader restarts the node's deadline.
         let led = self.now - self.seen.since();
         led >= time && member.asked.is_some_and(|asked| self.has_passed(asked.since, time))
     }

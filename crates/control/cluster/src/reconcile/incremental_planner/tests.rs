@@ -61,7 +61,7 @@ fn declared(nodes: usize, web: (usize, u32), log: bool, db: u32, quota: Option<u
     web.update.max_surge = 2;
     web.rules.spread = vec![icefield_spec::Spread { max: Some(2), ..icefield_spec::Spread::over("node") }];
     if quota.is_some() {
-        let wait = icefield_spec::Wait::Confirm;
+        let wait = icefield_spec::Wait::Promotion;
         let keep = "1s".parse().unwrap();
         web.update.kind = icefield_spec::Strategy::BlueGreen { wait, keep };
     }
@@ -154,7 +154,9 @@ proptest! {
     /// It holds for an engine that gets every single change, and for one that gets several at once.
     #[test]
     fn decides_as_one_that_is_made_afresh(happenings in prop::collection::vec((happening(), any::<bool>()), 1..50)) {
-        let (mut sample, mut each, mut some) = (Sample::default(), IncrementalPlanner::default(), IncrementalPlanner::default());
+        let mut sample = Sample::default();
+        let mut each = IncrementalPlanner::default();
+        let mut some = IncrementalPlanner::default();
         for (happening, reported) in &happenings {
             happen(&mut sample, happening);
             if sample.state.spec.is_none() {

@@ -4,7 +4,7 @@ use icefield_spec::Wait;
 use super::view::RolloutView;
 use crate::state::RolloutStep;
 
-/// The blue/green strategy: all new replicas start beside the old ones, and then take over at once.
+/// The blue/green strategy: all new replicas start alongside the old ones, and then take over at once.
 impl RolloutView<'_> {
     pub(super) fn blue_green(&self) -> Option<RolloutStep> {
         let rollout = &self.record.rollout;
@@ -18,10 +18,10 @@ impl RolloutView<'_> {
         if !useless.is_empty() {
             return Some(RolloutStep::Drop { indexes: useless });
         }
-        // On the way back, replicas that have the good revision already need no replacement.
+        // During a rollback, replicas that are already at the good revision need no replacement.
         let is_old = |replica: &&_| !self.is_new(replica);
         let old =
-            self.own.iter().filter(is_old).filter(|replica| !self.is_going_back() || replica.assignment.is_some());
+            self.own.iter().filter(is_old).filter(|replica| !self.is_rolling_back() || replica.assignment.is_some());
         if old.count() == 0 {
             return None;
         }
@@ -41,13 +41,13 @@ impl RolloutView<'_> {
             let indexes = rollout.green.iter().rev().take(green - count).copied().collect();
             return Some(RolloutStep::Drop { indexes });
         }
-        if !self.green.iter().all(|replica| self.is_proven(replica)) {
+        if !self.green.iter().all(|replica| self.is_ready_long_enough(replica)) {
             return None;
         }
         match (rollout.phase, self.wait()) {
             (RolloutPhase::Rolling, _) => Some(RolloutStep::Switch),
             (RolloutPhase::Held, Wait::Hold(time)) => self.has_passed(time).then_some(RolloutStep::Switch),
-            (RolloutPhase::Held, Wait::Confirm) => None,
+            (RolloutPhase::Held, Wait::Promotion) => None,
             (_, Wait::Hold(time)) if time.get() == 0 => Some(RolloutStep::Switch),
             _ => Some(RolloutStep::Hold),
         }

@@ -5,13 +5,13 @@ use super::view::RolloutView;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 
 /// The number of crashes that a new replica may have for whatever it needs and does not find yet.
-const CRASHES: u32 = 3;
+const MAX_CRASHES: u32 = 3;
 
 /// The part of a step's deadline for which a replica that crashes is tried: a quarter.
 const TRIED_FOR: u64 = 4;
 
 impl RolloutView<'_> {
-    /// Returns the reason for which the rollout has failed, if its replicas show a failure.
+    /// Returns the reason why the rollout has failed, if its replicas show a failure.
     pub(super) fn failure(&self) -> Option<String> {
         let own = self.own.iter().find_map(|replica| {
             let advanced = self.is_advanced(replica);
@@ -30,21 +30,21 @@ impl RolloutView<'_> {
         let node = |replica: &ReplicaView<'_>| replica.assignment.map(|assignment| assignment.node.clone());
         let shares_node = self.own.iter().any(|replica| node(replica) == node(extra));
         if self.optional_surge().is_some() && self.service.unit.ports.is_empty() && shares_node {
-            "; it ran beside the old replica, so if it listens on a fixed port, declare that in `ports`"
+            "; it ran alongside the old replica, so if it listens on a fixed port, declare that in `ports`"
         } else {
             ""
         }
     }
 
-    /// Returns the reason for which `replica` makes the rollout fail, if it does. `advanced` is true if this rollout
-    /// started the replica, and `needs_room` if the rollout cannot go on without a node for it.
-    fn failure_of(&self, replica: &ReplicaView<'_>, advanced: bool, needs_room: bool) -> Option<String> {
-        // The rollout is not to blame if the node does not answer.
-        if matches!(replica.health, ReplicaHealth::Proven | ReplicaHealth::Unknown) {
+    /// Returns the reason why `replica` makes the rollout fail, if it does. `advanced` is true if this rollout
+    /// started the replica, and `needs_capacity` if the rollout cannot continue without a node for it.
+    fn failure_of(&self, replica: &ReplicaView<'_>, advanced: bool, needs_capacity: bool) -> Option<String> {
+        // The rollout is not to blame if the node does not respond.
+        if matches!(replica.health, ReplicaHealth::Ready | ReplicaHealth::Unknown) {
             return None;
         }
-        let waits_for_room = needs_room && replica.health == ReplicaHealth::Nowhere;
-        if !self.is_new(replica) && !waits_for_room {
+        let waits_for_capacity = needs_capacity && replica.health == ReplicaHealth::Nowhere;
+        if !self.is_new(replica) && !waits_for_capacity {
             return None;
         }
         if advanced && self.record.rollout.state == RolloutState::Progressing {
@@ -75,7 +75,7 @@ impl RolloutView<'_> {
             return None;
         }
         let Some(assignment) = replica.assignment else {
-            // The revision is not to blame for a lack of room while nodes are missing.
+            // The revision is not to blame for a lack of capacity while nodes are missing.
             let missing =
                 self.state.nodes.iter().any(|(node, record)| record.lost && self.state.declares(node.as_str()))
                     || !self.seen.health().suspects.is_empty()
@@ -87,7 +87,7 @@ impl RolloutView<'_> {
             None => {
                 match self.seen.report(assignment.node.as_str(), &replica.id).and_then(|old| old.message.as_ref()) {
                     Some(message) => format!("its agent has not started it: {message}"),
-                    None => "its agent has not taken it up".to_owned(),
+                    None => "its agent has not applied it".to_owned(),
                 }
             }
             Some(_) if replica.serves() => "healthy, but not for long enough".to_owned(),
@@ -98,16 +98,16 @@ impl RolloutView<'_> {
         };
         let health = self.record.units.get(&assignment.revision).and_then(|planned| planned.unit.health.as_ref());
         let advice = match health.filter(|health| health.grace > deadline && !replica.serves()) {
-            Some(health) => format!("; the update's deadline is shorter than the check's grace ({})", health.grace),
+            Some(health) => format!("; the update's deadline is shorter than the health check's grace ({})", health.grace),
             None if !replica.serves() && health.is_some() => {
-                "; if it only needs longer to start, a longer `grace` of its check gives it the time".into()
+                "; if it is only slow to start, raise the `grace` of its health check".into()
             }
             None => String::new(),
         };
-        Some(format!("{} on {} did not prove itself within {deadline} ({what}){advice}", replica.id, assignment.node))
+        Some(format!("{} on {} did not become ready within {deadline} ({what}){advice}", replica.id, assignment.node))
     }
 
-    /// Returns the time since when `replica` has had to prove itself.
+    /// Returns the start of the readiness deadline of `replica`.
     fn started(&self, replica: &ReplicaView<'_>) -> Timestamp {
         self.record.rollout.stepped.max(self.decided(replica))
     }
@@ -134,11 +134,11 @@ impl RolloutView<'_> {
         self.now - age
     }
 
-    /// Returns a replica that has failed since before this rollout, which is a retry. It gets a new process at once, because
-    /// its agent may not restart the old one any more, or only after a long pause.
-    pub(super) fn to_try_again(&self) -> Option<ReplicaIndex> {
+    /// Returns a replica that had already failed before this retry. It is restarted at once, because its agent may have stopped restarting
+    /// it, or be in a long backoff.
+    pub(super) fn replicas_to_retry(&self) -> Option<ReplicaIndex> {
         let rollout = &self.record.rollout;
-        if rollout.state != RolloutState::Progressing || rollout.rests() {
+        if rollout.state != RolloutState::Progressing || rollout.is_inactive() {
             return None;
         }
         let failed_before = |replica: &&ReplicaView<'_>| {
@@ -153,9 +153,9 @@ impl RolloutView<'_> {
         self.state.placed.decision(&replica.id).map_or(Timestamp::EPOCH, |decision| decision.at)
     }
 
-    /// Returns the reason if `replica` has crashed too often: more often than its restart policy allows, or again and
-    /// again for a part of the step's time. A program that ends at once because its database is not there yet has not
-    /// failed. During a retry, crashes from before it do not count: such replicas have the whole time of a step.
+    /// Returns the reason if `replica` has exceeded its restart policy, or has been in a crash loop for a fraction of the step's deadline.
+    /// A process that exits because its database is not up yet has not failed. A retry ignores earlier crashes: such replicas get the full
+    /// deadline.
     fn crashes(&self, replica: &ReplicaView<'_>) -> Option<String> {
         let assignment = replica.assignment?;
         let report = replica.report?;
@@ -165,12 +165,12 @@ impl RolloutView<'_> {
         }
         let policy =
             self.record.units.get(&assignment.revision).map(|planned| planned.unit.restart).unwrap_or_default();
-        let had_its_chance = report.restarts >= CRASHES
+        let had_its_chance = report.restarts >= MAX_CRASHES
             && self.time_since(self.started(replica)) >= self.service.update.deadline / TRIED_FOR;
         if !had_its_chance && !policy.is_exhausted(report.restarts) {
             return None;
         }
         let because = report.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
-        Some(format!("{} ended {} times on {}{because}", replica.id, report.restarts, assignment.node))
+        Some(format!("{} exited {} times on {}{because}", replica.id, report.restarts, assignment.node))
     }
 }

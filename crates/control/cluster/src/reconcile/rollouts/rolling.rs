@@ -6,8 +6,7 @@ use super::view::RolloutView;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 use crate::state::RolloutStep;
 
-/// The rolling and canary strategies: replicas get the new revision a few at a time. A canary starts with a trial of a
-/// few.
+/// The rolling and canary strategies: replicas are updated a few at a time. A canary rollout first tests a small share.
 impl RolloutView<'_> {
     pub(super) fn rolling(&self) -> Option<RolloutStep> {
         let rollout = &self.record.rollout;
@@ -17,7 +16,7 @@ impl RolloutView<'_> {
             return Some(RolloutStep::Drop { indexes: hidden });
         }
         let share = match self.service.update.kind {
-            Strategy::Canary { share, .. } if !self.is_going_back() => Some(share.of(self.count())),
+            Strategy::Canary { share, .. } if !self.is_rolling_back() => Some(share.of(self.count())),
             _ => None,
         };
         let tries = matches!(rollout.phase, RolloutPhase::Trial | RolloutPhase::Held);
@@ -28,7 +27,7 @@ impl RolloutView<'_> {
         }
     }
 
-    /// Returns the next step of the trial, in which `share` replicas get the target revision.
+    /// Returns the next step of the canary phase, in which `share` replicas get the target revision.
     fn canary(&self, share: u32) -> Option<RolloutStep> {
         let own = self.own.iter().filter(|replica| self.is_advanced(replica) || self.is_new(replica));
         let tried: Vec<&ReplicaView<'_>> =
@@ -37,15 +36,15 @@ impl RolloutView<'_> {
         if left > 0 {
             return self.forward(left);
         }
-        let has_lasted = tried.iter().all(|replica| self.is_proven(replica));
+        let has_lasted = tried.iter().all(|replica| self.is_ready_long_enough(replica));
         match (self.record.rollout.phase, self.wait()) {
             (RolloutPhase::Held, Wait::Hold(time)) => {
                 (has_lasted && self.has_passed(time)).then_some(RolloutStep::Proceed)
             }
-            (RolloutPhase::Held, Wait::Confirm) => None,
+            (RolloutPhase::Held, Wait::Promotion) => None,
             (_, Wait::Hold(time)) if has_lasted && time.get() == 0 => Some(RolloutStep::Proceed),
             _ if has_lasted => Some(RolloutStep::Hold),
-            // Additional replicas of an earlier revision may take the room that the trial needs.
+            // Additional replicas of an earlier revision may take the capacity that the canary phase needs.
             _ => self.forward(0),
         }
     }
@@ -67,7 +66,7 @@ impl RolloutView<'_> {
         }
         let most = usize::try_from(most).unwrap_or(usize::MAX);
         let surge = self.surge.len();
-        let wanted = costly.len().min(self.most_beside()).min(surge.saturating_add(most));
+        let wanted = costly.len().min(self.max_extra_replicas()).min(surge.saturating_add(most));
         if wanted > surge {
             let indexes = self.record.unused(self.service.replicas).take(wanted - surge).collect();
             return Some(RolloutStep::Add { indexes, hidden: false });

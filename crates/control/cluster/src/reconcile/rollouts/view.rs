@@ -13,10 +13,9 @@ use crate::state::ServiceRecord;
 /// The placement needs no changes at this point. So a replica on no node fits on none, and one on a lost node cannot
 /// run elsewhere.
 ///
-/// The rules: a replica that serves is taken down only if no more than `max_unavailable` are then down. One that does
-/// not serve can be replaced at once. A new replica counts as serving after it was healthy for long enough, and the first
-/// one of a new revision needs longer than the others. Replicas on
-/// a silent node count neither as serving nor as failed, because the node is to blame.
+/// The rules: a serving replica is taken down only within `max_unavailable`; any other can be replaced at once. A new replica counts as
+/// serving after it has been healthy for long enough, which is longer for the first one of a revision. Replicas on an unreachable node
+/// count as neither serving nor failed, because the node is to blame.
 pub(super) struct RolloutView<'a> {
     pub(super) state: &'a State,
     pub(super) seen: &'a Observations,
@@ -24,7 +23,7 @@ pub(super) struct RolloutView<'a> {
     pub(super) name: &'a ServiceName,
     pub(super) service: &'a Service,
     pub(super) record: &'a ServiceRecord,
-    /// The service's own replicas.
+    /// The service's regular replicas.
     pub(super) own: Vec<ReplicaView<'a>>,
     /// The additional replicas that serve like them.
     pub(super) surge: Vec<ReplicaView<'a>>,
@@ -38,12 +37,12 @@ pub(super) struct RolloutView<'a> {
 /// The state of an extra replica that a rollout can do without.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OptionalSurge<'a> {
-    /// It has a node, or has yet to look for one.
+    /// It is placed, or has not been scheduled yet.
     Possible,
     /// It fits nowhere, but may once the rollout of this service has ended.
     WaitsFor(&'a ServiceName),
     /// It fits nowhere, so replicas are replaced in place.
-    NoRoom,
+    NoCapacity,
 }
 
 impl<'a> RolloutView<'a> {
@@ -72,14 +71,14 @@ impl<'a> RolloutView<'a> {
         let is_untried = record.rollout.state != RolloutState::RollingBack && record.good != Some(record.target);
         if is_untried && first_healthy_for > healthy_for {
             let strict = view(first_healthy_for);
-            if !strict.own.iter().chain(&strict.surge).chain(&strict.green).any(|replica| strict.is_proven(replica)) {
+            if !strict.own.iter().chain(&strict.surge).chain(&strict.green).any(|replica| strict.is_ready_long_enough(replica)) {
                 return Some(strict);
             }
         }
         Some(view(healthy_for))
     }
 
-    /// Returns the number of the service's own replicas.
+    /// Returns the number of the service's regular replicas.
     pub(super) fn count(&self) -> u32 {
         u32::try_from(self.own.len()).unwrap_or(u32::MAX)
     }
@@ -90,15 +89,15 @@ impl<'a> RolloutView<'a> {
         let index = replica.id.index;
         let restarts = rollout.restart.is_some();
         let is_of_target = replica.assignment.is_some_and(|assignment| assignment.revision == self.record.target);
-        is_of_target && (!restarts || rollout.is_beside(index) || rollout.advanced.contains(&index))
+        is_of_target && (!restarts || rollout.is_extra(index) || rollout.advanced.contains(&index))
     }
 
     /// Returns true if a replica is new and was healthy for long enough.
-    pub(super) fn is_proven(&self, replica: &ReplicaView<'_>) -> bool {
-        self.is_new(replica) && replica.health == ReplicaHealth::Proven
+    pub(super) fn is_ready_long_enough(&self, replica: &ReplicaView<'_>) -> bool {
+        self.is_new(replica) && replica.health == ReplicaHealth::Ready
     }
 
-    /// Returns true if the rollout lets `replica`, one of the service's own replicas, have the target revision.
+    /// Returns true if the rollout lets `replica`, one of the service's regular replicas, have the target revision.
     pub(super) fn is_advanced(&self, replica: &ReplicaView<'_>) -> bool {
         let all_at_once = self.record.rollout.from.is_none() && self.record.rollout.restart.is_none();
         all_at_once || self.record.rollout.advanced.contains(&replica.id.index)
@@ -106,7 +105,7 @@ impl<'a> RolloutView<'a> {
 
     /// Returns true if a replica counts as serving. A new one must have been healthy for long enough.
     pub(super) fn serves(&self, replica: &ReplicaView<'_>) -> bool {
-        if self.is_new(replica) { replica.health == ReplicaHealth::Proven } else { replica.serves() }
+        if self.is_new(replica) { replica.health == ReplicaHealth::Ready } else { replica.serves() }
     }
 
     /// Returns the number of serving replicas above the minimum; negative if there are too few.
@@ -122,7 +121,7 @@ impl<'a> RolloutView<'a> {
     fn max_unavailable(&self) -> usize {
         match self.optional_surge() {
             Some(OptionalSurge::Possible | OptionalSurge::WaitsFor(_)) => 0,
-            Some(OptionalSurge::NoRoom) | None => self.service.update.unavailable() as usize,
+            Some(OptionalSurge::NoCapacity) | None => self.service.update.unavailable() as usize,
         }
     }
 
@@ -134,28 +133,28 @@ impl<'a> RolloutView<'a> {
         if self.surge.iter().all(|replica| replica.health != ReplicaHealth::Nowhere) {
             return Some(OptionalSurge::Possible);
         }
-        // The other rollout's room may be of no use to this service, and a large cluster may never be without a rollout.
+        // The other rollout's capacity may be of no use to this service, and a large cluster may never be without a rollout.
         if self.has_passed(self.service.update.deadline) {
-            return Some(OptionalSurge::NoRoom);
+            return Some(OptionalSurge::NoCapacity);
         }
-        Some(self.rollout_that_holds_room().map_or(OptionalSurge::NoRoom, OptionalSurge::WaitsFor))
+        Some(self.rollout_holding_capacity().map_or(OptionalSurge::NoCapacity, OptionalSurge::WaitsFor))
     }
 
     /// Returns another service whose rollout has placed extra replicas, and will remove them without anybody's help.
-    fn rollout_that_holds_room(&self) -> Option<&'a ServiceName> {
+    fn rollout_holding_capacity(&self) -> Option<&'a ServiceName> {
         let placement = self.state.placed.placement();
-        let holds_room = |(name, record): &(&ServiceName, &ServiceRecord)| {
+        let holds_capacity = |(name, record): &(&ServiceName, &ServiceRecord)| {
             let is_placed = |index| placement.get(&ReplicaId::new((*name).clone(), index)).is_some();
             *name != self.name
-                && record.rollout.is_under_way()
-                && !record.rollout.rests()
+                && record.rollout.is_in_progress()
+                && !record.rollout.is_inactive()
                 && record.rollout.beside().any(is_placed)
         };
-        self.state.services.iter().find(holds_room).map(|(name, _)| name)
+        self.state.services.iter().find(holds_capacity).map(|(name, _)| name)
     }
 
-    /// Returns true if an extra replica starts before any is taken down, provided that there is room. The old revisions count too:
-    /// a replica that is giving up its volume or its fixed port still has it.
+    /// Returns true if a surge replica starts before any is taken down, capacity permitting. Old revisions count too: a replica still holds
+    /// its volume or fixed port while the new revision drops it.
     fn prefers_surge(&self) -> bool {
         let may_overlap = |unit: &Unit| unit.is_stateless() && unit.ports.values().all(|port| port.number().is_none());
         let mut assigned = self.own.iter().filter_map(|replica| self.record.units.get(&replica.assignment?.revision));
@@ -165,19 +164,19 @@ impl<'a> RolloutView<'a> {
             && assigned.all(|planned| may_overlap(&planned.unit))
     }
 
-    pub(super) fn is_going_back(&self) -> bool {
+    pub(super) fn is_rolling_back(&self) -> bool {
         self.record.rollout.state == RolloutState::RollingBack
     }
 
-    /// Returns true if the new replicas start beside the old ones.
+    /// Returns true if the new replicas start alongside the old ones.
     pub(super) fn is_blue_green(&self) -> bool {
         let rollout = &self.record.rollout;
         let is_kind = matches!(self.service.update.kind, Strategy::BlueGreen { .. });
         is_kind && rollout.from.is_some() && rollout.restart.is_none()
     }
 
-    /// The most replicas that may serve beside the service's own.
-    pub(super) fn most_beside(&self) -> usize {
+    /// Returns the maximum number of surge replicas.
+    pub(super) fn max_extra_replicas(&self) -> usize {
         match self.service.update.kind {
             // A restart only needs one replica that stands in for those that are being restarted.
             Strategy::BlueGreen { .. } if self.record.rollout.restart.is_some() => 1,
@@ -186,13 +185,13 @@ impl<'a> RolloutView<'a> {
     }
 
     /// Returns true if every replica is new and healthy, and no wait is left.
-    pub(super) fn is_through(&self) -> bool {
-        if !self.own.iter().all(|replica| self.is_proven(replica)) {
+    pub(super) fn is_complete(&self) -> bool {
+        if !self.own.iter().all(|replica| self.is_ready_long_enough(replica)) {
             return false;
         }
         match self.record.rollout.phase {
             _ if self.record.rollout.state != RolloutState::Progressing => true,
-            // A trial must succeed first, unless no replica took part in it.
+            // A canary phase must succeed first, unless no replica took part in it.
             RolloutPhase::Trial | RolloutPhase::Held => self.record.rollout.advanced.is_empty(),
             RolloutPhase::Switched => self.has_passed(self.keep()),
             RolloutPhase::Waiting => false,
@@ -208,10 +207,10 @@ impl<'a> RolloutView<'a> {
         }
     }
 
-    /// Returns the wait after the trial. There is none on the way back.
+    /// Returns the bake time or promotion gate after the canary phase. A rollback has none.
     pub(super) fn wait(&self) -> Wait {
         match self.service.update.kind {
-            Strategy::Canary { wait, .. } | Strategy::BlueGreen { wait, .. } if !self.is_going_back() => wait,
+            Strategy::Canary { wait, .. } | Strategy::BlueGreen { wait, .. } if !self.is_rolling_back() => wait,
             _ => Wait::Hold(Millis::default()),
         }
     }

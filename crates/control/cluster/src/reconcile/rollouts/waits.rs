@@ -7,7 +7,7 @@ use crate::observe::Observations;
 use crate::reconcile::desired_replicas::DesiredReplicas;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 
-/// Says what the rollout of a service that is under way waits for.
+/// Describes what blocks a service rollout in progress.
 pub(crate) fn waits_for(
     state: &State,
     seen: &Observations,
@@ -28,13 +28,13 @@ impl RolloutView<'_> {
         match rollout.phase {
             RolloutPhase::Waiting => {
                 let waits = self.unmet().map(|unmet| unmet.words());
-                return Some(waits.unwrap_or_else(|| "begins".into()));
+                return Some(waits.unwrap_or_else(|| "starting".into()));
             }
             RolloutPhase::Held => {
                 return Some(match self.wait() {
-                    Wait::Hold(time) => format!("the trial succeeded; goes on after {time}"),
-                    Wait::Confirm => {
-                        format!("the trial succeeded; `icefield rollout confirm {}` continues it", self.name)
+                    Wait::Hold(time) => format!("new replicas are healthy; continuing after {time}"),
+                    Wait::Promotion => {
+                        format!("new replicas are healthy; `icefield rollout promote {}` continues it", self.name)
                     }
                 });
             }
@@ -45,28 +45,28 @@ impl RolloutView<'_> {
         }
         match self.optional_surge() {
             Some(OptionalSurge::WaitsFor(other)) => {
-                Some(format!("waits for room for an extra replica, until the rollout of {other} has ended"))
+                Some(format!("waiting for the rollout of {other} to free capacity for a surge replica"))
             }
-            // Before its first step, room may have become free since the last placement.
-            Some(OptionalSurge::NoRoom) if !rollout.advanced.is_empty() => {
+            // Before its first step, capacity may have become free since the last placement.
+            Some(OptionalSurge::NoCapacity) if !rollout.advanced.is_empty() => {
                 let waits = self.awaited_replica(&[]).map(|waits| format!("; {waits}")).unwrap_or_default();
-                Some(format!("replaces replicas in place, because an extra one fits on no node{waits}"))
+                Some(format!("replacing replicas in place, because a surge replica fits on no node{waits}"))
             }
-            Some(OptionalSurge::Possible | OptionalSurge::NoRoom) | None => self.awaited_replica(&self.surge),
+            Some(OptionalSurge::Possible | OptionalSurge::NoCapacity) | None => self.awaited_replica(&self.surge),
         }
     }
 
-    /// Says which replica the rollout waits for. Of the extra replicas that serve, only those in `surge` count.
+    /// Describes which replica the rollout waits for. Of the extra replicas that serve, only those in `surge` count.
     fn awaited_replica(&self, surge: &[ReplicaView<'_>]) -> Option<String> {
         let all = || self.green.iter().chain(&self.own).chain(surge);
-        // A replica that certainly does not serve is a better answer than one without a recent report.
+        // A replica that is known to be down is more informative than one without a recent report.
         let is_down =
             |replica: &&ReplicaView<'_>| matches!(replica.health, ReplicaHealth::Down | ReplicaHealth::Nowhere);
         if let Some(waiting) = all().find(is_down).or_else(|| all().find(|replica| !replica.serves())) {
             let last = waiting.report.map_or(ReplicaState::Pending, |report| report.state);
-            return Some(format!("waits for {} ({last})", waiting.id));
+            return Some(format!("waiting for {} ({last})", waiting.id));
         }
         let healthy = all().find(|replica| replica.health == ReplicaHealth::Healthy)?;
-        Some(format!("waits for {} to have been healthy for {}", healthy.id, self.healthy_for))
+        Some(format!("waiting for {} to stay healthy for {}", healthy.id, self.healthy_for))
     }
 }

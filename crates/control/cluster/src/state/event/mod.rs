@@ -1,25 +1,27 @@
 //! The events that the state keeps.
 //!
-//! They are kept as data, so that two releases that word an event differently still hold the same state.
-//! [`EventRecord::message`] puts an event into words when somebody reads it.
+//! They are stored as structured data, so that two releases that word an event differently still hold the same state.
+//! [`EventRecord::message`] formats an event when it is read.
 
 mod job;
 mod log;
 mod node;
+mod note;
+pub(super) mod notified;
 mod placement;
 mod rebalance;
 mod rollout;
 mod secret;
 mod spec;
 mod system;
-mod trouble;
+mod condition;
 mod trust;
 mod volume;
 
 use icefield_api::{Event, EventKind};
-use icefield_pki::Identity;
-use icefield_placement::ReplicaId;
-use icefield_spec::{DeclarationName, Name, Nanos, ServiceName, Timestamp};
+use icefield_pki::{Identity};
+use icefield_placement::{ReplicaId};
+use icefield_spec::{StackName, Name, Nanos, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::job::JobEvent;
@@ -31,11 +33,11 @@ pub use self::rollout::RolloutEvent;
 pub use self::secret::SecretEvent;
 pub use self::spec::SpecEvent;
 pub use self::system::SystemEvent;
-pub use self::trouble::NodeConditionEvent;
+pub use self::condition::{NodeConditionEvent};
 pub use self::trust::TrustEvent;
 pub use self::volume::VolumeEvent;
-use super::RolloutSubject;
-use crate::access::namespace_in;
+use super::{RolloutSubject};
+use crate::access::{namespace_in};
 
 /// An event as the state keeps it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +46,7 @@ pub struct EventRecord {
     pub number: u64,
     /// The time of the event.
     pub at: Timestamp,
-    /// The most by which that time is wrong.
+    /// The error bound of that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Nanos>,
     /// The event itself.
@@ -64,7 +66,7 @@ pub struct EventRecord {
 pub enum EventDetails {
     /// A spec was applied, or a service was scaled.
     Spec(SpecEvent),
-    /// A rollout or a restart started, went on or ended.
+    /// A rollout or a restart started, continued or ended.
     Rollout {
         /// The service or base.
         subject: RolloutSubject,
@@ -94,7 +96,7 @@ pub enum EventDetails {
     },
     /// Volumes have changed.
     Volume(VolumeEvent),
-    /// A rebalancing started or ended.
+    /// A rebalance started or ended.
     Rebalance(RebalanceEvent),
     /// A run of a job began, failed or ended.
     Job {
@@ -103,12 +105,12 @@ pub enum EventDetails {
         /// The event.
         event: JobEvent,
     },
-    /// A certificate, a token or the certificate authority changed.
+    /// A certificate, a token or the CA changed.
     Trust(TrustEvent),
     /// A secret or the cluster key changed.
     Secret(SecretEvent),
-    /// A trouble of a machine began or ended.
-    Trouble {
+    /// A machine's condition was raised or cleared.
+    Condition {
         /// The machine.
         machine: Identity,
         /// The event.
@@ -127,7 +129,7 @@ pub enum EventDetails {
         kind: EventKind,
         /// The object that the event is about.
         subject: String,
-        /// A sentence that says what happened.
+        /// The event's message.
         message: String,
     },
 }
@@ -143,7 +145,7 @@ impl EventRecord {
         self.details.subject()
     }
 
-    /// Returns a sentence that says what happened.
+    /// Returns the event's message.
     pub fn message(&self) -> String {
         self.details.message()
     }
@@ -168,7 +170,7 @@ impl EventDetails {
     fn namespace(&self) -> Option<Name> {
         let subject = self.subject();
         match subject.split_once(' ') {
-            Some(("follow", name)) => Some(name.parse::<DeclarationName>().ok()?.team().clone()),
+            Some(("gitops", name)) => Some(name.parse::<StackName>().ok()?.team().clone()),
             Some(("service" | "job" | "secret", name)) => name.split_once('/')?.0.parse().ok(),
             Some(_) => None,
             None => namespace_in(&subject)?.parse().ok(),
@@ -186,8 +188,8 @@ impl EventDetails {
             Self::Job { .. } => EventKind::Job,
             Self::Trust(_) => EventKind::Trust,
             Self::Secret(_) => EventKind::Secret,
-            Self::Trouble { machine: Identity::Server(_), .. } => EventKind::Leader,
-            Self::Trouble { machine: Identity::Node(_), .. } => EventKind::Node,
+            Self::Condition { machine: Identity::Server(_), .. } => EventKind::Leader,
+            Self::Condition { machine: Identity::Node(_), .. } => EventKind::Node,
             Self::More { kind, .. } | Self::Note { kind, .. } => *kind,
         }
     }
@@ -205,7 +207,7 @@ impl EventDetails {
             Self::Job { job, .. } => format!("job {job}"),
             Self::Trust(event) => event.subject(),
             Self::Secret(event) => event.subject(),
-            Self::Trouble { machine, .. } => named(machine),
+            Self::Condition { machine, .. } => named(machine),
             Self::More { .. } => "cluster".into(),
             Self::Note { subject, .. } => subject.clone(),
         }
@@ -223,7 +225,7 @@ impl EventDetails {
             Self::Job { event, .. } => event.message(),
             Self::Trust(event) => event.message(),
             Self::Secret(event) => event.message(),
-            Self::Trouble { machine, event } => event.message(machine),
+            Self::Condition { machine, event } => event.message(machine),
             Self::More { count, .. } => format!("… and {count} more"),
             Self::Note { message, .. } => message.clone(),
         }

@@ -30,14 +30,14 @@ pub enum NodeEvent {
     },
     /// The agent was restarted.
     AgentRestarted,
-    /// The node's lease expired, or its agent ended for good.
+    /// The node's lease expired, or its agent shut down.
     Lost {
         /// The reason; may be empty.
         reason: String,
     },
-    /// The node's machine does not answer others, so its ordinary replicas start elsewhere.
+    /// Peers cannot reach the node, so its ordinary replicas are rescheduled.
     Unreachable,
-    /// An unreachable node was heard of within its lease.
+    /// An unreachable node reconnected within its lease.
     Reachable,
     /// A lost node is back.
     Returned {
@@ -60,23 +60,23 @@ impl NodeEvent {
     pub(super) fn message(&self) -> String {
         match self {
             Self::Joined => "joined".into(),
-            Self::Rejoined => "joined again".into(),
-            Self::Moved { address } => format!("has the address {address} now"),
-            Self::Changed => "registered again, with other facts than before".into(),
+            Self::Rejoined => "rejoined".into(),
+            Self::Moved { address } => format!("address changed to {address}"),
+            Self::Changed => "re-registered with changed attributes".into(),
             Self::AtRisk { risk: Some(risk) } => risk.to_string(),
-            Self::AtRisk { risk: None } => "no longer counts as being at risk".into(),
-            Self::ClockGraded { grade: ClockGrade::Within(error) } => format!("its clock is within {error}"),
-            Self::ClockGraded { grade: ClockGrade::Unbounded } => "its clock has no error bound any more".into(),
-            Self::AgentRestarted => "its agent was restarted".into(),
+            Self::AtRisk { risk: None } => "no longer at risk of failure".into(),
+            Self::ClockGraded { grade: ClockGrade::Within(error) } => format!("clock error is within {error}"),
+            Self::ClockGraded { grade: ClockGrade::Unbounded } => "clock error is no longer bounded".into(),
+            Self::AgentRestarted => "agent restarted".into(),
             Self::Lost { reason } => format!("lost{}", because(reason)),
-            Self::Unreachable => "unreachable: its machine does not answer, so its replicas start elsewhere".into(),
-            Self::Reachable => "reachable again within its lease: it keeps its replicas".into(),
+            Self::Unreachable => "unreachable: the machine does not respond; rescheduling its replicas".into(),
+            Self::Reachable => "reachable again before its lease expired; keeping its replicas".into(),
             Self::Returned { reason } => format!("returned{}", because(reason)),
-            Self::Cordoned => "cordoned: it takes no new replicas".into(),
-            Self::Draining => "draining: its replicas leave".into(),
-            Self::Uncordoned => "uncordoned: it takes replicas again".into(),
+            Self::Cordoned => "cordoned: marked unschedulable".into(),
+            Self::Draining => "draining: evicting replicas".into(),
+            Self::Uncordoned => "uncordoned: schedulable again".into(),
             Self::Removed => "removed".into(),
-            Self::RemovedUnseen => "removed before it was ever heard of".into(),
+            Self::RemovedUnseen => "removed before its first heartbeat".into(),
         }
     }
 }

@@ -31,7 +31,7 @@ pub enum PlacementEvent {
         /// The reason; may be empty.
         reason: String,
     },
-    /// The replica was taken off its node.
+    /// The replica was removed from its node.
     Removed {
         /// The node.
         node: Name,
@@ -43,11 +43,11 @@ pub enum PlacementEvent {
         /// Its node.
         node: Name,
     },
-    /// A node that was to give up a singleton surely no longer runs it.
+    /// A singleton's previous holder is guaranteed to have stopped it.
     Released {
         /// The node.
         node: Name,
-        /// The reason for which that is certain.
+        /// The reason why that is certain.
         reason: String,
     },
 }
@@ -59,8 +59,8 @@ impl PlacementEvent {
             Self::Moved { from, to, reason } => format!("moved from {from} to {to}{}", because(reason)),
             Self::Replaced { node, reason } => format!("replaced on {node}{}", because(reason)),
             Self::Removed { node, reason } => format!("removed from {node}{}", because(reason)),
-            Self::Restarted { node } => format!("restarted on {node}: someone asked for it"),
-            Self::Released { node, reason } => format!("given up by {node}: {reason}"),
+            Self::Restarted { node } => format!("restarted on {node}: requested by a user"),
+            Self::Released { node, reason } => format!("released by {node}: {reason}"),
         }
     }
 }

@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 use crate::count::count;
 use crate::state::ReleaseCause;
 
-/// The start or the end of a rebalancing, or of its reservations.
+/// The start or the end of a rebalance, or of its reservations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RebalanceEvent {
@@ -19,7 +19,7 @@ pub enum RebalanceEvent {
         /// The number of replicas that were to move.
         moves: u32,
     },
-    /// It ended early.
+    /// It was aborted.
     Ended {
         /// The number of replicas that have not moved.
         left: u64,
@@ -28,14 +28,14 @@ pub enum RebalanceEvent {
         /// The reason; `None` if another spec was applied.
         reason: Option<String>,
     },
-    /// Room is kept for expected replicas.
+    /// Capacity was reserved for expected replicas.
     Reserved {
-        /// The number of replicas whose room was free.
+        /// The number of replicas whose capacity was free.
         held: u32,
         /// The number of replicas in the plan.
         planned: u32,
     },
-    /// Reservations were given up.
+    /// Reservations were released.
     Released {
         /// Their number.
         released: u32,
@@ -51,22 +51,22 @@ impl RebalanceEvent {
             Self::Done { done, moves } if done == moves => format!("done: {}", count((*moves).into(), "move")),
             Self::Done { done, moves } => format!("done: {done} of {moves} moves; the others were no longer needed"),
             Self::Ended { left, moves, reason } => {
-                let reason = reason.as_deref().unwrap_or("another spec was put in force");
-                format!("ended with {left} of {moves} moves undone: {reason}")
+                let reason = reason.as_deref().unwrap_or("a new spec was applied");
+                format!("aborted with {left} of {moves} moves remaining: {reason}")
             }
             Self::Reserved { held, planned } if held == planned => {
-                format!("room is reserved for {}", count((*held).into(), "expected replica"))
+                format!("reserved capacity for {}", count((*held).into(), "expected replica"))
             }
             Self::Reserved { held, planned } => {
-                format!("room is reserved for {held} of {planned} expected replicas; that of the others is taken")
+                format!("reserved capacity for {held} of {planned} expected replicas; the rest is already in use")
             }
             Self::Released { released, cause } => {
                 let reason = match cause {
-                    ReleaseCause::Expired => "the expected load has not come",
-                    ReleaseCause::Needed => "a running replica needs a node",
-                    ReleaseCause::Stopped => "the rebalancing was stopped",
+                    ReleaseCause::Expired => "the forecast load did not arrive",
+                    ReleaseCause::Needed => "a running replica needs the capacity",
+                    ReleaseCause::Stopped => "the rebalance was stopped",
                 };
-                format!("{} given up: {reason}", count((*released).into(), "reservation"))
+                format!("{} released: {reason}", count((*released).into(), "reservation"))
             }
         }
     }

@@ -27,12 +27,12 @@ pub enum RolloutEvent {
     },
     /// The dependencies of the service are ready, so its first replicas start.
     Begun,
-    /// The trial succeeded, and the rollout waits before it goes on.
+    /// The new version is healthy, and the rollout is baking or awaiting promotion.
     Held {
         /// The time for which it waits; `None` if it waits for a confirmation.
         wait: Option<Millis>,
     },
-    /// The trial succeeded, and the rollout goes on.
+    /// The new version is healthy, and the rollout continues.
     Continued,
     /// A blue/green rollout switched to the new replicas.
     Switched {
@@ -61,20 +61,20 @@ pub enum RolloutEvent {
         version: RolloutTarget,
         /// The reason.
         reason: String,
-        /// The version that it goes back to; `None` if it stays where it is.
+        /// The rollback target; `None` if there is no rollback.
         back_to: Option<RolloutTarget>,
     },
     /// A user paused the rollout.
     Paused,
     /// A user resumed the rollout.
     Resumed,
-    /// A user confirmed the rollout, so that it goes on.
-    Confirmed,
+    /// A user promoted the rollout.
+    Promoted,
     /// A user undid the rollout.
     Undone {
         /// The version that was undone.
         version: RolloutTarget,
-        /// The version that it goes back to.
+        /// The rollback target.
         back_to: RolloutTarget,
     },
     /// A restart of all replicas started.
@@ -102,27 +102,27 @@ impl RolloutEvent {
                 format!("rollout started: revision {} → {}", from.short(), to.short())
             }
             Self::Started { from: None, to } => format!("rollout started: {}", named(to)),
-            Self::Retried { to } => format!("rollout started again: {}", named(to)),
-            Self::Begun => "rollout begins: its dependencies are ready".into(),
-            Self::Held { wait: Some(time) } => format!("rollout held for {time}: the trial succeeded"),
-            Self::Held { wait: None } => "rollout held until someone confirms: the trial succeeded".into(),
-            Self::Continued => "rollout goes on: the trial succeeded".into(),
+            Self::Retried { to } => format!("rollout retried: {}", named(to)),
+            Self::Begun => "rollout unblocked: its dependencies are ready".into(),
+            Self::Held { wait: Some(time) } => format!("rollout baking for {time}: the new version is healthy"),
+            Self::Held { wait: None } => "rollout awaiting promotion: the new version is healthy".into(),
+            Self::Continued => "rollout promoted automatically: the new version is healthy".into(),
             Self::Switched { replicas, revision } => {
                 format!("switched to {} at revision {}", count((*replicas).into(), "new replica"), revision.short())
             }
             Self::Done { count, version } => format!("rollout done: {}", counted(*count, version)),
             Self::RolledBack { count, version } => format!("rolled back: {} again", counted(*count, version)),
             Self::Failed { version, reason, back_to: Some(back_to) } => {
-                format!("rollout of {} failed: {reason}; going back to {}", named(version), back_to.short())
+                format!("rollout of {} failed: {reason}; rolling back to {}", named(version), back_to.short())
             }
             Self::Failed { version, reason, back_to: None } => {
                 format!("rollout of {} failed: {reason}", named(version))
             }
             Self::Paused => "rollout paused".into(),
             Self::Resumed => "rollout resumed".into(),
-            Self::Confirmed => "rollout confirmed: it goes on".into(),
+            Self::Promoted => "rollout promoted".into(),
             Self::Undone { version, back_to } => {
-                format!("rollout of {} undone; going back to {}", named(version), back_to.short())
+                format!("rollout of {} undone; rolling back to {}", named(version), back_to.short())
             }
             Self::RestartStarted { replicas } => format!("restart of {} started", count(*replicas, "replica")),
             Self::Restarted { replicas } => format!("restarted: {}", count(*replicas, "replica")),
@@ -131,7 +131,7 @@ impl RolloutEvent {
     }
 }
 
-/// Names a version. The name of a system says by itself what it is.
+/// Formats a version. A system's name needs no prefix.
 fn named(version: &RolloutTarget) -> String {
     match version {
         RolloutTarget::Revision(revision) => format!("revision {}", revision.short()),
@@ -139,7 +139,7 @@ fn named(version: &RolloutTarget) -> String {
     }
 }
 
-/// Says how many replicas or nodes have a version.
+/// Describes how many replicas or nodes have a version.
 fn counted(number: u64, version: &RolloutTarget) -> String {
     match version {
         RolloutTarget::Revision(revision) => {

@@ -4,37 +4,37 @@ use serde::{Deserialize, Serialize};
 
 use super::because;
 
-/// A step of a node on its way to another system.
+/// A step in a node's switch to another system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SystemEvent {
     /// The rollout of its base has reached the node.
-    Asked {
+    Requested {
         /// The system that it is to run.
         system: StorePath,
     },
     /// The node must be rebooted for the system, so its replicas leave it first.
     Draining,
     /// The node runs the system and is healthy.
-    Proven {
+    Ready {
         /// The system.
         system: StorePath,
         /// True if it was drained for the reboot, and takes replicas again.
         uncordoned: bool,
     },
-    /// The node failed after the rollout had ended, and keeps the system that it has.
-    Left {
-        /// The reason for which it failed.
+    /// The node failed after the rollout had finished, and keeps the system that it has.
+    Skipped {
+        /// The reason why it failed.
         reason: String,
     },
-    /// A user asked for the earlier system.
+    /// A user rolled the node back.
     Returned {
         /// The earlier system.
         system: StorePath,
         /// The node's base.
         base: Name,
     },
-    /// The node went back to its earlier system by itself.
+    /// The node rolled back automatically.
     RolledBack {
         /// The system that failed.
         system: StorePath,
@@ -53,25 +53,25 @@ pub enum SystemEvent {
 impl SystemEvent {
     pub(super) const fn kind(&self) -> EventKind {
         match self {
-            Self::Asked { .. } | Self::Proven { .. } | Self::Left { .. } => EventKind::Rollout,
+            Self::Requested { .. } | Self::Ready { .. } | Self::Skipped { .. } => EventKind::Rollout,
             Self::Draining | Self::Returned { .. } | Self::RolledBack { .. } | Self::Failed { .. } => EventKind::Node,
         }
     }
 
     pub(super) fn message(&self) -> String {
         match self {
-            Self::Asked { system } => format!("to run {}", system.short()),
-            Self::Draining => "draining: it must be restarted for its system".into(),
-            Self::Proven { system, uncordoned: false } => format!("runs {} and is healthy", system.short()),
-            Self::Proven { system, uncordoned: true } => {
-                format!("runs {} and is healthy; it takes replicas again", system.short())
+            Self::Requested { system } => format!("switching to {}", system.short()),
+            Self::Draining => "draining: the new system requires a reboot".into(),
+            Self::Ready { system, uncordoned: false } => format!("runs {} and is healthy", system.short()),
+            Self::Ready { system, uncordoned: true } => {
+                format!("runs {} and is healthy; uncordoned", system.short())
             }
-            Self::Left { reason } => format!("left as it is: {reason}"),
+            Self::Skipped { reason } => format!("skipped: {reason}"),
             Self::Returned { system, base } => {
-                format!("goes back to {}; it stays there until base {base} gets another system", system.short())
+                format!("rolling back to {}; pinned there until base {base} gets a new system", system.short())
             }
             Self::RolledBack { system, reason } => {
-                format!("went back by itself from {}{}", system.short(), because(reason))
+                format!("rolled back automatically from {}{}", system.short(), because(reason))
             }
             Self::Failed { system, reason } => format!("could not switch to {}{}", system.short(), because(reason)),
         }

@@ -1,8 +1,7 @@
-//! The reasons for which the state refuses a command.
+//! The reasons for which the state rejects a command.
 //!
-//! They are kept as data, because the outcomes of requests are part of the replicated state: two releases that word a
-//! refusal differently still hold the same state. `Display` words a refusal for people, [`Rejection::code`] sorts it for
-//! programs.
+//! They are stored as structured data, because request outcomes are part of the replicated state: two releases that word a rejection
+//! differently must still hold the same state. `Display` gives the message, and [`Rejection::code`] the API error code.
 
 mod access;
 mod git;
@@ -14,11 +13,11 @@ mod rollout;
 mod secret;
 mod spec;
 mod trust;
-mod unknown;
+mod not_found;
 mod volume;
 
 use icefield_api::{ClusterVersion, ErrorCode, StateVersion};
-use icefield_spec::Name;
+use icefield_spec::{Name};
 use serde::{Deserialize, Serialize};
 
 pub use self::access::AccessRejection;
@@ -31,10 +30,10 @@ pub use self::rollout::RolloutRejection;
 pub use self::secret::SecretRejection;
 pub use self::spec::SpecRejection;
 pub use self::trust::TrustRejection;
-pub use self::unknown::Unknown;
+pub use self::not_found::{NotFound};
 pub use self::volume::VolumeRejection;
 
-/// The reason for which the state refuses a command.
+/// The reason why the state rejects a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum Rejection {
@@ -43,11 +42,10 @@ pub enum Rejection {
     Access(#[from] AccessRejection),
     /// The command names something that the cluster does not have.
     #[error(transparent)]
-    Unknown(#[from] Unknown),
+    NotFound(#[from] NotFound),
     /// The command was decided from a state that is out of date.
     #[error(
-        "the command was decided from version {seen} of the state, and version {basis} changed something that it depends on; \
-         decide again"
+        "conflict: the command is based on state version {seen}, but version {basis} changed its inputs; try again"
     )]
     Stale {
         /// The version that the command was decided from.
@@ -88,7 +86,7 @@ pub enum Rejection {
     /// Not all servers support the command yet.
     #[error(
         "this change needs cluster version {required}, but the cluster is at version {current}; upgrade all servers \
-         (`icefield upgrade`), and check that all are reachable (`icefield member list`)"
+         (`icefield cluster upgrade`), and check that all are reachable (`icefield cluster member list`)"
     )]
     NeedsUpgrade {
         /// The version that the command needs.
@@ -99,11 +97,11 @@ pub enum Rejection {
 }
 
 impl Rejection {
-    /// Returns the kind of error that a client is told.
+    /// Returns the API error code.
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Access(_) => ErrorCode::Forbidden,
-            Self::Unknown(_) => ErrorCode::NotFound,
+            Self::NotFound(_) => ErrorCode::NotFound,
             Self::Spec(refusal) => refusal.code(),
             Self::Rollout(refusal) => refusal.code(),
             Self::Trust(refusal) => refusal.code(),
@@ -131,10 +129,10 @@ mod tests {
     use crate::state::sample::name;
 
     #[test]
-    fn refusals_are_data_in_the_state() {
-        let refusal = Rejection::from(Unknown::Service(name("api")));
+    fn rejections_are_data_in_the_state() {
+        let refusal = Rejection::from(NotFound::Service(name("api")));
         let text = serde_json::to_string(&refusal).unwrap();
-        assert_eq!(text, r#"{"unknown":{"service":"api"}}"#);
+        assert_eq!(text, r#"{"not-found":{"service":"api"}}"#);
         assert_eq!(serde_json::from_str::<Rejection>(&text).unwrap(), refusal);
         assert_eq!(refusal.code(), ErrorCode::NotFound);
     }

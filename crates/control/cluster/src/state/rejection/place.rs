@@ -2,7 +2,7 @@ use icefield_placement::ReplicaId;
 use icefield_spec::{Name, Revision};
 use serde::{Deserialize, Serialize};
 
-/// The reason for which a change of the placement does not fit the state.
+/// The reason why a change of the placement does not fit the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum PlaceRejection {
@@ -13,25 +13,25 @@ pub enum PlaceRejection {
         replica: ReplicaId,
     },
     /// A replica that is to be placed is on a node already.
-    #[error("{replica} is to be placed, and is on {node} already")]
+    #[error("cannot place {replica}: it is already on {node}")]
     AlreadyPlaced {
         /// The replica.
         replica: ReplicaId,
         /// Its node.
         node: Name,
     },
-    /// A replica is on another node than the change says, or on none.
+    /// A replica is not on the node that the change expects.
     #[error("{replica} is on {}, not on {expected}", .node.as_ref().map_or("no node", Name::as_str))]
     Elsewhere {
         /// The replica.
         replica: ReplicaId,
         /// Its node.
         node: Option<Name>,
-        /// The node that the change says.
+        /// The expected node.
         expected: Name,
     },
     /// The target node does not exist.
-    #[error("{replica} cannot be on {node}: there is no such node")]
+    #[error("cannot place {replica} on {node}: node not found")]
     NoSuchNode {
         /// The replica.
         replica: ReplicaId,
@@ -45,17 +45,17 @@ pub enum PlaceRejection {
         replica: ReplicaId,
     },
     /// The replica's volumes are on another node.
-    #[error("{replica} cannot be on {node}: its volumes tie it to {tied}")]
-    Tied {
+    #[error("cannot place {replica} on {node}: its volumes pin it to {pinned_to}")]
+    Pinned {
         /// The replica.
         replica: ReplicaId,
         /// The target.
         node: Name,
         /// The node that has the volumes.
-        tied: Name,
+        pinned_to: Name,
     },
     /// Another node may still run this singleton.
-    #[error("{replica} cannot be on {node}: {holder} may still run it, and it is a singleton")]
+    #[error("cannot place {replica} on {node}: it is a singleton, and {holder} may still run it")]
     Held {
         /// The replica.
         replica: ReplicaId,
@@ -72,19 +72,19 @@ pub enum PlaceRejection {
         /// The revision.
         revision: Revision,
     },
-    /// A node that is to run a singleton cannot have given it up.
-    #[error("{replica} is placed on {node}, so {node} cannot give it up")]
+    /// A node cannot release a singleton that is still placed on it.
+    #[error("cannot release {replica}: it is still placed on {node}")]
     StillPlaced {
         /// The replica.
         replica: ReplicaId,
         /// The node.
         node: Name,
     },
-    /// Only one rebalancing can be under way.
-    #[error("a rebalancing is under way; wait for its end or stop it first")]
+    /// Only one rebalance can be in progress.
+    #[error("a rebalance is already in progress; wait for it or stop it first")]
     Rebalancing,
-    /// A rebalancing only moves replicas.
-    #[error("a rebalancing cannot change {replica} where it is")]
+    /// A rebalance only moves replicas.
+    #[error("a rebalance can only move {replica}, not change it in place")]
     NotAMove {
         /// The replica.
         replica: ReplicaId,

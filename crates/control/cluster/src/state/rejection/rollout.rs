@@ -5,22 +5,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{RolloutSubject, RolloutTarget};
 
-/// The reason for which a rollout does not take a step, or is not steered.
+/// The reason why a rollout does not take a step, or is not steered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutRejection {
-    /// The step is for another revision than the rollout leads to.
-    #[error("{subject} goes to {}, not to {}", .target.short(), .step.short())]
+    /// The step does not match the rollout's target revision.
+    #[error("the rollout of {subject} targets {}, not {}", .target.short(), .step.short())]
     OtherTarget {
         /// The service or base.
         subject: RolloutSubject,
-        /// The revision that the rollout leads to.
+        /// The rollout's target revision.
         target: Revision,
         /// The revision that the step is for.
         step: Revision,
     },
-    /// The rollout has ended.
-    #[error("the rollout of {subject} is over")]
+    /// The rollout has finished.
+    #[error("the rollout of {subject} has already finished")]
     Over {
         /// The service or base.
         subject: RolloutSubject,
@@ -32,13 +32,13 @@ pub enum RolloutRejection {
         subject: RolloutSubject,
     },
     /// The rollout no longer waits for the dependencies of its service.
-    #[error("the rollout of {service} has begun already")]
+    #[error("the rollout of {service} has already started")]
     Begun {
         /// The service.
         service: ServiceName,
     },
     /// The rollout is held already.
-    #[error("the rollout of {subject} is held already")]
+    #[error("the rollout of {subject} is already on hold")]
     Held {
         /// The service or base.
         subject: RolloutSubject,
@@ -50,29 +50,29 @@ pub enum RolloutRejection {
         replica: ReplicaId,
     },
     /// A daemon runs once on each node, so it has no additional replicas during a rollout.
-    #[error("{service} is a daemon, which cannot have additional replicas")]
+    #[error("{service} is a daemon, which cannot have surge replicas")]
     Daemon {
         /// The service.
         service: ServiceName,
     },
     /// There would be more additional replicas than `max_surge` allows.
-    #[error("{service} may have {most} additional replicas, and has {present}")]
+    #[error("{service} allows {max} surge replicas and already has {present}")]
     TooMany {
         /// The service.
         service: ServiceName,
         /// The limit.
-        most: u64,
+        max: u64,
         /// The number of additional replicas that it has.
         present: u64,
     },
     /// An additional replica has the index of one that exists.
-    #[error("{replica} exists already")]
+    #[error("{replica} already exists")]
     Exists {
         /// The replica.
         replica: ReplicaId,
     },
     /// None of the replicas that are to be dropped is an additional one.
-    #[error("none of these is an additional replica of {service}")]
+    #[error("none of these is a surge replica of {service}")]
     NotAdditional {
         /// The service.
         service: ServiceName,
@@ -88,71 +88,71 @@ pub enum RolloutRejection {
         replicas: u32,
     },
     /// There is no rollout that could be paused, resumed or confirmed.
-    #[error("no rollout of {subject} is under way")]
-    NotUnderWay {
+    #[error("no rollout of {subject} is in progress")]
+    NotInProgress {
         /// The service or base.
         subject: RolloutSubject,
     },
-    /// The rollout waits for no confirmation.
-    #[error("the rollout of {subject} does not wait for anyone to confirm")]
+    /// The rollout is not awaiting promotion.
+    #[error("the rollout of {subject} is not awaiting promotion")]
     NotHeld {
         /// The service or base.
         subject: RolloutSubject,
     },
-    /// A rollout that is under way cannot be retried.
-    #[error("the rollout of {subject} is under way")]
-    UnderWay {
+    /// A rollout in progress cannot be retried.
+    #[error("the rollout of {subject} is in progress")]
+    InProgress {
         /// The service or base.
         subject: RolloutSubject,
     },
     /// The last rollout has neither failed nor was it undone.
-    #[error("{subject} is as declared; there is nothing to try again")]
+    #[error("{subject} is up to date; nothing to retry")]
     NothingToRetry {
         /// The service or base.
         subject: RolloutSubject,
     },
     /// The rollout is being undone.
-    #[error("{subject} is going back already")]
-    GoingBack {
+    #[error("{subject} is already rolling back")]
+    RollingBack {
         /// The service or base.
         subject: RolloutSubject,
     },
-    /// The service has the revision that it is to go back to.
-    #[error("{service} is at {} already", .revision.short())]
+    /// The service is already at the rollback target.
+    #[error("{service} is already at {}", .revision.short())]
     AlreadyAt {
         /// The service.
         service: ServiceName,
         /// The revision.
         revision: Revision,
     },
-    /// The service cannot go back to this revision, because its unit is not kept.
-    #[error("the revision {} of {service} is not kept; {}", .revision.short(), ways_back(.kept))]
+    /// The service cannot roll back to this revision, because its unit is not kept.
+    #[error("revision {} of {service} is not retained; {}", .revision.short(), rollback_targets(.kept))]
     NotKept {
         /// The service.
         service: ServiceName,
         /// The revision.
         revision: Revision,
-        /// The revisions that it can go back to, newest first.
+        /// The revisions that it can roll back to, newest first.
         kept: Vec<Revision>,
     },
-    /// The service or base went back to its last good version after a rollout had failed.
-    #[error("{subject} is at its last good {} {} already; apply another one", .current.noun(), .current.short())]
+    /// The service or base rolled back to its last good version after a rollout had failed.
+    #[error("{subject} is already at its last good {} {}; apply another one", .current.noun(), .current.short())]
     AtLastGood {
         /// The service or base.
         subject: RolloutSubject,
         /// Its version.
         current: RolloutTarget,
     },
-    /// There is no earlier version that was proven to work.
-    #[error("there is no good {} of {subject} before {} to go back to", .current.noun(), .current.short())]
-    NoWayBack {
+    /// There is no earlier known-good version.
+    #[error("no good {} of {subject} before {} to roll back to", .current.noun(), .current.short())]
+    NoRollbackTarget {
         /// The service or base.
         subject: RolloutSubject,
         /// Its version.
         current: RolloutTarget,
     },
-    /// The version to go back to can be chosen for services only.
-    #[error("base {base} goes back to its last good system only")]
+    /// The version to roll back to can be chosen for services only.
+    #[error("base {base} can only roll back to its last good system")]
     ChosenSystem {
         /// The base.
         base: Name,
@@ -166,7 +166,7 @@ pub enum RolloutRejection {
 }
 
 impl RolloutRejection {
-    /// Returns the kind of error that a client is told.
+    /// Returns the API error code.
     pub(super) fn code(&self) -> ErrorCode {
         match self {
             Self::Daemon { .. } | Self::ChosenSystem { .. } | Self::RestartedBase { .. } => ErrorCode::Unsupported,
@@ -175,10 +175,10 @@ impl RolloutRejection {
     }
 }
 
-/// Lists the revisions that a service can go back to.
-fn ways_back(revisions: &[Revision]) -> String {
+/// Lists the revisions that a service can roll back to.
+fn rollback_targets(revisions: &[Revision]) -> String {
     match revisions {
-        [] => "no revision is kept to go back to".into(),
-        some => format!("kept are {}", some.iter().map(Revision::short).collect::<Vec<_>>().join(", ")),
+        [] => "there is no revision to roll back to".into(),
+        some => format!("available revisions: {}", some.iter().map(Revision::short).collect::<Vec<_>>().join(", ")),
     }
 }

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use icefield_spec::{DeclarationName, LogSink, Name, ResolvedSpec, SecretVersion, ServiceName, Spec, Unit};
+use icefield_spec::{StackName, LogSink, Name, ResolvedSpec, SecretVersion, ServiceName, Spec, Unit};
 use serde::{Deserialize, Serialize};
 
 use super::{SecretId, Secrets, how_to_set};
@@ -20,18 +20,18 @@ pub struct MissingSecret {
 impl fmt::Display for MissingSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         /// The number of users that are named.
-        const NAMED: usize = 5;
+        const MAX_LISTED: usize = 5;
         let SecretId { name, namespace } = &self.id;
-        let named: Vec<&str> = self.users.iter().take(NAMED).map(String::as_str).collect();
-        let more = match self.users.len().saturating_sub(NAMED) {
+        let named: Vec<&str> = self.users.iter().take(MAX_LISTED).map(String::as_str).collect();
+        let more = match self.users.len().saturating_sub(MAX_LISTED) {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
         write!(
             f,
-            "{}{more} {} the secret {:?}, which is not there; {} makes it",
+            "{}{more} {} secret {:?}, which does not exist; create it with {}",
             named.join(", "),
-            if self.users.len() == 1 { "names" } else { "name" },
+            if self.users.len() == 1 { "references" } else { "reference" },
             name.as_str(),
             how_to_set(name, namespace.as_ref())
         )
@@ -120,7 +120,7 @@ fn by_secret(missing: Vec<MissingSecret>) -> Vec<MissingSecret> {
 }
 
 impl State {
-    /// Refuses a whole spec whose fleet's part changes something outside its author's namespaces, as its apply would be. Unlike
+    /// Rejects a whole spec whose fleet's part changes something outside its author's namespaces, as its apply would be. Unlike
     /// [`Self::complete`], it does not reveal which secrets exist.
     ///
     /// # Errors
@@ -134,12 +134,12 @@ impl State {
         self.check_namespaces(&spec.resolve(), author)
     }
 
-    /// Completes a spec that has the numbers of replicas of its file: with the fixed ports of the services that it
-    /// uses, the numbers of replicas that users have set, and the newest version of each secret.
+    /// Completes a spec that has the replica counts of its file: with the fixed ports of the services that it
+    /// uses, the replica counts that users have set, and the newest version of each secret.
     ///
-    /// If the author may only change `namespaces` (all if empty), services and jobs outside of them keep their
-    /// versions. So the author neither runs a finished job of others again because of a new secret, nor fails because
-    /// one of others was removed by force. The same holds for those of other declarations than `part`.
+    /// If the author is restricted to `namespaces` (all if empty), services and jobs outside them keep their secret versions. So the author
+    /// neither reruns another tenant's finished job because of a new secret, nor fails because another tenant's secret was force-removed.
+    /// The same applies to stacks other than `part`.
     ///
     /// # Errors
     /// The missing secrets.
@@ -147,7 +147,7 @@ impl State {
         &self,
         mut spec: Spec,
         namespaces: &BTreeSet<Name>,
-        part: Option<&DeclarationName>,
+        part: Option<&StackName>,
     ) -> Result<ResolvedSpec, Vec<MissingSecret>> {
         self.fill_in_replicas(&mut spec);
         let mut missing = self.fill_in_secrets(&mut spec, namespaces, part);
@@ -171,7 +171,7 @@ impl State {
         &self,
         spec: &mut Spec,
         namespaces: &BTreeSet<Name>,
-        part: Option<&DeclarationName>,
+        part: Option<&StackName>,
     ) -> Vec<MissingSecret> {
         let has_others = !namespaces.is_empty() || part.is_some() || !spec.declared_by.is_empty();
         let Some(in_force) = self.spec.as_deref() else {
@@ -251,13 +251,13 @@ impl State {
     }
 
     /// Returns the users of a secret that get a new version at once, and those that keep theirs until the next apply.
-    pub fn takers_of(&self, id: &SecretId) -> (Vec<ServiceName>, Vec<ServiceName>) {
+    pub fn consumers_of(&self, id: &SecretId) -> (Vec<ServiceName>, Vec<ServiceName>) {
         let jobs = self.spec.as_deref().map(|spec| &spec.jobs);
         let keeps = |name: &ServiceName| jobs.and_then(|jobs| jobs.get(name)).is_some_and(|job| job.schedule.is_none());
         self.users_of(id).into_iter().partition(|name| !keeps(name))
     }
 
-    /// Drops the versions that are neither the newest, nor in use, nor needed to go back.
+    /// Drops the versions that are neither the newest, nor in use, nor needed to roll back.
     pub(in crate::state) fn forget_versions(&mut self) {
         if self.secrets.records.values().all(|record| record.versions.len() < 2) {
             return;

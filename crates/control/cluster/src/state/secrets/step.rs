@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{Grant, KeyRecord, SecretId, SecretRecord, Version};
 use crate::state::event::{EventDetails, SecretEvent};
-use crate::state::{Effect, Rejection, SecretRejection, State, Unknown};
+use crate::state::{Effect, Rejection, SecretRejection, State, NotFound};
 
 /// A change of the secrets. Sealed values were sealed by the server that proposed the change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ pub enum SecretStep {
     Set {
         /// The secret.
         id: SecretId,
-        /// The value. The step is refused if it is not sealed with the present cluster key.
+        /// The value. The step is rejected if it is not sealed with the current cluster key.
         sealed: Sealed,
         /// The user who sets it.
         by: String,
@@ -43,16 +43,16 @@ pub enum SecretStep {
     Grant {
         /// The server.
         server: String,
-        /// The id of the key. The step is refused if the cluster has another key by now.
+        /// The id of the key. The step is rejected if the cluster has another key by now.
         key: KeyId,
         /// The key, sealed for the server.
         grant: Grant,
     },
     /// Sets the cluster key: the first one, or another one because a server that had the old one was removed.
     Key {
-        /// The id of the old key. The step is refused if the cluster has another key by now.
+        /// The id of the old key. The step is rejected if the cluster has another key by now.
         before: Option<KeyId>,
-        /// The number of the newest version that is sealed again. The step is refused if there is a newer one.
+        /// The number of the newest version that is sealed again. The step is rejected if there is a newer one.
         last: SecretVersion,
         /// The new key.
         record: KeyRecord,
@@ -60,7 +60,7 @@ pub enum SecretStep {
         /// listed are dropped.
         #[serde(deserialize_with = "by_number")]
         sealed: BTreeMap<SecretVersion, Sealed>,
-        /// The private keys of the certificate authorities, sealed with the new key, by the fingerprints of their
+        /// The private keys of the CAs, sealed with the new key, by the fingerprints of their
         /// certificates.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         authorities: BTreeMap<Fingerprint, Sealed>,
@@ -113,7 +113,7 @@ impl State {
                 Ok(Effect::Noted)
             }
             SecretStep::Key { before, last, record, sealed, authorities } => {
-                let authorities = self.sealed_anew(&record, authorities)?;
+                let authorities = self.resealed(&record, authorities)?;
                 let effect = self.change_key(at, before.as_ref(), last, record, sealed)?;
                 if let Some(authorities) = authorities {
                     Arc::make_mut(&mut self.trust).authorities = authorities;
@@ -132,12 +132,12 @@ impl State {
         by: String,
     ) -> Result<Effect, Rejection> {
         /// The limit for the number of secrets.
-        const MOST: usize = 10_000;
+        const MAX_SECRETS: usize = 10_000;
         if self.secrets.key.as_ref().is_none_or(|key| key.id != sealed.key) {
             return Err(SecretRejection::KeyReplaced.into());
         }
-        if self.secrets.records.len() >= MOST && !self.secrets.records.contains_key(&id) {
-            return Err(SecretRejection::TooMany { limit: MOST as u64 }.into());
+        if self.secrets.records.len() >= MAX_SECRETS && !self.secrets.records.contains_key(&id) {
+            return Err(SecretRejection::TooMany { limit: MAX_SECRETS as u64 }.into());
         }
         let secrets = Arc::make_mut(&mut self.secrets);
         secrets.last = secrets.last.next();
@@ -145,7 +145,7 @@ impl State {
         let record = secrets.records.entry(id.clone()).or_insert_with(|| SecretRecord { versions: BTreeMap::new() });
         record.versions.insert(number, Version { sealed, set: at, by });
         let effect = self.effect_on_gateways(&id);
-        let (now, later) = self.takers_of(&id);
+        let (now, later) = self.consumers_of(&id);
         let event = SecretEvent::Set { id, version: number, now: now.into(), later: later.into() };
         self.log(at, EventDetails::Secret(event));
         self.refresh(&self.gateway_nodes(None));
@@ -154,7 +154,7 @@ impl State {
             return Ok(effect);
         };
         let before = self.spec.clone();
-        let events = self.take_up(version, at, spec);
+        let events = self.adopt(version, at, spec);
         self.refresh(&self.with_other_sinks(before.as_deref()));
         self.log_all(events);
         Ok(Effect::Basis)
@@ -162,7 +162,7 @@ impl State {
 
     fn remove_secret(&mut self, at: Timestamp, id: &SecretId, force: bool) -> Result<Effect, Rejection> {
         if !self.secrets.records.contains_key(id) {
-            return Err(Unknown::Secret(id.clone()).into());
+            return Err(NotFound::Secret(id.clone()).into());
         }
         let users = self.users_of(id);
         if !users.is_empty() && !force {
@@ -180,7 +180,7 @@ impl State {
 
     /// Returns the CAs with these sealed private keys. Returns `None` if they stay as they are, because there
     /// are none, or because no server is left that could open their keys.
-    fn sealed_anew(
+    fn resealed(
         &self,
         next: &KeyRecord,
         mut sealed: BTreeMap<Fingerprint, Sealed>,

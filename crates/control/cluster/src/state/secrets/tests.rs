@@ -82,10 +82,10 @@ fn versions(sample: &Sample, text: &str) -> Vec<u64> {
 }
 
 #[test]
-fn a_spec_that_names_a_secret_that_is_not_there_is_refused_with_what_to_do() {
+fn a_spec_with_a_missing_secret_is_rejected_with_a_hint() {
     let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
     let reason = refusal(sample.command(apply(&web("a"))));
-    assert!(reason.contains("service web names the secret \"db\""), "{reason}");
+    assert!(reason.contains("service web references secret \"db\""), "{reason}");
     assert!(reason.contains("`icefield secret set db`"), "{reason}");
     let (key, _) = with_key(&mut sample);
     sample.done(set(&key, "db", "x"));
@@ -115,7 +115,7 @@ fn another_value_is_another_revision_of_the_services_that_use_it_alone() {
 }
 
 #[test]
-fn a_version_is_kept_as_long_as_a_rollout_may_go_back_to_it() {
+fn a_version_is_retained_while_a_rollback_may_need_it() {
     let (mut sample, key) = settled();
     sample.done(set(&key, "db", "wrong"));
     assert_eq!(versions(&sample, "db"), [1, 2]);
@@ -131,7 +131,7 @@ fn a_version_is_kept_as_long_as_a_rollout_may_go_back_to_it() {
 }
 
 #[test]
-fn a_node_gets_what_its_own_plan_names() {
+fn a_node_gets_only_the_secrets_in_its_config() {
     let (sample, key) = settled();
     let of = |node: &str| view::secrets_of(&sample.state, &name(node));
     let numbers: Vec<u64> = of("n1").keys().map(|version| version.get()).collect();
@@ -142,11 +142,11 @@ fn a_node_gets_what_its_own_plan_names() {
 }
 
 #[test]
-fn what_is_used_goes_by_force_alone() {
+fn removing_a_used_secret_requires_force() {
     let (mut sample, key) = settled();
     let reason = refusal(sample.command(remove("db", false)));
-    assert!(reason.starts_with("the secret db is used by web;"), "{reason}");
-    assert!(refusal(sample.command(remove("nothing", false))).contains("there is no secret nothing"));
+    assert!(reason.starts_with("secret db is used by web;"), "{reason}");
+    assert!(refusal(sample.command(remove("nothing", false))).contains("secret nothing not found"));
     sample.done(remove("db", true));
     assert!(view::secrets_of(&sample.state, &name("n1")).is_empty());
     sample.done(set(&key, "db", "again"));
@@ -168,10 +168,10 @@ fn a_job_that_is_run_once_keeps_the_version_that_it_has() {
     sample.done(set(&key, "db", "hunter3"));
     let jobs = &sample.state.spec.as_ref().unwrap().jobs;
     assert_eq!(["migrate", "report"].map(|job| jobs[job].unit.secrets["db"].get()), [1, 2]);
-    let (takers, keepers) = sample.state.takers_of(&id("db"));
+    let (takers, keepers) = sample.state.consumers_of(&id("db"));
     assert_eq!((takers, keepers), (vec![name("web"), name("report")], vec![name("migrate")]));
     let reported = sample.state.events.iter().rev().find(|event| event.subject() == "secret db").unwrap();
-    assert_eq!(reported.message(), "set: version 2; taken up by web, report; not before the next apply by migrate");
+    assert_eq!(reported.message(), "set: version 2; rolling out to web, report; pending until the next apply for migrate");
 }
 
 #[test]
@@ -224,15 +224,15 @@ fn a_deployer_of_a_namespace_sets_its_secrets_alone() {
         sample.command(Proposal { command, request: None, author: Some(author), clock_error: None })
     };
     let reason = refusal(by(set(&key, "db", "x"), "shop"));
-    assert!(reason.starts_with("user fred may change secrets of the namespaces shop alone"), "{reason}");
+    assert!(reason.starts_with("user fred may only change secrets in namespaces shop"), "{reason}");
     assert!(matches!(by(set(&key, "shop/db", "x"), "shop"), Applied::Done(_)));
-    assert!(matches!(by(remove("shop/db", false), "bank"), Applied::Refused(_)));
+    assert!(matches!(by(remove("shop/db", false), "bank"), Applied::Rejected(_)));
     let audit = serde_json::to_string(&sample.state.audit).unwrap();
     assert!(audit.contains("secret-set") && !audit.contains("sealed"), "{audit}");
 }
 
 #[test]
-fn a_new_key_takes_over_all_of_a_moment_or_nothing() {
+fn key_rotation_is_atomic() {
     let (mut sample, key) = settled();
     let next = ClusterKey::generate().unwrap();
     let server = ServerKey::generate();
@@ -257,12 +257,12 @@ fn a_new_key_takes_over_all_of_a_moment_or_nothing() {
     };
     let early = change(&sample, 1);
     sample.done(set(&key, "late", "x"));
-    assert!(matches!(sample.command(early), Applied::Refused(_)), "one more was set meanwhile");
+    assert!(matches!(sample.command(early), Applied::Rejected(_)), "one more was set meanwhile");
     let change = change(&sample, 2);
     sample.done(change);
     let names: Vec<&String> = sample.state.secrets.servers.keys().collect();
     assert_eq!(names, ["s2"]);
     let (id, version) = sample.state.secrets.version(SecretVersion::new(1)).unwrap();
     assert_eq!(next.open(&id.to_string(), &version.sealed).unwrap().reveal(), b"hunter2");
-    assert!(matches!(sample.command(set(&key, "db", "x")), Applied::Refused(_)), "sealed with the key before");
+    assert!(matches!(sample.command(set(&key, "db", "x")), Applied::Rejected(_)), "sealed with the key before");
 }

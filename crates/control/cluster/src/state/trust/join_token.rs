@@ -17,7 +17,7 @@ pub struct JoinRecord {
     pub name: Option<Name>,
     /// The time when the token expires.
     pub expires: Timestamp,
-    /// The user who made it.
+    /// The user who created it.
     pub by: String,
     /// The use of the token; `None` if it was not used yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -37,11 +37,11 @@ pub struct JoinTokenUse {
 }
 
 /// The limit for the number of join tokens.
-const MOST: usize = 1_000;
+const MAX_JOIN_TOKENS: usize = 1_000;
 
 impl Trust {
     /// The longest validity of a join token: a week.
-    pub const LONGEST_JOIN: Millis = Millis::new(7 * 24 * 3_600_000);
+    pub const MAX_JOIN_TOKEN_TTL: Millis = Millis::new(7 * 24 * 3_600_000);
 
     /// Returns the record of a join token that is valid, or that was used for the same request. `request` is the hash
     /// of the request.
@@ -70,23 +70,23 @@ impl Trust {
         id: TokenId,
         record: JoinRecord,
     ) -> Result<(), TrustRejection> {
-        // An expired token is kept for another week, so that its refusal can name the reason.
-        self.join_tokens.retain(|_, known| known.expires + Self::LONGEST_JOIN > at);
+        // An expired token is kept for another week, so that its rejection can name the reason.
+        self.join_tokens.retain(|_, known| known.expires + Self::MAX_JOIN_TOKEN_TTL > at);
         if self.join_tokens.contains_key(&id) {
             return Err(TrustRejection::TokenIdTaken);
         }
-        if self.join_tokens.len() >= MOST {
-            return Err(TrustRejection::TooManyJoinTokens { limit: MOST as u64 });
+        if self.join_tokens.len() >= MAX_JOIN_TOKENS {
+            return Err(TrustRejection::TooManyJoinTokens { limit: MAX_JOIN_TOKENS as u64 });
         }
-        if record.expires <= at || record.expires > at + Self::LONGEST_JOIN {
+        if record.expires <= at || record.expires > at + Self::MAX_JOIN_TOKEN_TTL {
             return Err(TrustRejection::JoinTokenValidity);
         }
         self.join_tokens.insert(id, record);
         Ok(())
     }
 
-    /// Enrols a machine and marks its token as used. Returns false if that had been done before for the same request.
-    pub(super) fn enrol(
+    /// Registers a machine and marks its token as used. Returns false if that had been done before for the same request.
+    pub(super) fn join(
         &mut self,
         at: Timestamp,
         token: TokenId,
@@ -95,7 +95,7 @@ impl Trust {
         facts: Option<MachineFacts>,
     ) -> Result<bool, TrustRejection> {
         if Some(chain.authority()) != self.mark.map(|mark| mark.signer) {
-            return Err(TrustRejection::AuthorityReplaced);
+            return Err(TrustRejection::CaReplaced);
         }
         let identity = chain.identity().clone();
         let record = self.join_tokens.get(&token).ok_or(TrustRejection::JoinTokenRevoked)?;
@@ -111,7 +111,7 @@ impl Trust {
         if chain.starts() < self.first_start(&identity) {
             return Err(TrustRejection::CertificateRenewed);
         }
-        self.take_in(&chain, facts, at);
+        self.add_member(&chain, facts, at);
         match self.join_tokens.get_mut(&token) {
             Some(JoinRecord { pool: Some(grant), .. }) => drop(grant.joined.insert(request, identity.name().clone())),
             Some(record) => record.used = Some(JoinTokenUse { request, chain }),
@@ -130,7 +130,7 @@ impl JoinRecord {
 
     fn check(&self, request: Revision, now: Timestamp) -> Result<(), TrustRejection> {
         match &self.used {
-            // Also after the token has expired, so that a lost answer does not lock the machine out.
+            // Also after the token has expired, so that a lost response does not lock the machine out.
             _ if self.has_served(request) => Ok(()),
             Some(used) => Err(TrustRejection::JoinTokenUsed { by: used.chain.identity().clone() }),
             None if self.expires <= now => Err(TrustRejection::JoinTokenExpired),

@@ -1,11 +1,11 @@
-//! The cluster's certificate authorities, its machines with their certificates, and the tokens of users and joining
+//! The cluster's CAs, its machines with their certificates, and the tokens of users and joining
 //! machines.
 //!
 //! The CAs' private keys are part of the state, so that every leader can issue certificates. They are sealed
 //! with the cluster key (see [`icefield_secrets`]), so a log, a snapshot or a backup alone is not enough for that. Tokens
 //! are stored as hashes only.
 
-mod enrolment;
+mod enrollment;
 mod join_token;
 mod pool;
 mod revoked;
@@ -19,11 +19,11 @@ use std::sync::Arc;
 
 use icefield_api::{RotationPhase, SsoConfig, TrustRevisions};
 use icefield_pki::{Bundle, Fingerprint, Identity, Revocations, TokenId};
-use icefield_secrets::CaRecord;
+use icefield_secrets::{CaRecord};
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
-pub use self::enrolment::{Enrollment, Renewal, VALIDITY};
+pub use self::enrollment::{Enrollment, Renewal, VALIDITY};
 pub use self::join_token::{JoinRecord, JoinTokenUse};
 pub use self::pool::PoolGrant;
 pub use self::sso::SsoSession;
@@ -39,7 +39,7 @@ pub struct Trust {
     pub mark: Option<TrustRevisions>,
     /// The CAs' certificates.
     pub bundle: Option<Bundle>,
-    /// The phase of the rotation that is under way.
+    /// The phase of the rotation in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RotationPhase>,
     /// The earliest time for the end of the first phase.

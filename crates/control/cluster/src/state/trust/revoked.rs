@@ -4,8 +4,8 @@ use std::sync::Arc;
 use icefield_pki::{Identity, KeyPin, PeerPolicy};
 use icefield_spec::{Name, Timestamp};
 
-use super::Trust;
-use super::enrolment::LIFETIME;
+use super::{Trust};
+use super::enrollment::{LIFETIME};
 
 impl Trust {
     /// Revokes the certificates of `identity` that start at `last` or earlier. Machines and commands see from the
@@ -18,7 +18,7 @@ impl Trust {
         }
     }
 
-    /// Returns the policy by which a server refuses the certificates of other servers: revoked ones, those for another
+    /// Returns the policy by which a server rejects the certificates of other servers: revoked ones, those for another
     /// key than the recorded one, and those of servers outside the cluster. `members` are the members of the Raft
     /// group: one that is being replaced is revoked already, but must be reachable until its successor has caught up.
     pub fn policy_of_servers(&self, members: &BTreeSet<String>) -> PeerPolicy {
@@ -39,10 +39,10 @@ impl Trust {
     ///
     /// The other servers are removed, so that agents do not follow them if they come back. Machines may have renewed
     /// their certificates since this state was stored, so their keys are learned again.
-    pub(crate) fn begin_anew(&mut self, me: &str, at: Timestamp) {
+    pub(crate) fn reset_after_restore(&mut self, me: &str, at: Timestamp) {
         let others: Vec<Identity> = self.enrolled.keys().filter(|one| is_other_server(one, me)).cloned().collect();
         for other in &others {
-            self.expel(other, at);
+            self.remove_member(other, at);
         }
         for (machine, mut enrolment) in std::mem::take(&mut self.enrolled) {
             enrolment.keys.clear();
@@ -53,13 +53,13 @@ impl Trust {
     /// Drops the CA, because nobody has the key that its private key is sealed with. The first server creates
     /// another one when it starts, and machines must join again. Users keep their roles, but their tokens name the old
     /// CA.
-    pub(crate) fn drop_authority(&mut self) {
+    pub(crate) fn drop_ca(&mut self) {
         let users = std::mem::take(&mut self.users);
         *self = Self { users, sso: Arc::clone(&self.sso), ..Self::default() };
     }
 
     /// Returns true from when the CA was dropped until there is another CA.
-    pub fn left_authority(&self) -> bool {
+    pub fn orphaned_ca(&self) -> bool {
         self.is_empty() && !self.users.is_empty()
     }
 }

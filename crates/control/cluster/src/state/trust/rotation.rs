@@ -6,7 +6,7 @@ use icefield_spec::Timestamp;
 use super::Trust;
 use crate::state::TrustRejection;
 
-/// A rotation has two phases, so that nobody ever meets a certificate that it does not trust:
+/// A CA rotation has two phases, so that no peer is ever presented with an untrusted certificate:
 ///
 /// 1. *Spreading*: the new CA is in the bundle, and the old one still issues certificates. This phase lasts until every machine
 ///    has reported that it has the bundle, and at least for the time that the operator has chosen, so that users' clients get it too.
@@ -29,7 +29,7 @@ impl Trust {
             return Err(TrustRejection::UnknownKeys(unknown.into()));
         }
         self.authorities.push(next);
-        self.phase = Some(RotationPhase::Spreading);
+        self.phase = Some(RotationPhase::Distributing);
         self.spread_until = Some(until);
         self.trust_now(mark.signer);
         Ok(())
@@ -43,7 +43,7 @@ impl Trust {
         let next = self.next_signer().ok_or(TrustRejection::NotRotating)?;
         self.spread_until = None;
         match phase {
-            RotationPhase::Spreading => self.phase = Some(RotationPhase::Renewing),
+            RotationPhase::Distributing => self.phase = Some(RotationPhase::Renewing),
             RotationPhase::Renewing => {
                 self.phase = None;
                 self.authorities.retain(|authority| authority.fingerprint() == next);
@@ -53,11 +53,11 @@ impl Trust {
         Ok(())
     }
 
-    /// Returns the machines that the rotation waits for; none if no rotation is under way.
+    /// Returns the machines that the rotation waits for; none if no rotation is in progress.
     pub fn waits_for(&self) -> Vec<&Identity> {
         let (Some(phase), Some(mark)) = (self.phase, self.mark) else { return Vec::new() };
         let waits = self.enrolled.iter().filter(|(_, enrolment)| match phase {
-            RotationPhase::Spreading => enrolment.bundle != Some(mark.bundle),
+            RotationPhase::Distributing => enrolment.bundle != Some(mark.bundle),
             RotationPhase::Renewing => enrolment.authority != mark.signer,
         });
         waits.map(|(identity, _)| identity).collect()

@@ -3,21 +3,21 @@ use std::sync::Arc;
 
 use icefield_api::{RotationPhase, SshKey, SsoConfig};
 use icefield_pki::{Chain, Fingerprint, Identity, KeyPin, TokenId};
-use icefield_secrets::CaRecord;
+use icefield_secrets::{CaRecord};
 use icefield_spec::{MachineFacts, Millis, Name, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::enrolment::Report;
+use super::enrollment::{Report};
 use super::{JoinRecord, Renewal, Secret, SsoSession, Trust, UserRecord};
 use crate::state::event::{EventDetails, TrustEvent};
-use crate::state::{Effect, Rejection, SecretRejection, State, TrustRejection, Unknown};
+use crate::state::{Effect, Rejection, SecretRejection, State, TrustRejection, NotFound};
 
 /// A change of the cluster's CAs, machines or tokens.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
 pub enum TrustStep {
     /// Gives the cluster its first CA, and a token for its first admin.
-    Found {
+    Bootstrap {
         /// The CA.
         authority: Box<CaRecord>,
         /// The first server's certificate.
@@ -39,8 +39,8 @@ pub enum TrustStep {
         /// The token's id.
         id: TokenId,
     },
-    /// Enrols a machine and marks its join token as used.
-    Enrol {
+    /// Registers a machine and marks its join token as used.
+    Join {
         /// The token.
         token: TokenId,
         /// The hash of the machine's request.
@@ -51,13 +51,13 @@ pub enum TrustStep {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         facts: Option<MachineFacts>,
     },
-    /// Enrols a server that issued itself a certificate after a restore: it has the state, and so the CA.
+    /// Registers a server that issued itself a certificate after a restore: it has the state, and so the CA.
     Adopt {
         /// Its certificate.
         chain: Chain,
     },
     /// Records the certificate that a machine uses and the bundle that it has.
-    Told {
+    Report {
         /// The machine.
         identity: Identity,
         /// The CA of the certificate that it uses.
@@ -142,21 +142,21 @@ pub enum TrustStep {
 impl State {
     /// Changes the CAs, machines or tokens.
     pub(in crate::state) fn trust_step(&mut self, at: Timestamp, step: TrustStep) -> Result<Effect, Rejection> {
-        if let TrustStep::Found { authority, .. } | TrustStep::Rotate { authority, .. } = &step
+        if let TrustStep::Bootstrap { authority, .. } | TrustStep::Rotate { authority, .. } = &step
             && self.secrets.key.as_ref().is_none_or(|key| key.id != authority.key.key)
         {
             return Err(SecretRejection::KeyReplaced.into());
         }
-        if let TrustStep::Enrol { token, request, chain, .. } = &step
+        if let TrustStep::Join { token, request, chain, .. } = &step
             && let Some(record) = self.trust.join_tokens.get(token).filter(|record| !record.has_served(*request))
             && let Some(grant) = &record.pool
         {
             self.check_member(&grant.pool.name, chain.identity())?;
         }
         // The labels of a machine that replaces another one may differ from those that replicas were placed by.
-        let relabels = matches!(&step, TrustStep::Enrol { chain, facts, .. }
+        let relabels = matches!(&step, TrustStep::Join { chain, facts, .. }
             if self.nodes.contains_key(chain.identity().name()) && self.facts(chain.identity().name()) != facts.as_ref());
-        match Arc::make_mut(&mut self.trust).carry_out(at, step)? {
+        match Arc::make_mut(&mut self.trust).execute(at, step)? {
             StepOutcome::Unchanged => return Ok(Effect::Nothing),
             StepOutcome::Changed => {}
             StepOutcome::Event(event) => self.log(at, EventDetails::Trust(event)),
@@ -167,7 +167,7 @@ impl State {
 
 /// The outcome of a step.
 enum StepOutcome {
-    /// The state is as wanted already.
+    /// The step was a no-op.
     Unchanged,
     /// The state has changed, without an event.
     Changed,
@@ -176,15 +176,15 @@ enum StepOutcome {
 }
 
 impl Trust {
-    fn carry_out(&mut self, at: Timestamp, step: TrustStep) -> Result<StepOutcome, Rejection> {
-        if self.is_empty() && !matches!(step, TrustStep::Found { .. }) {
+    fn execute(&mut self, at: Timestamp, step: TrustStep) -> Result<StepOutcome, Rejection> {
+        if self.is_empty() && !matches!(step, TrustStep::Bootstrap { .. }) {
             return Err(TrustRejection::NoCertificates.into());
         }
         let changed = |changed| if changed { StepOutcome::Changed } else { StepOutcome::Unchanged };
         let event = match step {
-            TrustStep::Found { authority, server, admin, token } => {
-                self.found(at, *authority, &server, admin, token)?;
-                TrustEvent::Founded
+            TrustStep::Bootstrap { authority, server, admin, token } => {
+                self.bootstrap(at, *authority, &server, admin, token)?;
+                TrustEvent::Bootstrapped
             }
             TrustStep::CreateJoinToken { id, record } => {
                 let by = record.by.clone();
@@ -193,29 +193,29 @@ impl Trust {
                 TrustEvent::JoinTokenCreated { id, by, role }
             }
             TrustStep::RevokeJoinToken { id } => {
-                self.join_tokens.remove(&id).ok_or(Unknown::JoinToken(id))?;
+                self.join_tokens.remove(&id).ok_or(NotFound::JoinToken(id))?;
                 TrustEvent::JoinTokenRevoked { id }
             }
-            TrustStep::Enrol { token, request, chain, facts } => {
+            TrustStep::Join { token, request, chain, facts } => {
                 let machine = chain.identity().clone();
-                if !self.enrol(at, token, request, chain, facts)? {
+                if !self.join(at, token, request, chain, facts)? {
                     return Ok(StepOutcome::Unchanged);
                 }
-                TrustEvent::Enrolled { machine, token }
+                TrustEvent::Joined { machine, token }
             }
             TrustStep::Adopt { chain } => {
                 if self.mark.is_none_or(|mark| mark.signer != chain.authority()) {
-                    return Err(TrustRejection::OtherAuthority.into());
+                    return Err(TrustRejection::CaMismatch.into());
                 }
-                self.take_in(&chain, None, at);
+                self.add_member(&chain, None, at);
                 TrustEvent::Adopted { machine: chain.identity().clone() }
             }
-            TrustStep::Told { identity, authority, bundle, key, renewal } => {
+            TrustStep::Report { identity, authority, bundle, key, renewal } => {
                 return Ok(changed(self.report(&identity, Report { authority, bundle, key, renewal })?));
             }
             TrustStep::Pin { identity, key } => return Ok(changed(self.pin(&identity, key))),
             TrustStep::Forget { identity } => {
-                if !self.expel(&identity, at) {
+                if !self.remove_member(&identity, at) {
                     return Ok(StepOutcome::Unchanged);
                 }
                 TrustEvent::Revoked { machine: identity }
@@ -258,7 +258,7 @@ impl Trust {
         Ok(StepOutcome::Event(event))
     }
 
-    fn found(
+    fn bootstrap(
         &mut self,
         at: Timestamp,
         authority: CaRecord,
@@ -267,12 +267,12 @@ impl Trust {
         token: Secret,
     ) -> Result<(), TrustRejection> {
         if !self.is_empty() {
-            return Err(TrustRejection::HasAuthority);
+            return Err(TrustRejection::CaExists);
         }
         let signer = authority.fingerprint();
         self.authorities.push(authority);
         self.trust_now(signer);
-        self.take_in(server, None, at);
+        self.add_member(server, None, at);
         let record = UserRecord {
             role: icefield_api::Role::Admin,
             namespaces: Default::default(),

@@ -3,8 +3,8 @@ mod users;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use icefield_api::{JoinRole, NodeAction, Role, RotationPhase, TokenProof};
-use icefield_pki::{Authority, Chain, Identity, JoinToken, KeyPair, UserToken};
+use icefield_api::{JoinRole, NodeAction, Role, RotationPhase, TokenVerifier};
+use icefield_pki::{CertificateAuthority, Chain, Identity, JoinToken, KeyPair, UserToken};
 use icefield_secrets::{ClusterKey, KeyId, ServerKey};
 use icefield_spec::{Millis, Revision, SecretVersion, Timestamp};
 
@@ -26,8 +26,8 @@ struct Cluster {
     key: ClusterKey,
 }
 
-fn authority() -> Authority {
-    Authority::create(&name("shop"), time(NOW)).unwrap()
+fn authority() -> CertificateAuthority {
+    CertificateAuthority::create(&name("shop"), time(NOW)).unwrap()
 }
 
 fn node(text: &str) -> Identity {
@@ -35,7 +35,7 @@ fn node(text: &str) -> Identity {
 }
 
 fn secret(token: &UserToken, expires: Option<Timestamp>) -> Secret {
-    Secret::new(TokenProof { id: token.id(), hash: token.hash(), authority: token.authority() }, expires)
+    Secret::new(TokenVerifier { id: token.id(), hash: token.hash(), authority: token.authority() }, expires)
 }
 
 impl Cluster {
@@ -53,7 +53,7 @@ impl Cluster {
         let admin = name("admin");
         let secret = secret(&token, None);
         let authority = self.sealed(&authority);
-        self.done(TrustStep::Found { authority, server, admin, token: secret });
+        self.done(TrustStep::Bootstrap { authority, server, admin, token: secret });
         token
     }
 
@@ -68,8 +68,8 @@ impl Cluster {
         });
     }
 
-    fn sealed(&self, authority: &Authority) -> Box<CaRecord> {
-        self.key.seal_authority(authority).unwrap().into()
+    fn sealed(&self, authority: &CertificateAuthority) -> Box<CaRecord> {
+        self.key.seal_ca(authority).unwrap().into()
     }
 
     fn step(&mut self, step: TrustStep) -> Applied {
@@ -103,33 +103,33 @@ impl Cluster {
     }
 
     fn chain(&self, identity: Identity) -> Chain {
-        issue(&self.key.open_authority(self.trust().signer().unwrap()).unwrap(), identity, self.now)
+        issue(&self.key.unseal_ca(self.trust().signer().unwrap()).unwrap(), identity, self.now)
     }
 
     fn admits(&self, chain: &Chain) -> bool {
         self.trust().admits(chain.identity(), chain.starts(), chain.key())
     }
 
-    /// Enrols a node, and returns its certificate.
+    /// Registers a node, and returns its certificate.
     fn join(&mut self, text: &str) -> Chain {
         let token = self.join_token(JoinRole::Node, Some(text));
-        let step = self.enrol(&token, text, node(text));
+        let step = self.enroll(&token, text, node(text));
         self.done(step.clone());
-        let TrustStep::Enrol { chain, .. } = step else { panic!() };
+        let TrustStep::Join { chain, .. } = step else { panic!() };
         chain
     }
 
-    /// Returns a machine's report that it has the present bundle, with a renewal to `next` if that is given.
+    /// Returns a machine's report that it has the current bundle, with a renewal to `next` if that is given.
     fn renewal(&self, shown: &Chain, next: Option<&Chain>) -> TrustStep {
         let renewal = next.map(|next| Renewal { shown: shown.starts(), next: next.starts(), key: next.key() });
         let identity = shown.identity().clone();
         let authority = shown.authority();
         let key = shown.key();
-        TrustStep::Told { identity, authority, bundle: self.trust().mark.unwrap().bundle, key, renewal }
+        TrustStep::Report { identity, authority, bundle: self.trust().mark.unwrap().bundle, key, renewal }
     }
 
-    fn enrol(&self, token: &JoinToken, request: &str, identity: Identity) -> TrustStep {
-        TrustStep::Enrol { token: token.id(), request: Revision::of(request), chain: self.chain(identity), facts: None }
+    fn enroll(&self, token: &JoinToken, request: &str, identity: Identity) -> TrustStep {
+        TrustStep::Join { token: token.id(), request: Revision::of(request), chain: self.chain(identity), facts: None }
     }
 
     /// Applies the commands that the reconciler proposes. Returns true if it then proposes more.
@@ -141,38 +141,38 @@ impl Cluster {
     }
 }
 
-fn issue(authority: &Authority, identity: Identity, now: Timestamp) -> Chain {
+fn issue(authority: &CertificateAuthority, identity: Identity, now: Timestamp) -> Chain {
     let key = KeyPair::generate().unwrap();
     authority.issue(&key.request().unwrap(), &identity, Duration::from_secs(3600), now).unwrap()
 }
 
 #[test]
-fn a_join_token_is_good_once_for_what_it_says_and_for_a_time() {
+fn a_join_token_is_single_use_scoped_and_expires() {
     let (mut cluster, _) = Cluster::new();
     let token = cluster.join_token(JoinRole::Node, Some("n1"));
-    let step = cluster.enrol(&token, "a", Identity::Server(name("n1")));
-    cluster.refused(step, "is for a node, and not for a server");
-    let step = cluster.enrol(&token, "a", node("n2"));
-    cluster.refused(step, "is for the node n1, and not for n2");
-    let step = cluster.enrol(&token, "a", node("n1"));
+    let step = cluster.enroll(&token, "a", Identity::Server(name("n1")));
+    cluster.refused(step, "is for a node, not a server");
+    let step = cluster.enroll(&token, "a", node("n2"));
+    cluster.refused(step, "is for node n1, not n2");
+    let step = cluster.enroll(&token, "a", node("n1"));
     cluster.done(step.clone());
     assert!(matches!(cluster.step(step), Applied::Unchanged(_)), "the same request again");
-    let step = cluster.enrol(&token, "b", node("n1"));
-    cluster.refused(step, "used already, by node/n1");
+    let step = cluster.enroll(&token, "b", node("n1"));
+    cluster.refused(step, "already used by node/n1");
 
     let token = cluster.join_token(JoinRole::Node, None);
-    let step = cluster.enrol(&token, "c", node("n1"));
-    cluster.refused(step, "there is a node n1 already");
+    let step = cluster.enroll(&token, "c", node("n1"));
+    cluster.refused(step, "node n1 already exists");
     cluster.now += Millis::new(HOUR);
-    let step = cluster.enrol(&token, "c", node("n2"));
-    cluster.refused(step, "has ended");
+    let step = cluster.enroll(&token, "c", node("n2"));
+    cluster.refused(step, "has expired");
     cluster.done(TrustStep::RevokeJoinToken { id: token.id() });
-    let step = cluster.enrol(&token, "c", node("n2"));
+    let step = cluster.enroll(&token, "c", node("n2"));
     cluster.refused(step, "was revoked");
     let other = issue(&authority(), node("n3"), time(NOW));
     let token = cluster.join_token(JoinRole::Node, None);
-    let step = TrustStep::Enrol { token: token.id(), request: Revision::of("d"), chain: other, facts: None };
-    cluster.refused(step, "the authority was replaced");
+    let step = TrustStep::Join { token: token.id(), request: Revision::of("d"), chain: other, facts: None };
+    cluster.refused(step, "the CA was rotated");
 }
 
 #[test]
@@ -191,15 +191,15 @@ fn certificates_count_from_the_first_one_on() {
     assert!(cluster.admits(&renewed) && cluster.admits(&first), "the answer may get lost");
     // A token for exactly this name replaces the machine, with all certificates that it had renewed until then.
     let token = cluster.join_token(JoinRole::Node, Some("n1"));
-    let step = cluster.enrol(&token, "b", node("n1"));
-    cluster.refused(step, "renewed at this very moment");
+    let step = cluster.enroll(&token, "b", node("n1"));
+    cluster.refused(step, "renewed during the join");
     cluster.now += Millis::new(1_000);
-    let step = cluster.enrol(&token, "b", node("n1"));
+    let step = cluster.enroll(&token, "b", node("n1"));
     cluster.done(step.clone());
     assert!(!cluster.admits(&first) && !cluster.admits(&renewed));
     let again = cluster.renewal(&renewed, Some(&of_others));
-    cluster.refused(again, "another machine has become");
-    let TrustStep::Enrol { chain: second, .. } = step else { panic!() };
+    cluster.refused(again, "was taken over by another machine");
+    let TrustStep::Join { chain: second, .. } = step else { panic!() };
     assert!(cluster.admits(&second));
     let revoked = |cluster: &Cluster, chain: &Chain| cluster.trust().revoked.contains(chain.identity(), chain.starts());
     assert!(
@@ -216,7 +216,7 @@ fn certificates_count_from_the_first_one_on() {
 }
 
 #[test]
-fn a_certificate_that_was_forged_with_the_authoritys_key_is_for_another_key() {
+fn a_certificate_forged_with_the_ca_key_fails_key_pinning() {
     let (mut cluster, _) = Cluster::new();
     let own = cluster.join("n1");
     cluster.now += Millis::new(1_000);
@@ -224,12 +224,12 @@ fn a_certificate_that_was_forged_with_the_authoritys_key_is_for_another_key() {
     assert!(!cluster.admits(&forged));
     let next = cluster.chain(node("n1"));
     let renew = cluster.renewal(&forged, Some(&next));
-    cluster.refused(renew, "another machine has become node/n1");
+    cluster.refused(renew, "the identity of node/n1 was taken over");
     // The same holds during a rotation.
     let step = TrustStep::Rotate { authority: cluster.sealed(&authority()), until: time(NOW) };
     cluster.done(step);
     let renew = cluster.renewal(&forged, Some(&next));
-    cluster.refused(renew, "another machine has become node/n1");
+    cluster.refused(renew, "the identity of node/n1 was taken over");
     let reported = cluster.renewal(&own, None);
     cluster.done(reported);
 }
@@ -238,9 +238,9 @@ fn a_certificate_that_was_forged_with_the_authoritys_key_is_for_another_key() {
 fn servers_reach_the_servers_of_the_cluster_alone() {
     let (mut cluster, _) = Cluster::new();
     let token = cluster.join_token(JoinRole::Server, None);
-    let step = cluster.enrol(&token, "s2", Identity::Server(name("s2")));
+    let step = cluster.enroll(&token, "s2", Identity::Server(name("s2")));
     cluster.done(step.clone());
-    let TrustStep::Enrol { chain: s2, .. } = step else { panic!() };
+    let TrustStep::Join { chain: s2, .. } = step else { panic!() };
     let refuses = |cluster: &Cluster, members: &[&str], chain: &Chain| {
         let members: BTreeSet<String> = members.iter().map(|one| (*one).to_owned()).collect();
         cluster.trust().policy_of_servers(&members).check(&chain.certificates()[0]).is_err()
@@ -254,7 +254,7 @@ fn servers_reach_the_servers_of_the_cluster_alone() {
     assert!(!refuses(&cluster, &["s1", "s2"], &s2), "its successor has yet to catch up");
     assert!(refuses(&cluster, &["s1"], &s2));
 
-    cluster.sample.state.begin_anew("s1", cluster.now);
+    cluster.sample.state.reset_after_restore("s1", cluster.now);
     let other = cluster.chain(Identity::Server(name("s1")));
     assert!(!refuses(&cluster, &["s1"], &other), "its key is not known after a restore");
 }
@@ -263,8 +263,8 @@ fn servers_reach_the_servers_of_the_cluster_alone() {
 fn a_ca_key_must_be_sealed_with_the_current_cluster_key() {
     let (mut cluster, _) = Cluster::new();
     assert!(!serde_json::to_string(&cluster.sample.state).unwrap().contains("PRIVATE KEY"));
-    let foreign = ClusterKey::generate().unwrap().seal_authority(&authority()).unwrap();
-    cluster.refused(TrustStep::Rotate { authority: foreign.into(), until: time(NOW) }, "has just been replaced");
+    let foreign = ClusterKey::generate().unwrap().seal_ca(&authority()).unwrap();
+    cluster.refused(TrustStep::Rotate { authority: foreign.into(), until: time(NOW) }, "was just rotated");
 }
 
 #[test]
@@ -272,7 +272,7 @@ fn a_restored_cluster_learns_keys_before_a_rotation() {
     let (mut cluster, _) = Cluster::new();
     let own = cluster.join("n1");
     let other = cluster.chain(node("n1"));
-    cluster.sample.state.begin_anew("s1", cluster.now);
+    cluster.sample.state.reset_after_restore("s1", cluster.now);
     assert!(cluster.admits(&own) && cluster.admits(&other), "no key is known");
 
     let rotate = TrustStep::Rotate { authority: cluster.sealed(&authority()), until: time(NOW) };
@@ -288,7 +288,7 @@ fn a_restored_cluster_learns_keys_before_a_rotation() {
 }
 
 #[test]
-fn a_node_that_was_never_heard_of_is_removed() {
+fn a_node_that_never_sent_a_heartbeat_can_be_removed() {
     let remove = |cluster: &mut Cluster| {
         let at = cluster.now;
         let action = NodeAction::Remove;
@@ -302,17 +302,17 @@ fn a_node_that_was_never_heard_of_is_removed() {
 }
 
 #[test]
-fn a_cluster_that_begins_anew_has_one_server_and_learns_keys_again() {
+fn a_restored_cluster_has_one_server_and_relearns_keys() {
     let (mut cluster, _) = Cluster::new();
     let first = cluster.join("n1");
     let token = cluster.join_token(JoinRole::Server, None);
-    let step = cluster.enrol(&token, "s2", Identity::Server(name("s2")));
+    let step = cluster.enroll(&token, "s2", Identity::Server(name("s2")));
     cluster.done(step.clone());
-    let TrustStep::Enrol { chain: s2, .. } = step else { panic!() };
+    let TrustStep::Join { chain: s2, .. } = step else { panic!() };
     cluster.now += Millis::new(1_000);
     let renewed = cluster.chain(node("n1"));
     assert!(!cluster.admits(&renewed));
-    cluster.sample.state.begin_anew("s1", cluster.now);
+    cluster.sample.state.reset_after_restore("s1", cluster.now);
     assert!(cluster.admits(&renewed) && cluster.admits(&first), "the backup may be older than the renewal");
     assert!(!cluster.admits(&s2) && cluster.trust().revoked.contains(s2.identity(), s2.starts()));
 }
@@ -323,15 +323,15 @@ fn a_rotation_waits_for_everyone_in_both_phases() {
     let server = Identity::Server(name("s1"));
     let n1 = cluster.join("n1");
     let token = cluster.join_token(JoinRole::Node, None);
-    let step = cluster.enrol(&token, "n2", node("n2"));
+    let step = cluster.enroll(&token, "n2", node("n2"));
     cluster.done(step.clone());
-    let TrustStep::Enrol { chain: n2, .. } = step else { panic!() };
+    let TrustStep::Join { chain: n2, .. } = step else { panic!() };
     cluster.done(TrustStep::Forget { identity: server });
     let old = cluster.trust().mark.unwrap();
     let next = authority();
     let step = TrustStep::Rotate { authority: cluster.sealed(&next), until: time(NOW + HOUR) };
     cluster.done(step.clone());
-    cluster.refused(step, "is under way");
+    cluster.refused(step, "is in progress");
     let spreading = cluster.trust().mark.unwrap();
     assert!(spreading.signer == old.signer && spreading.bundle != old.bundle);
     assert_eq!(cluster.trust().waits_for(), [n1.identity(), n2.identity()]);
@@ -340,7 +340,7 @@ fn a_rotation_waits_for_everyone_in_both_phases() {
         let step = cluster.renewal(chain, None);
         cluster.done(step);
     }
-    assert_eq!(cluster.trust().phase, Some(RotationPhase::Spreading), "people are given time to hear of it");
+    assert_eq!(cluster.trust().phase, Some(RotationPhase::Distributing), "people are given time to hear of it");
     cluster.now += Millis::new(HOUR);
     cluster.reconcile();
     assert_eq!(cluster.trust().phase, Some(RotationPhase::Renewing));
@@ -380,7 +380,7 @@ fn no_debug_output_no_event_and_no_state_shows_a_secret() {
 fn a_cluster_without_certificates_has_nothing_of_it() {
     let mut sample = Sample::default();
     let step = TrustStep::Forget { identity: node("n1") };
-    let refused = Applied::Refused(TrustRejection::NoCertificates.into());
+    let refused = Applied::Rejected(TrustRejection::NoCertificates.into());
     assert_eq!(sample.command(Command::Trust { at: time(1), step }), refused);
     assert!(!serde_json::to_string(&sample.state).unwrap().contains("enrolled"));
 }

@@ -1,14 +1,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_api::{Role, SSO_USER_PREFIX, SshKey, TokenProof, UserTokenStatus};
+use icefield_api::{Role, SSO_USER_PREFIX, SshKey, TokenVerifier, UserTokenStatus};
 use icefield_pki::{Fingerprint, TokenHash, TokenId, UserToken};
 use icefield_spec::{Millis, Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::Trust;
-use crate::state::{Rejection, TrustRejection, Unknown};
+use crate::state::{Rejection, TrustRejection, NotFound};
 
-/// A user, person or program, with its role and its tokens.
+/// A user or service account, with its role and its tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserRecord {
     /// The role.
@@ -40,11 +40,11 @@ pub struct Secret {
 }
 
 /// The limit for the number of users.
-const MOST: usize = 1_000;
+const MAX_USERS: usize = 1_000;
 
 impl Secret {
     /// Creates the record of a token that expires at `expires`.
-    pub fn new(proof: TokenProof, expires: Option<Timestamp>) -> Self {
+    pub fn new(proof: TokenVerifier, expires: Option<Timestamp>) -> Self {
         Self { id: proof.id, hash: proof.hash, authority: proof.authority, expires }
     }
 
@@ -59,7 +59,7 @@ impl UserRecord {
         self.secrets.iter().any(|secret| secret.is_good(now))
     }
 
-    /// Describes the user for the API. Expired tokens are left out.
+    /// Describes the user for the API. Expired tokens are omitted.
     pub fn status(&self, name: &Name, now: Timestamp) -> UserTokenStatus {
         let good = self.secrets.iter().filter(|secret| secret.is_good(now));
         UserTokenStatus {
@@ -94,9 +94,9 @@ impl Trust {
         });
         match known {
             Some((name, record, secret)) if secret.is_good(now) => Ok((name, record)),
-            Some(_) => Err("this token has ended; ask an admin for a new one"),
+            Some(_) => Err("this token has expired; ask an admin for a new one"),
             None => {
-                Err("this token is not known here: it was revoked, its session has expired, or it is another cluster's")
+                Err("unknown token: it was revoked, its session has expired, or it belongs to another cluster")
             }
         }
     }
@@ -132,8 +132,8 @@ impl Trust {
         if self.users.contains_key(&name) {
             return Err(TrustRejection::UserExists(name));
         }
-        if self.users.len() >= MOST {
-            return Err(TrustRejection::TooManyUsers { limit: MOST as u64 });
+        if self.users.len() >= MAX_USERS {
+            return Err(TrustRejection::TooManyUsers { limit: MAX_USERS as u64 });
         }
         if record.role == Role::Admin && !record.namespaces.is_empty() {
             return Err(TrustRejection::RestrictedAdmin);
@@ -151,11 +151,11 @@ impl Trust {
     pub(super) fn set_ssh_keys(&mut self, name: &Name, keys: BTreeSet<SshKey>) -> Result<(), Rejection> {
         check_permanent(name)?;
         self.check_keys(name, &keys)?;
-        self.users.get_mut(name).ok_or_else(|| Unknown::User(name.clone()))?.ssh_keys = keys;
+        self.users.get_mut(name).ok_or_else(|| NotFound::User(name.clone()))?.ssh_keys = keys;
         Ok(())
     }
 
-    /// Refuses a key of another user, because the key alone says who pushes.
+    /// Rejects a key of another user, because the key alone says who pushes.
     fn check_keys(&self, name: &Name, keys: &BTreeSet<SshKey>) -> Result<(), TrustRejection> {
         let other = self.users.iter().find(|(other, record)| *other != name && !record.ssh_keys.is_disjoint(keys));
         other.map_or(Ok(()), |(other, _)| Err(TrustRejection::SshKeyTaken(other.clone())))
@@ -171,7 +171,7 @@ impl Trust {
     ) -> Result<(), Rejection> {
         check_permanent(name)?;
         self.check_free(std::slice::from_ref(&next))?;
-        let record = self.users.get_mut(name).ok_or_else(|| Unknown::User(name.clone()))?;
+        let record = self.users.get_mut(name).ok_or_else(|| NotFound::User(name.clone()))?;
         record.secrets.retain(|secret| secret.is_good(at));
         let ends = at + overlap;
         for secret in &mut record.secrets {
@@ -190,7 +190,7 @@ impl Trust {
             return Ok(());
         }
         let admins = self.users.iter().filter(|(other, record)| *other != name && record.role == Role::Admin).count();
-        let record = self.users.get(name).ok_or_else(|| Unknown::User(name.clone()))?;
+        let record = self.users.get(name).ok_or_else(|| NotFound::User(name.clone()))?;
         if record.role == Role::Admin && admins == 0 {
             return Err(TrustRejection::OnlyAdmin(name.clone()).into());
         }

@@ -6,7 +6,7 @@
 //! - A volume is created once. No replica starts on it before the creation is recorded, so a missing directory is never "new".
 //! - A record is never dropped while its data exists, and only a [`VolumeStep`] of an operator takes it from its owner.
 //!
-//! `attach` follows the spec and the placement, `check` refuses specs that would lose a volume, `steps` and `moves` carry out
+//! `attach` follows the spec and the placement, `check` rejects specs that would lose a volume, `steps` and `moves` execute
 //! operators' commands, and `recovery` covers the time after a restore, when the nodes may know more than this state.
 
 mod attach;
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{OrphanReason, VolumeFault, VolumeOwner};
 use icefield_placement::ReplicaId;
-use icefield_plan::{Epoch, NodePlan, PlannedVolume, Preparation, VolumeId};
+use icefield_plan::{Epoch, NodeConfig, PlannedVolume, Preparation, VolumeId};
 use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -124,7 +124,7 @@ impl VolumeRecord {
         self.preparation == Some(Preparation::Create)
     }
 
-    /// Returns what a node plan says about it.
+    /// Returns what a node config says about it.
     pub fn planned(&self) -> PlannedVolume {
         PlannedVolume { id: self.id, epoch: self.epoch, preparation: self.preparation }
     }
@@ -229,12 +229,12 @@ impl State {
         self.spec.as_ref().is_some_and(|spec| spec.jobs.contains_key(name))
     }
 
-    /// Writes the volumes of the node's replicas into its plan.
-    pub(super) fn plan_volumes(&self, plan: &mut NodePlan) {
+    /// Writes the volumes of the node's replicas into its config.
+    pub(super) fn plan_volumes(&self, plan: &mut NodeConfig) {
         plan.recovering = self.recovery.is_some();
         self.plan_moves(plan);
         for (id, replica) in &mut plan.replicas {
-            let Some(planned) = plan.units.get(&replica.revision).filter(|planned| planned.unit.is_tied()) else {
+            let Some(planned) = plan.units.get(&replica.revision).filter(|planned| planned.unit.is_pinned()) else {
                 continue;
             };
             let owner = self.volume_owner(id);
@@ -247,7 +247,7 @@ impl State {
         }
     }
 
-    /// Returns the nodes whose plans may have changed since the volumes were `before`, and their moves `moves_before`.
+    /// Returns the nodes whose configs may have changed since the volumes were `before`, and their moves `moves_before`.
     pub(super) fn nodes_with_changed_volumes(
         &self,
         before: &VolumeTable,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{CopyFailure, OrphanReason, StateVersion, VolumeOwner};
 use icefield_placement::ReplicaId;
-use icefield_plan::{Epoch, NodePlan, Preparation, VolumeFetch, VolumeId, VolumeSend};
+use icefield_plan::{Epoch, NodeConfig, Preparation, VolumeFetch, VolumeId, VolumeSend};
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ use super::{Usage, VolumeRecord};
 use crate::state::event::{EventBatch, EventDetails, VolumeEvent};
 use crate::state::{Effect, Rejection, State, VolumeRejection};
 
-/// The moves of volumes that are under way, by replica.
+/// The moves of volumes in progress, by replica.
 pub type VolumeMoves = BTreeMap<ReplicaId, VolumeMove>;
 
 /// A move of all attached volumes of a replica.
@@ -43,7 +43,7 @@ pub enum MoveAbort {
     /// The other node was lost, removed, or is no longer declared.
     TargetGone,
     /// The replica no longer fits on the other node.
-    NoRoom,
+    NoCapacity,
     /// The replica is gone, or has other volumes now.
     OwnerChanged,
     /// The volumes could not be copied.
@@ -125,7 +125,7 @@ impl State {
         }
     }
 
-    /// Returns the move of an owner's volumes, if one is under way.
+    /// Returns the move of an owner's volumes, if one is in progress.
     pub fn move_of(&self, owner: &VolumeOwner) -> Option<&VolumeMove> {
         self.moves.get(&owner.replica()?)
     }
@@ -172,7 +172,7 @@ impl State {
         Effect::Basis
     }
 
-    /// Aborts a move. The replica goes on with its volumes where they are.
+    /// Aborts a move. The replica continues with its volumes where they are.
     pub(super) fn abort_move(
         &mut self,
         at: Timestamp,
@@ -226,8 +226,8 @@ impl State {
         self.moves.values().flat_map(VolumeMove::nodes).cloned().collect()
     }
 
-    /// Writes the volumes that `plan`'s node sends or fetches into the plan.
-    pub(super) fn plan_moves(&self, plan: &mut NodePlan) {
+    /// Adds the volumes that a node sends or fetches to its config.
+    pub(super) fn plan_moves(&self, plan: &mut NodeConfig) {
         for (replica, VolumeMove { from, to, epochs, .. }) in &self.moves {
             for record in self.volumes.attached(&VolumeOwner::of(replica, false)) {
                 let Some(epoch) = epochs.get(&record.id).copied() else { continue };

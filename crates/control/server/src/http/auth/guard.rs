@@ -22,8 +22,8 @@ use crate::http::headers::{FORWARDED, PEER};
 use crate::http::peer::dispatch::dispatch;
 use crate::http::reading::is_stale;
 
-/// Handles every request first. It refuses a request without any credentials before its body takes up memory, unless
-/// anybody may make it. Every response says which trust bundle the cluster has.
+/// The entry point of every API request. Unless the operation is public, a request without credentials is rejected before its body is
+/// buffered. Every response carries the trust bundle's revision.
 ///
 /// From here, a request goes to [`dispatch`], which finds the leader, and there to [`guard`], which checks the
 /// permission.
@@ -31,7 +31,7 @@ pub(crate) async fn front(app: Arc<App>, route: &Route, request: Request) -> Res
     let shows_nothing =
         peer(request.extensions()).presented == Credentials::Nothing && token(request.headers()).is_none();
     let authorization = request.headers().get(AUTHORIZATION).cloned();
-    let nobody = Caller::Nobody("the request has neither a token nor a certificate");
+    let nobody = Caller::Anonymous("the request has neither a token nor a certificate");
     let admitted = if shows_nothing { allows(&nobody, route.operation.access, None) } else { Ok(()) };
     let mut response = match admitted {
         Ok(()) => dispatch(&app, route, request).await,
@@ -51,15 +51,15 @@ pub(crate) async fn front(app: Arc<App>, route: &Route, request: Request) -> Res
     response
 }
 
-/// Passes a request to its handler only if its sender has the permission.
+/// Authorizes a request and passes it to its handler.
 pub(crate) async fn guard(app: &Arc<App>, route: &Route, request: Request) -> Response {
     let operation = route.operation;
     let (mut parts, body) = request.into_parts();
     match admit(app, operation, &parts).await {
         Ok(sender) => {
             let long_request = LongRequest::new(app, operation, &parts, &sender);
-            // Some changes are only refused later, because the permission depends on their content. Those refusals are
-            // logged too, also where a plan meets them first.
+            // Some writes are denied only later, because authorization depends on their content. Those denials are audited too, even when a
+            // plan hits them first.
             let is_audited =
                 operation.is_write || matches!(operation.kind, RequestKind::Session | RequestKind::Compute);
             let is_user = matches!(sender.caller, Caller::User { .. });
@@ -67,12 +67,12 @@ pub(crate) async fn guard(app: &Arc<App>, route: &Route, request: Request) -> Re
             parts.extensions.insert(sender);
             let answer = route.run(app, Request::from_parts(parts, body));
             let answer = match long_request {
-                Some(long_request) => Box::pin(long_request.answer(answer)).await,
+                Some(long_request) => Box::pin(long_request.respond(answer)).await,
                 None => answer.await,
             };
             match author.zip(answer.extensions().get()) {
-                Some((author, rejection @ AuditedDenial::Forbidden(_))) => audit_refusal(app, rejection, author),
-                Some((author, rejection)) if is_audited && is_user => audit_refusal(app, rejection, author),
+                Some((author, rejection @ AuditedDenial::Forbidden(_))) => audit_denial(app, rejection, author),
+                Some((author, rejection)) if is_audited && is_user => audit_denial(app, rejection, author),
                 _ => {}
             }
             answer
@@ -94,7 +94,7 @@ pub(crate) async fn body_budget(
         admit(app, operation, parts).await?;
     }
     Ok(match operation.kind {
-        _ if !known && operation.body == BodySize::Small => BodyBudget::Strangers,
+        _ if !known && operation.body == BodySize::Small => BodyBudget::Unauthenticated,
         RequestKind::Heartbeat => BodyBudget::Agents,
         _ => BodyBudget::Known,
     })
@@ -102,17 +102,17 @@ pub(crate) async fn body_budget(
 
 async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> Result<Sender, ApiError> {
     let state = app.group.state().await;
-    let mut verdict = authorise(app, &state, operation, parts);
-    // This server's state may be out of date, even if it has just become the leader. So no request is refused, and
-    // nothing is changed or returned, before the state is confirmed. There are too many heartbeats and plan requests of
-    // agents for that: their permission is only confirmed if it would be refused.
+    let mut verdict = authorize(app, &state, operation, parts);
+    // This server's state may be out of date, even if it has just become the leader. So no request is rejected, and nothing is changed or
+    // returned, before the state is confirmed. There are too many heartbeats and config requests of agents for that: their permission is
+    // only confirmed if it would be rejected.
     let is_of_agent = token(&parts.headers).is_none();
-    let many = is_of_agent && matches!(operation.kind, RequestKind::Heartbeat | RequestKind::NodePlan);
+    let many = is_of_agent && matches!(operation.kind, RequestKind::Heartbeat | RequestKind::NodeConfig);
     let confirms = !many && !is_stale(operation, parts);
     if (verdict.is_err() || confirms) && !state.trust.is_empty() {
         match app.state().await {
-            Ok(state) => verdict = authorise(app, &state, operation, parts),
-            // A request that accepts this server's own state is also judged by that state.
+            Ok(state) => verdict = authorize(app, &state, operation, parts),
+            // A stale read is also authorized against the local state.
             Err(_) if is_stale(operation, parts) => {}
             Err(failure) => return Err(failure),
         }
@@ -120,15 +120,15 @@ async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> 
     if let Ok(sender) = &verdict {
         pins::record_key(app, &state, sender);
     }
-    verdict.map_err(|refusal| {
-        let (denied, author) = *refusal;
-        audit_refusal(app, &AuditedDenial::Forbidden(denied.message.clone()), author);
+    verdict.map_err(|rejection| {
+        let (denied, author) = *rejection;
+        audit_denial(app, &AuditedDenial::Forbidden(denied.message.clone()), author);
         denied.into()
     })
 }
 
-/// Identifies the sender of a request, and checks its permission.
-fn authorise(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) -> Result<Sender, Box<(Denied, Author)>> {
+/// Authenticates and authorizes a request.
+fn authorize(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) -> Result<Sender, Box<(Denied, Author)>> {
     let now = app.clock.now();
     let path = parts.uri.path();
     let Peer { from, presented } = Arc::unwrap_or_clone(original_sender(app, state, parts));
@@ -151,13 +151,13 @@ fn authorise(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) ->
 /// certificate claims.
 fn who(caller: &Caller, presented: &Credentials) -> String {
     match (caller, presented) {
-        (Caller::Nobody(_), Credentials::Certificate { identity, .. }) => format!("nobody (claims to be {identity})"),
+        (Caller::Anonymous(_), Credentials::Certificate { identity, .. }) => format!("anonymous (claims to be {identity})"),
         _ => caller.to_string(),
     }
 }
 
-/// Writes a refusal into the audit log, unless there have been too many lately.
-pub(crate) fn audit_refusal(app: &Arc<App>, rejection: &AuditedDenial, author: Author) {
+/// Records a denial in the audit log, subject to a rate limit.
+pub(crate) fn audit_denial(app: &Arc<App>, rejection: &AuditedDenial, author: Author) {
     // Invalid input has its own budget, or it could hide the same caller's attempts at what is forbidden.
     let (message, budget) = match rejection {
         AuditedDenial::Forbidden(message) => (message, author.who.clone()),
@@ -167,13 +167,13 @@ pub(crate) fn audit_refusal(app: &Arc<App>, rejection: &AuditedDenial, author: A
     let Some(held_back) = throttle.admit(&budget, &author.operation, author.at) else { return };
     let more = match held_back {
         0 => String::new(),
-        more => format!(" ({more} refusals like this one were not written down before it)"),
+        more => format!(" ({more} similar rejections suppressed)"),
     };
-    let facts = author.facts(None, format!("refused: {message}{more}"));
+    let facts = author.facts(None, format!("rejected: {message}{more}"));
     let app = Arc::clone(app);
     tokio::spawn(async move {
         if let Err(error) = app.audit(facts).await {
-            tracing::debug!(?error, "a refusal was not written down");
+            tracing::debug!(?error, "cannot record a denied request in the audit log");
         }
     });
 }
@@ -210,12 +210,12 @@ pub(crate) fn is_server(app: &App, state: &Agreed, presented: &Credentials) -> b
 }
 
 /// Returns true if the other end may send Raft messages to this server.
-pub(crate) async fn may_be_peer(app: &App, extensions: &axum::http::Extensions) -> bool {
+pub(crate) async fn is_raft_peer(app: &App, extensions: &axum::http::Extensions) -> bool {
     match &peer(extensions).presented {
         Credentials::Plain => app.keyring.is_none(),
         Credentials::Certificate { identity: Identity::Server(name), starts, key, authority } => {
             app.keyring.as_ref().is_some_and(|keyring| keyring.trusts(*authority))
-                && app.peer_reports.may_speak(&app.group, name, *starts, Some(*key)).await
+                && app.peer_reports.accepts_peer(&app.group, name, *starts, Some(*key)).await
         }
         Credentials::Certificate { .. } | Credentials::Nothing => false,
     }

@@ -18,7 +18,7 @@ use crate::http::app::App;
 use crate::http::error::ApiError;
 use crate::http::reading::is_stale;
 
-/// The sender of a request that takes long to answer: a log that is followed, or a watch.
+/// Reauthorizes a long-running request: a log stream or a watch.
 ///
 /// The sender may lose the permission before the response ends, when its token expires or is revoked, or its machine is
 /// removed. Senders with a token are checked again every few seconds. Agents wait by the thousand, but for a minute at
@@ -29,24 +29,23 @@ pub(crate) struct LongRequest {
     token: Option<String>,
     operation: &'static Operation,
     node: Option<String>,
-    /// True if the request accepts a response that may be out of date, so that this server may answer while it is cut
-    /// off from the others.
+    /// True for a stale read, which this server may serve even while partitioned.
     stale: bool,
     is_stream: bool,
 }
 
 impl LongRequest {
     /// The interval between two checks of the sender's permission.
-    const LOOK: Duration = Duration::from_secs(2);
-    /// The number of successive checks without contact to a leader, or to a majority if this server leads, after which
-    /// this server no longer knows who has the permission.
-    const CUT_OFF: u32 = 5;
+    const POLL_INTERVAL: Duration = Duration::from_secs(2);
+    /// The number of consecutive checks without contact to a leader (or, as the leader, to a quorum) after which this server can no longer
+    /// tell who is authorized.
+    const MAX_CHECKS_WITHOUT_QUORUM: u32 = 5;
 
     /// Creates the value for a request that `sender` may make. Returns `None` if the request is answered at once.
     pub(crate) fn new(app: &Arc<App>, operation: &'static Operation, parts: &Parts, sender: &Sender) -> Option<Self> {
         let kind = operation.kind_of(parts.uri.query());
         let is_stream = matches!(kind, RequestKind::Stream | RequestKind::Session);
-        let lasts = is_stream || matches!(kind, RequestKind::Watch | RequestKind::NodePlan);
+        let lasts = is_stream || matches!(kind, RequestKind::Watch | RequestKind::NodeConfig);
         if !lasts || sender.caller == Caller::Local {
             return None;
         }
@@ -66,7 +65,7 @@ impl LongRequest {
     }
 
     /// Waits for `answer` and returns it, or returns a failure if the sender loses the permission.
-    pub(crate) async fn answer(self, answer: impl Future<Output = Response>) -> Response {
+    pub(crate) async fn respond(self, answer: impl Future<Output = Response>) -> Response {
         if self.token.is_none() {
             let response = answer.await;
             return match self.check_permission().await {
@@ -81,7 +80,7 @@ impl LongRequest {
         if self.is_stream { response.map(|body| self.until_lost(body)) } else { response }
     }
 
-    /// Returns a body that breaks off when its receiver loses the permission.
+    /// Returns a body that is interrupted when its receiver loses the permission.
     fn until_lost(self, body: Body) -> Body {
         type Lost = Pin<Box<dyn Future<Output = ApiError> + Send>>;
         let lost: Lost = Box::pin(async move { self.permission_lost().await });
@@ -89,7 +88,7 @@ impl LongRequest {
             let (mut chunks, mut lost) = state?;
             tokio::select! {
                 chunk = chunks.next() => Some((chunk?.map_err(io::Error::other), Some((chunks, lost)))),
-                _ = &mut lost => Some((Err(io::Error::other("whoever asked may not read this any more")), None)),
+                _ = &mut lost => Some((Err(io::Error::other("the caller is no longer authorized to read this")), None)),
             }
         });
         Body::from_stream(chunks)
@@ -99,13 +98,13 @@ impl LongRequest {
     async fn permission_lost(&self) -> ApiError {
         let mut cut_off = 0;
         loop {
-            tokio::time::sleep(Self::LOOK).await;
+            tokio::time::sleep(Self::POLL_INTERVAL).await;
             if let Err(failure) = self.check_permission().await {
                 return failure;
             }
             if !self.stale && self.is_stream {
                 cut_off = if self.has_quorum_contact().await { 0 } else { cut_off + 1 };
-                if cut_off == Self::CUT_OFF {
+                if cut_off == Self::MAX_CHECKS_WITHOUT_QUORUM {
                     return ApiError::not_leader();
                 }
             }
@@ -123,8 +122,8 @@ impl LongRequest {
         let leader = self.app.group.leader().borrow().clone();
         match leader {
             Leader::Other(_) => true,
-            Leader::Nobody => false,
-            Leader::Me(_) => tokio::time::timeout(Self::LOOK, self.app.state()).await.is_ok_and(|state| state.is_ok()),
+            Leader::Unknown => false,
+            Leader::Me(_) => tokio::time::timeout(Self::POLL_INTERVAL, self.app.state()).await.is_ok_and(|state| state.is_ok()),
         }
     }
 }

@@ -7,18 +7,18 @@ use icefield_api::{BodySize, RequestKind};
 use super::requester::Requester;
 use super::shares::{NoShare, Share, Shares};
 use crate::http::error::ApiError;
-use crate::http::limits::{ANSWERS, LEAST_ANSWER, OWN_ANSWERS, RequestLimit, body_limit, request_limit};
+use crate::http::limits::{RESPONSE_MEMORY, MIN_RESPONSE_CHARGE, RESPONSE_MEMORY_PER_CLIENT, RequestLimit, body_limit, request_limit};
 use crate::http::response::{ChargedBody, Streaming};
 
-/// Decides which requests are let in. It limits the number of requests of each kind, the memory for their bodies, and
-/// the memory for responses that wait for their clients. Each requester gets only a share of these.
+/// Admission control. It limits the concurrent requests of each kind, the memory for request bodies, and the memory for unread responses.
+/// Each requester gets only a share of these.
 #[derive(Debug)]
 pub(crate) struct Admission {
     kinds: [Shares; RequestKind::ALL.len()],
     /// The memory for request bodies, in bytes.
     bodies: [Shares; BodyBudget::ALL.len()],
     /// The memory for responses, in bytes.
-    answers: Shares,
+    responses: Shares,
 }
 
 /// The memory budget for a request body. Each group of senders has a budget of its own, so that none keeps the bodies
@@ -27,13 +27,13 @@ pub(crate) struct Admission {
 pub(crate) enum BodyBudget {
     /// The reports of agents.
     Agents,
-    /// The bodies of other senders that the cluster knows.
+    /// The bodies of other authenticated senders.
     Known,
-    /// The bodies of unknown senders.
-    Strangers,
+    /// The bodies of unauthenticated senders.
+    Unauthenticated,
 }
 
-/// The place and the memory that a request holds until it is answered.
+/// The slot and the memory that a request holds while in flight.
 #[derive(Debug)]
 pub(crate) struct Admitted {
     place: Share,
@@ -52,14 +52,14 @@ pub(crate) struct BodyMemory<'a> {
 }
 
 impl BodyBudget {
-    const ALL: [Self; 3] = [Self::Agents, Self::Known, Self::Strangers];
+    const ALL: [Self; 3] = [Self::Agents, Self::Known, Self::Unauthenticated];
 
     fn shares(self) -> Shares {
-        // Every sender may have at least one body of the largest size.
+        // Every sender may have at least one body of the maximum size.
         let (total, largest) = match self {
             Self::Agents => (128 << 20, BodySize::Heartbeat),
             Self::Known => (256 << 20, BodySize::Large),
-            Self::Strangers => (8 << 20, BodySize::Small),
+            Self::Unauthenticated => (8 << 20, BodySize::Small),
         };
         Shares::new(total, 4, body_limit(largest))
     }
@@ -73,21 +73,21 @@ impl Admission {
                 Shares::new(limit.total, limit.divisor, 2)
             }),
             bodies: BodyBudget::ALL.map(BodyBudget::shares),
-            answers: Shares::new(ANSWERS, 4, OWN_ANSWERS),
+            responses: Shares::new(RESPONSE_MEMORY, 4, RESPONSE_MEMORY_PER_CLIENT),
         }
     }
 
-    /// Refuses a request, before its body is read, if it could not be let in.
+    /// Rejects a request, before its body is read, if it could not be admitted.
     pub(crate) fn check(&self, kind: RequestKind, requester: &Requester) -> Result<(), ApiError> {
-        self.check_answers(requester)?;
+        self.check_response_memory(requester)?;
         self.kinds[kind as usize].check(requester, 1).map_err(|why| too_many(kind, why))
     }
 
-    /// Refuses a requester whose unread answers hold more than its share of memory.
-    fn check_answers(&self, requester: &Requester) -> Result<(), ApiError> {
-        if let Err(NoShare::OwnLimit(bytes)) = self.answers.check(requester, 0) {
+    /// Rejects a requester whose unread responses hold more than its share of memory.
+    fn check_response_memory(&self, requester: &Requester) -> Result<(), ApiError> {
+        if let Err(NoShare::OwnLimit(bytes)) = self.responses.check(requester, 0) {
             let message =
-                format!("{} MiB of answers to you wait to be read; read them, or end their requests", bytes >> 20);
+                format!("you have {} MiB of unread responses; read them, or cancel the requests", bytes >> 20);
             return Err(ApiError::overloaded(message));
         }
         Ok(())
@@ -98,30 +98,29 @@ impl Admission {
         BodyMemory { held: None, budget, requester: Arc::clone(requester), bodies: &self.bodies[budget as usize] }
     }
 
-    /// Lets in a request whose whole body has arrived, or refuses it at once.
+    /// Admits a request whose whole body has arrived, or rejects it immediately.
     pub(crate) fn admit(&self, kind: RequestKind, body: BodyMemory<'_>) -> Result<Admitted, ApiError> {
         let BodyMemory { held, requester, .. } = body;
         let place = self.kinds[kind as usize].take(&requester, 1).map_err(|why| too_many(kind, why))?;
         Ok(Admitted { place, requester, _body: held })
     }
 
-    /// Charges the requester for a response until it has received all of it or has disconnected. The place and the
-    /// memory of the request itself are given back. Only a response that is still being made while it is sent keeps its
-    /// place.
+    /// Charges the requester for a response until it is fully received or the client disconnects. The request's own slot and memory are
+    /// released; only a streaming response keeps its slot.
     pub(crate) fn charge_until_sent(&self, admitted: Admitted, kind: RequestKind, mut response: Response) -> Response {
         let on_its_way = response.extensions_mut().remove::<Streaming>().is_some()
             || matches!(kind, RequestKind::Stream | RequestKind::Session);
         let Admitted { place, requester, .. } = admitted;
-        // Requests that were let in together get their responses later. Those that only read can be repeated.
+        // Requests that were admitted together get their responses later. Those that only read can be repeated.
         if matches!(kind, RequestKind::Read | RequestKind::Watch)
-            && let Err(failure) = self.check_answers(&requester)
+            && let Err(failure) = self.check_response_memory(&requester)
         {
             return failure.into_response();
         }
         let share = match response.body().size_hint().exact() {
             Some(0) => return response,
             Some(size) if !on_its_way => {
-                self.answers.charge(&requester, usize::try_from(size).unwrap_or(usize::MAX).max(LEAST_ANSWER))
+                self.responses.charge(&requester, usize::try_from(size).unwrap_or(usize::MAX).max(MIN_RESPONSE_CHARGE))
             }
             _ => place,
         };
@@ -130,14 +129,14 @@ impl Admission {
 }
 
 impl BodyMemory<'_> {
-    /// Reserves memory until the body holds `bytes` in total, or refuses the request at once.
+    /// Reserves memory until the body holds `bytes` in total, or rejects the request at once.
     pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), ApiError> {
         let more = bytes.saturating_sub(self.held.as_ref().map_or(0, Share::amount));
         let more = self.bodies.take(&self.requester, more).map_err(|why| {
             ApiError::overloaded(match why {
-                NoShare::Full => format!("bodies of {} MiB are held", self.bodies.total() >> 20),
+                NoShare::Full => format!("{} MiB of request bodies are buffered", self.bodies.total() >> 20),
                 NoShare::OwnLimit(own) => {
-                    format!("{} KiB of the {:?} bodies that are held are yours", own >> 10, self.budget)
+                    format!("you have {} KiB of request bodies buffered in the {:?} budget", own >> 10, self.budget)
                 }
             })
         })?;
@@ -152,8 +151,8 @@ impl BodyMemory<'_> {
 fn too_many(kind: RequestKind, why: NoShare) -> ApiError {
     let RequestLimit { total, noun, .. } = request_limit(kind);
     ApiError::overloaded(match why {
-        NoShare::Full => format!("{total} {noun} are under way"),
-        NoShare::OwnLimit(own) => format!("{own} of the {noun} under way are yours"),
+        NoShare::Full => format!("{total} {noun} are in flight"),
+        NoShare::OwnLimit(own) => format!("you have {own} {noun} in flight"),
     })
 }
 
@@ -177,9 +176,9 @@ mod tests {
         let all = (0..request_limit(RequestKind::Compute).total)
             .map(|_| admit(&admission, RequestKind::Compute, &anyone).unwrap());
         let mut held: Vec<Admitted> = all.collect();
-        let refused = admit(&admission, RequestKind::Compute, &anyone).unwrap_err().into_response();
-        assert_eq!(refused.status(), 429);
-        assert_eq!(refused.headers()["retry-after"], "1");
+        let rejected = admit(&admission, RequestKind::Compute, &anyone).unwrap_err().into_response();
+        assert_eq!(rejected.status(), 429);
+        assert_eq!(rejected.headers()["retry-after"], "1");
         for kind in RequestKind::ALL.into_iter().filter(|kind| *kind != RequestKind::Compute) {
             assert!(admit(&admission, kind, &anyone).is_ok(), "{kind:?}");
         }
@@ -188,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_are_not_taken_count_for_who_asked() {
+    fn unread_responses_are_charged_to_the_requester() {
         let admission = Admission::new();
         let [vera, adam] = ["vera", "adam"].map(user);
         let ask = |kind, requester, bytes: usize| {
@@ -196,8 +195,8 @@ mod tests {
             Ok::<_, ApiError>(admission.charge_until_sent(admitted, kind, vec![0_u8; bytes].into_response()))
         };
         let mut untaken = Vec::new();
-        while let Ok(answer) = ask(RequestKind::Read, &vera, 4 << 20) {
-            untaken.push(answer);
+        while let Ok(response) = ask(RequestKind::Read, &vera, 4 << 20) {
+            untaken.push(response);
             assert!(untaken.len() < 100, "there is no end");
         }
         assert!(untaken.len() > 10, "{}", untaken.len());
@@ -206,23 +205,23 @@ mod tests {
         }
         untaken.truncate(10);
         assert!(ask(RequestKind::Read, &vera, 1).is_ok());
-        // A log has no end, and holds its place until its reader has gone.
+        // A log stream holds its slot until its reader disconnects.
         let logs: Vec<_> = std::iter::from_fn(|| ask(RequestKind::Stream, &vera, 1).ok()).collect();
         assert!(logs.len() > 50 && logs.len() < request_limit(RequestKind::Stream).total / 2, "{}", logs.len());
         assert!(ask(RequestKind::Stream, &adam, 1).is_ok());
     }
 
     #[test]
-    fn requests_that_were_let_in_together_do_not_exceed_the_memory_for_answers() {
+    fn concurrent_requests_do_not_exceed_the_response_memory() {
         let admission = Admission::new();
         let admitted: Vec<_> =
             (0..100).map(|_| admit(&admission, RequestKind::Watch, &user("vera")).unwrap()).collect();
         let large = bytes::Bytes::from(vec![0; 32 << 20]);
-        let answer =
+        let response =
             |admitted| admission.charge_until_sent(admitted, RequestKind::Watch, large.clone().into_response());
-        let answers: Vec<Response> = admitted.into_iter().map(answer).collect();
-        let held = answers.iter().filter(|answer| answer.status() == 200).count() * large.len();
-        assert!((1..=ANSWERS / 2).contains(&held), "{held}");
+        let responses: Vec<Response> = admitted.into_iter().map(response).collect();
+        let held = responses.iter().filter(|response| response.status() == 200).count() * large.len();
+        assert!((1..=RESPONSE_MEMORY / 2).contains(&held), "{held}");
     }
 
     #[test]

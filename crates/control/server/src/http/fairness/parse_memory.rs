@@ -17,7 +17,7 @@ use crate::http::error::ApiError;
 /// [`MAX_KIB`] together.
 #[derive(Debug)]
 pub(crate) struct ParseMemory {
-    /// The memory for agents' reports. It is separate, so that no spec keeps a node from being heard.
+    /// The memory for agent reports. It is separate, so that large specs cannot starve heartbeats.
     reports: Arc<Semaphore>,
     others: Arc<Semaphore>,
 }
@@ -38,7 +38,7 @@ impl ParseMemory {
         Self { reports: room(), others: room() }
     }
 
-    /// Reserves the memory for parsing `body` until the permit is dropped, or refuses the body.
+    /// Reserves the memory for parsing `body` until the permit is dropped, or rejects the body.
     pub(crate) async fn reserve(&self, kind: RequestKind, body: &Bytes) -> Result<ParsePermit, ApiError> {
         if body.len() <= SMALL {
             return Ok(None);
@@ -48,7 +48,7 @@ impl ParseMemory {
         let size = bytes.div_ceil(1 << 10);
         if size > MAX_KIB as u64 {
             let message = format!(
-                "the body holds so many values that it would take {} MiB of memory; at most {} MiB may be taken",
+                "the request body has too many values: parsing it would take {} MiB of memory, and the limit is {} MiB",
                 size >> 10,
                 MAX_KIB >> 10
             );
@@ -56,7 +56,7 @@ impl ParseMemory {
         }
         let room = if kind == RequestKind::Heartbeat { &self.reports } else { &self.others };
         let permits = u32::try_from(size).unwrap_or(u32::MAX);
-        let message = "this server is dealing with other large requests; try again in a moment";
+        let message = "this server is busy with other large requests; try again in a moment";
         let permit = Arc::clone(room).try_acquire_many_owned(permits);
         permit.map(Some).map_err(|_| ApiError::new(ErrorCode::Overloaded, message))
     }
@@ -159,13 +159,13 @@ mod tests {
     async fn large_bodies_wait_for_each_other_and_small_ones_for_none() {
         let memory = ParseMemory::new();
         let body = |values: usize| Bytes::from(format!("[{}0]", "0,".repeat(values)));
-        let refusal = memory.reserve(RequestKind::Compute, &body(20_000_000)).await.unwrap_err();
-        assert!(format!("{refusal:?}").contains("TooLarge"), "{refusal:?}");
+        let rejection = memory.reserve(RequestKind::Compute, &body(20_000_000)).await.unwrap_err();
+        assert!(format!("{rejection:?}").contains("TooLarge"), "{rejection:?}");
         let half = body(5_000_000);
         let held = memory.reserve(RequestKind::Compute, &half).await.unwrap();
         assert!(held.is_some());
-        let refusal = memory.reserve(RequestKind::Compute, &half).await.unwrap_err();
-        assert!(format!("{refusal:?}").contains("Overloaded"), "{refusal:?}");
+        let rejection = memory.reserve(RequestKind::Compute, &half).await.unwrap_err();
+        assert!(format!("{rejection:?}").contains("Overloaded"), "{rejection:?}");
         assert!(
             memory.reserve(RequestKind::Heartbeat, &half).await.unwrap().is_some(),
             "agents have room of their own"

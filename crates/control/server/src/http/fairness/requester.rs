@@ -10,7 +10,7 @@ use icefield_spec::Name;
 use crate::http::app::App;
 use crate::http::auth::guard::{original_sender, token};
 use crate::http::error::ApiError;
-use crate::http::limits::PROOF;
+use crate::http::limits::AUTHENTICATION_TIMEOUT;
 
 /// The client that is charged for a request, as clients share a server's capacity.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -19,10 +19,10 @@ pub(crate) enum Requester {
     Trusted,
     /// A node.
     Node(Name),
-    /// A person or program with a user token.
+    /// A client with a user token.
     User(Name),
     /// Anyone else, by the address that [`network`] returns.
-    Stranger(IpAddr),
+    Unauthenticated(IpAddr),
 }
 
 impl Requester {
@@ -34,27 +34,27 @@ impl Requester {
             Caller::Local | Caller::Server(_) => Self::Trusted,
             Caller::Node(name) => Self::Node(name),
             Caller::User { name, .. } => Self::User(name),
-            Caller::Nobody(_) => Self::Stranger(network(peer.from.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()))),
+            Caller::Anonymous(_) => Self::Unauthenticated(network(peer.from.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()))),
         }
     }
 
-    /// True if the cluster knows the client.
+    /// True if the client is authenticated.
     pub(crate) fn is_known(&self) -> bool {
-        !matches!(self, Self::Stranger(_))
+        !matches!(self, Self::Unauthenticated(_))
     }
 
-    /// Moves the connection of a request out of those of strangers, if the request has proven who sends it.
-    pub(crate) fn claim_place(&self, extensions: &Extensions) -> Result<(), ApiError> {
+    /// Promotes the connection to an authenticated slot, if the request has authenticated its sender.
+    pub(crate) fn claim_slot(&self, extensions: &Extensions) -> Result<(), ApiError> {
         let Some(slot) = extensions.get::<Arc<ConnectionSlot>>() else { return Ok(()) };
         let kept = match self {
             Self::Trusted => slot.authenticate(None),
             Self::Node(name) => slot.authenticate(Some(&format!("node/{name}"))),
             Self::User(name) => slot.authenticate_user(&format!("user/{name}")),
-            Self::Stranger(_) => return Ok(()),
+            Self::Unauthenticated(_) => return Ok(()),
         };
         kept.map_err(|full| {
-            let seconds = PROOF.as_secs();
-            ApiError::overloaded(format!("{} connections are open; this one ends within {seconds} seconds", full.slots))
+            let seconds = AUTHENTICATION_TIMEOUT.as_secs();
+            ApiError::overloaded(format!("{} connections are open; this one closes within {seconds} seconds", full.slots))
         })
     }
 }

@@ -5,12 +5,11 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::requester::Requester;
 
-/// A number of places or of bytes that requesters share.
+/// A budget of slots or bytes that requesters share fairly.
 ///
-/// Each requester may hold a fixed part of what is still free. So a single one can use much of a server that is
-/// otherwise idle, and one that takes all it can get leaves most of the rest to the next one. These are the dynamic
-/// thresholds of Choudhury and Hahne ("Dynamic queue length thresholds for shared-memory packet switches", 1998).
-/// Strangers get less, and all of them together get at most half.
+/// Each requester may hold a fixed fraction of what is still free. So a single one can use much of an idle server, while a greedy one
+/// leaves most of the rest to the next. These are the dynamic thresholds of Choudhury and Hahne ("Dynamic queue length thresholds for
+/// shared-memory packet switches", 1998). Unauthenticated clients get less, and at most half in total.
 #[derive(Debug)]
 pub(crate) struct Shares {
     total: usize,
@@ -24,7 +23,7 @@ pub(crate) struct Shares {
 #[derive(Debug, Default)]
 struct Usage {
     all: usize,
-    strangers: usize,
+    unauthenticated: usize,
     /// The amounts by requester, without those who hold nothing.
     by: HashMap<Arc<Requester>, usize>,
 }
@@ -40,7 +39,7 @@ pub(crate) struct Share {
 /// The reason why a requester gets no share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NoShare {
-    /// Everything is taken.
+    /// The budget is exhausted.
     Full,
     /// The requester itself already holds this much, and may not have more.
     OwnLimit(usize),
@@ -83,8 +82,8 @@ impl Shares {
         }
         let divisor = match requester {
             Requester::Trusted => return Ok(()),
-            Requester::Stranger(_) if held.strangers + amount > free => return Err(NoShare::Full),
-            Requester::Stranger(_) => self.divisor * 4,
+            Requester::Unauthenticated(_) if held.unauthenticated + amount > free => return Err(NoShare::Full),
+            Requester::Unauthenticated(_) => self.divisor * 4,
             Requester::Node(_) | Requester::User(_) => self.divisor,
         };
         let own = held.by.get(requester).copied().unwrap_or(0);
@@ -102,7 +101,7 @@ impl Usage {
         self.all += amount;
         match **requester {
             Requester::Trusted => return,
-            Requester::Stranger(_) => self.strangers += amount,
+            Requester::Unauthenticated(_) => self.unauthenticated += amount,
             Requester::Node(_) | Requester::User(_) => {}
         }
         *self.by.entry(Arc::clone(requester)).or_default() += amount;
@@ -128,8 +127,8 @@ impl Drop for Share {
         }
         let mut held = lock(&self.held);
         held.all -= self.amount;
-        if matches!(*self.requester, Requester::Stranger(_)) {
-            held.strangers -= self.amount;
+        if matches!(*self.requester, Requester::Unauthenticated(_)) {
+            held.unauthenticated -= self.amount;
         }
         if let Some(own) = held.by.get_mut(&self.requester) {
             *own -= self.amount;
@@ -154,7 +153,7 @@ mod tests {
         Arc::new(Requester::User(icefield_spec::Name::new(&format!("u{number}")).unwrap()))
     }
 
-    /// Takes places until there are no more for this requester.
+    /// Takes slots until this requester gets no more.
     fn take_all(shares: &Shares, requester: &Arc<Requester>) -> Vec<Share> {
         std::iter::from_fn(|| shares.take(requester, 1).ok()).collect()
     }
@@ -172,10 +171,10 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_bounded_together_and_servers_only_by_what_there_is() {
+    fn unauthenticated_clients_share_a_limit_and_servers_have_only_the_total() {
         let shares = Shares::new(64, 4, 2);
-        let strangers = (1..=40).map(|last| Arc::new(Requester::Stranger([10, 0, 0, last].into())));
-        let held: Vec<Share> = strangers.flat_map(|one| take_all(&shares, &one)).collect();
+        let unauthenticated = (1..=40).map(|last| Arc::new(Requester::Unauthenticated([10, 0, 0, last].into())));
+        let held: Vec<Share> = unauthenticated.flat_map(|one| take_all(&shares, &one)).collect();
         assert_eq!(held.len(), 32);
         assert_eq!(take_all(&shares, &Arc::new(Requester::Trusted)).len(), 32);
     }
@@ -183,10 +182,10 @@ mod tests {
     #[test]
     fn who_is_charged_for_more_than_its_part_gets_no_more() {
         let shares = Shares::new(100, 4, 10);
-        let answer = shares.charge(&user(0), 500);
+        let response = shares.charge(&user(0), 500);
         assert_eq!(shares.check(&user(0), 0), Err(NoShare::OwnLimit(500)));
         assert_eq!(shares.check(&user(1), 0), Ok(()), "the others are not charged");
-        drop(answer);
+        drop(response);
         assert_eq!(shares.check(&user(0), 25), Ok(()));
     }
 

@@ -20,7 +20,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>, sender: Sender, uri: Uri
     Read::new(&app, watch.stale).await?;
     let index = || async {
         let state = app.group.state().await;
-        match app.leading.look(|seen| view::status_index(&state, seen)).await {
+        match app.leader_state.inspect(|seen| view::status_index(&state, seen)).await {
             Err(_) if watch.stale => Ok(state.version.get()),
             index => Ok(index?),
         }
@@ -29,22 +29,22 @@ pub(crate) async fn status(State(app): State<Arc<App>>, sender: Sender, uri: Uri
     let read = Read::after_wait(&app, watch.stale).await;
     let servers = app.servers();
     let stale = read.stale;
-    let look = move |state: &_, seen: Option<&_>| match seen {
+    let inspect = move |state: &_, seen: Option<&_>| match seen {
         Some(seen) => Some(Status { stale, ..view::status(state, seen, servers) }),
         None => stale.map(|stale| view::stale_status(state, servers, stale)),
     };
     // A status has a row for each replica, so writing it takes long, and each one that is not written yet holds much memory.
-    let turn = Arc::clone(&app.status_turn).lock_owned().await;
-    let mut status = app.look_at_copy(Arc::clone(&read.state), look).await?.ok_or_else(ApiError::not_leader)?;
+    let turn = Arc::clone(&app.status_lock).lock_owned().await;
+    let mut status = app.inspect_snapshot(Arc::clone(&read.state), inspect).await?.ok_or_else(ApiError::not_leader)?;
     blocking(move || {
-        let _turn = turn;
+        let _guard = turn;
         sender.scope(&read.state).restrict_status(&mut status);
         for service in &mut status.services {
             let declared = read.state.spec.as_ref().and_then(|spec| spec.services.get(&service.name));
             service.size =
                 declared.and_then(|declared| app.monitoring.sizing(&read.state, &service.name, &declared.unit));
         }
-        read.answer(status).encode()
+        read.respond(status).encode()
     })
     .await
 }
@@ -63,7 +63,7 @@ pub(crate) async fn events(
     let read = Read::after_wait(&app, watch.stale).await;
     let events = read.state.events_after(watch.after().unwrap_or(0)).into_iter();
     let events = events.filter(|event| sender.scope(&read.state).has_event(event)).map(Event::from).collect();
-    Ok(read.answer(Events { schema: SCHEMA, events, stale: read.stale }))
+    Ok(read.respond(Events { schema: SCHEMA, events, stale: read.stale }))
 }
 
 /// Adds an operator's note to the events.
@@ -72,20 +72,29 @@ pub(crate) async fn note(
     JsonWrite(write, body): JsonWrite<NoteRequest>,
 ) -> Result<Json<NoteResponse>, ApiError> {
     let NoteRequest { text } = body.parse().await?;
-    check_note(&text).map_err(ApiError::invalid)?;
+    check_note(&text).map_err(|error| ApiError::invalid(error.to_string()))?;
     let notes = vec![(EventKind::Note, "operator".to_owned(), text)];
     let version = app.change(&write, Command::Note { at: app.clock.now(), notes }).await?;
     Ok(Json(NoteResponse { schema: SCHEMA, version }))
 }
 
-/// Checks that a note is a single line of plain text wherever it is shown. The error says what is wrong.
-fn check_note(text: &str) -> Result<(), String> {
+/// An error from validating a note.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum InvalidNote {
+    #[error("invalid note: must not be empty")]
+    Empty,
+    #[error("invalid note: must be at most {limit} bytes, got {0}", limit = NoteRequest::MAX_BYTES)]
+    TooLong(usize),
+    #[error("invalid note: must be one line of plain text, but contains {0:?}")]
+    Character(char),
+}
+
+/// Checks that a note renders as a single line of plain text wherever it is shown.
+fn check_note(text: &str) -> Result<(), InvalidNote> {
     match text.chars().find(|character| !Line::is_plain(*character)) {
-        _ if text.trim().is_empty() => Err("a note has a text".into()),
-        _ if text.len() > NoteRequest::LONGEST => {
-            Err(format!("a note has at most {} bytes, and this one {}", NoteRequest::LONGEST, text.len()))
-        }
-        Some(character) => Err(format!("a note is one line of plain text, without {:?}", character)),
+        _ if text.trim().is_empty() => Err(InvalidNote::Empty),
+        _ if text.len() > NoteRequest::MAX_BYTES => Err(InvalidNote::TooLong(text.len())),
+        Some(character) => Err(InvalidNote::Character(character)),
         None => Ok(()),
     }
 }

@@ -8,7 +8,7 @@ use icefield_cluster::state::{
     Author, JoinRecord, Proposal, Rejection, Renewal, Trust, TrustRejection, TrustStep, VALIDITY,
 };
 use icefield_cluster::{Applied, Command, State as Agreed};
-use icefield_pki::{Authority, Bundle, Chain, Identity, JoinToken, PkiError, SigningRequest};
+use icefield_pki::{CertificateAuthority, Bundle, Chain, Identity, JoinToken, PkiError, SigningRequest};
 use icefield_secrets::VaultError;
 use icefield_spec::{MachineFacts, Revision, Timestamp};
 
@@ -18,7 +18,7 @@ use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 
 /// Issues a machine's first certificate.
-pub(crate) async fn enrol(
+pub(crate) async fn enroll(
     State(app): State<Arc<App>>,
     sender: Sender,
     body: JsonBody<EnrollRequest>,
@@ -31,7 +31,7 @@ pub(crate) async fn enrol(
     let state = app.state().await?;
     let record = state.trust.joining(&token, hash, now).map_err(Rejection::from)?;
     if facts.as_ref().and_then(|facts| facts.zone.as_deref()).is_some_and(|zone| !MachineFacts::is_zone(zone)) {
-        return Err(ApiError::invalid("the machine's zone cannot be the value of a label"));
+        return Err(ApiError::invalid("the machine's zone is not a valid label value"));
     }
     if !record.has_served(hash) {
         let (identity, _reserved) = match (identity, &record.pool) {
@@ -42,12 +42,12 @@ pub(crate) async fn enrol(
                 (Identity::Node(reserved.name().clone()), Some(reserved))
             }
             (None, None) => {
-                return Err(ApiError::invalid("this join token is for no pool, so the machine needs a name"));
+                return Err(ApiError::invalid("a machine name is required, because this join token is not for a pool"));
             }
         };
         record.allows(&identity).map_err(Rejection::from)?;
         let chain = issue(&app, &state, &request, &identity, (now, state.trust.first_start(&identity)))?;
-        let step = TrustStep::Enrol { token: token.id(), request: hash, chain: chain.clone(), facts };
+        let step = TrustStep::Join { token: token.id(), request: hash, chain: chain.clone(), facts };
         let author =
             Author { who: format!("join token {}", token.id()), subject: identity.to_string(), ..sender.author };
         let command = Command::Trust { at: now, step };
@@ -105,7 +105,7 @@ pub(crate) async fn renew(
 ) -> Result<Json<RenewResponse>, ApiError> {
     let RenewRequest { bundle: has, request } = body.parse().await?;
     let Credentials::Certificate { identity, authority, starts: shown, key } = sender.presented else {
-        return Err(ApiError::invalid("only who has a certificate can have it renewed"));
+        return Err(ApiError::invalid("renewal requires a client certificate"));
     };
     let now = app.clock.now();
     let state = app.state().await?;
@@ -114,12 +114,12 @@ pub(crate) async fn renew(
     let renewal = chain.as_ref().map(|chain| Renewal { shown, next: chain.starts(), key: chain.key() });
     if renewal.is_some() || !state.trust.knows(&identity, authority, has) {
         if !app.renewal_limits.lock().take(&identity, now) {
-            return Err(ApiError::new(ErrorCode::Overloaded, format!("{identity} tells of its certificate too often")));
+            return Err(ApiError::new(ErrorCode::Overloaded, format!("{identity} exceeded the rate limit for certificate renewals")));
         }
-        // Renewals of servers are written into the audit log. There are few of them, and a false server could do the
-        // most harm. The renewals of thousands of nodes would push everything else out of the log.
+        // Server renewals are audited: they are rare, and a rogue server could do the most harm. The renewals of thousands of nodes would
+        // flood the audit log.
         let author = (renewal.is_some() && matches!(identity, Identity::Server(_))).then_some(sender.author);
-        let step = TrustStep::Told { identity, authority, bundle: has, key, renewal };
+        let step = TrustStep::Report { identity, authority, bundle: has, key, renewal };
         let proposal = Proposal { command: Command::Trust { at: now, step }, request: None, author, clock_error: None };
         settle(app.group.try_propose(proposal).await?)?;
     }
@@ -139,14 +139,14 @@ fn issue(
     (now, first): (Timestamp, Timestamp),
 ) -> Result<Chain, ApiError> {
     let signer = app.vault.signer(state).map_err(no_signer)?.ok_or_else(no_trust)?;
-    let from = now.max(first + Authority::BACKDATE.into());
-    signer.issue(request, identity, VALIDITY, from).map_err(refused_request)
+    let from = now.max(first + CertificateAuthority::BACKDATE.into());
+    signer.issue(request, identity, VALIDITY, from).map_err(invalid_csr)
 }
 
 /// Explains why no certificate was issued.
-pub(crate) fn refused_request(error: PkiError) -> ApiError {
+pub(crate) fn invalid_csr(error: PkiError) -> ApiError {
     match error {
-        PkiError::RefusedRequest(_) => ApiError::invalid(error.to_string()),
+        PkiError::RejectedRequest(_) => ApiError::invalid(error.to_string()),
         other => ApiError::new(ErrorCode::Internal, other.to_string()),
     }
 }
@@ -155,16 +155,15 @@ pub(crate) fn refused_request(error: PkiError) -> ApiError {
 pub(crate) fn no_signer(error: VaultError) -> ApiError {
     match error {
         VaultError::Closed => {
-            let message = "this server cannot open the certificate authority's private key yet; try again in a moment";
+            let message = "this server cannot decrypt the CA private key yet; try again in a moment";
             ApiError::new(ErrorCode::Unavailable, message)
         }
         VaultError::Lost => {
-            let message = "no server can open the certificate authority's private key any more; `icefield ca rotate` makes a new \
-                           authority";
+            let message = "no server can decrypt the CA private key any more; create a new CA with `icefield auth ca rotate`";
             ApiError::new(ErrorCode::Conflict, message)
         }
         VaultError::Damaged | VaultError::NoRandomness => {
-            ApiError::new(ErrorCode::Internal, format!("the certificate authority's private key: {error}"))
+            ApiError::new(ErrorCode::Internal, format!("cannot load the CA private key: {error}"))
         }
     }
 }

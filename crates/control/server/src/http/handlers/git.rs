@@ -1,4 +1,4 @@
-//! The operations of the git endpoints: users, the host key, repositories and followed branches.
+//! The operations of the git endpoints: users, the host key, repositories and GitOps sources.
 
 use std::io::Read as _;
 use std::sync::Arc;
@@ -6,16 +6,16 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use icefield_api::{
-    ErrorCode, EventKind, Follow, FollowOutcome, FollowReport, FollowRequest, FollowStatus, Follows, GitCredential,
-    GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep, RoundResponse, RoundStep, SCHEMA,
+    ErrorCode, EventKind, GitopsSource, SyncOutcome, SyncReport, GitopsSourceRequest, GitopsStatus, GitopsSources, GitCredential,
+    GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep, SyncResponse, SyncStep, SCHEMA,
     SSO_USER_PREFIX, SecretValue,
 };
 use icefield_cluster::access::{Caller, Credentials};
 use icefield_cluster::state::{Rejection, SecretId, SecretStep};
 use icefield_cluster::{Command, State as Agreed};
-use icefield_spec::{DeclarationName, GIT_HOST_KEY, RepositoryName, is_reserved_secret};
+use icefield_spec::{StackName, GIT_HOST_KEY, RepositoryName, is_reserved_secret};
 
-use super::declarations::check_variables;
+use super::stacks::check_variables;
 use super::secrets::{failure, key_to_seal_with};
 use crate::http::app::{App, name, settle};
 use crate::http::auth::sender::Sender;
@@ -36,7 +36,7 @@ pub(crate) async fn identify(
         }
         GitCredential::Token(token) => token.text().and_then(|token| state.trust.user(&token.parse().ok()?, now).ok()),
     };
-    let (name, user) = found.ok_or_else(|| ApiError::not_found("no user with a valid token has this key or token"))?;
+    let (name, user) = found.ok_or_else(|| ApiError::not_found("this SSH key or token does not belong to a user with a valid token"))?;
     Ok(Json(GitUser { name: name.clone(), role: user.role, namespaces: user.namespaces.clone() }))
 }
 
@@ -44,14 +44,14 @@ pub(crate) async fn identify(
 pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKeySeed>, ApiError> {
     let id = SecretId { namespace: None, name: name(GIT_HOST_KEY)? };
     // Endpoints that start together must get the same one.
-    let _alone = app.apply_turn.lock().await;
+    let _alone = app.apply_lock.lock().await;
     let key = key_to_seal_with(&app).await?;
     if let Some((_, version)) = app.state().await?.secrets.newest(&id) {
         return Ok(Json(HostKeySeed { seed: key.open(&id.to_string(), &version.sealed).map_err(failure)? }));
     }
     let mut bytes = vec![0; 32];
     let random = std::fs::File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut bytes));
-    random.map_err(|error| ApiError::new(ErrorCode::Internal, format!("there are no random numbers: {error}")))?;
+    random.map_err(|error| ApiError::new(ErrorCode::Internal, format!("cannot generate random bytes: {error}")))?;
     let seed = SecretValue::from(bytes);
     let sealed = key.seal(&id.to_string(), &seed).map_err(failure)?;
     let step = SecretStep::Set { id, sealed, by: "a git endpoint".into() };
@@ -86,7 +86,7 @@ pub(crate) async fn change(
 ) -> Result<Json<Repository>, ApiError> {
     // Endpoints trust the packs of a repository, because one of them has checked each.
     if sender.presented == Credentials::Nothing {
-        return Err(ApiError::new(ErrorCode::Forbidden, "a repository is changed by `git push` alone"));
+        return Err(ApiError::new(ErrorCode::Forbidden, "a repository can only be changed with `git push`"));
     }
     let name = own_repository(&name, &sender)?;
     app.group.state().await.check_team(Some(&name.team), &sender.author).map_err(Rejection::from)?;
@@ -112,104 +112,104 @@ fn found(state: &Agreed, name: &RepositoryName) -> Repository {
     state.repositories.get(name).map(|repository| Repository::clone(repository)).unwrap_or_default()
 }
 
-/// Returns the followed branches: all for a server, and those of their namespaces for users.
-pub(crate) async fn follows(State(app): State<Arc<App>>, sender: Sender) -> Result<Json<Follows>, ApiError> {
-    Ok(Json(visible_follows(&app, &*app.state().await?, &sender)))
+/// Returns the GitOps sources: all for a server, and those of their namespaces for users.
+pub(crate) async fn sources(State(app): State<Arc<App>>, sender: Sender) -> Result<Json<GitopsSources>, ApiError> {
+    Ok(Json(visible_sources(&app, &*app.state().await?, &sender)))
 }
 
-fn visible_follows(app: &App, state: &Agreed, sender: &Sender) -> Follows {
-    let is_visible = |status: &&FollowStatus| {
-        let team = status.declaration.as_ref().map(DeclarationName::team);
+fn visible_sources(app: &App, state: &Agreed, sender: &Sender) -> GitopsSources {
+    let is_visible = |status: &&GitopsStatus| {
+        let team = status.stack.as_ref().map(StackName::team);
         !matches!(sender.caller, Caller::Node(_)) && sender.author.check_team(team).is_ok()
     };
-    Follows {
+    GitopsSources {
         schema: SCHEMA,
         now: app.clock.now(),
-        follows: state.follows.iter().filter(is_visible).cloned().collect(),
+        sources: state.gitops_sources.iter().filter(is_visible).cloned().collect(),
     }
 }
 
-/// Begins, changes or ends the following of a branch.
-pub(crate) async fn set_follow(
+/// Creates, updates or removes a GitOps source.
+pub(crate) async fn set_gitops_source(
     State(app): State<Arc<App>>,
     sender: Sender,
-    JsonWrite(write, body): JsonWrite<FollowRequest>,
-) -> Result<Json<Follows>, ApiError> {
-    let request: FollowRequest = body.parse().await?;
-    request.follow.as_ref().map_or(Ok(()), check_follow)?;
+    JsonWrite(write, body): JsonWrite<GitopsSourceRequest>,
+) -> Result<Json<GitopsSources>, ApiError> {
+    let request: GitopsSourceRequest = body.parse().await?;
+    request.source.as_ref().map_or(Ok(()), check_source)?;
     let user = match &sender.caller {
-        Caller::User { name, .. } if request.follow.is_some() && name.as_str().starts_with(SSO_USER_PREFIX) => {
-            let message = "a followed branch is deployed with your rights, which expire with this session; use a token from \
-                           `icefield token create`";
+        Caller::User { name, .. } if request.source.is_some() && name.as_str().starts_with(SSO_USER_PREFIX) => {
+            let message = "a GitOps source syncs with your permissions, which expire with this session; use a token from `icefield auth token \
+             create`";
             return Err(ApiError::new(ErrorCode::Forbidden, message));
         }
         Caller::User { name, .. } => Some(name.clone()),
         _ => None,
     };
-    app.change(&write, Command::Follow { at: app.clock.now(), user, change: request }).await?;
-    Ok(Json(visible_follows(&app, &*app.group.state().await, &sender)))
+    app.change(&write, Command::SetGitopsSource { at: app.clock.now(), user, change: request }).await?;
+    Ok(Json(visible_sources(&app, &*app.group.state().await, &sender)))
 }
 
-fn check_follow(follow: &Follow) -> Result<(), ApiError> {
-    check_variables(&follow.variables)?;
-    if follow.every < Follow::OFTEN {
+fn check_source(source: &GitopsSource) -> Result<(), ApiError> {
+    check_variables(&source.variables)?;
+    if source.interval < GitopsSource::MIN_INTERVAL {
         return Err(ApiError::invalid(format!(
-            "a branch is fetched at most every {}; a webhook is faster",
-            Follow::OFTEN
+            "the sync interval must be at least {}; use a webhook for faster syncs",
+            GitopsSource::MIN_INTERVAL
         )));
     }
-    if follow.review.as_ref() == Some(&follow.branch) {
-        return Err(ApiError::invalid("the branch for review must be another one than the followed one"));
+    if source.review.as_ref() == Some(&source.branch) {
+        return Err(ApiError::invalid("the review branch must differ from the source branch"));
     }
     let is_part = |part: &str| !matches!(part, "" | "." | "..") && !part.contains(char::is_control);
-    if !follow.directory.is_empty() && !follow.directory.split('/').all(is_part) {
-        return Err(ApiError::invalid("the directory is a path within the repository, like deploy/shop"));
+    if !source.directory.is_empty() && !source.directory.split('/').all(is_part) {
+        return Err(ApiError::invalid("invalid directory: must be a relative path within the repository, like deploy/shop"));
     }
     Ok(())
 }
 
-/// Takes a step of a followed branch's round.
-pub(crate) async fn step_round(
+/// Executes a step of a GitOps sync.
+pub(crate) async fn step_sync(
     State(app): State<Arc<App>>,
-    body: JsonBody<RoundStep>,
-) -> Result<Json<RoundResponse>, ApiError> {
-    let mut step: RoundStep = body.parse().await?;
+    body: JsonBody<SyncStep>,
+) -> Result<Json<SyncResponse>, ApiError> {
+    let mut step: SyncStep = body.parse().await?;
     let before = app.state().await?;
     let at = app.clock.now();
-    let mut answer = RoundResponse { status: None, credentials: None };
+    let mut response = SyncResponse { status: None, credentials: None };
     let mut notes = Vec::new();
     match &mut step {
-        // Strangers call webhooks, so only a call that changes something may reach the log.
-        RoundStep::Wake { hook } => match before.follows.iter().find(|status| status.follow.hook == *hook) {
-            None => return Err(ApiError::not_found("there is no such webhook")),
-            Some(status) if status.due <= at => return Ok(Json(answer)),
+        // Webhooks are unauthenticated, so only a call that changes something may reach the Raft log.
+        SyncStep::Wake { hook } => match before.gitops_sources.iter().find(|status| status.source.hook == *hook) {
+            None => return Err(ApiError::not_found("webhook not found")),
+            Some(status) if status.due <= at => return Ok(Json(response)),
             Some(_) => {}
         },
-        RoundStep::Claim { .. } => {}
-        RoundStep::Report { declaration, report, .. } => {
-            report.details.truncate(FollowReport::DETAILS);
+        SyncStep::Claim { .. } => {}
+        SyncStep::Report { stack, report, .. } => {
+            report.details.truncate(SyncReport::MAX_DETAILS);
             report.at = at;
-            notes.extend(before.follow_of(declaration.as_ref()).and_then(|status| news(status, report)));
+            notes.extend(before.gitops_source(stack.as_ref()).and_then(|status| sync_event(status, report)));
         }
     }
-    let claimed = if let RoundStep::Claim { declaration, .. } = &step { Some(declaration.clone()) } else { None };
+    let claimed = if let SyncStep::Claim { stack, .. } = &step { Some(stack.clone()) } else { None };
     settle(app.group.propose(Command::Round { at, step }).await?)?;
     if !notes.is_empty() {
         app.group.propose(Command::Note { at, notes }).await?;
     }
     let state = app.group.state().await;
-    if let Some(status) = claimed.and_then(|declaration| state.follow_of(declaration.as_ref())) {
-        answer = RoundResponse { credentials: credentials(&app, &state, status)?, status: Some(status.clone()) };
+    if let Some(status) = claimed.and_then(|stack| state.gitops_source(stack.as_ref())) {
+        response = SyncResponse { credentials: credentials(&app, &state, status)?, status: Some(status.clone()) };
     }
-    Ok(Json(answer))
+    Ok(Json(response))
 }
 
-/// Opens the secret with the login for a followed repository; `None` if it needs none, or the secret is missing.
-fn credentials(app: &App, state: &Agreed, status: &FollowStatus) -> Result<Option<SecretValue>, ApiError> {
-    let Some(name) = status.follow.credentials.clone().filter(|name| !is_reserved_secret(name)) else {
+/// Decrypts the credentials of a GitOps source; `None` if it needs none, or the secret is missing.
+fn credentials(app: &App, state: &Agreed, status: &GitopsStatus) -> Result<Option<SecretValue>, ApiError> {
+    let Some(name) = status.source.credentials.clone().filter(|name| !is_reserved_secret(name)) else {
         return Ok(None);
     };
-    let id = SecretId { namespace: status.declaration.as_ref().map(|declaration| declaration.team().clone()), name };
+    let id = SecretId { namespace: status.stack.as_ref().map(|stack| stack.team().clone()), name };
     let (Some((_, version)), Some(key)) = (state.secrets.newest(&id), app.vault.cluster_key(state).map_err(failure)?)
     else {
         return Ok(None);
@@ -217,18 +217,18 @@ fn credentials(app: &App, state: &Agreed, status: &FollowStatus) -> Result<Optio
     key.open(&id.to_string(), &version.sealed).map(Some).map_err(failure)
 }
 
-/// Returns the event for a round whose outcome is new.
-fn news(status: &FollowStatus, report: &FollowReport) -> Option<(EventKind, String, String)> {
-    let is_same = |last: &FollowReport| {
-        let was = if last.outcome == FollowOutcome::Healed { FollowOutcome::InSync } else { last.outcome };
+/// Returns the event for a sync whose outcome has changed.
+fn sync_event(status: &GitopsStatus, report: &SyncReport) -> Option<(EventKind, String, String)> {
+    let is_same = |last: &SyncReport| {
+        let was = if last.outcome == SyncOutcome::Healed { SyncOutcome::InSync } else { last.outcome };
         (was, &last.fetched) == (report.outcome, &report.fetched)
     };
     if status.report.as_ref().is_some_and(is_same) {
         return None;
     }
-    let subject = status.declaration.as_ref().map_or_else(|| "fleet".into(), ToString::to_string);
+    let subject = status.stack.as_ref().map_or_else(|| "fleet".into(), ToString::to_string);
     let commit = report.fetched.as_ref().map_or_else(String::new, |commit| format!(" at {}", commit.short()));
     let reason = report.details.first().map_or_else(String::new, |line| format!(": {}", line.as_str()));
-    let message = format!("branch {}{commit}: {}{reason}", status.follow.branch, report.outcome.words());
-    Some((EventKind::Note, format!("follow {subject}"), message))
+    let message = format!("branch {}{commit}: {}{reason}", status.source.branch, report.outcome.words());
+    Some((EventKind::Note, format!("gitops {subject}"), message))
 }

@@ -1,4 +1,4 @@
-//! The heartbeats of agents: full reports, and confirmations of the last one, singly or in a stream.
+//! Agent heartbeats: full reports, and keepalives sent singly or in a stream.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use icefield_api::{
     Alive, ErrorCode, Heartbeat, HeartbeatLines, HeartbeatReply, NodeMessage, NodeResponse, RelayBatch, RelayResponse,
 };
 use icefield_cluster::access::Caller;
-use icefield_cluster::observe::check_reach;
+use icefield_cluster::observe::check_advertised_address;
 use icefield_raft::Leader;
 use icefield_spec::Name;
 use tokio::time::{Instant, sleep_until};
@@ -24,10 +24,10 @@ use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 use crate::http::peer::duplex::RequestLines;
-use crate::relay::leaders_reply;
+use crate::relay::leader_reply;
 
-/// The most nodes of a fleet whose agents are sent to the leader. Followers get too few heartbeats from so few to fill batches, so
-/// their detour only doubles the work.
+/// The largest fleet whose agents are redirected to the leader. With so few nodes, followers cannot fill batches, so relaying only doubles
+/// the work.
 const FEW_NODES: usize = 500;
 
 /// Processes an agent's report.
@@ -39,14 +39,14 @@ pub(crate) async fn report(
 ) -> Result<Json<HeartbeatReply>, ApiError> {
     let node = name(&node)?;
     let bytes = body.bytes();
-    let mut heartbeat = body.parse_in_turn(&app.report_limit).await?;
-    check_reach(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from)
-        .map_err(|refusal| ApiError::invalid(refusal.to_string()))?;
-    let reply = pass_on(&app, node, NodeMessage::Report(Box::new(heartbeat)), bytes).await?;
+    let mut heartbeat = body.parse_throttled(&app.report_limit).await?;
+    check_advertised_address(&*app.group.state().await, &node, &mut heartbeat, &sender.author.from)
+        .map_err(|rejection| ApiError::invalid(rejection.to_string()))?;
+    let reply = forward_message(&app, node, NodeMessage::Report(Box::new(heartbeat)), bytes).await?;
     Ok(Json(complete(&app, reply).await))
 }
 
-/// Records that an agent's last report is still true.
+/// Handles a keepalive.
 pub(crate) async fn alive(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
@@ -54,13 +54,13 @@ pub(crate) async fn alive(
 ) -> Result<Json<HeartbeatReply>, ApiError> {
     let node = name(&node)?;
     let bytes = body.bytes();
-    confirm(&app, &node, body.parse().await?, bytes).await.map(Json)
+    keepalive(&app, &node, body.parse().await?, bytes).await.map(Json)
 }
 
-/// Does the same for each line of the body, and answers each with a line. It ends the node's earlier stream.
+/// Handles a stream of keepalives, one per line, and closes the node's previous stream.
 ///
-/// The response simply ends where there is more to say. The agent then repeats its heartbeat as a request of its own, which has the
-/// errors and the limits of all others.
+/// The stream simply closes when a reply needs more than a line. The agent then resends its heartbeat as a normal request, with the usual
+/// errors and limits.
 pub(crate) async fn stream(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
@@ -68,7 +68,7 @@ pub(crate) async fn stream(
     body: Body,
 ) -> Result<Response, ApiError> {
     let node = name(&node)?;
-    let mut ends = app.ends.clone();
+    let mut shutdown_signal = app.shutdown_signal.clone();
     let place = app.open_streams.take(node.clone());
     let mut heartbeats = StreamedHeartbeats {
         node,
@@ -78,16 +78,16 @@ pub(crate) async fn stream(
         lines: HeartbeatLines::default(),
         earliest: Instant::now(),
     };
-    let Some(first) = heartbeats.answer_next().await? else { return Ok(().into_response()) };
-    let rest = unfold(heartbeats, async |mut heartbeats| Some((heartbeats.answer_next().await.ok()??, heartbeats)));
+    let Some(first) = heartbeats.respond_to_next().await? else { return Ok(().into_response()) };
+    let rest = unfold(heartbeats, async |mut heartbeats| Some((heartbeats.respond_to_next().await.ok()??, heartbeats)));
     let end = async move {
         tokio::select! {
-            _ = ends.wait_for(|ends| *ends) => {}
+            _ = shutdown_signal.wait_for(|shutdown_signal| *shutdown_signal) => {}
             () = place.lost() => {}
         }
     };
-    let answers = iter([first]).chain(rest.take_until(end));
-    Ok(Body::from_stream(answers.map(Ok::<_, Infallible>)).into_response())
+    let responses = iter([first]).chain(rest.take_until(end));
+    Ok(Body::from_stream(responses.map(Ok::<_, Infallible>)).into_response())
 }
 
 /// The heartbeats in the body of one request.
@@ -97,55 +97,55 @@ struct StreamedHeartbeats {
     sender: Sender,
     body: RequestLines,
     lines: HeartbeatLines,
-    /// The time before which the next heartbeat is not answered.
+    /// The time before which the next heartbeat is not responded.
     earliest: Instant,
 }
 
 impl StreamedHeartbeats {
-    /// The most bytes of a heartbeat's line.
-    const LONGEST: usize = 1 << 10;
-    /// The shortest time between two answers. The limits on requests count a stream only once.
-    const APART: Duration = Duration::from_millis(10);
+    /// The maximum size in bytes of a heartbeat's line.
+    const MAX_LINE_BYTES: usize = 1 << 10;
+    /// The minimum time between two responses. The limits on requests count a stream only once.
+    const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
-    /// Waits for the next heartbeat, and returns the line that answers it; `None` if the stream has to end.
-    async fn answer_next(&mut self) -> Result<Option<Vec<u8>>, ApiError> {
-        let line = self.body.next(Self::LONGEST).await?;
+    /// Waits for the next heartbeat, and returns the response line; `None` if the stream has to end.
+    async fn respond_to_next(&mut self) -> Result<Option<Vec<u8>>, ApiError> {
+        let line = self.body.next(Self::MAX_LINE_BYTES).await?;
         let now = Instant::now();
         if now < self.earliest {
             sleep_until(self.earliest).await;
         }
-        self.earliest = self.earliest.max(now) + Self::APART;
+        self.earliest = self.earliest.max(now) + Self::MIN_INTERVAL;
         let alive = self
             .lines
             .read_heartbeat(&line)
-            .map_err(|error| ApiError::invalid(format!("a line of the body is no heartbeat: {error}")))?;
+            .map_err(|error| ApiError::invalid(format!("invalid heartbeat in the request body: {error}")))?;
         // The machine may have been removed since the stream began.
         let Sender { caller, presented, .. } = &self.sender;
         if Caller::of(&self.app.group.state().await.trust, presented, None, self.app.clock.now()) != *caller {
             return Ok(None);
         }
-        let reply = confirm(&self.app, &self.node, alive, line.len()).await?;
+        let reply = keepalive(&self.app, &self.node, alive, line.len()).await?;
         // Endpoints can be large, and nobody is charged for the memory of an unread line.
         Ok(reply.endpoints.is_empty().then(|| self.lines.write_reply(reply).ok()).flatten())
     }
 }
 
-/// Answers a confirmation of `bytes` bytes.
-async fn confirm(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result<HeartbeatReply, ApiError> {
-    let reply = if let Some(reply) = app.relay.own_reply(app, node, &alive).await {
+/// Handles a keepalive of `bytes` bytes.
+async fn keepalive(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result<HeartbeatReply, ApiError> {
+    let reply = if let Some(reply) = app.relay.local_reply(app, node, &alive).await {
         reply
-    } else if let Some(reply) = leaders_reply(app, node, alive).await {
+    } else if let Some(reply) = leader_reply(app, node, alive).await {
         reply
     } else {
-        pass_on(app, node.clone(), NodeMessage::Alive(alive), bytes).await?
+        forward_message(app, node.clone(), NodeMessage::Alive(alive), bytes).await?
     };
     Ok(complete(app, reply).await)
 }
 
-async fn pass_on(app: &App, node: Name, message: NodeMessage, bytes: usize) -> Result<HeartbeatReply, ApiError> {
-    match app.relay.pass_on(app, node, message, bytes).await? {
-        NodeResponse::Heard(reply) | NodeResponse::Vouched(reply) => Ok(*reply),
-        _ => Err(ApiError::new(ErrorCode::Internal, "the leader has not answered the heartbeat")),
+async fn forward_message(app: &App, node: Name, message: NodeMessage, bytes: usize) -> Result<HeartbeatReply, ApiError> {
+    match app.relay.forward_message(app, node, message, bytes).await? {
+        NodeResponse::Accepted(reply) | NodeResponse::Delegated(reply) => Ok(*reply),
+        _ => Err(ApiError::new(ErrorCode::Internal, "the leader did not acknowledge the heartbeat")),
     }
 }
 
@@ -160,7 +160,7 @@ async fn complete(app: &App, reply: HeartbeatReply) -> HeartbeatReply {
     HeartbeatReply { time: Some(app.clock.reading()), leader, ..reply }
 }
 
-/// Answers the messages that another server passes on.
+/// Handles a batch of agent messages forwarded by another server.
 pub(crate) async fn relay(
     State(app): State<Arc<App>>,
     body: JsonBody<RelayBatch>,

@@ -21,10 +21,10 @@ pub(crate) async fn list(
     uri: Uri,
 ) -> Result<ReadResponse<Jobs>, ApiError> {
     let read = Read::of(&app, &uri).await?;
-    let jobs = app.leading.look(|seen| view::job_statuses(&read.state, Some(seen))).await;
+    let jobs = app.leader_state.inspect(|seen| view::job_statuses(&read.state, Some(seen))).await;
     let mut jobs = jobs.unwrap_or_else(|_| view::job_statuses(&read.state, None));
     jobs.retain(|job| sender.scope(&read.state).has(&job.name));
-    Ok(read.answer(Jobs { schema: SCHEMA, jobs, stale: read.stale }))
+    Ok(read.respond(Jobs { schema: SCHEMA, jobs, stale: read.stale }))
 }
 
 /// Returns a job with its history.
@@ -37,8 +37,8 @@ pub(crate) async fn one(
     let read = Read::of(&app, &uri).await?;
     let job = readable(&read.state, &job, &sender)?;
     let history = view::job_history(&read.state, &job);
-    let history = history.ok_or_else(|| ApiError::not_found(format!("there is no job {job}")))?;
-    Ok(read.answer(JobHistory { stale: read.stale, ..history }))
+    let history = history.ok_or_else(|| ApiError::not_found(format!("job {job} not found")))?;
+    Ok(read.respond(JobHistory { stale: read.stale, ..history }))
 }
 
 /// Runs a job now.
@@ -50,10 +50,10 @@ pub(crate) async fn run(
     let JobRunRequest {} = body.parse().await?;
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     let job = named(&*app.state().await?, &job, &namespaces)?;
-    let absent = || ApiError::not_found(format!("there is no job {job}"));
+    let absent = || ApiError::not_found(format!("job {job} not found"));
     let prepare = async |state: Arc<icefield_cluster::State>| {
         let revision = state.jobs.get(&job).ok_or_else(absent)?.revision;
-        let step = JobStep::Start { cause: RunCause::Asked, revision, next: None };
+        let step = JobStep::Start { cause: RunCause::Manual, revision, next: None };
         Ok(Command::Job { at: app.clock.now(), job: job.clone(), step })
     };
     app.prepare_change(&write, prepare).await?;
@@ -61,7 +61,7 @@ pub(crate) async fn run(
     Ok(Json(JobRunResponse { schema: SCHEMA, run }))
 }
 
-/// Stops the run of a job that is under way.
+/// Stops the run of a job in progress.
 pub(crate) async fn cancel(
     State(app): State<Arc<App>>,
     Path(job): Path<String>,
@@ -70,9 +70,9 @@ pub(crate) async fn cancel(
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     let state = app.state().await?;
     let job = named(&state, &job, &namespaces)?;
-    let record = state.jobs.get(&job).ok_or_else(|| ApiError::not_found(format!("there is no job {job}")))?;
+    let record = state.jobs.get(&job).ok_or_else(|| ApiError::not_found(format!("job {job} not found")))?;
     let prepare = async |_| {
-        let idle = || ApiError::new(ErrorCode::Conflict, format!("no run of {job} is under way"));
+        let idle = || ApiError::new(ErrorCode::Conflict, format!("job {job} has no run in progress"));
         let run = record.run.as_ref().ok_or_else(idle)?.number;
         Ok(Command::Job { at: app.clock.now(), job: job.clone(), step: JobStep::Cancel { run } })
     };

@@ -5,7 +5,7 @@ use icefield_raft::Group;
 use icefield_spec::Name;
 use parking_lot::{Mutex, MutexGuard};
 
-/// The names of pools that machines are joining under at the moment.
+/// The node names reserved for pool machines that are currently joining.
 ///
 /// The state alone makes sure that no name is given twice. Without reservations, though, a thousand machines that boot together
 /// would all try the same name, and only one of them would get it.
@@ -25,7 +25,7 @@ pub(crate) struct ReservedName<'a> {
 impl JoiningNames {
     /// Reserves the next free name of a pool.
     pub(crate) async fn reserve(&self, group: &Group, pool: &Name) -> Result<ReservedName<'_>, TrustRejection> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.turn.lock().await;
         // A reservation ends only after the state has its name. So with this order, a taken name is in one of the two.
         let reserved = self.names().clone();
         let name = group.state().await.free_name(pool, |name| reserved.contains(name))?;

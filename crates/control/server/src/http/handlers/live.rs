@@ -27,12 +27,12 @@ use crate::http::blocking::blocking;
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 use crate::http::names::readable;
-use crate::monitoring::Latest;
+use crate::monitoring::LatestMeasurements;
 
-/// The interval at which changes are looked for.
-const LOOK: Duration = Duration::from_millis(100);
-/// The longest silence of a stream. A browser that hears nothing for longer connects again.
-const SILENCE: Duration = Duration::from_secs(10);
+/// The interval for polling changes.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The maximum idle time of a stream. A browser reconnects if it receives nothing for longer.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The newest view, which all viewers share. It is made only while somebody watches.
 #[derive(Default)]
@@ -41,8 +41,8 @@ pub(crate) struct LiveView(Mutex<Option<CachedView>>);
 struct CachedView {
     view: Arc<LiveUpdate>,
     /// The index of the status and the step that it was made from.
-    from: (u64, Arc<Latest>),
-    /// The time until which it is not made again, whatever changes.
+    from: (u64, Arc<LatestMeasurements>),
+    /// The time until which it is not recomputed, even after changes.
     until: Instant,
 }
 
@@ -55,18 +55,18 @@ impl LiveView {
         let start = Instant::now();
         let state = app.group.state().await;
         let latest = app.monitoring.latest();
-        let index = app.leading.look(|seen| view::status_index(&state, seen)).await?;
+        let index = app.leader_state.inspect(|seen| view::status_index(&state, seen)).await?;
         let view = match made.take() {
             Some(CachedView { view, from, .. }) if from.0 == index && Arc::ptr_eq(&from.1, &latest) => view,
             _ => {
                 let last_event = state.last_event;
                 let measured = Arc::clone(&latest);
                 let status = app.status(state).await?;
-                blocking(move || Arc::new(whole_view(status, &measured, last_event))).await?
+                blocking(move || Arc::new(full_view(status, &measured, last_event))).await?
             }
         };
         // However large the fleet is, viewers take at most a quarter of a core.
-        let until = start + (start.elapsed() * 4).max(LOOK / 2);
+        let until = start + (start.elapsed() * 4).max(POLL_INTERVAL / 2);
         Ok(Arc::clone(&made.insert(CachedView { view, from: (index, latest), until }).view))
     }
 }
@@ -75,7 +75,7 @@ fn percent(used: f32, all: f32) -> u8 {
     (used / all.max(f32::MIN_POSITIVE) * 100.0).round() as u8
 }
 
-fn whole_view(status: Status, latest: &Latest, last_event: u64) -> LiveUpdate {
+fn full_view(status: Status, latest: &LatestMeasurements, last_event: u64) -> LiveUpdate {
     let mut replicas: BTreeMap<&Name, BTreeMap<ReplicaState, u32>> = BTreeMap::new();
     for replica in status.services.iter().flat_map(|service| &service.replicas) {
         if let Some(node) = &replica.node {
@@ -98,7 +98,7 @@ fn whole_view(status: Status, latest: &Latest, last_event: u64) -> LiveUpdate {
         (node.name.clone(), Some(live))
     };
     let service = |service: &ServiceStatus| {
-        let troubled = service.replicas.iter().filter(|replica| replica.state != ReplicaState::Healthy);
+        let unhealthy = service.replicas.iter().filter(|replica| replica.state != ReplicaState::Healthy);
         let requests = latest.requests.get(&service.name).into_iter().flatten();
         let [requests, errors] = requests.fold([0.0; 2], |sum, step| [sum[0] + step[0], sum[1] + step[1]]);
         let live = LiveService {
@@ -108,7 +108,7 @@ fn whole_view(status: Status, latest: &Latest, last_event: u64) -> LiveUpdate {
             updated: service.updated,
             restarts: service.replicas.iter().fold(0, |sum: u32, replica| sum.saturating_add(replica.restarts)),
             rollout: service.rollout.clone().filter(|rollout| rollout.state != RolloutState::Done),
-            problem: troubled
+            problem: unhealthy
                 .filter_map(|replica| replica.message.as_deref())
                 .map(|message| message.chars().take(300).collect())
                 .next(),
@@ -141,7 +141,7 @@ fn changed<K: Ord + Clone, V: PartialEq + Clone>(
     gone.chain(new).collect()
 }
 
-/// Returns the server-sent event that leads from one view to the next.
+/// Returns the server-sent event with the delta between two views.
 fn event(scope: Scope<'_>, before: Option<&LiveUpdate>, after: &LiveUpdate) -> String {
     const MAX_CONDITIONS: usize = 100;
     let mut services =
@@ -164,7 +164,7 @@ fn event(scope: Scope<'_>, before: Option<&LiveUpdate>, after: &LiveUpdate) -> S
     format!("data: {}\n\n", serde_json::to_string(&update).unwrap_or_default())
 }
 
-/// Follows the cluster until this server no longer leads. Nothing is queued: a viewer that is slow gets larger steps.
+/// Streams cluster changes until this server loses leadership. Nothing is queued: a slow viewer gets coalesced updates.
 pub(crate) async fn follow(State(app): State<Arc<App>>, sender: Sender) -> Result<Response, ApiError> {
     app.state().await?;
     let events = unfold(None, move |sent: Option<Arc<LiveUpdate>>| {
@@ -172,7 +172,7 @@ pub(crate) async fn follow(State(app): State<Arc<App>>, sender: Sender) -> Resul
         let sender = sender.clone();
         async move {
             let start = Instant::now();
-            while !*app.ends.borrow() {
+            while !*app.shutdown_signal.borrow() {
                 let newest = app.live.newest(&app).await.ok()?;
                 if !sent.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, &newest)) {
                     let state = app.group.state().await;
@@ -182,12 +182,12 @@ pub(crate) async fn follow(State(app): State<Arc<App>>, sender: Sender) -> Resul
                     .await
                     .ok();
                 }
-                if start.elapsed() > SILENCE {
-                    // A leader that is cut off would go on showing a cluster that it no longer knows.
-                    tokio::time::timeout(SILENCE, app.state()).await.ok()?.ok()?;
+                if start.elapsed() > KEEPALIVE_INTERVAL {
+                    // A partitioned leader would keep showing stale data.
+                    tokio::time::timeout(KEEPALIVE_INTERVAL, app.state()).await.ok()?.ok()?;
                     return Some((Ok(":\n\n".into()), sent));
                 }
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             None
         }
@@ -195,7 +195,7 @@ pub(crate) async fn follow(State(app): State<Arc<App>>, sender: Sender) -> Resul
     Ok(([(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-store")], Body::from_stream(events)).into_response())
 }
 
-/// Returns the status of one service, with the programs of its revisions.
+/// Returns the status of one service, with the unit of each revision.
 pub(crate) async fn service(
     State(app): State<Arc<App>>,
     Path(service): Path<String>,
@@ -203,10 +203,10 @@ pub(crate) async fn service(
 ) -> Result<Json<ServiceDetail>, ApiError> {
     let state = app.state().await?;
     let name = readable(&state, &service, &sender)?;
-    let record = state.services.get(&name).ok_or_else(|| ApiError::not_found(format!("there is no service {name}")))?;
+    let record = state.services.get(&name).ok_or_else(|| ApiError::not_found(format!("service {name} not found")))?;
     let units = record.units.iter().map(|(revision, planned)| (*revision, Arc::clone(&planned.unit))).collect();
     let update = state.spec.as_ref().and_then(|spec| spec.services.get(&name)).map(|service| service.update.clone());
-    let status = app.look(state, move |state, seen| view::services(state, seen?, [&name]).pop()).await?;
+    let status = app.inspect(state, move |state, seen| view::services(state, seen?, [&name]).pop()).await?;
     Ok(Json(ServiceDetail { status: status.ok_or_else(ApiError::not_leader)?, units, update }))
 }
 
@@ -219,13 +219,13 @@ pub(crate) async fn node_replicas(
     let node = crate::http::app::name(&node)?;
     let state = app.state().await?;
     let replicas =
-        app.look(Arc::clone(&state), move |state, seen| Some(view::replicas_on(state, seen?, &node))).await?;
+        app.inspect(Arc::clone(&state), move |state, seen| Some(view::replicas_on(state, seen?, &node))).await?;
     let mut replicas = replicas.ok_or_else(ApiError::not_leader)?;
     replicas.retain(|(service, _)| sender.scope(&state).has(service));
     Ok(Json(NodeReplicas { replicas }))
 }
 
-/// Returns the caller's name and rights.
+/// Returns the caller's name and permissions.
 pub(crate) async fn caller(sender: Sender) -> Result<Json<CallerStatus>, ApiError> {
     Ok(Json(match sender.caller {
         Caller::User { name, role, .. } => {
@@ -242,15 +242,15 @@ pub(crate) async fn evaluate(
     body: JsonBody<EvaluateRequest>,
 ) -> Result<Json<EvaluateResponse>, ApiError> {
     let evaluator =
-        app.extras.evaluator.ok_or_else(|| ApiError::new(ErrorCode::Unsupported, "this server evaluates no files"))?;
+        app.extras.evaluator.ok_or_else(|| ApiError::new(ErrorCode::Unsupported, "this server does not support evaluating files"))?;
     let request = body.parse().await?;
     let state = app.state().await?;
     // Each evaluation may take much memory. The lock goes with the thread, which a client that leaves does not end.
-    let turn = Arc::clone(&app.evaluation_turn)
+    let turn = Arc::clone(&app.evaluation_lock)
         .try_lock_owned()
         .map_err(|_| ApiError::overloaded("another file is being evaluated"))?;
     let evaluate = move || {
-        let _turn = turn;
+        let _guard = turn;
         evaluator(request, state.spec.as_ref().map(|spec| sender.scope(&state).spec(spec)))
     };
     blocking(evaluate).await.map(Json)

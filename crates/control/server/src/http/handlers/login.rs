@@ -8,8 +8,8 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use icefield_api::{
-    DeviceAuthorization, Done, ErrorCode, Line, LoginGrant, LoginOptions, LoginRequest, LoginResponse, Rights, Role,
-    SCHEMA, SSO_USER_PREFIX, SecretValue, SessionToken, SsoConfig, TokenProof, TrustedIssuer, UserProvider,
+    DeviceAuthorization, Done, ErrorCode, Line, LoginGrant, LoginOptions, LoginRequest, LoginResponse, GrantedRole, Role,
+    SCHEMA, SSO_USER_PREFIX, SecretValue, SessionToken, SsoConfig, TokenVerifier, TrustedIssuer, UserProvider,
 };
 use icefield_cluster::Command;
 use icefield_cluster::state::{Author, Secret, SsoSession, TrustStep, UserRecord};
@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::enroll::no_trust;
 use super::trust::{change_trust, check_new_team};
 use crate::http::app::{App, name, settle};
-use crate::http::auth::guard::audit_refusal;
+use crate::http::auth::guard::audit_denial;
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
 use crate::http::error::{ApiError, AuditedDenial};
@@ -40,7 +40,7 @@ impl Logins {
     const MAX_IN_TOTAL: usize = 500;
     const MAX_PER_NETWORK: usize = 10;
 
-    /// Counts a request from the IP address `from`, or refuses it.
+    /// Counts a request from the IP address `from`, or rejects it.
     fn admit(&self, from: &str) -> Result<(), ApiError> {
         let source = network(from.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()));
         let mut recent = self.0.lock();
@@ -65,7 +65,7 @@ pub(crate) async fn configure(
     JsonWrite(write, body): JsonWrite<SsoConfig>,
 ) -> Result<Json<Done>, ApiError> {
     let config: SsoConfig = body.parse().await?;
-    config.validate().map_err(ApiError::invalid)?;
+    config.validate().map_err(|error| ApiError::invalid(error.to_string()))?;
     let state = app.state().await?;
     config.namespaces().try_for_each(|team| check_new_team(&state, team))?;
     // Known issuers are not contacted, so that a binding can be removed while its provider is down.
@@ -109,7 +109,7 @@ pub(crate) async fn log_in(
     }
     exchange(&app, request, &sender.author).await.map(Json).inspect_err(|failure| {
         // Anybody can get a valid ID token from a public provider, so even verified identities share the anonymous budget.
-        audit_refusal(&app, &AuditedDenial::Forbidden(failure.message().into()), sender.author.clone());
+        audit_denial(&app, &AuditedDenial::Forbidden(failure.message().into()), sender.author.clone());
     })
 }
 
@@ -134,21 +134,21 @@ async fn exchange(app: &App, request: LoginRequest, author: &Author) -> Result<L
         }
     };
     let role = request.role;
-    let (rights, bindings) = issuer.rights(&claims, role).ok_or_else(|| no_binding(issuer, &claims, role))?;
-    let identity = if is_ci { Identity::ci(&rights, &bindings) } else { Identity::person(&claims) };
-    let session = open_session(app, issuer, &identity, rights, bindings).await?;
+    let (permissions, bindings) = issuer.permissions(&claims, role).ok_or_else(|| no_binding(issuer, &claims, role))?;
+    let identity = if is_ci { Identity::ci(&permissions, &bindings) } else { Identity::person(&claims) };
+    let session = open_session(app, issuer, &identity, permissions, bindings).await?;
     let subject = Line::from(format!("{} at {}", display_name(&claims), issuer.url));
     let author = Author {
         who: format!("user {}", session.user),
         subject: subject.chars().take(Author::SUBJECT).collect(),
         ..author.clone()
     };
-    app.audit(author.facts(None, format!("logged in as {}", session.rights))).await?;
+    app.audit(author.facts(None, format!("logged in as {}", session.permissions))).await?;
     Ok(LoginResponse::Granted(session))
 }
 
 fn user_provider(config: &SsoConfig) -> Result<&UserProvider, ApiError> {
-    config.users.as_ref().ok_or_else(|| ApiError::not_found("this cluster has no single sign-on for users"))
+    config.users.as_ref().ok_or_else(|| ApiError::not_found("single sign-on for users is not configured on this cluster"))
 }
 
 async fn user_login<'a>(app: &'a App, provider: &'a UserProvider) -> Result<UserLogin<'a>, ApiError> {
@@ -161,7 +161,7 @@ async fn open_session(
     app: &App,
     issuer: TrustedIssuer<'_>,
     identity: &Identity,
-    rights: Rights,
+    permissions: GrantedRole,
     bindings: BTreeSet<Revision>,
 ) -> Result<SessionToken, ApiError> {
     let authority = app.group.state().await.trust.mark.ok_or_else(no_trust)?.signer;
@@ -169,18 +169,18 @@ async fn open_session(
         .map_err(|error| ApiError::new(ErrorCode::Internal, format!("cannot generate a token: {error}")))?;
     let at = app.clock.now();
     let expires = at + issuer.ttl;
-    let user = identity.user(&rights)?;
+    let user = identity.user(&permissions)?;
     let record = UserRecord {
-        role: rights.role,
-        namespaces: rights.namespaces.clone(),
-        secrets: vec![Secret::new(TokenProof { id: token.id(), hash: token.hash(), authority }, Some(expires))],
+        role: permissions.role,
+        namespaces: permissions.namespaces.clone(),
+        secrets: vec![Secret::new(TokenVerifier { id: token.id(), hash: token.hash(), authority }, Some(expires))],
         created: at,
         by: issuer.url.into(),
         ssh_keys: BTreeSet::new(),
     };
     let session = SsoSession { user: user.clone(), identity: identity.hash, record, bindings }.into();
     settle(app.group.propose(Command::Trust { at, step: TrustStep::OpenSession { id: token.id(), session } }).await?)?;
-    Ok(SessionToken { token: token.reveal().into_bytes().into(), user, rights, expires })
+    Ok(SessionToken { token: token.reveal().into_bytes().into(), user, permissions, expires })
 }
 
 /// Shows the identity's own claims, but not the values that bindings require.
@@ -211,9 +211,9 @@ fn display_name(claims: &Value) -> &str {
     }
 }
 
-/// A person, or the CI jobs of some role bindings.
+/// A user, or the CI jobs of some role bindings.
 struct Identity {
-    /// Only for readers: people may be able to choose it.
+    /// For display only: users may be able to choose it.
     label: String,
     hash: Revision,
 }
@@ -225,16 +225,16 @@ impl Identity {
     }
 
     /// With an identity for each subject, a tenant could multiply its per-user limits by creating branches.
-    fn ci(rights: &Rights, bindings: &BTreeSet<Revision>) -> Self {
-        let team = rights.namespaces.first().map(Name::as_str).unwrap_or_default();
+    fn ci(permissions: &GrantedRole, bindings: &BTreeSet<Revision>) -> Self {
+        let team = permissions.namespaces.first().map(Name::as_str).unwrap_or_default();
         Self { label: format!("ci-{team}"), hash: Revision::of(bindings) }
     }
 
-    /// Returns the user name. It differs with the rights, because the git endpoint acts for a user by name.
-    fn user(&self, rights: &Rights) -> Result<Name, ApiError> {
+    /// Returns the user name. It differs with the permissions, because the git endpoint acts for a user by name.
+    fn user(&self, permissions: &GrantedRole) -> Result<Name, ApiError> {
         let label = self.label.chars().take_while(|letter| *letter != '@').take(24);
         let label: String = label.map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '-' }).collect();
-        let hash = Revision::of(&(self.hash, rights)).to_string();
+        let hash = Revision::of(&(self.hash, permissions)).to_string();
         name(&format!("{SSO_USER_PREFIX}{}-{}", label.trim_matches('-').to_ascii_lowercase(), &hash[..16]))
     }
 }
@@ -258,10 +258,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_subject_has_a_name_that_differs_with_the_rights() {
+    fn every_subject_gets_a_name_that_depends_on_its_permissions() {
         for subject in ["", "@", "ünï", "repo:Acme/shop:ref:refs/heads/main", &"x".repeat(255)] {
             let [viewer, deployer] = [Role::Viewer, Role::Deployer].map(|role| {
-                Identity::person(&json!({"sub": subject})).user(&Rights { role, namespaces: BTreeSet::new() }).unwrap()
+                Identity::person(&json!({"sub": subject})).user(&GrantedRole { role, namespaces: BTreeSet::new() }).unwrap()
             });
             assert_ne!(viewer, deployer);
         }

@@ -33,37 +33,37 @@ use crate::monitoring::{ServerMetrics, node_metrics, replica_metrics};
 /// Returns the metrics of this server. They are sent while they are written.
 pub(crate) async fn of_server(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     let turn = Arc::clone(&app.monitoring.scrapes).try_acquire_owned();
-    let turn = turn.map_err(|_| ApiError::overloaded("too many are scraping this server"))?;
+    let turn = turn.map_err(|_| ApiError::overloaded("too many concurrent scrapes"))?;
     let metrics = ServerMetrics::read(&app).await;
-    let (pieces, mut written) = mpsc::channel(2);
+    let (chunks, mut written) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
-        let _turn = turn;
-        let mut out = ChunkWriter { text: String::new(), pieces, start: Instant::now() };
+        let _guard = turn;
+        let mut out = ChunkWriter { text: String::new(), chunks, start: Instant::now() };
         let last = metrics.write(&mut out).map(|()| out.text).map_err(io::Error::other);
         // The client may be gone.
-        let _ = out.pieces.blocking_send(last);
+        let _ = out.chunks.blocking_send(last);
     });
     Ok(([(CONTENT_TYPE, OPENMETRICS)], Body::from_stream(poll_fn(move |context| written.poll_recv(context))))
         .into_response())
 }
 
-/// Passes text on to a client in pieces.
+/// Streams text to a client in chunks.
 struct ChunkWriter {
     text: String,
-    pieces: mpsc::Sender<io::Result<String>>,
+    chunks: mpsc::Sender<io::Result<String>>,
     start: Instant,
 }
 
 impl fmt::Write for ChunkWriter {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        /// The time after which a client that reads slowly loses its turn.
-        const LONGEST: Duration = Duration::from_secs(60);
+        /// The time after which a slow reader loses its scrape permit.
+        const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
         self.text.push_str(text);
         if self.text.len() < 60 << 10 {
             return Ok(());
         }
-        let sent = self.pieces.blocking_send(Ok(std::mem::take(&mut self.text)));
-        sent.ok().filter(|()| self.start.elapsed() < LONGEST).ok_or(fmt::Error)
+        let sent = self.chunks.blocking_send(Ok(std::mem::take(&mut self.text)));
+        sent.ok().filter(|()| self.start.elapsed() < WRITE_TIMEOUT).ok_or(fmt::Error)
     }
 }
 
@@ -73,14 +73,14 @@ pub(crate) async fn of_node(State(app): State<Arc<App>>, Path(node): Path<String
     Ok(([(CONTENT_TYPE, OPENMETRICS)], text).into_response())
 }
 
-/// Returns the own metrics of a replica.
+/// Returns the application metrics of a replica.
 pub(crate) async fn of_replica(
     State(app): State<Arc<App>>,
     Path((service, index)): Path<(String, String)>,
     sender: Sender,
 ) -> Result<Response, ApiError> {
     let index: ReplicaIndex =
-        index.parse().map_err(|_| ApiError::invalid(format!("{index:?} is not the index of a replica")))?;
+        index.parse().map_err(|_| ApiError::invalid(format!("invalid replica index {index:?}")))?;
     let state = app.group.state().await;
     let text = replica_metrics(&app, &state, &ReplicaId::new(readable(&state, &service, &sender)?, index)).await?;
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], text)
@@ -102,11 +102,11 @@ pub(crate) async fn targets(
     let TargetQuery { port } = query(&uri)?;
     let state = app.state().await?;
     let servers = app.servers().servers;
-    let troubles = app.troubled_servers().await;
-    let is_troubled =
-        |name: &str| troubles.iter().any(|trouble| matches!(&trouble.machine, Identity::Server(own) if *own == name));
+    let conditions = app.server_conditions().await;
+    let has_condition =
+        |name: &str| conditions.iter().any(|condition| matches!(&condition.machine, Identity::Server(own) if *own == name));
     let mut ways: Vec<String> =
-        servers.iter().filter(|server| !is_troubled(&server.name)).map(|server| server.api.clone()).collect();
+        servers.iter().filter(|server| !has_condition(&server.name)).map(|server| server.api.clone()).collect();
     ways.extend(ways.is_empty().then(|| app.api.clone()));
     let groups = match kind.as_str() {
         "servers" => {
@@ -114,7 +114,7 @@ pub(crate) async fn targets(
         }
         "nodes" => blocking(move || nodes(&state, &ways, port)).await?,
         "services" => blocking(move || services(&state)).await?,
-        _ => return Err(ApiError::not_found("the targets are servers, nodes and services")),
+        _ => return Err(ApiError::not_found("unknown target kind: must be servers, nodes or services")),
     };
     Ok(Json(ScrapeTargets(groups)))
 }

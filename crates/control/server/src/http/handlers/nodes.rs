@@ -33,11 +33,11 @@ pub(crate) async fn node(
         if state.nodes.contains_key(&node) || state.has_unseen(&node) {
             return Ok(Command::Node { at: app.clock.now(), node: node.clone(), action });
         }
-        Err(absent(&node))
+        Err(not_found(&node))
     };
     app.prepare_change(&write, prepare).await?;
     let state = app.group.state().await;
-    let status = app.leading.look(|seen| view::node_status(&state, seen, &node)).await?;
+    let status = app.leader_state.inspect(|seen| view::node_status(&state, seen, &node)).await?;
     // Nothing is left of a node that was removed before its agent was first heard from.
     Ok(Json(status.unwrap_or_else(|| view::unseen_node(&node))))
 }
@@ -57,16 +57,16 @@ pub(crate) async fn drain(
     let node = name(&node)?;
     let state = app.state().await?;
     let now = app.clock.now();
-    let absent = absent(&node);
-    let look = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
+    let not_found = not_found(&node);
+    let inspect = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
         seen.map(|seen| view::drain_report(state, seen, &node, now))
     };
-    let report = app.look(state, look).await?.ok_or_else(ApiError::not_leader)?;
-    report.map(Json).ok_or(absent)
+    let report = app.inspect(state, inspect).await?.ok_or_else(ApiError::not_leader)?;
+    report.map(Json).ok_or(not_found)
 }
 
-fn absent(node: &Name) -> ApiError {
-    ApiError::not_found(format!("there is no node {node}, or its agent has not been seen yet"))
+fn not_found(node: &Name) -> ApiError {
+    ApiError::not_found(format!("node {node} not found, or its agent has not registered yet"))
 }
 
 /// Returns the systems that a node was asked to run, newest first.
@@ -78,8 +78,8 @@ pub(crate) async fn history(
     let node = name(&node)?;
     let read = Read::of(&app, &uri).await?;
     let history = view::node_history(&read.state, &node);
-    let history = history.ok_or_else(|| ApiError::not_found(format!("there is no node {node}")))?;
-    Ok(read.answer(NodeHistory { stale: read.stale, ..history }))
+    let history = history.ok_or_else(|| ApiError::not_found(format!("node {node} not found")))?;
+    Ok(read.respond(NodeHistory { stale: read.stale, ..history }))
 }
 
 /// Returns one of the last generations of a node, which its agent has kept.
@@ -88,17 +88,17 @@ pub(crate) async fn generation(
     Path((node, number)): Path<(String, String)>,
 ) -> Result<Json<PastGeneration>, ApiError> {
     /// The timeout for the agent's response, for which it has to ask its store.
-    const ANSWER: Duration = Duration::from_secs(15);
-    /// The maximum size of that answer, in bytes.
-    const LARGEST: usize = 32 << 20;
+    const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+    /// The maximum size of that response, in bytes.
+    const MAX_RESPONSE_BYTES: usize = 32 << 20;
     let node = name(&node)?;
     let number: GenerationNumber =
-        number.parse().map_err(|_| ApiError::invalid(format!("{number:?} is not the number of a generation")))?;
+        number.parse().map_err(|_| ApiError::invalid(format!("invalid generation number {number:?}")))?;
     let state = app.state().await?;
     let generation: PastGeneration =
-        AgentClient::of(&app, &state, &node)?.json(&format!("/v1/generations/{number}"), ANSWER, LARGEST).await?;
-    if generation.generation.number != number || generation.generation.plan.node != node {
-        let message = format!("the agent of node {node} answers with something else than its generation {number}");
+        AgentClient::of(&app, &state, &node)?.json(&format!("/v1/generations/{number}"), RESPONSE_TIMEOUT, MAX_RESPONSE_BYTES).await?;
+    if generation.generation.number != number || generation.generation.config.node != node {
+        let message = format!("the agent on node {node} returned an invalid response for generation {number}");
         return Err(ApiError::new(ErrorCode::Conflict, message));
     }
     Ok(Json(generation))
@@ -115,7 +115,7 @@ pub(crate) async fn plan(
     let watch: Watch = watch::query(&uri)?;
     let known = headers.get(Generation::KNOWN_UNITS).and_then(|known| known.to_str().ok());
     if let Some(after) = known.and(watch.after()) {
-        if !await_plan(&app, &node, after, watch.asked().min(watch::LONGEST_OF_AGENTS)).await? {
+        if !await_config(&app, &node, after, watch.asked().min(watch::MAX_AGENT_WAIT)).await? {
             return Ok(Encoded::nothing());
         }
     } else {
@@ -123,16 +123,16 @@ pub(crate) async fn plan(
         let number = || async { Ok(offered(&*app.group.state().await, &node)) };
         watch.until(&app, IndexSource::State, number).await?;
     }
-    // The state is read in the turn, so that a queue of requests does not keep old copies of it.
+    // The state is read under the permit, so that queued requests do not keep old copies alive.
     let turn = app.compute_limit.turn().await;
     let read = Read::after_wait(&app, watch.stale).await;
     let mut generation = read
         .state
         .offered_plan(&node)
         .ok_or_else(|| ApiError::not_found(format!("node {node} has no generation yet")))?;
-    generation.leave_out(known.unwrap_or_default());
+    generation.omit_known_units(known.unwrap_or_default());
     let answer = read
-        .answer(generation)
+        .respond(generation)
         .encode()
         .with_header(TRACES_OF_REPLICAS, app.monitoring.traces.of_node(&read.state, &node));
     turn.end().await;
@@ -148,14 +148,14 @@ fn offered(state: &icefield_cluster::State, node: &Name) -> u64 {
 }
 
 /// Waits for a generation after `after`, but no longer than `longest`. Returns false if it is still that one.
-async fn await_plan(app: &App, node: &Name, after: u64, longest: Duration) -> Result<bool, ApiError> {
+async fn await_config(app: &App, node: &Name, after: u64, longest: Duration) -> Result<bool, ApiError> {
     let own = node.clone();
     let mut waiter = app.relay.plans.add(node.clone(), move |state| offered(state, &own) > after);
     if offered(&*app.group.state().await, node) <= after {
-        let mut ends = app.ends.clone();
+        let mut shutdown_signal = app.shutdown_signal.clone();
         tokio::select! {
             _ = tokio::time::timeout(longest, waiter.woken()) => {}
-            () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(ApiError::ending()),
+            () = async { drop(shutdown_signal.wait_for(|shutdown_signal| *shutdown_signal).await) } => return Err(ApiError::shutting_down()),
         }
     }
     let state = app.group.state().await;

@@ -8,7 +8,7 @@ use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use icefield_api::{ErrorBody, ErrorCode, PackageProgress, SCHEMA};
-use icefield_cache::{LARGEST_PACKAGE, PathHash, ReceiveError, StoreDir, StorePath};
+use icefield_cache::{MAX_PACKAGE_SIZE, PathHash, ReceiveError, StoreDir, StorePath};
 use icefield_cluster::State as Agreed;
 use icefield_cluster::state::{package_uses, packages_of};
 use icefield_spec::{Name, Problem, Problems, Quota, Revision, Run, Spec};
@@ -23,7 +23,7 @@ use crate::http::response::Streaming;
 use crate::http::watch::query;
 
 /// The number of bytes that are read from a package at a time.
-const PIECE: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -41,7 +41,7 @@ pub(crate) async fn receive(
     part: Bytes,
 ) -> Result<Json<PackageProgress>, ApiError> {
     let position @ PartQuery { size, .. } = query(&uri)?;
-    let path: StorePath = package.parse().map_err(|_| ApiError::invalid(format!("{package:?} is not a package")))?;
+    let path: StorePath = package.parse().map_err(|_| ApiError::invalid(format!("invalid package name {package:?}")))?;
     let hash = path.hash();
     let state = app.group.state().await;
     let shared = Arc::clone(&app);
@@ -74,7 +74,7 @@ fn store_part(
     let now = app.clock.now();
     let charged = app.packages.uploads().charge(
         &tenant,
-        (&name, size.min(LARGEST_PACKAGE)),
+        (&name, size.min(MAX_PACKAGE_SIZE)),
         &used,
         quota_of(state, &tenant),
         now,
@@ -115,7 +115,7 @@ pub(crate) fn check_possessed(app: &App, state: &Agreed, sender: &Sender, spec: 
     for (user, path) in package_uses(spec).filter(|(user, _)| sender.scope(state).has(user)) {
         if !used.contains(path.base_name()) && !app.packages.uploads().is_complete(&tenant, path.base_name()) {
             let message = format!(
-                "{user} needs the package {}, which you have not sent to this leader; apply or push again",
+                "{user} needs the package {}, which you have not uploaded to the current leader; apply or push again",
                 path.short()
             );
             return Err(ApiError::new(ErrorCode::Forbidden, message));
@@ -135,7 +135,7 @@ struct InfoQuery {
     _stale: bool,
 }
 
-/// Returns the description of a package in the format of Nix caches.
+/// Returns the narinfo of a package.
 pub(crate) async fn info(
     State(app): State<Arc<App>>,
     Path(file): Path<String>,
@@ -143,27 +143,27 @@ pub(crate) async fn info(
 ) -> Result<Response, ApiError> {
     let InfoQuery { fetch, .. } = query(&uri)?;
     let hash = file.strip_suffix(".narinfo").and_then(|hash| hash.parse::<PathHash>().ok());
-    let hash = hash.ok_or_else(|| ApiError::not_found(format!("{file:?} is not the file of a package")))?;
+    let hash = hash.ok_or_else(|| ApiError::not_found(format!("invalid package file name {file:?}")))?;
     if fetch {
         app.packages.obtain(hash).await;
     }
     let packages = app.packages.packages().clone();
     let text = blocking(move || packages.narinfo(hash)).await?.map_err(unreadable)?;
-    text.map(IntoResponse::into_response).ok_or_else(|| ApiError::not_found("this server does not have the package"))
+    text.map(IntoResponse::into_response).ok_or_else(|| ApiError::not_found("package not found on this server"))
 }
 
-/// Returns the files of a package in the archive format of Nix.
+/// Returns the files of a package as a NAR.
 pub(crate) async fn files(State(app): State<Arc<App>>, Path(file): Path<String>) -> Result<Response, ApiError> {
     let packages = app.packages.packages().clone();
     let nar = blocking(move || packages.nar(&file)).await?.map_err(unreadable)?;
-    let (nar, _) = nar.ok_or_else(|| ApiError::not_found("this server does not have the package"))?;
-    let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(nar), PIECE);
-    let mut response = Response::new(Body::from_stream(pieces));
+    let (nar, _) = nar.ok_or_else(|| ApiError::not_found("package not found on this server"))?;
+    let chunks = ReaderStream::with_capacity(tokio::fs::File::from_std(nar), CHUNK_BYTES);
+    let mut response = Response::new(Body::from_stream(chunks));
     response.extensions_mut().insert(Streaming);
     Ok(response)
 }
 
-/// Returns a problem for each service and job whose files only the sender of the spec has.
+/// Returns an error for each service and job whose files have not been uploaded.
 pub(crate) fn unsent(spec: &Spec) -> Problems {
     let services = spec.services.iter().map(|(name, service)| ("services", name, &service.unit.run));
     let jobs = spec.jobs.iter().map(|(name, job)| ("jobs", name, &job.unit.run));
@@ -171,14 +171,14 @@ pub(crate) fn unsent(spec: &Spec) -> Problems {
     for (field, name, run) in services.chain(jobs) {
         let lacks_image = matches!(run, Run::Container(container) if container.lacks_image());
         if lacks_image || run.packages().iter().any(|package| package.stored().is_none()) {
-            let problem = Problem::new(format!("{field}.{name}.run"), "its files are not in the cluster");
-            problems.add(problem.help("`icefield apply FILE` sends them"));
+            let problem = Problem::new(format!("{field}.{name}.run"), "its files have not been uploaded to the cluster");
+            problems.add(problem.help("upload them with `icefield apply FILE`"));
         }
     }
     problems
 }
 
-/// Refuses a spec with new packages that are not on a majority of the servers.
+/// Rejects a spec with new packages that are not on a quorum of servers.
 pub(crate) async fn check_stored(app: &App, spec: &Spec) -> Result<(), ApiError> {
     let new: Vec<icefield_spec::StorePath> = {
         let state = app.group.state().await;
@@ -191,8 +191,8 @@ pub(crate) async fn check_stored(app: &App, spec: &Spec) -> Result<(), ApiError>
         if !app.packages.is_stored(hash).await {
             let short = path.short();
             let message = format!(
-                "the files {short} are not on most servers; `icefield apply FILE` sends them, and `icefield member list` shows \
-                 which servers answer"
+                "package {short} is not stored on a quorum of servers; upload it with `icefield apply FILE`, and check which \
+                 servers are reachable with `icefield cluster member list`"
             );
             return Err(ErrorBody::new(ErrorCode::Conflict, message).into());
         }
@@ -201,8 +201,8 @@ pub(crate) async fn check_stored(app: &App, spec: &Spec) -> Result<(), ApiError>
 }
 
 pub(crate) fn unreadable(error: std::io::Error) -> ApiError {
-    tracing::error!(%error, "a package cannot be read");
-    ApiError::new(ErrorCode::Internal, "this server cannot read the package; its log says more")
+    tracing::error!(%error, "cannot read a package");
+    ApiError::new(ErrorCode::Internal, "cannot read the package; see the server log")
 }
 
 impl From<ReceiveError> for ApiError {
@@ -212,7 +212,7 @@ impl From<ReceiveError> for ApiError {
             ReceiveError::Damaged(_) => ErrorCode::Invalid,
             ReceiveError::Full { .. } => ErrorCode::ReadOnly,
             ReceiveError::Io(error) => {
-                tracing::error!(%error, "a package cannot be stored");
+                tracing::error!(%error, "cannot store a package");
                 ErrorCode::Internal
             }
         };

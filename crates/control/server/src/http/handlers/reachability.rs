@@ -1,4 +1,4 @@
-//! The check of an agent's report that another node's machine no longer answers.
+//! Verification of an agent's report that another node is unreachable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +20,13 @@ use crate::http::error::ApiError;
 pub(crate) const UNREACHABLE_REPORTS: Rate = Rate { burst: 10, refill: Millis::new(1_000) };
 /// The number of other nodes that are asked.
 const WITNESSES: usize = 2;
-/// The bounds of the time that a handshake gets.
+/// The minimum and maximum handshake timeout.
 const WAIT_TIMEOUT: (Millis, Millis) = (Millis::new(150), Millis::new(1_000));
-/// The time that a witness has besides.
-const ANSWER: Duration = Duration::from_millis(100);
+/// The extra time that a witness gets to respond.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
-/// Has this server and some other nodes try the reported node. It counts as unreachable if none of them gets a response. So one node
-/// alone, whether it lies or is cut off, cannot have another one evacuated.
+/// Probes the reported node from this server and from some other nodes. It is unreachable only if all probes fail, so a single compromised
+/// or partitioned node cannot get another one evacuated.
 pub(crate) async fn report(
     State(app): State<Arc<App>>,
     Path(watcher): Path<String>,
@@ -36,26 +36,26 @@ pub(crate) async fn report(
     let Unreachable { node, waited } = body.parse().await?;
     let since = app.clock.now();
     let witnesses =
-        app.leading.look(|seen| seen.may_report(&watcher, &node).then(|| seen.witnesses(&node, &watcher, WITNESSES)));
+        app.leader_state.inspect(|seen| seen.may_report(&watcher, &node).then(|| seen.witnesses(&node, &watcher, WITNESSES)));
     let witnesses = witnesses.await?;
     let state = app.group.state().await;
     let address = state.nodes.get(&node).and_then(|record| Some(record.api.split_once("://")?.1));
     let Some((witnesses, address)) = witnesses.zip(address) else { return Ok(Json(Reach::Unknown)) };
     if !app.unreachable_limits.lock().take(&watcher, since) {
-        return Err(ApiError::overloaded(format!("{watcher} reports unreachable nodes too often")));
+        return Err(ApiError::overloaded(format!("{watcher} exceeded the rate limit for reporting unreachable nodes")));
     }
-    let patience = waited.clamp(WAIT_TIMEOUT.0, WAIT_TIMEOUT.1);
-    let path = format!("/v1/reach?address={}&wait={}", percent_encode(&address), patience.get());
+    let time_limit = waited.clamp(WAIT_TIMEOUT.0, WAIT_TIMEOUT.1);
+    let path = format!("/v1/reach?address={}&wait={}", percent_encode(&address), time_limit.get());
     let ask = async |witness: &Name| {
         let agent = AgentClient::of(&app, &state, witness).ok()?;
-        let within = patience.duration() + ANSWER;
+        let within = time_limit.duration() + RESPONSE_MARGIN;
         tokio::time::timeout(within, agent.json::<Reach>(&path, within, 64)).await.ok()?.ok()
     };
-    let (own, others) = tokio::join!(reach(address, patience.duration()), join_all(witnesses.iter().map(ask)));
+    let (own, others) = tokio::join!(reach(address, time_limit.duration()), join_all(witnesses.iter().map(ask)));
     let results: Vec<Reach> = others.into_iter().flatten().chain([own]).collect();
-    let verdict = [Reach::Answers, Reach::Silent].into_iter().find(|result| results.contains(result));
-    if verdict == Some(Reach::Silent) {
-        app.leading.observe(|seen, now| seen.set_unreachable(&node, since, now)).await?;
+    let verdict = [Reach::Reachable, Reach::Unreachable].into_iter().find(|result| results.contains(result));
+    if verdict == Some(Reach::Unreachable) {
+        app.leader_state.observe(|seen, now| seen.set_unreachable(&node, since, now)).await?;
     }
     Ok(Json(verdict.unwrap_or(Reach::Unknown)))
 }

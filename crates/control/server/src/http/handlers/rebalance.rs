@@ -22,7 +22,7 @@ use crate::http::write::JsonWrite;
 use crate::monitoring;
 
 /// Searches for a better layout.
-pub(crate) async fn look(
+pub(crate) async fn propose(
     State(app): State<Arc<App>>,
     body: JsonBody<RebalanceRequest>,
 ) -> Result<Json<RebalanceProposal>, ApiError> {
@@ -39,27 +39,27 @@ pub(crate) async fn search(
     let RebalanceRequest { seconds, moves, solver, ahead } = request;
     let seconds = seconds.unwrap_or(DEFAULT);
     let ahead = ahead.unwrap_or_default();
-    if !(1..=RebalanceRequest::LONGEST).contains(&seconds) {
-        let longest = RebalanceRequest::LONGEST;
-        return Err(ApiError::invalid(format!("seconds is {seconds}; it may be from 1 to {longest}")));
+    if !(1..=RebalanceRequest::MAX_SECONDS).contains(&seconds) {
+        let longest = RebalanceRequest::MAX_SECONDS;
+        return Err(ApiError::invalid(format!("invalid seconds {seconds}: must be from 1 to {longest}")));
     }
     check_ahead(ahead)?;
     // Only one search runs at a time, because each may use all CPUs.
     let Ok(search_lock) = Arc::clone(&app.search_lock).try_lock_owned() else {
-        return Err(conflict("a better layout is being looked for already; try again when that is done"));
+        return Err(conflict("a rebalance search is already running; try again when it has finished"));
     };
     let state = app.state().await?;
     let outlook = monitoring::outlook(app, &state, ahead).await?;
-    let ends = app.ends.clone();
+    let shutdown_signal = app.shutdown_signal.clone();
     let start = Instant::now();
     let time = Duration::from_secs(seconds);
     let proposal = blocking(move || {
         // The lock is held until the search has ended, even if the client has gone.
         let _search_lock = search_lock;
         let spent = || start.elapsed().as_secs_f64() / time.as_secs_f64();
-        let stop = || *ends.borrow() || start.elapsed() >= time;
+        let stop = || *shutdown_signal.borrow() || start.elapsed() >= time;
         let solvers = solvers(solver.unwrap_or_default());
-        propose(&state, &Search { solvers, outlook: &outlook, moves, threads, stop: &stop, spent: &spent })
+        propose(&state, &Search { solvers, forecasts: &outlook, moves, threads, stop: &stop, spent: &spent })
     });
     proposal.await?.map_err(conflict)
 }
@@ -74,8 +74,8 @@ fn solvers(choice: SolverChoice) -> &'static [&'static dyn Solver] {
 }
 
 fn check_ahead(ahead: Millis) -> Result<(), ApiError> {
-    if ahead > RebalanceRequest::FURTHEST {
-        return Err(ApiError::invalid(format!("ahead is {ahead}; it may be at most {}", RebalanceRequest::FURTHEST)));
+    if ahead > RebalanceRequest::MAX_AHEAD {
+        return Err(ApiError::invalid(format!("invalid ahead {ahead}: must be at most {}", RebalanceRequest::MAX_AHEAD)));
     }
     Ok(())
 }
@@ -109,7 +109,7 @@ pub(crate) async fn layout(
     })
 }
 
-/// Starts to carry out a proposal.
+/// Starts to apply a proposal.
 pub(crate) async fn start(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<RebalanceStart>,
@@ -126,21 +126,20 @@ pub(crate) async fn start_command(
     RebalanceStart { version: seen, changes, reservations }: RebalanceStart,
 ) -> Result<Command, ApiError> {
     if seen < state.basis {
-        let message = "the spec, the nodes or the placement have changed since this was proposed; look for a better \
-                       layout again";
+        let message = "the spec, the nodes or the placement have changed since this was proposed; run the rebalance again";
         return Err(conflict(message));
     }
     let at = app.clock.now();
     let is_possible = |own: &Reservation| {
         let is_declared =
             |spec: &Spec| spec.services.contains_key(&own.service) && spec.fleet_node(own.node.as_str()).is_some();
-        own.until <= at + RebalanceRequest::FURTHEST && state.spec.as_deref().is_some_and(is_declared)
+        own.until <= at + RebalanceRequest::MAX_AHEAD && state.spec.as_deref().is_some_and(is_declared)
     };
     if reservations.len() > Reservation::MAX || !reservations.iter().all(is_possible) {
-        let most = Reservation::MAX;
-        let furthest = RebalanceRequest::FURTHEST;
+        let max = Reservation::MAX;
+        let furthest = RebalanceRequest::MAX_AHEAD;
         let message =
-            format!("there may be {most} reservations, for declared services and nodes, and for at most {furthest}");
+            format!("invalid reservations: at most {max} are allowed, only for declared services and nodes, and for at most {furthest}");
         return Err(ApiError::invalid(message));
     }
     let changes = blocking(move || check(&state, &changes)).await?.map_err(conflict)?;

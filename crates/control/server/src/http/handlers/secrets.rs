@@ -14,7 +14,7 @@ use icefield_cluster::{Command, State as Agreed, view};
 use icefield_pki::SiteCertificate;
 use icefield_secrets::{ClusterKey, PublicKey, VaultError};
 use icefield_spec::{
-    DeclarationName, GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretVersion, Spec, Timestamp,
+    StackName, GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretVersion, Spec, Timestamp,
     is_reserved_secret,
 };
 use serde::Deserialize;
@@ -26,7 +26,7 @@ use crate::http::error::ApiError;
 use crate::http::reading::{Read, ReadResponse};
 use crate::http::watch::query;
 use crate::http::write::{JsonWrite, Write};
-use crate::secrets::seats;
+use crate::secrets::member_names;
 
 /// Returns all secrets, without their values.
 pub(crate) async fn list(
@@ -36,7 +36,7 @@ pub(crate) async fn list(
 ) -> Result<ReadResponse<SecretList>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let list = visible_secrets(&read.state, &sender);
-    Ok(read.answer(list))
+    Ok(read.respond(list))
 }
 
 fn visible_secrets(state: &Agreed, sender: &Sender) -> SecretList {
@@ -45,7 +45,7 @@ fn visible_secrets(state: &Agreed, sender: &Sender) -> SecretList {
     list
 }
 
-/// Refuses a deployer's change of a secret that belongs to the servers.
+/// Rejects a deployer's change of a secret that belongs to the servers.
 fn check_reserved(id: &SecretId, sender: &Sender) -> Result<(), ApiError> {
     let is_deployer = matches!(sender.caller, Caller::User { role: Role::Deployer, .. });
     if is_deployer && id.namespace.is_none() && is_reserved_secret(&id.name) {
@@ -61,8 +61,8 @@ pub(crate) async fn set(
     JsonWrite(write, body): JsonWrite<SecretRequest>,
 ) -> Result<Json<SecretResponse>, ApiError> {
     let SecretRequest { name, namespace, value } = body.parse().await?;
-    if value.reveal().len() > SecretValue::LARGEST {
-        let message = format!("a secret has at most {} KiB", SecretValue::LARGEST >> 10);
+    if value.reveal().len() > SecretValue::MAX_BYTES {
+        let message = format!("a secret must be at most {} KiB", SecretValue::MAX_BYTES >> 10);
         return Err(ApiError::new(ErrorCode::TooLarge, message));
     }
     let id = SecretId { namespace, name };
@@ -74,9 +74,9 @@ pub(crate) async fn set(
     let write = write.reaching(&state, id.namespace.as_ref());
     let first = app.previous_outcome(&write, &state).map(settle).transpose()?;
     if first.is_none() {
-        // The response says if the value is the present one, which only the secret's team may learn.
+        // The response says if the value is the current one, which only the secret's team may learn.
         write.author().map_or(Ok(()), |author| author.check_secret(&id)).map_err(Rejection::from)?;
-        check_room(&state, &id, write.author().is_some_and(|author| !author.namespaces.is_empty()))?;
+        check_quota(&state, &id, write.author().is_some_and(|author| !author.namespaces.is_empty()))?;
     }
     if first.is_none() && value.text().is_none() {
         check_users(&state, &id)?;
@@ -99,7 +99,7 @@ pub(crate) async fn set(
     app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
     let state = app.group.state().await;
     let version = state.secrets.newest(&id).map(|(number, _)| number).unwrap_or_default();
-    let (services, kept) = state.takers_of(&id);
+    let (services, kept) = state.consumers_of(&id);
     Ok(Json(SecretResponse { schema: SCHEMA, version, changed: true, services, kept }))
 }
 
@@ -111,11 +111,11 @@ pub(crate) async fn set_own_secret(app: &App, name: Name, value: &SecretValue, b
     settle(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?).map(drop)
 }
 
-/// Refuses a new secret in a namespace that has many, if `is_restricted` is true: a deployer of some namespaces must
-/// not use up the space for secrets in the cluster.
-fn check_room(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), ApiError> {
+/// Rejects a new secret in a namespace that has many, if `is_restricted` is true: a deployer of some namespaces must not use up the space
+/// for secrets in the cluster.
+fn check_quota(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), ApiError> {
     /// The number of secrets in a namespace from which such a deployer may not add another one.
-    const MOST: usize = 1_000;
+    const MAX_SECRETS: usize = 1_000;
     let records = &state.secrets.records;
     // A team can have any number of environments, so they count together.
     let full = || {
@@ -125,17 +125,17 @@ fn check_room(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), 
         records
             .keys()
             .filter(|other| other.namespace.as_ref().is_some_and(|other| own.contains(other)))
-            .nth(MOST - 1)
+            .nth(MAX_SECRETS - 1)
             .is_some()
     };
     if !is_restricted || records.contains_key(id) || !full() {
         return Ok(());
     }
-    let message = format!("the namespace of {id} has {MOST} secrets already; remove some (`icefield secret rm NAME`)");
+    let message = format!("the namespace of {id} has reached the limit of {MAX_SECRETS} secrets; remove some (`icefield secret rm NAME`)");
     Err(ApiError::new(ErrorCode::Conflict, message))
 }
 
-/// Refuses a value that clients would not accept if a gateway serves the secret as its certificate.
+/// Rejects a value that clients would not accept if a gateway serves the secret as its certificate.
 fn check_certificate(state: &Agreed, id: &SecretId, value: &SecretValue, now: Timestamp) -> Result<(), ApiError> {
     let mut services = state.spec.iter().flat_map(|spec| &spec.services);
     let user = services.find(|(_, service)| match service.gateway.as_ref().and_then(|gateway| gateway.tls.as_ref()) {
@@ -149,17 +149,17 @@ fn check_certificate(state: &Agreed, id: &SecretId, value: &SecretValue, now: Ti
     })
 }
 
-/// Refuses a value that is no text if a service or job gets the secret as an environment variable.
+/// Rejects a binary value if a service or job uses the secret as an environment variable.
 fn check_users(state: &Agreed, id: &SecretId) -> Result<(), ApiError> {
     let Some(spec) = &state.spec else { return Ok(()) };
-    let (at_once, later) = state.takers_of(id);
+    let (at_once, later) = state.consumers_of(id);
     for name in at_once.iter().chain(&later) {
         let service = spec.services.get(name).map(|service| &service.unit);
         let Some(unit) = service.or_else(|| spec.jobs.get(name).map(|job| &job.unit)) else { continue };
         if let Some((variable, _)) = unit.secret_env.iter().find(|(_, secret)| **secret == id.name) {
             let message = format!(
-                "{name} gets {id} as the variable {variable}, which can only hold text without zero bytes; give it \
-                 this value as a file, or encode it, for example in base64"
+                "{name} uses {id} as the environment variable {variable}, which must be text without NUL bytes; mount the secret \
+                 as a file, or encode it, for example in base64"
             );
             return Err(ApiError::invalid(message));
         }
@@ -197,22 +197,22 @@ pub(crate) async fn remove(
     Ok(Json(visible_secrets(&*app.group.state().await, &sender)))
 }
 
-/// Refuses telemetry that names a secret which is not there.
+/// Rejects telemetry that names a secret which is not there.
 pub(crate) fn check_telemetry(state: &icefield_cluster::State, spec: &icefield_spec::Spec) -> Result<(), ApiError> {
     let mut names = spec.telemetry.iter().flat_map(|telemetry| telemetry.secrets());
     match names.find(|name| state.secrets.newest(&SecretId { namespace: None, name: (*name).clone() }).is_none()) {
         None => Ok(()),
         Some(name) => {
             let message = format!(
-                "telemetry() names the secret \"{name}\", which is not there; `icefield secret set {name}` makes it"
+                "telemetry() references the secret \"{name}\", which does not exist; create it with `icefield secret set {name}`"
             );
             Err(ApiError::new(ErrorCode::UnknownSecret, message))
         }
     }
 }
 
-/// Returns the login for a registry. A deployer could as well give the secret to a service and read it there. All the same, nothing
-/// but such a login leaves here, and only after the request is in the audit log.
+/// Returns the credentials for a registry. A deployer could also read the secret through a service. Even so, only registry credentials are
+/// returned, and only after the request is audited.
 pub(crate) async fn registry_login(
     State(app): State<Arc<App>>,
     sender: Sender,
@@ -226,18 +226,18 @@ pub(crate) async fn registry_login(
         return Err(ApiError::new(ErrorCode::Forbidden, format!("the secret {id} is not in one of your namespaces")));
     }
     let (number, version) =
-        state.secrets.newest(&id).ok_or_else(|| ApiError::not_found(format!("there is no secret {id}")))?;
+        state.secrets.newest(&id).ok_or_else(|| ApiError::not_found(format!("secret {id} not found")))?;
     let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))?;
     let value = key.open(&id.to_string(), &version.sealed).map_err(failure)?;
     let login = RegistryLogin::find(value.reveal(), &registry).ok_or_else(|| {
-        let how = "`podman login --authfile FILE REGISTRY` writes a file to set it to";
-        ApiError::not_found(format!("the secret {id} has no login for this registry; {how}"))
+        let how = "set it to the file written by `podman login --authfile FILE REGISTRY`";
+        ApiError::not_found(format!("secret {id} has no credentials for this registry; {how}"))
     })?;
-    app.audit(sender.author.facts(None, format!("gave a login from {id} version {number}"))).await?;
+    app.audit(sender.author.facts(None, format!("read registry credentials from {id} version {number}"))).await?;
     Ok(Json(login))
 }
 
-/// Returns the decrypted secrets that a node's plan names.
+/// Returns the decrypted secrets that a node's config names.
 pub(crate) async fn of_node(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
@@ -245,47 +245,47 @@ pub(crate) async fn of_node(
     uri: axum::http::Uri,
 ) -> Result<Json<NodeSecrets>, ApiError> {
     #[derive(serde::Deserialize)]
-    struct Lacking {
+    struct MissingSecretsQuery {
         only: Option<String>,
     }
     let node = name(&node)?;
-    let Lacking { only } = crate::http::watch::query(&uri)?;
+    let MissingSecretsQuery { only } = crate::http::watch::query(&uri)?;
     let state = app.state().await?;
     let mut sealed = view::secrets_of(&state, &node);
     if let Some(only) = only {
         let only: std::collections::BTreeSet<&str> = only.split(',').collect();
         sealed.retain(|number, _| only.contains(number.to_string().as_str()));
     }
-    let mut answer = NodeSecrets { schema: SCHEMA, values: Default::default() };
+    let mut response = NodeSecrets { schema: SCHEMA, values: Default::default() };
     if sealed.is_empty() {
-        return Ok(Json(answer));
+        return Ok(Json(response));
     }
     let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))?;
     for (number, (id, version)) in &sealed {
-        answer.values.insert(*number, key.open(&id.to_string(), &version.sealed).map_err(failure)?);
+        response.values.insert(*number, key.open(&id.to_string(), &version.sealed).map_err(failure)?);
     }
-    note_read(&app, &node, sender.author, &sealed).await;
-    Ok(Json(answer))
+    audit_read(&app, &node, sender.author, &sealed).await;
+    Ok(Json(response))
 }
 
-/// Writes into the audit log which secret versions are new to a node that is given them. The node gets them even if
-/// that fails, because its services need them. Then its next read is logged.
-async fn note_read(app: &App, node: &Name, author: Author, given: &BTreeMap<SecretVersion, (&SecretId, &Version)>) {
+/// Audits the secret versions that a node reads for the first time. The node gets them even if that fails, because its services need them;
+/// its next read is then audited.
+async fn audit_read(app: &App, node: &Name, author: Author, given: &BTreeMap<SecretVersion, (&SecretId, &Version)>) {
     /// The maximum number of secrets that are named in one entry.
-    const NAMED: usize = 20;
+    const MAX_NAMED: usize = 20;
     let reads = || app.secret_reads.lock();
     let news = reads().read(node, &author.from, given.keys().copied().collect(), author.at);
     let Some(NewSecretRead { versions, held_back }) = news else { return };
     let name = |number: &SecretVersion| given.get(number).map(|(id, _)| format!("{id} version {number}"));
-    let mut outcome = format!("gave {}", versions.iter().take(NAMED).filter_map(name).collect::<Vec<_>>().join(", "));
-    if versions.len() > NAMED {
-        outcome += &format!(" and {} more", versions.len() - NAMED);
+    let mut outcome = format!("read {}", versions.iter().take(MAX_NAMED).filter_map(name).collect::<Vec<_>>().join(", "));
+    if versions.len() > MAX_NAMED {
+        outcome += &format!(" and {} more", versions.len() - MAX_NAMED);
     }
     if held_back > 0 {
-        outcome += &format!(" ({held_back} reads of this node before this one were not written down)");
+        outcome += &format!(" ({held_back} earlier reads by this node suppressed)");
     }
     if let Err(error) = app.audit(author.facts(None, outcome)).await {
-        tracing::warn!(%node, ?error, "that a node was given secrets is not in the audit log yet");
+        tracing::warn!(%node, ?error, "cannot record a node's secret access in the audit log yet");
         reads().forget(node);
     }
 }
@@ -303,12 +303,12 @@ pub(crate) async fn server_key(
         _ => false,
     };
     if !own {
-        return Err(ApiError::new(ErrorCode::Forbidden, "a server makes only its own key known"));
+        return Err(ApiError::new(ErrorCode::Forbidden, "a server can only register its own key"));
     }
     let ServerKeyRequest { public } = body.parse().await?;
-    let public: PublicKey = public.parse().map_err(|_| ApiError::invalid("this is no X25519 public key in base64"))?;
-    if !seats(&app.group).contains(&server) {
-        return Err(ApiError::not_found(format!("there is no server {server} in this cluster")));
+    let public: PublicKey = public.parse().map_err(|_| ApiError::invalid("invalid public key: must be a base64-encoded X25519 key"))?;
+    if !member_names(&app.group).contains(&server) {
+        return Err(ApiError::not_found(format!("server {server} not found in this cluster")));
     }
     let step = SecretStep::Public { server, public };
     settle(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?)?;
@@ -323,7 +323,7 @@ pub(crate) async fn backup_key(
     body: JsonBody<BackupKeyRequest>,
 ) -> Result<Json<BackupKeyResponse>, ApiError> {
     let BackupKeyRequest { public } = body.parse().await?;
-    let public: PublicKey = public.parse().map_err(|_| ApiError::invalid("this is no X25519 public key in base64"))?;
+    let public: PublicKey = public.parse().map_err(|_| ApiError::invalid("invalid public key: must be a base64-encoded X25519 key"))?;
     app.audit(sender.author.facts(None, "done".into())).await?;
     let state = app.state().await?;
     let key = app.vault.cluster_key(&state).map_err(failure)?;
@@ -334,29 +334,29 @@ pub(crate) async fn backup_key(
 /// Returns the cluster key. The first one is created when it is first needed.
 pub(crate) async fn key_to_seal_with(app: &App) -> Result<ClusterKey, ApiError> {
     let state = app.state().await?;
-    if let Some(step) = app.vault.first_key(&state, &seats(&app.group)).map_err(failure)? {
-        // The state refuses this key if another request has created one in the meantime.
+    if let Some(step) = app.vault.first_key(&state, &member_names(&app.group)).map_err(failure)? {
+        // The state rejects this key if another request has created one in the meantime.
         app.group.propose(Command::Secret { at: app.clock.now(), step }).await?;
     }
     let state = app.state().await?;
     app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))
 }
 
-/// Fills in what the cluster adds to a spec, such as the versions of its secrets and the ports of the services that it
-/// uses. Refuses the spec if a secret does not exist. Its author may change `namespaces`; all if empty.
+/// Fills in what the cluster adds to a spec, such as the versions of its secrets and the ports of the services that it uses. Rejects the
+/// spec if a secret does not exist. Its author may change `namespaces`; all if empty.
 pub(crate) fn resolved(
     state: &Agreed,
     spec: Spec,
     namespaces: &BTreeSet<Name>,
-    part: Option<&DeclarationName>,
+    part: Option<&StackName>,
 ) -> Result<ResolvedSpec, ApiError> {
     let missing = match state.complete(spec, namespaces, part) {
         Ok(complete) => return Ok(complete),
         Err(missing) => missing,
     };
     let message = match missing.len() {
-        1 => "the spec names a secret that is not there".to_owned(),
-        count => format!("the spec names {count} secrets that are not there"),
+        1 => "the spec references a secret that does not exist".to_owned(),
+        count => format!("the spec references {count} secrets that do not exist"),
     };
     let details = missing.iter().map(MissingSecret::to_string).collect();
     Err(ErrorBody { code: ErrorCode::UnknownSecret, message, details }.into())
@@ -366,10 +366,10 @@ pub(crate) fn failure(error: VaultError) -> ApiError {
     match error {
         VaultError::Closed => ApiError::new(
             ErrorCode::Unavailable,
-            "this server has not received the key for the secrets yet; another server sends it in a moment",
+            "this server has not received the secrets encryption key from its peers yet; try again in a moment",
         ),
         VaultError::Lost | VaultError::Damaged | VaultError::NoRandomness => {
-            ApiError::new(ErrorCode::Internal, format!("a secret: {error}"))
+            ApiError::new(ErrorCode::Internal, format!("cannot access a secret: {error}"))
         }
     }
 }

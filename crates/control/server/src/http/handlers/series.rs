@@ -1,4 +1,4 @@
-//! The operations of the history: samples come in, series and indicators go out, and servers exchange blocks.
+//! The metrics history API: ingesting samples, querying series and SLIs, and replicating blocks between servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -11,8 +11,8 @@ use axum::extract::{Path, State};
 use axum::http::Uri;
 use data_encoding::BASE64;
 use icefield_api::{
-    BlockPage, ErrorCode, HistoryBlocks, Kpis, NodeMessage, NodeResponse, NodeSample, SCHEMA, SampleResponse,
-    SeriesSource, ServiceKpis, TimeSeries,
+    BlockPage, ErrorCode, HistoryBlocks, SloReport, NodeMessage, NodeResponse, NodeSample, SCHEMA, SampleResponse,
+    SeriesSource, ServiceSlos, TimeSeries,
 };
 use icefield_cluster::State as Agreed;
 use icefield_metrics::history::{DAY, Points, is_count};
@@ -34,7 +34,7 @@ fn hash(value: impl std::hash::Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
-/// Takes the sample of a node, and orders the next one.
+/// Accepts a node's sample, and schedules the next one.
 pub(crate) async fn sample(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
@@ -42,14 +42,14 @@ pub(crate) async fn sample(
 ) -> Result<Json<SampleResponse>, ApiError> {
     let node = name(&node)?;
     let bytes = body.bytes();
-    let sample = Box::new(body.parse_in_turn(&app.compute_limit).await?);
-    match app.relay.pass_on(&app, node, NodeMessage::Sample(sample), bytes).await? {
+    let sample = Box::new(body.parse_throttled(&app.compute_limit).await?);
+    match app.relay.forward_message(&app, node, NodeMessage::Sample(sample), bytes).await? {
         NodeResponse::Sampled(order) => Ok(Json(order)),
-        _ => Err(ApiError::new(ErrorCode::Internal, "the leader has not answered the sample")),
+        _ => Err(ApiError::new(ErrorCode::Internal, "the leader did not acknowledge the metrics sample")),
     }
 }
 
-/// Records the sample of a node on the leader, and returns the order for the next one.
+/// Records a node's sample on the leader, and returns when and what to sample next.
 pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) -> SampleResponse {
     let state = app.group.state().await;
     let spec = match state.spec.as_ref() {
@@ -68,11 +68,11 @@ pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) 
     let gateway = |service: &ServiceName| Some((service.clone(), spec.services.get(service)?.gateway.as_deref()?));
     let mut gateways: BTreeMap<_, _> = placed.iter().filter_map(|replica| gateway(&replica.service)).collect();
     // A team can forge the counts of its own gateway, and must not burn the error budgets of others with them.
-    let team = |service: &ServiceName| spec.declared_by.get(service).map(|declaration| declaration.team());
+    let team = |service: &ServiceName| spec.declared_by.get(service).map(|stack| stack.team());
     gateways.retain(|name, gateway| {
         team(name).is_none() || gateway.services().into_iter().all(|backend| team(backend) == team(name))
     });
-    // A node may lie, so it counts only for what its gateways route to.
+    // A node may be compromised, so it counts only for what its gateways route to.
     let backends: BTreeSet<&ServiceName> = gateways.values().flat_map(|gateway| gateway.services()).collect();
     for (service, routed) in std::mem::take(&mut sample.routed) {
         if backends.contains(&service) {
@@ -83,7 +83,7 @@ pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) 
     let scrape = placed
         .iter()
         .filter_map(|replica| Some((replica.service.clone(), spec.services.get(&replica.service)?.metrics.clone()?)));
-    // Each node has its moment in the first two thirds of a step. So they do not come at once, and are in time for its end.
+    // Nodes are staggered over the first two thirds of a step, so that samples arrive spread out and before it closes.
     let step = u64::from(app.monitoring.step.load(Ordering::Relaxed)) * 1_000;
     let time = app.clock.now().millis();
     let next = (time / step + 1) * step + hash(node) % (step * 2 / 3);
@@ -139,7 +139,7 @@ pub(crate) async fn series(
         (None, None, Some(node)) => Subject::Node(node),
         (Some(service), None, None) => Subject::Service(service),
         (Some(service), Some(index), None) => Subject::Replica(service, index),
-        _ => return Err(ApiError::invalid("ask for a node, for a service, or for a service and one of its replicas")),
+        _ => return Err(ApiError::invalid("specify a node, a service, or a service and one of its replicas")),
     };
     let seconds = seconds(since.as_deref(), 3_600)?;
     let time = now(&app);
@@ -153,7 +153,7 @@ pub(crate) async fn series(
         match read_charts(&app, prometheus, queries, (time, width, seconds.div_ceil(width))).await {
             Ok(series) if !series.values.is_empty() => return Ok(Json(series)),
             Ok(_) => {}
-            Err(error) => tracing::debug!(%error, "Prometheus gives no chart"),
+            Err(error) => tracing::debug!(%error, "Prometheus query failed"),
         }
         source = SeriesSource::Fallback;
     }
@@ -185,20 +185,20 @@ fn as_series(Points { times, columns }: Points, prefix: &str, source: SeriesSour
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct KpiQuery {
+struct SloQuery {
     service: Option<String>,
     since: Option<String>,
 }
 
-/// Returns the key performance indicators.
-pub(crate) async fn kpis(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<Kpis>, ApiError> {
-    let KpiQuery { service, since } = query(&uri)?;
+/// Returns the SLIs and SLOs of services.
+pub(crate) async fn slos(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<SloReport>, ApiError> {
+    let SloQuery { service, since } = query(&uri)?;
     let state = app.state().await?;
     let only = service.map(|service| readable(&state, &service, &sender)).transpose()?;
     if let Some(name) =
         only.as_ref().filter(|name| !state.spec.as_ref().is_some_and(|spec| spec.services.contains_key(*name)))
     {
-        return Err(ApiError::not_found(format!("there is no service {name}")));
+        return Err(ApiError::not_found(format!("service {name} not found")));
     }
     let seconds = seconds(since.as_deref(), DAY)?.min(30 * DAY);
     let time = now(&app);
@@ -209,13 +209,13 @@ pub(crate) async fn kpis(State(app): State<Arc<App>>, sender: Sender, uri: Uri) 
             .iter()
             .flat_map(|spec| &spec.services)
             .filter(|(name, _)| only.as_ref().is_none_or(|only| only == *name) && sender.scope(&state).has(name));
-        let kpis = services.map(|service| {
-            let kpis = ServiceHistory::read(history, service, seconds, time)?.kpis(service, seconds);
-            Ok(ServiceKpis { problem: latest.problems.get(service.0).cloned().or(kpis.problem), ..kpis })
+        let slos = services.map(|service| {
+            let slos = ServiceHistory::read(history, service, seconds, time)?.slos(service, seconds);
+            Ok(ServiceSlos { problem: latest.problems.get(service.0).cloned().or(slos.problem), ..slos })
         });
-        kpis.collect()
+        slos.collect()
     });
-    Ok(Json(Kpis { schema: SCHEMA, window: Millis::new(u64::from(seconds) * 1_000), services: services.await? }))
+    Ok(Json(SloReport { schema: SCHEMA, window: Millis::new(u64::from(seconds) * 1_000), services: services.await? }))
 }
 
 #[derive(Debug, Deserialize)]
@@ -240,7 +240,7 @@ pub(crate) async fn block(
     uri: Uri,
 ) -> Result<Json<BlockPage>, ApiError> {
     let BlockQuery { from, .. } = query(&uri)?;
-    let key = key.parse().map_err(|_| ApiError::invalid("a block has a number"))?;
+    let key = key.parse().map_err(|_| ApiError::invalid("invalid block key: must be a number"))?;
     let page = app.monitoring.history.read(move |history| {
         let chunks =
             history.page(key, &from)?.into_iter().map(|(subject, chunk)| (subject, BASE64.encode(&chunk))).collect();

@@ -2,11 +2,10 @@ use axum::http::Uri;
 
 use crate::http::error::ApiError;
 
-/// Checks the URL at which a server wants to be reached, and returns it without a trailing slash.
+/// Validates a server's advertised URL, and returns it without a trailing slash.
 ///
-/// The URL is shown to people, and requests with tokens are sent there. So it must be a scheme and a host and nothing
-/// else. The scheme is `https` in a cluster with certificates (`secure`); a cluster on this machine alone may also use
-/// `http`.
+/// The URL is shown to users, and requests with tokens are sent there. So it must be a scheme and a host and nothing else. The scheme is
+/// `https` in a cluster with certificates (`secure`); a cluster on this machine alone may also use `http`.
 ///
 /// # Errors
 /// The text is not such a URL.
@@ -26,7 +25,7 @@ pub(crate) fn server_url(text: &str, secure: bool) -> Result<String, ApiError> {
     match is_url {
         true => Ok(trimmed.to_owned()),
         false => Err(ApiError::invalid(format!(
-            "{text:?} is not the URL of a server; write it like {}://10.0.0.1:7700",
+            "invalid server URL {text:?}: expected a URL like {}://10.0.0.1:7700",
             if secure { "https" } else { "http" }
         ))),
     }

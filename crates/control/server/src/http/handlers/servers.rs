@@ -37,16 +37,16 @@ pub(crate) async fn join(
 ) -> Result<Json<JoinResponse>, ApiError> {
     let JoinRequest { name, api, replaces } = body.parse().await?;
     if !is_name(&name) {
-        let message = format!("{name:?} cannot be a server's name; take lower-case letters, digits and dashes");
+        let message = format!("invalid server name {name:?}: use lower-case letters, digits and dashes");
         return Err(ApiError::invalid(message));
     }
     check_own(&sender, &name)?;
     let api = server_url(&api, app.keyring.is_some())?;
     app.state().await?;
-    let instead = replaces.as_ref().map_or_else(String::new, |replaced| format!(" instead of {replaced}"));
+    let instead = replaces.as_ref().map_or_else(String::new, |replaced| format!(", replacing {replaced}"));
     let member = Member { name, api, replaces: replaces.clone() };
     app.group.check_addition(&member)?;
-    record_event(&app, &sender, &member.name, format!("is taken in{instead}")).await?;
+    record_event(&app, &sender, &member.name, format!("joined the cluster{instead}")).await?;
     let number = app.group.add(fresh_number(), member).await?;
     if let Some(replaced) = replaces {
         revoke_certificates(&app, &sender, &replaced).await?;
@@ -54,12 +54,12 @@ pub(crate) async fn join(
     Ok(Json(JoinResponse { schema: SCHEMA, number, group: app.group.group_name().to_owned() }))
 }
 
-/// Refuses a server that makes a request for another one. Each server joins and moves only itself.
+/// Rejects a server that makes a request for another one. Each server joins and moves only itself.
 fn check_own(sender: &Sender, server: &str) -> Result<(), ApiError> {
     match &sender.caller {
         Caller::Server(name) if name.as_str() != server => {
             let message =
-                format!("this concerns server {server}, and {} asks; a server speaks only for itself", sender.caller);
+                format!("the request is for server {server} but was sent by {}; a server can only act on its own behalf", sender.caller);
             Err(ApiError::new(ErrorCode::Forbidden, message))
         }
         _ => Ok(()),
@@ -78,7 +78,7 @@ pub(crate) async fn relocate(
     let api = server_url(&api, app.keyring.is_some())?;
     app.state().await?;
     app.group.check_member(&server)?;
-    record_event(&app, &sender, &server, format!("is reached at {api} now")).await?;
+    record_event(&app, &sender, &server, format!("address changed to {api}")).await?;
     app.group.relocate(&server, &api).await?;
     Ok(Json(servers(&app).await))
 }
@@ -92,8 +92,7 @@ struct ServerRemoval {
 
 /// Removes a server.
 ///
-/// A leader that removes itself may be gone before it has answered. Then the request reaches the next leader, which
-/// completes it.
+/// A leader that removes itself may be gone before it has responded. Then the request reaches the next leader, which completes it.
 pub(crate) async fn remove(
     State(app): State<Arc<App>>,
     Path(server): Path<String>,
@@ -109,7 +108,7 @@ pub(crate) async fn remove(
         Err(MembershipError::Unknown { .. }) if has_begun || is_enrolled(&app, &server).await => {}
         checked => drop(checked?),
     }
-    let notes = vec![(EventKind::Trust, format!("server {server}"), "is removed".to_owned())];
+    let notes = vec![(EventKind::Trust, format!("server {server}"), "removed from the cluster".to_owned())];
     app.change(&write, Command::Note { at: app.clock.now(), notes }).await?;
     match app.group.remove(&server, force).await {
         Err(MembershipError::Unknown { .. }) => {}
@@ -156,23 +155,22 @@ pub(crate) async fn backup(State(app): State<Arc<App>>, sender: Sender) -> Resul
 }
 
 async fn servers(app: &App) -> Servers {
-    let seats = app.group.seats();
-    let alive = app.group.alive(&seats.iter().collect::<Vec<_>>()).await;
-    let entry = |seat: MemberInfo| ServerEntry {
-        leader: seat.member.name == app.group.name(),
-        voter: seat.votes,
-        answers: alive.contains(&seat.member.name),
-        name: seat.member.name,
-        api: seat.member.api,
+    let member_infos = app.group.member_infos();
+    let alive = app.group.alive(&member_infos.iter().collect::<Vec<_>>()).await;
+    let entry = |info: MemberInfo| ServerEntry {
+        leader: info.member.name == app.group.name(),
+        voter: info.votes,
+        reachable: alive.contains(&info.member.name),
+        name: info.member.name,
+        api: info.member.api,
     };
-    let troubles = app.troubled_servers().await;
+    let troubles = app.server_conditions().await;
     let conditions =
-        troubles.iter().map(|trouble| icefield_cluster::view::machine_condition(trouble, app.clock.now())).collect();
-    Servers { schema: SCHEMA, servers: seats.into_iter().map(entry).collect(), conditions }
+        troubles.iter().map(|condition| icefield_cluster::view::machine_condition(condition, app.clock.now())).collect();
+    Servers { schema: SCHEMA, servers: member_infos.into_iter().map(entry).collect(), conditions }
 }
 
-/// Returns a number that no server has had. It is large and random, but small enough that every JSON parser reads it
-/// exactly.
+/// Generates a Raft ID. It is large and random, but small enough that every JSON parser reads it exactly.
 fn fresh_number() -> u64 {
     SmallRng::from_entropy().next_u64() >> 12 | 1 << 51
 }
@@ -187,7 +185,7 @@ impl From<MembershipError> for ApiError {
         let code = match &error {
             MembershipError::NotLeader => return Self::not_leader(),
             MembershipError::Unknown { .. } => ErrorCode::NotFound,
-            MembershipError::Failed(_) | MembershipError::UnderWay => ErrorCode::Unavailable,
+            MembershipError::Failed(_) | MembershipError::InProgress => ErrorCode::Unavailable,
             _ => ErrorCode::Conflict,
         };
         Self::new(code, error.to_string())

@@ -29,9 +29,9 @@ pub(crate) async fn explain(
 ) -> Result<ReadResponse<ServiceExplanation>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let service = readable(&read.state, &service, &sender)?;
-    let absent = ApiError::not_found(format!("there is no service {service}"));
+    let absent = ApiError::not_found(format!("service {service} not found"));
     let explanation = view::explain(&read.state, &service).ok_or(absent)?;
-    Ok(read.answer(ServiceExplanation { stale: read.stale, ..explanation }))
+    Ok(read.respond(ServiceExplanation { stale: read.stale, ..explanation }))
 }
 
 #[derive(Debug, Deserialize)]
@@ -60,9 +60,9 @@ pub(crate) async fn logs(
     uri: Uri,
 ) -> Result<Response, ApiError> {
     /// The timeout for the start of the agent's response.
-    const ANSWER: Duration = Duration::from_secs(5);
+    const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
     let index: ReplicaIndex =
-        index.parse().map_err(|_| ApiError::invalid(format!("{index:?} is not the index of a replica")))?;
+        index.parse().map_err(|_| ApiError::invalid(format!("invalid replica index {index:?}")))?;
     let LogQuery { tail, follow, since, until, grep, times, node, stale } = query(&uri)?;
     let Read { state, stale } = Read::new(&app, stale).await?;
     let replica = ReplicaId::new(readable(&state, &service, &sender)?, index);
@@ -70,7 +70,7 @@ pub(crate) async fn logs(
     let past = || state.jobs.get(&replica.service)?.node_of(replica.index);
     let placed = || state.placed.get(&replica).map(|assignment| &assignment.node);
     let Some(node) = node.as_ref().or_else(placed).or_else(past) else {
-        return Err(ApiError::not_found(format!("replica {replica} is on no node")));
+        return Err(ApiError::not_found(format!("replica {replica} is not placed on any node")));
     };
     let mut path = format!("/v1/replicas/{}/{index}/logs?follow={follow}", replica.service.file_name());
     let numbers = [
@@ -83,20 +83,20 @@ pub(crate) async fn logs(
     }
     path.extend(grep.map(|grep| format!("&grep={}", percent_encode(&grep))));
     path.extend(times.then_some("&times=true"));
-    let log = AgentClient::of(&app, &state, node)?.log(&path, ANSWER, follow).await?;
+    let log = AgentClient::of(&app, &state, node)?.log(&path, RESPONSE_TIMEOUT, follow).await?;
     Ok(add_age_header(stale, log))
 }
 
 /// Lists the logs of replicas that no longer run where they were.
-pub(crate) async fn ended_logs(
+pub(crate) async fn archived_logs(
     State(app): State<Arc<App>>,
     Path(service): Path<String>,
     sender: Sender,
 ) -> Result<Json<ArchivedLogs>, ApiError> {
     let state = app.state().await?;
     let service = readable(&state, &service, &sender)?;
-    let look = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
-        seen.map(|seen| view::ended_logs(state, seen, &service))
+    let inspect = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
+        seen.map(|seen| view::archived_logs(state, seen, &service))
     };
-    app.look(state, look).await?.map(Json).ok_or_else(ApiError::not_leader)
+    app.inspect(state, inspect).await?.map(Json).ok_or_else(ApiError::not_leader)
 }

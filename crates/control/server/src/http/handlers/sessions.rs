@@ -1,8 +1,8 @@
-//! Sessions with running replicas: commands beside them, and what builds on that.
+//! Sessions with running replicas: exec, file copy and port forwarding.
 //!
-//! A session is one request whose body and whose answer go on until either side ends it. Its first line is a [`SessionRequest`].
-//! The leader checks the permission, writes the session into the audit log, and then passes all bytes between the client and the
-//! agent, which speak HTTP/2 with each other. That protocol never stops reading, so a client that is slow does not hold up a server.
+//! A session is one request whose body and whose response go on until either side ends it. Its first line is a [`SessionRequest`]. The
+//! leader checks the permission, writes the session into the audit log, and then passes all bytes between the client and the agent, which
+//! speak HTTP/2 with each other. That protocol never stops reading, so a client that is slow does not block a server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,32 +33,32 @@ pub(crate) async fn open(
     body: Body,
 ) -> Result<Response, ApiError> {
     /// The timeout for the start of the agent's response.
-    const ANSWER: Duration = Duration::from_secs(8);
+    const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
     let index: ReplicaIndex =
-        index.parse().map_err(|_| ApiError::invalid(format!("{index:?} is not the index of a replica")))?;
+        index.parse().map_err(|_| ApiError::invalid(format!("invalid replica index {index:?}")))?;
     let state = app.state().await?;
     let author = sender.author;
     let replica = ReplicaId::new(named(&state, &service, &author.namespaces)?, index);
-    if let Err(refusal) = state.check_reach(&replica.service, &author) {
-        return Err(Rejection::from(refusal).into());
+    if let Err(rejection) = state.check_session_access(&replica.service, &author) {
+        return Err(Rejection::from(rejection).into());
     }
     check_session(&state, &replica.service, &author.namespaces)?;
     let Some(node) = state.placed.get(&replica).map(|assignment| assignment.node.clone()) else {
-        return Err(ApiError::not_found(format!("replica {replica} is on no node")));
+        return Err(ApiError::not_found(format!("replica {replica} is not placed on any node")));
     };
     let agent = AgentClient::of(&app, &state, &node)?;
 
     let mut body = RequestLines::new(body);
-    let line = body.next(SessionRequest::LONGEST).await?;
+    let line = body.next(SessionRequest::MAX_BYTES).await?;
     let request: SessionRequest = serde_json::from_slice(&line).map_err(|error| {
-        ApiError::invalid(format!("the first line of the body does not describe a session: {error}"))
+        ApiError::invalid(format!("invalid session request in the first line of the body: {error}"))
     })?;
     let mut facts = author.facts(None, "begun".into());
     facts.subject = format!("{replica} on {node}: {request}");
-    // Without this entry, there is no session.
+    // Fail closed: no session without an audit entry.
     app.audit(facts).await?;
 
     let path = format!("/v1/replicas/{}/{index}/session", replica.service.file_name());
     let line = futures_util::stream::iter([Ok(line.into())]);
-    agent.session(&path, reqwest::Body::wrap_stream(line.chain(ReaderStream::new(body.into_rest()))), ANSWER).await
+    agent.session(&path, reqwest::Body::wrap_stream(line.chain(ReaderStream::new(body.into_rest()))), RESPONSE_TIMEOUT).await
 }

@@ -8,12 +8,12 @@ use icefield_api::{
     ApplyRequest, ApplyResponse, ErrorBody, ErrorCode, EventKind, History, PlanBasis, PlanReport, SCHEMA, StateVersion,
     UnplacedReplica,
 };
-use icefield_cluster::access::{Scope, check_overreach, check_request_size};
+use icefield_cluster::access::{Scope, check_admission, check_request_size};
 use icefield_cluster::state::{ExpectedState, Outdated, Rejection, ago};
 use icefield_cluster::{Applied, Command, view};
-use icefield_spec::{DeclarationName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
+use icefield_spec::{StackName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
 
-use super::declarations::{is_shared, namespace, own_basis, prepare, whole_spec};
+use super::stacks::{is_shared, namespace, own_basis, prepare, merged_spec};
 use super::packages::{check_possessed, check_stored, unsent};
 use super::secrets::{check_telemetry, resolved};
 use crate::http::app::{App, outdated, settle};
@@ -29,10 +29,10 @@ use crate::http::write::JsonWrite;
 pub(crate) async fn spec(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Encoded<Spec>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let spec = read.state.spec.as_ref().ok_or_else(|| ApiError::not_found("no spec has been applied yet"))?;
-    Ok(may_block(async { read.answer(sender.scope(&read.state).spec(spec)).encode() }).await)
+    Ok(may_block(async { read.respond(sender.scope(&read.state).spec(spec)).encode() }).await)
 }
 
-/// Returns the history of the specs that were put in force, newest first.
+/// Returns the history of the specs that were applied, newest first.
 pub(crate) async fn history(
     State(app): State<Arc<App>>,
     sender: Sender,
@@ -40,8 +40,8 @@ pub(crate) async fn history(
 ) -> Result<ReadResponse<History>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let entries = read.state.history.iter().rev().map(|entry| sender.scope(&read.state).history_entry(entry)).collect();
-    let kept = read.state.kept_versions();
-    Ok(read.answer(History { schema: SCHEMA, entries, kept, stale: read.stale }))
+    let kept = read.state.retained_versions();
+    Ok(read.respond(History { schema: SCHEMA, entries, kept, stale: read.stale }))
 }
 
 /// Returns an earlier spec of the fleet by its version in the history.
@@ -52,13 +52,13 @@ pub(crate) async fn past_spec(
     uri: Uri,
 ) -> Result<Encoded<Spec>, ApiError> {
     let number: StateVersion =
-        version.parse().map_err(|_| ApiError::invalid(format!("{version:?} is not a version")))?;
+        version.parse().map_err(|_| ApiError::invalid(format!("invalid version {version:?}")))?;
     let read = Read::of(&app, &uri).await?;
     let spec = read.state.spec_of(number).ok_or_else(|| {
-        let kept: Vec<String> = read.state.kept_versions().iter().map(ToString::to_string).collect();
-        ApiError::not_found(format!("the spec of version {number} is not kept; kept are {}", kept.join(", ")))
+        let kept: Vec<String> = read.state.retained_versions().iter().map(ToString::to_string).collect();
+        ApiError::not_found(format!("spec version {number} is not retained; available versions: {}", kept.join(", ")))
     })?;
-    Ok(may_block(async { read.answer(sender.scope(&read.state).spec(&spec)).encode() }).await)
+    Ok(may_block(async { read.respond(sender.scope(&read.state).spec(&spec)).encode() }).await)
 }
 
 /// Returns the changes that an apply would make.
@@ -72,7 +72,7 @@ pub(crate) async fn plan(
     prepare(&app, &mut request)?;
     let state = app.state().await?;
     let namespaces = state.with_environments(sender.author.namespaces.clone(), namespace(&request).as_ref());
-    let spec = whole_spec(&state, &request, Some(&sender.author))?;
+    let spec = merged_spec(&state, &request, Some(&sender.author))?;
     check_author(&state, &spec, &request, &sender)?;
     check_priorities(&state, &spec)?;
     check_data(&state, &spec, &request)?;
@@ -94,9 +94,9 @@ pub(crate) async fn apply(
     headers: HeaderMap,
     JsonWrite(write, body): JsonWrite<ApplyRequest>,
 ) -> Result<Json<ApplyResponse>, ApiError> {
-    /// The maximum number of times that the plan is made, because something may change while it is being made.
-    const TURNS: usize = 10;
-    let began = app.clock.now();
+    /// The maximum number of planning attempts. The state may change concurrently.
+    const MAX_ATTEMPTS: usize = 10;
+    let started = app.clock.now();
     let parent = headers.get(TRACE).and_then(|value| value.to_str().ok()?.parse().ok());
     let mut request = body.parse().await?;
     check_request_size(&*app.group.state().await, &request, &sender.author.namespaces)?;
@@ -109,23 +109,23 @@ pub(crate) async fn apply(
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     if !namespaces.is_empty() {
         // A tenant's invalid spec never gets the lock: finding many problems takes long.
-        whole_spec(&state, &request, write.author().as_ref())?;
+        merged_spec(&state, &request, write.author().as_ref())?;
     }
-    // Each apply makes the checks of all others outdated, so many teams at once would use up their turns.
-    let _alone = if is_shared(&state, &request) { Some(app.apply_turn.lock().await) } else { None };
+    // Each apply invalidates the checks of all others, so many concurrent teams would exhaust their attempts.
+    let _alone = if is_shared(&state, &request) { Some(app.apply_lock.lock().await) } else { None };
     let mut turn = 0;
     loop {
         turn += 1;
         let state = app.state().await?;
         let expect = own_basis(&state, &request);
-        let declared = whole_spec(&state, &request, write.author().as_ref())?;
+        let declared = merged_spec(&state, &request, write.author().as_ref())?;
         if app.previous_outcome(&write, &state).is_none() {
             check_author(&state, &declared, &request, &sender)?;
         }
         let numbers: Vec<u32> = declared.services.values().map(|service| service.replicas).collect();
         let (spec, plan) = report(&state, declared, &namespaces, request.part())?;
         let revision = spec.revision();
-        let trace = app.monitoring.traces.begin((&state, &spec), &plan, parent, began);
+        let trace = app.monitoring.traces.begin((&state, &spec), &plan, parent, started);
         let is_current = expect.is_none_or(|expect| expect.spec == state.history.back().map(|entry| entry.revision));
         let applied = match app.previous_outcome(&write, &state) {
             Some(first) => first,
@@ -143,14 +143,14 @@ pub(crate) async fn apply(
                 let asked = expect.map(|expect| ExpectedState { spec: expect.spec, basis: basis(&expect) });
                 let expect = asked.or_else(|| expected_state(&state, &spec, &namespaces, is_shared(&state, &request)));
                 let at = app.clock.now();
-                match (state.outdated(at, &spec, expect), request.declaration.clone()) {
+                match (state.outdated(at, &spec, expect), request.stack.clone()) {
                     (Some(outdated), _) => Applied::Outdated(outdated),
-                    (None, Some(declaration)) => {
+                    (None, Some(stack)) => {
                         let spec = Arc::new(request.spec.clone());
-                        app.offer(&write, Command::Declare { at, declaration, spec, expect }).await?
+                        app.offer(&write, Command::Declare { at, stack, spec, expect }).await?
                     }
                     (None, None) => {
-                        // The log has the numbers of replicas of the file, and not those that someone has set.
+                        // The Raft log gets the file's replica counts, not manual overrides.
                         let mut spec = spec.into_spec();
                         set_numbers(&mut spec, &numbers);
                         let spec = Box::new(spec.into_part(None));
@@ -161,11 +161,11 @@ pub(crate) async fn apply(
         };
         let again = match &applied {
             Applied::Outdated(Outdated::Basis) => true,
-            // Another spec has come between the checks and the command. The next turn finds out if that matters.
+            // Another spec was applied between the checks and the command. The next attempt finds out if that matters.
             Applied::Outdated(Outdated::Spec(_)) => is_current,
             _ => false,
         };
-        if again && turn < TURNS {
+        if again && turn < MAX_ATTEMPTS {
             continue;
         }
         let version = settle(redact(applied, &namespaces))?;
@@ -189,27 +189,28 @@ fn set_numbers(spec: &mut Spec, numbers: &[u32]) {
     }
 }
 
-/// Refuses a tenant's change to others in the fleet's part. It comes first, because plans and other errors quote what they concern.
+/// Rejects a tenant's change to other tenants' objects in the fleet's spec. It runs first, because plans and other errors would leak those
+/// objects.
 fn check_author(
     state: &icefield_cluster::State,
     spec: &Spec,
     request: &ApplyRequest,
     sender: &Sender,
 ) -> Result<(), ApiError> {
-    if request.declaration.is_none() {
+    if request.stack.is_none() {
         state.check_fleet_change(spec, &sender.author).map_err(Rejection::from)?;
     }
     Ok(())
 }
 
-/// Refuses priorities above the maximum of their namespaces, unless they are in force already.
+/// Rejects priorities above the maximum of their namespaces, unless they are applied already.
 fn check_priorities(state: &icefield_cluster::State, spec: &Spec) -> Result<(), ApiError> {
     invalid(&spec.excessive_priorities(state.spec.as_deref()))
 }
 
-/// Refuses a spec under which a replica would start without its data.
+/// Rejects a spec under which a replica would start without its data.
 fn check_data(state: &icefield_cluster::State, spec: &Spec, request: &ApplyRequest) -> Result<(), ApiError> {
-    let is_rollback = request.declaration.as_ref().is_some_and(|declaration| declaration.withdraws);
+    let is_rollback = request.stack.as_ref().is_some_and(|stack| stack.withdraws);
     state.check_volumes(spec, is_rollback).map_err(|error| ApiError::new(ErrorCode::Conflict, error.to_string()))
 }
 
@@ -221,11 +222,11 @@ fn expected_state(
     is_shared: bool,
 ) -> Option<ExpectedState> {
     let depends = is_shared || !namespaces.is_empty() || !spec.excessive_priorities(None).is_empty();
-    let in_force = state.history.back().map(|entry| entry.revision);
-    depends.then_some(ExpectedState { spec: in_force, basis: None })
+    let applied_spec = state.history.back().map(|entry| entry.revision);
+    depends.then_some(ExpectedState { spec: applied_spec, basis: None })
 }
 
-/// Refuses a plan that would be different now, and says what has happened since it was made.
+/// Rejects a plan that would be different now, and says what has happened since it was made.
 fn check_plan(
     state: &icefield_cluster::State,
     scope: Scope<'_>,
@@ -235,9 +236,9 @@ fn check_plan(
 ) -> Result<(), ApiError> {
     /// The maximum number of events in the response.
     const MAX_EVENTS: usize = 10;
-    // If another spec is in force, the state itself refuses the command.
-    let is_in_force = |expect: &&PlanBasis| state.history.back().map(|entry| entry.revision) == expect.spec;
-    let Some(expect) = expect.filter(is_in_force) else { return Ok(()) };
+    // If another spec is applied, the state itself rejects the command.
+    let is_applied = |expect: &&PlanBasis| state.history.back().map(|entry| entry.revision) == expect.spec;
+    let Some(expect) = expect.filter(is_applied) else { return Ok(()) };
     let differs = |hash: &Revision| *hash != plan.hash();
     if !expect.plan.as_ref().is_some_and(differs) {
         return Ok(());
@@ -252,20 +253,20 @@ fn check_plan(
 }
 
 /// Checks a spec in which `part` has changed, without regard to the state. Its templates must have been checked.
-pub(crate) fn checked(spec: Spec, part: Option<&DeclarationName>) -> Result<Spec, ApiError> {
+pub(crate) fn checked(spec: Spec, part: Option<&StackName>) -> Result<Spec, ApiError> {
     invalid(&spec.validate_change_of(part))?;
     invalid(&unsent(&spec))?;
     Ok(spec)
 }
 
-/// Refuses a spec that has problems.
+/// Rejects a spec that has problems.
 pub(crate) fn invalid(problems: &Problems) -> Result<(), ApiError> {
     if problems.is_empty() {
         return Ok(());
     }
     let message = match problems.count() {
-        1 => "the spec has a problem".to_owned(),
-        count => format!("the spec has {count} problems"),
+        1 => "the spec has 1 error".to_owned(),
+        count => format!("the spec has {count} errors"),
     };
     Err(ErrorBody { code: ErrorCode::InvalidSpec, message, details: problems.lines() }.into())
 }
@@ -275,14 +276,14 @@ fn report(
     state: &icefield_cluster::State,
     spec: Spec,
     namespaces: &BTreeSet<Name>,
-    part: Option<&DeclarationName>,
+    part: Option<&StackName>,
 ) -> Result<(ResolvedSpec, PlanReport), ApiError> {
     state.check_cluster(&spec).map_err(Rejection::from)?;
     let mut scaled = state.scales.planned(&spec);
     scaled.retain(|planned| spec.declared_by.get(&planned.service) == part);
     let spec = resolved(state, spec, namespaces, part)?;
     // Before the placement, which is expensive for a spec far beyond its limits.
-    check_overreach(state, &spec, namespaces)?;
+    check_admission(state, &spec, namespaces)?;
     let mut report = PlanReport { scaled, ..view::plan_report(state, &spec) };
     if part.is_some() || !spec.declared_by.is_empty() {
         view::restrict_report(&mut report, state, &spec, part);
@@ -290,14 +291,14 @@ fn report(
     Ok((spec, report))
 }
 
-/// Returns the error that lists the replicas that would fit nowhere, with the reasons.
+/// Returns the error that lists the replicas that would fit on no node, with the reasons.
 pub(crate) fn unplaced(report: &PlanReport) -> ErrorBody {
-    const SHOWN: usize = 20;
+    const MAX_SHOWN: usize = 20;
     let message = match report.unplaced.len() {
-        1 => "one replica would fit nowhere".to_owned(),
-        count => format!("{count} replicas would fit nowhere"),
+        1 => "1 replica cannot be placed".to_owned(),
+        count => format!("{count} replicas cannot be placed"),
     };
-    // Successive replicas that fit nowhere for the same reasons share a line.
+    // Successive replicas that fit on no node for the same reasons share a line.
     let alike = |a: &UnplacedReplica, b: &UnplacedReplica| {
         a.service == b.service && a.index.is_followed_by(b.index) && a.reasons == b.reasons
     };
@@ -314,7 +315,7 @@ pub(crate) fn unplaced(report: &PlanReport) -> ErrorBody {
         format!("{which}: {}", reasons.collect::<Vec<_>>().join("; "))
     };
     let mut lines = report.unplaced.chunk_by(alike).map(line);
-    let mut details: Vec<String> = lines.by_ref().take(SHOWN).collect();
+    let mut details: Vec<String> = lines.by_ref().take(MAX_SHOWN).collect();
     match lines.count() {
         0 => {}
         more => details.push(format!("… and {more} more lines like these")),

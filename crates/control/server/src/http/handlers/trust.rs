@@ -10,7 +10,7 @@ use icefield_api::{
 };
 use icefield_cluster::state::{JoinRecord, PoolGrant, Rejection, Secret, TrustRejection, TrustStep, UserRecord};
 use icefield_cluster::{Command, State as Agreed};
-use icefield_pki::{Authority, TokenId};
+use icefield_pki::{CertificateAuthority, TokenId};
 use icefield_secrets::CaRecord;
 use icefield_spec::{Millis, Name};
 use serde::Deserialize;
@@ -26,9 +26,9 @@ use crate::http::write::{JsonWrite, Write};
 pub(crate) async fn trust(State(app): State<Arc<App>>) -> Result<Json<TrustResponse>, ApiError> {
     let state = app.group.state().await;
     let (Some(bundle), Some(mark)) = (state.trust.bundle.clone(), state.trust.mark) else { return Err(no_trust()) };
-    let roster = app.roster.borrow().clone();
+    let membership = app.membership.borrow().clone();
     let (servers, servers_as_of) =
-        roster.map_or_else(Default::default, |roster| (roster.servers.clone(), roster.as_of));
+        membership.map_or_else(Default::default, |membership| (membership.servers.clone(), membership.as_of));
     let revoked = state.trust.revoked.clone();
     Ok(Json(TrustResponse { schema: SCHEMA, bundle, signer: mark.signer, revoked, servers, servers_as_of }))
 }
@@ -51,15 +51,15 @@ pub(crate) async fn rotate(
             TrustStep::Advance { phase, without: state.trust.waits_for().into_iter().cloned().collect() }
         }
         (true, None) => {
-            let message = "no rotation is under way, so there is none to finish; `icefield ca rotate` starts one";
+            let message = "no CA rotation is in progress; start one with `icefield auth ca rotate`";
             return Err(ApiError::new(ErrorCode::Conflict, message));
         }
         (false, _) => {
             let cluster = state.spec.as_ref().map(|spec| spec.cluster.clone());
             let cluster = cluster.map_or_else(|| name("cluster"), Ok)?;
-            let authority = Authority::create(&cluster, now);
+            let authority = CertificateAuthority::create(&cluster, now);
             let authority = authority.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
-            let authority = key_to_seal_with(&app).await?.seal_authority(&authority).map_err(failure)?;
+            let authority = key_to_seal_with(&app).await?.seal_ca(&authority).map_err(failure)?;
             TrustStep::Rotate { authority: authority.into(), until: now + spread }
         }
     };
@@ -77,16 +77,16 @@ pub(crate) async fn create_join_token(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<JoinTokenRequest>,
 ) -> Result<Json<JoinTokens>, ApiError> {
-    let JoinTokenRequest { id, hash, role, name, pool, valid } = body.parse().await?;
+    let JoinTokenRequest { id, hash, role, name, pool, ttl } = body.parse().await?;
     if let Some(pool) = &pool {
         if role != JoinRole::Node || name.is_some() || pool.limit == 0 {
-            return Err(ApiError::invalid("a pool's token is for at least one node, and for none by name"));
+            return Err(ApiError::invalid("a pool token must allow at least one node and cannot be bound to a node name"));
         }
         if !app.state().await?.spec.as_ref().is_some_and(|spec| spec.pools.contains_key(&pool.name)) {
             return Err(Rejection::from(TrustRejection::NoPool(pool.name.clone())).into());
         }
     }
-    let expires = app.clock.now() + valid;
+    let expires = app.clock.now() + ttl;
     let record = JoinRecord {
         hash,
         role,
@@ -106,12 +106,12 @@ pub(crate) async fn revoke_join_token(
     Path(id): Path<String>,
     write: Write,
 ) -> Result<Json<JoinTokens>, ApiError> {
-    let id: TokenId = id.parse().map_err(|_| ApiError::invalid(format!("{id:?} is not the id of a token")))?;
+    let id: TokenId = id.parse().map_err(|_| ApiError::invalid(format!("invalid token ID {id:?}")))?;
     change_trust(&app, &write, TrustStep::RevokeJoinToken { id }).await?;
     Ok(Json(all_join_tokens(&*app.group.state().await)))
 }
 
-/// Returns the tokens of people and programs.
+/// Returns the tokens of users and API clients.
 pub(crate) async fn tokens(State(app): State<Arc<App>>) -> Result<Json<UserTokens>, ApiError> {
     let state = app.state().await?;
     Ok(Json(all_tokens(&app, &state)))
@@ -122,11 +122,11 @@ pub(crate) async fn create_token(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<UserTokenRequest>,
 ) -> Result<Json<UserTokens>, ApiError> {
-    let UserTokenRequest { name, token, role, namespaces, valid, ssh_keys } = body.parse().await?;
+    let UserTokenRequest { name, token, role, namespaces, ttl, ssh_keys } = body.parse().await?;
     let state = app.state().await?;
     namespaces.iter().try_for_each(|team| check_new_team(&state, team))?;
     let now = app.clock.now();
-    let secret = Secret::new(token, valid.unwrap_or_default().ends(now));
+    let secret = Secret::new(token, ttl.unwrap_or_default().expires(now));
     let record = UserRecord {
         role,
         namespaces,
@@ -145,8 +145,8 @@ pub(crate) async fn rotate_token(
     Path(user): Path<String>,
     JsonWrite(write, body): JsonWrite<UserTokenRotation>,
 ) -> Result<Json<UserTokens>, ApiError> {
-    let UserTokenRotation { token, overlap, valid } = body.parse().await?;
-    let token = Secret::new(token, valid.unwrap_or_default().ends(app.clock.now()));
+    let UserTokenRotation { token, overlap, ttl } = body.parse().await?;
+    let token = Secret::new(token, ttl.unwrap_or_default().expires(app.clock.now()));
     let step = TrustStep::RotateUser { name: name(&user)?, token, overlap };
     change_trust(&app, &write, step).await?;
     Ok(Json(all_tokens(&app, &*app.group.state().await)))
@@ -171,7 +171,7 @@ pub(crate) async fn admin_token(
 ) -> Result<Json<Done>, ApiError> {
     let AdminTokenRequest { name, token } = body.parse().await?;
     let at = app.clock.now();
-    let token = Secret::new(token, Validity::default().ends(at));
+    let token = Secret::new(token, Validity::default().expires(at));
     let prepare = async |state: Arc<Agreed>| {
         let step = match state.trust.users.get(&name) {
             None => {
@@ -192,7 +192,7 @@ pub(crate) async fn admin_token(
                 TrustStep::RotateUser { name: name.clone(), token, overlap: Millis::default() }
             }
             Some(record) => {
-                let message = format!("{name} has the role {}; name an admin, or somebody new", record.role);
+                let message = format!("{name} has the role {}; specify an admin or a new user", record.role);
                 return Err(ApiError::new(ErrorCode::Conflict, message));
             }
         };
@@ -227,11 +227,12 @@ pub(crate) async fn audit(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<
     Ok(Json(AuditLog { schema: SCHEMA, entries }))
 }
 
-/// Refuses a team that would take over an environment of another one.
+/// Rejects a team that would take over an environment of another one.
 pub(crate) fn check_new_team(state: &Agreed, team: &Name) -> Result<(), ApiError> {
     let Some((used, owner)) = state.taken_by_team(team) else { return Ok(()) };
     let message = format!(
-        "a team {team} would get {used}, an environment of {owner} with services or secrets; remove those, or take another name"
+        "team {team} would take over {used}, an environment of {owner} that has services or secrets; remove those, or choose \
+         another name"
     );
     Err(ApiError::new(ErrorCode::Conflict, message))
 }

@@ -20,13 +20,13 @@ use crate::http::names::readable;
 use crate::http::watch::query;
 
 /// The number of agents that are asked at the same time.
-const AT_ONCE: usize = 64;
+const MAX_CONCURRENT: usize = 64;
 /// The maximum size of an agent's response, in bytes. It has room for ten thousand replicas.
-const LARGEST: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// The timeout for an agent.
-const ANSWER: Duration = Duration::from_secs(2);
-/// The timeout for all agents. Those of the largest fleets do not all answer in that time.
-const ALL: Duration = Duration::from_secs(6);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for all agents. Those of the largest fleets do not all respond in that time.
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -34,7 +34,7 @@ struct UsageQuery {
     service: Option<String>,
 }
 
-/// Asks the agents what their replicas use at the moment.
+/// Queries the agents for their replicas' current resource usage.
 pub(crate) async fn usage(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<Usage>, ApiError> {
     let UsageQuery { service } = query(&uri)?;
     let state = app.state().await?;
@@ -43,33 +43,33 @@ pub(crate) async fn usage(State(app): State<Arc<App>>, sender: Sender, uri: Uri)
     let is_asked = |name: &_| service.as_ref().is_none_or(|service| name == service) && sender.scope(&state).has(name);
     let placed = placed.filter(|(replica, _)| is_asked(&replica.service));
     let nodes: BTreeSet<Name> = placed.map(|(_, assignment)| assignment.node.clone()).collect();
-    let end = Instant::now() + ALL;
+    let end = Instant::now() + TOTAL_TIMEOUT;
     let ask = async |node: Name| {
-        let answer = match AgentClient::of(&app, &state, &node) {
+        let response = match AgentClient::of(&app, &state, &node) {
             Ok(agent) => {
-                let answer = agent.json::<NodeUsage>("/v1/usage", ANSWER, LARGEST);
-                timeout_at(end, answer).await.ok().and_then(Result::ok)
+                let response = agent.json::<NodeUsage>("/v1/usage", RESPONSE_TIMEOUT, MAX_RESPONSE_BYTES);
+                timeout_at(end, response).await.ok().and_then(Result::ok)
             }
             Err(_) => None,
         };
-        (node, answer)
+        (node, response)
     };
-    let mut usage = Usage { schema: SCHEMA, nodes: Vec::new(), silent: Vec::new() };
-    let mut answers = iter(nodes).map(ask).buffer_unordered(AT_ONCE);
-    while let Some((node, answer)) = answers.next().await {
-        let Some(mut answer) = answer else {
-            usage.silent.push(node);
+    let mut usage = Usage { schema: SCHEMA, nodes: Vec::new(), unreachable: Vec::new() };
+    let mut responses = iter(nodes).map(ask).buffer_unordered(MAX_CONCURRENT);
+    while let Some((node, response)) = responses.next().await {
+        let Some(mut response) = response else {
+            usage.unreachable.push(node);
             continue;
         };
-        // A node may only speak for its own replicas, and once for each.
+        // A node may report only its own replicas, and each only once.
         let is_own = |replica: &_| state.placed.get(replica).is_some_and(|assignment| assignment.node == node);
-        answer.replicas.retain(|used| is_asked(&used.replica.service) && is_own(&used.replica));
-        answer.replicas.sort_by(|one, other| one.replica.cmp(&other.replica));
-        answer.replicas.dedup_by(|one, other| one.replica == other.replica);
-        answer.node = node;
-        usage.nodes.push(answer);
+        response.replicas.retain(|used| is_asked(&used.replica.service) && is_own(&used.replica));
+        response.replicas.sort_by(|one, other| one.replica.cmp(&other.replica));
+        response.replicas.dedup_by(|one, other| one.replica == other.replica);
+        response.node = node;
+        usage.nodes.push(response);
     }
     usage.nodes.sort_by(|one, other| one.node.cmp(&other.node));
-    usage.silent.sort();
+    usage.unreachable.sort();
     Ok(Json(usage))
 }

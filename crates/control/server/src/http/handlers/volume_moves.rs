@@ -49,35 +49,35 @@ pub(crate) async fn cancel(
     let VolumeRelease { owner } = body.parse().await?;
     let state = app.state().await?;
     let Some((replica, running)) = owner.replica().zip(state.move_of(&owner)) else {
-        return Err(ApiError::not_found(format!("no volumes of {owner} are moving")));
+        return Err(ApiError::not_found(format!("no volume move is in progress for {owner}")));
     };
     change(&app, &write, VolumeStep::AbortMove { replica, number: running.number, reason: MoveAbort::Cancelled }).await
 }
 
 /// Checks that the volumes of `owner` can move to `node`: by the rules of placement, and by the space on its disk.
 async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<VolumeMovePreview, ApiError> {
-    /// The timeout for the agents' answers. They look at every file.
-    const ANSWER: Duration = Duration::from_secs(25);
+    /// The timeout for the agents' responses. They look at every file.
+    const RESPONSE_TIMEOUT: Duration = Duration::from_secs(25);
     /// The maximum size of a response, in bytes.
-    const LARGEST: usize = 1 << 10;
+    const MAX_RESPONSE_BYTES: usize = 1 << 10;
     let state = app.state().await?;
     let whose = owner.clone();
     let to = node.clone();
-    let look =
+    let inspect =
         move |state: &icefield_cluster::State, _: Option<&Observations>| view::movable_volumes(state, &whose, &to);
-    let MovableVolumes { replica, from, ids } = app.look(Arc::clone(&state), look).await?.map_err(ApiError::from)?;
+    let MovableVolumes { replica, from, ids } = app.inspect(Arc::clone(&state), inspect).await?.map_err(ApiError::from)?;
     let measure = async |node: &Name| {
         let mut total = VolumeSize { size: Bytes::default(), free: Bytes::default() };
         for id in &ids {
             let agent = AgentClient::of(app, &state, node)?;
-            let VolumeSize { size, free } = agent.json(&format!("/v1/volumes/{id}"), ANSWER, LARGEST).await?;
+            let VolumeSize { size, free } = agent.json(&format!("/v1/volumes/{id}"), RESPONSE_TIMEOUT, MAX_RESPONSE_BYTES).await?;
             total = VolumeSize { size: Bytes::new(total.size.get().saturating_add(size.get())), free };
         }
         Ok::<_, ApiError>(total)
     };
     let (here, there) = futures_util::future::try_join(measure(&from), measure(node)).await?;
     if there.free <= here.size {
-        let message = format!("the volumes of {owner} take {}, and {node} has only {} free", here.size, there.free);
+        let message = format!("the volumes of {owner} need {}, but {node} has only {} free", here.size, there.free);
         return Err(ApiError::new(ErrorCode::Conflict, message));
     }
     let runs = state.placed.get(&replica).is_some();

@@ -18,7 +18,7 @@ use crate::http::app::App;
 use crate::http::auth::guard::{body_budget, guard};
 use crate::http::blocking::may_block;
 use crate::http::body;
-use crate::http::error::{ApiError, is_maybe_done, is_retryable};
+use crate::http::error::{ApiError, is_maybe_applied, is_retryable};
 use crate::http::fairness::admission::{Admitted, BodyBudget};
 use crate::http::fairness::parse_memory::ParsePermit;
 use crate::http::fairness::requester::Requester;
@@ -27,12 +27,10 @@ use crate::http::headers::{FORWARDED, KEY};
 use crate::http::limits::body_limit;
 use crate::http::reading::is_stale;
 
-/// Has a request answered by the leader, which is this server or another one. A client that accepts a response that may
-/// be out of date gets this server's own.
+/// Routes a request to the leader, which may be this server. Stale reads are served locally.
 ///
-/// While there is no leader, the request waits for one, so that clients need not know about elections. A request that
-/// was lost on the way is sent again. If it changes something, its idempotency key ensures that it is carried out only
-/// once.
+/// While there is no leader, the request waits for one, so that clients need not handle elections. A request lost in transit is retried;
+/// for a write, the idempotency key makes that safe.
 pub(crate) async fn dispatch(app: &Arc<App>, route: &Route, request: Request) -> Response {
     let operation = route.operation;
     let (mut parts, body) = request.into_parts();
@@ -48,21 +46,21 @@ pub(crate) async fn dispatch(app: &Arc<App>, route: &Route, request: Request) ->
     let answer = match with_key(operation, &mut parts) {
         // The futures are boxed because thousands of requests wait here, and each would otherwise reserve memory for
         // both.
-        Ok(()) if is_stale(operation, &parts) => Ok(Box::pin(own_answer(app, route, parts, body)).await),
+        Ok(()) if is_stale(operation, &parts) => Ok(Box::pin(local_response(app, route, parts, body)).await),
         Ok(()) if operation.is_relayed => {
             match handle(app, route, Request::from_parts(parts.clone(), Body::from(body.clone()))).await {
-                // Only the leader can refuse a sender, because this server's state may be out of date.
+                // Only the leader can reject a sender, because this server's state may be out of date.
                 response if is_retryable(response.headers()) => {
-                    Box::pin(leaders_answer(app, route, &parts, body)).await
+                    Box::pin(leader_response(app, route, &parts, body)).await
                 }
                 response => Ok(response),
             }
         }
         Ok(()) => {
-            let is_of_crowd =
+            let is_bulk =
                 matches!(*requester, Requester::Node(_)) && matches!(kind, RequestKind::Read | RequestKind::Write);
-            let _turn = if is_of_crowd { app.forward_turns.acquire().await.ok() } else { None };
-            Box::pin(leaders_answer(app, route, &parts, body)).await
+            let _guard = if is_bulk { app.forward_permits.acquire().await.ok() } else { None };
+            Box::pin(leader_response(app, route, &parts, body)).await
         }
         Err(failure) => Err(failure),
     };
@@ -71,7 +69,7 @@ pub(crate) async fn dispatch(app: &Arc<App>, route: &Route, request: Request) ->
     app.admission.charge_until_sent(admitted, kind, answer.unwrap_or_else(IntoResponse::into_response))
 }
 
-/// Reads a request's body and lets the request in, or refuses it.
+/// Reads a request's body and runs admission control.
 async fn admit(
     app: &Arc<App>,
     operation: &'static Operation,
@@ -80,10 +78,10 @@ async fn admit(
     body: Body,
 ) -> Result<(Admitted, ParsePermit, Bytes), ApiError> {
     let kind = operation.kind_of(parts.uri.query());
-    requester.claim_place(&parts.extensions)?;
+    requester.claim_slot(&parts.extensions)?;
     app.admission.check(kind, requester)?;
     let body_budget = match hyper::body::Body::is_end_stream(&body) {
-        true => BodyBudget::Strangers,
+        true => BodyBudget::Unauthenticated,
         false => body_budget(app, operation, parts, requester.is_known()).await?,
     };
     let mut held = app.admission.body(body_budget, requester);
@@ -104,7 +102,7 @@ fn with_key(operation: &Operation, parts: &mut Parts) -> Result<(), ApiError> {
     match parts.headers.get(KEY) {
         Some(key) => {
             let key = key.to_str().unwrap_or_default().parse::<IdempotencyKey>();
-            key.map(drop).map_err(ApiError::invalid)
+            key.map(drop).map_err(|error| ApiError::invalid(error.to_string()))
         }
         None => {
             let key = HeaderValue::from_str(IdempotencyKey::fresh().as_str());
@@ -116,8 +114,8 @@ fn with_key(operation: &Operation, parts: &mut Parts) -> Result<(), ApiError> {
 
 /// Checks a request's permission and runs its handler on this server.
 ///
-/// Everything in a handler of the kind [`RequestKind::Compute`] takes time in proportion to the number of replicas, also
-/// copying a spec and writing the response. So all of it runs where it cannot hold up Raft.
+/// Everything in a handler of the kind [`RequestKind::Compute`] takes time in proportion to the number of replicas, also copying a spec and
+/// writing the response. So all of it runs where it cannot block Raft.
 async fn handle(app: &Arc<App>, route: &Route, request: Request) -> Response {
     match route.operation.kind {
         RequestKind::Compute => Box::pin(may_block(guard(app, route, request))).await,
@@ -125,9 +123,8 @@ async fn handle(app: &Arc<App>, route: &Route, request: Request) -> Response {
     }
 }
 
-/// Returns this server's own answer, marked as possibly out of date. That includes the response that something does not
-/// exist.
-async fn own_answer(app: &Arc<App>, route: &Route, parts: Parts, body: Bytes) -> Response {
+/// Serves a stale read from the local state. Even a 404 is marked as stale.
+async fn local_response(app: &Arc<App>, route: &Route, parts: Parts, body: Bytes) -> Response {
     let stale = app.stale(&*app.group.state().await).header();
     let mut response = handle(app, route, Request::from_parts(parts, Body::from(body))).await;
     if let Ok(stale) = HeaderValue::from_str(&stale) {
@@ -136,14 +133,14 @@ async fn own_answer(app: &Arc<App>, route: &Route, parts: Parts, body: Bytes) ->
     response
 }
 
-async fn leaders_answer(app: &Arc<App>, route: &Route, parts: &Parts, body: Bytes) -> Result<Response, ApiError> {
-    /// The pause before a leader that cannot be reached is tried again.
-    const PAUSE: Duration = Duration::from_millis(20);
+async fn leader_response(app: &Arc<App>, route: &Route, parts: &Parts, body: Bytes) -> Result<Response, ApiError> {
+    /// The delay before a leader that cannot be reached is tried again.
+    const RETRY_DELAY: Duration = Duration::from_millis(20);
     let operation = route.operation;
     let forwarded = parts.headers.contains_key(FORWARDED);
     let until = Instant::now() + app.timings.leader_timeout;
     let mut leader = app.group.leader();
-    // The response to give if some leader may have carried out the request.
+    // The response to give if some leader may have executed the request.
     let mut lost = None;
     loop {
         let now = leader.borrow_and_update().clone();
@@ -154,31 +151,31 @@ async fn leaders_answer(app: &Arc<App>, route: &Route, parts: &Parts, body: Byte
                 if !is_retryable(response.headers()) || forwarded || Instant::now() >= until {
                     return Ok(response);
                 }
-                lost = Some(response).filter(|response| is_maybe_done(response.headers())).or(lost);
+                lost = Some(response).filter(|response| is_maybe_applied(response.headers())).or(lost);
             }
             // Two servers that take each other for the leader must not send a request back and forth.
             _ if forwarded => return Err(ApiError::not_leader()),
             Leader::Other(member) => {
                 match forward_until_replaced(app, &member, &mut leader, operation, parts, body.clone()).await {
                     Ok(response) if !is_retryable(response.headers()) => return Ok(response),
-                    Ok(response) if is_maybe_done(response.headers()) => lost = Some(response),
+                    Ok(response) if is_maybe_applied(response.headers()) => lost = Some(response),
                     Ok(_) | Err(ForwardError::NotSent) => {}
                     Err(ForwardError::Lost) => {
                         lost.get_or_insert_with(|| ApiError::unknown(&[]).into_response());
                     }
                 }
             }
-            Leader::Nobody => {}
+            Leader::Unknown => {}
         }
-        // A new leader is tried at once. If the leader stays the same, it is tried again after a pause.
-        let pause = if leader.borrow().clone() == Leader::Nobody { until } else { Instant::now() + PAUSE };
+        // A new leader is tried at once. If the leader stays the same, it is tried again after a delay.
+        let delay = if leader.borrow().clone() == Leader::Unknown { until } else { Instant::now() + RETRY_DELAY };
         tokio::select! {
             _ = leader.changed() => {}
-            () = tokio::time::sleep_until(pause) => {}
+            () = tokio::time::sleep_until(delay) => {}
         }
         if Instant::now() >= until {
             let unknown = if operation.is_write { lost } else { None };
-            return unknown.ok_or_else(|| ApiError::leaderless(&app.peer_reports.silent()));
+            return unknown.ok_or_else(|| ApiError::leaderless(&app.peer_reports.unreachable()));
         }
     }
 }
@@ -195,7 +192,7 @@ async fn forward_until_replaced(
     let replaced = |leader: &Leader| match leader {
         Leader::Me(_) => true,
         Leader::Other(member) => member != to,
-        Leader::Nobody => false,
+        Leader::Unknown => false,
     };
     tokio::select! {
         response = Box::pin(forward::forward(app, to, operation, parts, body)) => response,

@@ -11,25 +11,25 @@ use icefield_raft::Member;
 
 use crate::http::app::App;
 use crate::http::auth::guard::sender_header;
-use crate::http::error::repeat_mark;
+use crate::http::error::retry_marker;
 use crate::http::headers::{FORWARDED, KEY, PEER, TRACE, TRACES_OF_REPLICAS};
-use crate::http::limits::BUFFERED_ANSWER;
+use crate::http::limits::MAX_BUFFERED_RESPONSE;
 use crate::http::response::Streaming;
 use crate::http::watch::forward_timeout;
 
 /// The header with the leader's URL in a forwarded response. A client that sends its next request there saves the detour.
-const LEADER: HeaderName = HeaderName::from_static(ServerStatus::LEADER_HEADER);
+const LEADER_HEADER: HeaderName = HeaderName::from_static(ServerStatus::LEADER_HEADER);
 
-/// The reason why another server did not answer a forwarded request.
+/// The reason why another server did not respond to a forwarded request.
 #[derive(Debug)]
 pub(crate) enum ForwardError {
     /// The other server could not be reached, and has not seen the request.
     NotSent,
-    /// The other server may have seen the request and carried it out.
+    /// The other server may have seen the request and executed it.
     Lost,
 }
 
-/// Forwards a request to another server. The body of the response is passed on while it arrives.
+/// Forwards a request to another server. The body of the response is forwarded while it arrives.
 pub(crate) async fn forward(
     app: &App,
     to: &Member,
@@ -55,20 +55,20 @@ pub(crate) async fn forward(
     };
     let mut response = buffer_if_short(relay(answer)).await?;
     if let Ok(leader) = HeaderValue::from_str(&to.api) {
-        response.headers_mut().insert(LEADER, leader);
+        response.headers_mut().insert(LEADER_HEADER, leader);
     }
     Ok(response)
 }
 
-/// Reads a short answer to its end, so that a slow client does not occupy a connection to the other server.
+/// Reads a short response to its end, so that a slow client does not occupy a connection to the other server.
 async fn buffer_if_short(response: Response) -> Result<Response, ForwardError> {
     /// The timeout for the rest of such a response.
-    const REST: Duration = Duration::from_secs(10);
-    if response.body().size_hint().exact().is_none_or(|size| size > BUFFERED_ANSWER) {
+    const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+    if response.body().size_hint().exact().is_none_or(|size| size > MAX_BUFFERED_RESPONSE) {
         return Ok(response);
     }
     let (mut head, body) = response.into_parts();
-    match tokio::time::timeout(REST, to_bytes(body, BUFFERED_ANSWER as usize)).await {
+    match tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, MAX_BUFFERED_RESPONSE as usize)).await {
         Ok(Ok(body)) => {
             head.extensions.remove::<Streaming>();
             Ok(Response::from_parts(head, Body::from(body)))
@@ -85,12 +85,12 @@ fn relay(answer: reqwest::Response) -> Response {
     let others = [RETRY_AFTER, X_CONTENT_TYPE_OPTIONS, CACHE_CONTROL, TRACES_OF_REPLICAS]
         .map(|name| (header(name.clone()), name));
     let marked = answer.headers().clone();
-    // The body keeps its exact length, which decides how it is passed on and what its requester is charged.
+    // The body keeps its exact length, which decides how it is forwarded and what its requester is charged.
     let mut response = Response::new(Body::new(reqwest::Body::from(answer)));
     response.extensions_mut().insert(Streaming);
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, kind);
-    repeat_mark(&marked, response.headers_mut());
+    retry_marker(&marked, response.headers_mut());
     for (value, name) in others {
         if let Some(value) = value {
             response.headers_mut().insert(name, value);

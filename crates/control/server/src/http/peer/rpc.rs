@@ -10,12 +10,12 @@ use icefield_listen::ConnectionSlot;
 use icefield_raft::{GROUP_HEADER, Leader, Rpc, RpcError, TO_HEADER};
 
 use crate::http::app::App;
-use crate::http::auth::guard::may_be_peer;
+use crate::http::auth::guard::is_raft_peer;
 use crate::http::body;
 use crate::http::error::ApiError;
 use crate::http::limits::PEER_BODY;
 
-/// Answers a message from another server of the group.
+/// Handles a Raft RPC from another server.
 pub(crate) async fn answer(
     rpc: Rpc,
     State(app): State<Arc<App>>,
@@ -23,8 +23,8 @@ pub(crate) async fn answer(
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    if !may_be_peer(&app, &extensions).await {
-        let message = "this is for the servers of the group alone, by their certificates";
+    if !is_raft_peer(&app, &extensions).await {
+        let message = "this endpoint requires the client certificate of a cluster server";
         return ApiError::new(ErrorCode::Forbidden, message).into_response();
     }
     // Without TLS, only such a message shows that the client is a server.
@@ -35,7 +35,7 @@ pub(crate) async fn answer(
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     // This is checked before the body takes up memory.
     if !app.group.is_addressed_here(header(GROUP_HEADER), header(TO_HEADER)) {
-        return refusal(&RpcError::Misdirected);
+        return rejection(&RpcError::Misdirected);
     }
     let body = match body::read(body, PEER_BODY, |_| Ok(())).await {
         Ok(body) => body,
@@ -44,15 +44,15 @@ pub(crate) async fn answer(
     match app.group.answer(rpc, header(GROUP_HEADER), header(TO_HEADER), body).await {
         Ok(answer) => {
             if rpc == Rpc::Append && matches!(*app.group.leader().borrow(), Leader::Other(_)) {
-                app.leader_heard.store(app.clock.now().millis(), Ordering::Relaxed);
+                app.last_leader_contact.store(app.clock.now().millis(), Ordering::Relaxed);
             }
             answer.into_response()
         }
-        Err(error) => refusal(&error),
+        Err(error) => rejection(&error),
     }
 }
 
-fn refusal(error: &RpcError) -> Response {
+fn rejection(error: &RpcError) -> Response {
     let status = match error {
         RpcError::Misdirected => StatusCode::MISDIRECTED_REQUEST,
         RpcError::Malformed(_) => StatusCode::BAD_REQUEST,

@@ -1,4 +1,4 @@
-//! Brings an alert to one receiver.
+//! Delivers an alert to one receiver.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -42,7 +42,7 @@ async fn send_to(app: &App, receiver: &AlertReceiver, alert: &Alert) -> Result<(
     match receiver {
         AlertReceiver::Webhook { endpoint } => app.monitoring.outside.post(app, endpoint, &endpoint.url, json).await,
         AlertReceiver::Email(email) => mail(app, email, alert).await,
-        AlertReceiver::Command { command } => run_program(&app.extras.alert_programs, command, &json).await,
+        AlertReceiver::Command { command } => run_command(&app.extras.alert_programs, command, &json).await,
     }
 }
 
@@ -62,7 +62,7 @@ async fn mail(app: &App, email: &EmailReceiver, alert: &Alert) -> Result<(), Ext
         let value = secret(app, name).await?;
         let parts = value.text().and_then(|text| text.trim_end().split_once(':'));
         let (user, password) =
-            parts.ok_or_else(|| ExternalError::other(format!("the secret {name} is not USER:PASSWORD")))?;
+            parts.ok_or_else(|| ExternalError::other(format!("secret {name} must have the form USER:PASSWORD")))?;
         login = Some(Credentials::new(user.into(), password.into()));
     }
     let server = email.server.clone();
@@ -78,8 +78,9 @@ async fn mail(app: &App, email: &EmailReceiver, alert: &Alert) -> Result<(), Ext
     sent.await.map_err(ExternalError::other)?.map_err(ExternalError::other)
 }
 
-/// Runs a program of the server's operator. Whoever may change the fleet's file must not be able to run others on a server.
-pub(crate) async fn run_program(
+/// Runs an executable that the server's operator has allowed. Write access to the fleet's spec must not grant arbitrary code execution on a
+/// server.
+pub(crate) async fn run_command(
     directories: &[PathBuf],
     command: &[String],
     input: &[u8],
@@ -88,7 +89,7 @@ pub(crate) async fn run_program(
     let program =
         directories.iter().map(|directory| directory.join(name)).find(|path| !name.contains('/') && path.is_file());
     let program = program.ok_or_else(|| {
-        ExternalError::other(format!("{name} is not among the programs for this purpose on the leading server"))
+        ExternalError::other(format!("{name} is not an allowed executable for this purpose on the leader"))
     })?;
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);
@@ -98,5 +99,5 @@ pub(crate) async fn run_program(
         let _ = stdin.write_all(input).await;
     }
     let status = child.wait().await.map_err(ExternalError::other)?;
-    if status.success() { Ok(()) } else { Err(ExternalError::other(format!("{name} has ended with {status}"))) }
+    if status.success() { Ok(()) } else { Err(ExternalError::other(format!("{name} failed with {status}"))) }
 }

@@ -22,23 +22,24 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use self::debounce::{Debounce, Difference};
-pub(crate) use self::deliver::run_program;
+pub(crate) use self::deliver::run_command;
 use self::deliver::{describe, send};
 use self::ledger::AlertLedger;
 use super::add_event;
 use crate::http::App;
 
-/// The shortest time between two evaluations of the conditions.
+/// The minimum time between two evaluations of the conditions.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The time without a leader after which a server reports a lost quorum. An election takes far less.
-const NO_LEADER: Duration = Duration::from_secs(15);
-/// The first and the longest pause before a failed delivery is repeated.
+const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(15);
+/// The minimum and maximum backoff for retrying a failed delivery.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
 /// The time between two requests to the dead man's switch.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Sends the alerts of one term.
+#[tracing::instrument(name = "alerting", skip_all)]
 pub(super) async fn notify(app: &Arc<App>) {
     // The state has what earlier leaders have sent only once this one is confirmed.
     let state = loop {
@@ -59,17 +60,18 @@ pub(super) async fn notify(app: &Arc<App>) {
             && let Ok(state) = app.state().await
             && let Ok(status) = app.status(state).await
         {
-            let is_measured = app.leading.look(|seen| seen.has_findings(FindingSource::Metrics)).await == Ok(true);
+            let is_measured = app.leader_state.inspect(|seen| seen.has_findings(FindingSource::Metrics)).await == Ok(true);
             debounce.update(status.conditions, is_measured, Instant::now());
             firing.send_replace(debounce.firing());
         }
         deliveries.follow(app, receivers, &firing, AlertLedger::Replicated);
         // The status of a large fleet takes a while.
-        sleep(INTERVAL.max(start.elapsed() * 10).min(NO_LEADER * 4)).await;
+        sleep(INTERVAL.max(start.elapsed() * 10).min(NO_LEADER_TIMEOUT * 4)).await;
     }
 }
 
-/// Reports a lost quorum and its return, for as long as the future is awaited. Every server does this.
+/// Reports a lost quorum and its return until cancelled. Every server does this.
+#[tracing::instrument(name = "quorum_watch", skip_all)]
 pub(super) async fn watch_quorum(app: &Arc<App>) {
     let firing = watch::Sender::new(Vec::new());
     let mut deliveries = Deliveries::default();
@@ -78,14 +80,14 @@ pub(super) async fn watch_quorum(app: &Arc<App>) {
         sleep(Duration::from_secs(1)).await;
         let leader = app.group.leader().borrow().clone();
         let has_leader = match leader {
-            Leader::Nobody => false,
+            Leader::Unknown => false,
             Leader::Other(_) => true,
-            Leader::Me(_) => app.group.since_quorum_ack().is_some_and(|ago| ago < NO_LEADER / 3),
+            Leader::Me(_) => app.group.since_quorum_ack().is_some_and(|ago| ago < NO_LEADER_TIMEOUT / 3),
         };
         if has_leader {
             led = Instant::now();
         }
-        let is_lost = led.elapsed() >= NO_LEADER;
+        let is_lost = led.elapsed() >= NO_LEADER_TIMEOUT;
         if is_lost == firing.borrow().is_empty() {
             let condition = is_lost.then(|| view::quorum_lost(&format!("server {}", app.group.name())));
             firing.send_replace(condition.into_iter().collect());
@@ -98,6 +100,7 @@ pub(super) async fn watch_quorum(app: &Arc<App>) {
 }
 
 /// Tells the dead man's switch during one term that the cluster has a leader with a quorum.
+#[tracing::instrument(name = "dead_mans_switch", skip_all)]
 pub(super) async fn ping(app: &Arc<App>) {
     let mut is_failing = false;
     loop {
@@ -108,8 +111,8 @@ pub(super) async fn ping(app: &Arc<App>) {
         };
         if app.state().await.is_ok() {
             let sent = app.monitoring.outside.post(app, &switch, &switch.url, b"{}".to_vec()).await;
-            if let (Err(error), false) = (&sent, is_failing) {
-                add_event(app, EventKind::Alert, "alerts".into(), format!("the dead man's switch fails: {error}"))
+            if !is_failing && let Err(error) = &sent {
+                add_event(app, EventKind::Alert, "alerts".into(), format!("cannot ping the dead man's switch: {error}"))
                     .await;
             }
             is_failing = sent.is_err();
@@ -149,6 +152,7 @@ impl Deliveries {
 }
 
 /// Keeps one receiver up to date. A failed delivery is repeated with the conditions of that later time.
+#[tracing::instrument(name = "alert_delivery", skip_all)]
 async fn deliver(
     app: Arc<App>,
     receiver: AlertReceiver,
@@ -173,7 +177,7 @@ async fn deliver(
         let alert =
             Alert { schema: SCHEMA, at: app.clock.now(), cluster: cluster.clone(), firing: begun, resolved, text };
         if let Err(error) = send(&app, &receiver, &alert).await {
-            let message = format!("an alert by {} has failed, and is retried: {error}", describe(&receiver));
+            let message = format!("cannot deliver an alert via {}, retrying: {error}", describe(&receiver));
             tracing::warn!("{message}");
             if backoff == MIN_BACKOFF && ledger == AlertLedger::Replicated {
                 add_event(&app, EventKind::Alert, "alerts".into(), message).await;

@@ -1,4 +1,4 @@
-//! The leader's memory of one service with `auto()`.
+//! The leader's autoscaling state for one service with `auto()`.
 
 use icefield_api::{RolloutState, ScaleReason, ScalingBlocker, ServiceStatus};
 use icefield_autoscale::{Cause, LearnedPolicy, Meter, Need, Observation, Scaler, seconds};
@@ -8,7 +8,7 @@ use icefield_spec::{Autoscale, Cpu, LoadTarget, Millis, Service};
 
 use super::load::{STARTS, reading, start_seconds, value};
 
-/// The number of steps in a row after which a hindrance is believed.
+/// The number of consecutive steps after which a blocker is reported.
 const BLOCKED_STEPS: u32 = 3;
 
 #[derive(Debug, Clone)]
@@ -23,21 +23,21 @@ pub(crate) struct Autoscaler {
     pub(super) need: Option<f32>,
     /// The number of replicas that it would have, if changes are only proposed.
     pub(super) proposed: Option<u32>,
-    /// The hindrance of the last step, with the number of steps for which it has lasted.
-    pub(super) hindrance: Option<(ScalingBlocker, u32)>,
-    /// The hindrance of the last event, and the time of that event or of the last proposal.
-    told: (Option<ScalingBlocker>, Option<u32>),
-    /// The number of the last proposal that was an event.
+    /// The blocker in the last step, and the number of steps for which it has lasted.
+    pub(super) blocker: Option<(ScalingBlocker, u32)>,
+    /// The last reported blocker, and the time of that event or of the last recommendation.
+    reported: (Option<ScalingBlocker>, Option<u32>),
+    /// The replica count of the last recommendation that was reported as an event.
     advised: Option<u32>,
     /// The number of steps in a row in which its last replicas had no node.
     unplaced: u32,
-    /// The most replicas that have found room, and the time of that finding.
-    room: Option<(u32, u32)>,
+    /// The highest replica count that could be placed, and the time when that was observed.
+    replica_cap: Option<(u32, u32)>,
 }
 
 impl Autoscaler {
     pub(super) fn new(service: &Service, auto: &Autoscale) -> Self {
-        let (meter, scaler, lessons, learned, need, proposed, hindrance, told, advised, unplaced, room) =
+        let (meter, scaler, lessons, learned, need, proposed, blocker, reported, advised, unplaced, replica_cap) =
             Default::default();
         Self {
             auto: auto.clone(),
@@ -48,11 +48,11 @@ impl Autoscaler {
             learned,
             need,
             proposed,
-            hindrance,
-            told,
+            blocker,
+            reported,
             advised,
             unplaced,
-            room,
+            replica_cap,
         }
     }
 
@@ -65,7 +65,7 @@ impl Autoscaler {
         self.learned.is_none_or(|learned| learned.abs_diff(now) >= LearnedPolicy::lifetime(&self.auto))
     }
 
-    pub(super) fn teach(&mut self, lessons: LearnedPolicy, now: u32) {
+    pub(super) fn set_policy(&mut self, lessons: LearnedPolicy, now: u32) {
         self.lessons = lessons;
         self.learned = Some(now);
     }
@@ -105,18 +105,18 @@ impl Autoscaler {
         };
         let (wanted, cause) = self.scaler.decide(&self.auto, &self.lessons, seen);
         let acts = !is_pinned && !self.auto.recommend;
-        let to = if acts { wanted.min(self.room(status, now)) } else { wanted };
+        let to = if acts { wanted.min(self.replica_cap(status, now)) } else { wanted };
         self.proposed = (!acts).then_some(to);
-        let hindrance = match self.need {
+        let blocker = match self.need {
             _ if is_pinned && !self.auto.recommend => Some(ScalingBlocker::Pinned),
-            _ if to < wanted => Some(ScalingBlocker::NoRoom),
+            _ if to < wanted => Some(ScalingBlocker::NoCapacity),
             Some(need) if to == self.auto.max && need > to as f32 * 1.1 => Some(ScalingBlocker::AtMax),
             _ => (!is_complete).then_some(ScalingBlocker::Unmeasured),
         };
-        let lasted = self.hindrance.filter(|(last, _)| Some(*last) == hindrance).map_or(0, |(_, steps)| steps);
-        self.hindrance = hindrance.map(|hindrance| (hindrance, lasted.saturating_add(1)));
+        let lasted = self.blocker.filter(|(last, _)| Some(*last) == blocker).map_or(0, |(_, steps)| steps);
+        self.blocker = blocker.map(|blocker| (blocker, lasted.saturating_add(1)));
         let reason = match to < wanted.min(from) {
-            true => Some(ScaleReason::NoRoom),
+            true => Some(ScaleReason::NoCapacity),
             false => need.map(|need| self.reason(cause, need, service.replicas, step)),
         };
         let change = if to != service.replicas {
@@ -140,43 +140,43 @@ impl Autoscaler {
         }
     }
 
-    /// Returns the most replicas to ask for. Those that fit nowhere are taken back for a hold, because they would make the service's
-    /// next rollout fail.
-    fn room(&mut self, status: &ServiceStatus, now: u32) -> u32 {
+    /// Returns the cap on the replica count. Unplaceable replicas are withdrawn for one scale-down delay, because they would make the
+    /// service's next rollout fail.
+    fn replica_cap(&mut self, status: &ServiceStatus, now: u32) -> u32 {
         let waiting = status.replicas.iter().rev().take_while(|replica| replica.node.is_none()).count();
         let placed = u32::try_from(status.replicas.len() - waiting).unwrap_or(u32::MAX);
         self.unplaced = if placed < status.desired { self.unplaced.saturating_add(1) } else { 0 };
         if self.unplaced >= BLOCKED_STEPS {
-            self.room = Some((self.auto.clamp(placed), now));
+            self.replica_cap = Some((self.auto.clamp(placed), now));
         }
-        self.room.take_if(|(_, since)| since.abs_diff(now) > seconds(self.auto.scale_down_delay).max(30));
-        self.room.map_or(u32::MAX, |(most, _)| most)
+        self.replica_cap.take_if(|(_, since)| since.abs_diff(now) > seconds(self.auto.scale_down_delay).max(30));
+        self.replica_cap.map_or(u32::MAX, |(most, _)| most)
     }
 
-    /// Returns the text for a new hindrance or for a proposal, at most once in a hold.
+    /// Returns the event message for a new blocker or a recommendation, at most once per scale-down delay.
     fn note(&mut self, proposal: Option<&ReplicaChange>, now: u32) -> Option<String> {
-        let lasting = self.hindrance.filter(|(hindrance, steps)| match hindrance {
+        let lasting = self.blocker.filter(|(blocker, steps)| match blocker {
             ScalingBlocker::Pinned => false,
             // Every new service is without measurements until it has started.
             ScalingBlocker::Unmeasured => *steps >= 4 * BLOCKED_STEPS,
-            ScalingBlocker::AtMax | ScalingBlocker::NoRoom => *steps >= BLOCKED_STEPS,
+            ScalingBlocker::AtMax | ScalingBlocker::NoCapacity => *steps >= BLOCKED_STEPS,
         });
-        let hindrance = lasting.map(|(hindrance, _)| hindrance);
-        if self.hindrance.is_none() {
-            self.told.0 = None;
+        let blocker = lasting.map(|(blocker, _)| blocker);
+        if self.blocker.is_none() {
+            self.reported.0 = None;
         }
-        if self.told.1.is_some_and(|told| told.abs_diff(now) < seconds(self.auto.scale_down_delay)) {
+        if self.reported.1.is_some_and(|reported| reported.abs_diff(now) < seconds(self.auto.scale_down_delay)) {
             return None;
         }
-        let text = match (hindrance.filter(|hindrance| Some(*hindrance) != self.told.0), proposal) {
-            (Some(hindrance), _) => hindrance.to_string(),
+        let text = match (blocker.filter(|blocker| Some(*blocker) != self.reported.0), proposal) {
+            (Some(blocker), _) => blocker.to_string(),
             (None, Some(ReplicaChange { from, to, reason, .. })) if self.advised != Some(*to) => {
                 self.advised = Some(*to);
-                format!("{to} replicas are proposed instead of {from}: {reason}")
+                format!("recommends {to} replicas instead of {from}: {reason}")
             }
             (None, _) => return None,
         };
-        self.told = (hindrance.or(self.told.0), Some(now));
+        self.reported = (blocker.or(self.reported.0), Some(now));
         Some(text)
     }
 }

@@ -1,6 +1,6 @@
-//! The leader's choice of numbers of replicas. It decides after each step of the history, and learns from the history meanwhile.
+//! Horizontal autoscaling on the leader. It decides after each step of the history, and trains on the history in between.
 //!
-//! Only its changes are replicated. A new leader learns again, and takes no replica away before it has measured for a whole hold.
+//! Only its changes are replicated. A new leader retrains, and does not scale down before it has measured for a whole scale-down delay.
 
 mod autoscaler;
 mod load;
@@ -21,17 +21,17 @@ use icefield_spec::{Name, ServiceName, Spec};
 
 pub(super) use self::autoscaler::Autoscaler;
 use self::load::PastLoads;
-pub(super) use self::view::most_replicas;
+pub(super) use self::view::max_replicas;
 pub(crate) use self::view::{forecast, replay};
 use super::{Monitoring, now};
 use crate::http::App;
 
-/// The most events of one step that change nothing.
+/// The maximum number of events of one step that change nothing.
 const NOTES: usize = 20;
 
 /// The results of one step.
 #[derive(Default)]
-pub(super) struct Decided {
+pub(super) struct ScalingDecisions {
     changes: Vec<ReplicaChange>,
     notes: Vec<(EventKind, String, String)>,
     pub(super) sizes: Vec<SizeChange>,
@@ -45,9 +45,9 @@ pub(super) fn decide(
     time: Interval,
     (spec, status): (&Spec, &Status),
     Frame { rows, problems, .. }: &Frame,
-) -> Decided {
+) -> ScalingDecisions {
     let mut autoscalers = monitoring.autoscalers.lock();
-    let mut decided = Decided::default();
+    let mut decided = ScalingDecisions::default();
     let step = monitoring.step.load(Ordering::Relaxed);
     autoscalers.retain(|name, autoscaler| spec.services.get(name).is_some_and(|service| autoscaler.is_for(service)));
     for status in &status.services {
@@ -65,7 +65,7 @@ pub(super) fn decide(
     decided
 }
 
-impl Decided {
+impl ScalingDecisions {
     /// Proposes the changes and the events. A change that is lost is decided again after the next step.
     pub(super) async fn propose(self, app: &App) {
         let Self { changes, notes, sizes, risks, traffic } = self;
@@ -79,13 +79,14 @@ impl Decided {
         ];
         for command in commands.into_iter().flatten() {
             if let Err(error) = app.group.propose(command).await {
-                tracing::debug!(%error, "a decision by measurements was not agreed on");
+                tracing::debug!(%error, "cannot commit an autoscaling decision");
             }
         }
     }
 }
 
-/// Renews the lessons of all services with `auto()` when they are due. It takes at most a fifth of a CPU.
+/// Retrains the policies of all services with `auto()` when they are due. It uses at most a fifth of a CPU.
+#[tracing::instrument(name = "autoscaler_training", skip_all)]
 pub(super) async fn learn(app: &Arc<App>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -95,14 +96,14 @@ pub(super) async fn learn(app: &Arc<App>) {
             autoscalers.iter().filter(|(_, autoscaler)| autoscaler.is_due(time)).map(|(name, _)| name.clone()).collect()
         };
         for name in due {
-            let began = Instant::now();
-            learn_of(app, name).await;
-            tokio::time::sleep(began.elapsed() * 4).await;
+            let started = Instant::now();
+            train_service(app, name).await;
+            tokio::time::sleep(started.elapsed() * 4).await;
         }
     }
 }
 
-async fn learn_of(app: &App, name: ServiceName) -> Option<()> {
+async fn train_service(app: &App, name: ServiceName) -> Option<()> {
     let service = app.group.state().await.spec.as_ref()?.services.get(&name)?.clone();
     let auto = service.autoscale.clone()?;
     let time = now(app);
@@ -117,6 +118,6 @@ async fn learn_of(app: &App, name: ServiceName) -> Option<()> {
         .lock()
         .get_mut(&name)
         .filter(|autoscaler| autoscaler.is_for(&service))?
-        .teach(lessons, time);
+        .set_policy(lessons, time);
     Some(())
 }

@@ -13,9 +13,9 @@ use crate::monitoring::now;
 
 /// The parts of a day in a forecast.
 const PARTS: u32 = 36;
-/// The most changes in a forecast.
+/// The maximum number of changes in a forecast.
 const CHANGES: usize = 12;
-/// The share of the demand that a service without an objective may lose.
+/// The fraction of the demand that a service without an SLO may lose.
 const BUDGET: f64 = 0.001;
 
 fn timestamp(time: u32) -> Timestamp {
@@ -30,7 +30,7 @@ fn millis(seconds: u32) -> Millis {
 pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> Result<Forecast, ApiError> {
     let Some(auto) = &service.autoscale else {
         let message =
-            format!("{name} has a fixed number of replicas; `icefield replay {name}` shows what auto() would do");
+            format!("{name} has a fixed number of replicas; `icefield service replay {name}` shows what auto() would do");
         return Err(ApiError::new(ErrorCode::Conflict, message));
     };
     let autoscaler =
@@ -38,7 +38,7 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
     let autoscaler = autoscaler.unwrap_or_else(|| Autoscaler::new(&service, auto));
     let time = now(app);
     let step = app.monitoring.step.load(Ordering::Relaxed);
-    let answer = app.monitoring.history.read(move |history| {
+    let response = app.monitoring.history.read(move |history| {
         let auto = &autoscaler.auto;
         let lessons = &autoscaler.lessons;
         let day = seconds(autoscaler.auto.day);
@@ -70,13 +70,13 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
             replicas: service.replicas,
             proposed: autoscaler.proposed,
             need: autoscaler.need,
-            hindrance: autoscaler.hindrance.map(|(hindrance, _)| hindrance),
+            blocker: autoscaler.blocker.map(|(blocker, _)| blocker),
             scale_down_delay: millis(lessons.scale_down_delay(auto)),
-            follows_trend: lessons.is_brisk,
+            follows_trend: lessons.follows_trend,
             start: millis(lessons.start),
             forecasts: autoscaler.scaler.forecasts(auto, lessons, step),
-            judged: autoscaler.scaler.trust.judged,
-            too_high: autoscaler.scaler.trust.too_high,
+            judged: autoscaler.scaler.accuracy.judged,
+            too_high: autoscaler.scaler.accuracy.too_high,
             past: past.collect(),
             expected: expected.collect(),
             changes: future
@@ -88,7 +88,7 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
             service: name,
         })
     });
-    answer.await
+    response.await
 }
 
 /// Returns the expected need in the `day` after `now`.
@@ -101,8 +101,8 @@ fn expected_trace(profile: &Profile, need: Option<f32>, (now, step): (u32, u32),
     }
 }
 
-/// Returns the most replicas that a service with `replicas` is expected to have within `ahead` seconds.
-pub(in crate::monitoring) fn most_replicas(
+/// Returns the maximum number of replicas that a service with `replicas` is expected to have within `ahead` seconds.
+pub(in crate::monitoring) fn max_replicas(
     autoscaler: &Autoscaler,
     replicas: u32,
     time: (u32, u32),
@@ -136,7 +136,7 @@ pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days:
     let auto = service.autoscale.clone().unwrap_or_else(usual);
     let time = now(app);
     let step = app.monitoring.step.load(Ordering::Relaxed);
-    let answer = app.monitoring.history.read(move |history| {
+    let response = app.monitoring.history.read(move |history| {
         let PastLoads { needs, start, .. } = PastLoads::read(history, (&name, &service, &auto), days, (time, step))?;
         let peak = || auto.clamp(needs.measured().fold(0.0, f32::max).ceil() as u32);
         let fixed = if service.autoscale.is_some() { peak() } else { service.replicas };
@@ -154,5 +154,5 @@ pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days:
             outcomes: outcomes.into(),
         })
     });
-    answer.await
+    response.await
 }

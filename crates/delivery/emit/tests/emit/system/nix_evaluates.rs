@@ -1,4 +1,4 @@
-//! Evaluates the files of the `nix` target with the real Nix, and compares the systems with the plans.
+//! Evaluates the files of the `nix` target with the real Nix, and compares the systems with the node configs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -117,7 +117,7 @@ fn a_job_in_a_container_is_a_plain_unit() {
 }
 
 #[test]
-fn jobs_run_to_their_end_and_volumes_are_mounted() {
+fn jobs_run_to_completion_and_volumes_are_mounted() {
     let nix = Nix::of(&emitted(Target::Nix));
     let config = nix.node("metal-1");
     let migrate = &config["systemd"]["services"]["icefield-migrate@0"];
@@ -133,7 +133,7 @@ fn jobs_run_to_their_end_and_volumes_are_mounted() {
     assert_eq!((&mount["type"], &mount["options"]), (&json!("nfs"), &json!("vers=4.2,hard,nosuid,nodev")));
     let ledger = &config["systemd"]["services"]["icefield-ledger@0"];
     assert_eq!(ledger["unitConfig"]["RequiresMountsFor"], json!([directory]));
-    let surroundings = [
+    let exec_context = [
         ("Group", "books"),
         ("SupplementaryGroups", "ssl-cert"),
         ("UMask", "0077"),
@@ -146,7 +146,7 @@ fn jobs_run_to_their_end_and_volumes_are_mounted() {
         ("AmbientCapabilities", "CAP_NET_ADMIN"),
         ("WorkingDirectory", "/var/lib/icefield/volumes/ledger-0/log/100%%"),
     ];
-    for (setting, value) in surroundings {
+    for (setting, value) in exec_context {
         assert_eq!(ledger["serviceConfig"][setting], value, "{setting}");
     }
     assert_eq!(ledger["serviceConfig"]["ReadWritePaths"], json!([directory]));
@@ -297,7 +297,7 @@ fn a_node_can_start_from_a_configuration_of_a_flake() {
     let base = spec.bases.get_mut("web").expect("a base");
     base.flake = Some(".#web".into());
     let error = emit(&spec).expect_err("a flake that is found only from beside it").to_string();
-    assert!(error.contains("base web") && error.contains("whole path"), "{error}");
+    assert!(error.contains("base web") && error.contains("absolute path"), "{error}");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use icefield_api::{Exit, ReplicaState};
-use icefield_plan::{Epoch, NodePlan, PLAN_SCHEMA, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId, VolumeId};
+use icefield_plan::{Epoch, NodeConfig, NODE_CONFIG_SCHEMA, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId, VolumeId};
 use icefield_runtime::launch::Incarnation;
 use icefield_runtime::time::Moment;
 use icefield_spec::{Bytes, Cpu, Health, Millis, Port, Probe, RestartPolicy, Run, Unit};
@@ -37,9 +37,9 @@ fn health() -> Health {
     }
 }
 
-fn plan(replicas: &[(&str, &Unit)]) -> NodePlan {
-    let mut plan = NodePlan {
-        schema: PLAN_SCHEMA,
+fn node_config(replicas: &[(&str, &Unit)]) -> NodeConfig {
+    let mut node_config = NodeConfig {
+        schema: NODE_CONFIG_SCHEMA,
         cluster: name("test"),
         node: name("n1"),
         address: "10.0.0.1".into(),
@@ -61,8 +61,8 @@ fn plan(replicas: &[(&str, &Unit)]) -> NodePlan {
     for (id, unit) in replicas {
         let id: ReplicaId = id.parse().unwrap();
         let revision = unit.revision();
-        plan.units.insert(revision, PlannedUnit { service: id.service.clone(), unit: (*unit).clone().into() });
-        plan.replicas.insert(
+        node_config.units.insert(revision, PlannedUnit { service: id.service.clone(), unit: (*unit).clone().into() });
+        node_config.replicas.insert(
             id,
             PlannedReplica {
                 revision,
@@ -74,29 +74,29 @@ fn plan(replicas: &[(&str, &Unit)]) -> NodePlan {
             },
         );
     }
-    plan
+    node_config
 }
 
 /// A node with virtual time.
 struct World {
     state: NodeState,
-    plan: Option<NodePlan>,
+    plan: Option<NodeConfig>,
     stopped: bool,
     now: Moment,
 }
 
 impl World {
-    fn new(plan: NodePlan) -> Self {
-        Self { state: NodeState::new(Timings::default()), plan: Some(plan), stopped: false, now: Duration::ZERO }
+    fn new(node_config: NodeConfig) -> Self {
+        Self { state: NodeState::new(Timings::default()), plan: Some(node_config), stopped: false, now: Duration::ZERO }
     }
 
     fn decide(&mut self) -> (Vec<Action>, Option<Moment>) {
-        let wanted = match &self.plan {
+        let desired = match &self.plan {
             _ if self.stopped => NodeTarget::Stopped,
-            Some(plan) => NodeTarget::Plan(plan),
+            Some(node_config) => NodeTarget::Plan(node_config),
             None => NodeTarget::Unknown,
         };
-        decide(wanted, &mut self.state, self.now)
+        decide(desired, &mut self.state, self.now)
     }
 
     fn on_event(&mut self, id: &str, event: Event) {
@@ -185,32 +185,32 @@ fn incarnation(unit: &Unit) -> Incarnation {
 }
 
 #[test]
-fn a_good_check_needs_no_decision_only_after_another_good_one() {
-    let mut world = World::new(plan(&[("web/0", &unit(1, Some(health())))]));
+fn only_consecutive_passing_checks_take_the_fast_path() {
+    let mut world = World::new(node_config(&[("web/0", &unit(1, Some(health())))]));
     let id = "web/0".parse().unwrap();
-    let pass_again = |world: &mut World| {
-        world.state.pass_again(&id, CheckKind::Readiness, &health(), world.now).map(|next| next.as_millis())
+    let record_repeat_pass = |world: &mut World| {
+        world.state.record_repeat_pass(&id, CheckKind::Readiness, &health(), world.now).map(|next| next.as_millis())
     };
     world.act();
     world.on_event("web/0", started());
-    assert_eq!((world.act(), pass_again(&mut world)), (vec!["probe web/0".into()], None), "it becomes healthy");
+    assert_eq!((world.act(), record_repeat_pass(&mut world)), (vec!["probe web/0".into()], None), "it becomes healthy");
     world.on_event("web/0", good());
     assert_eq!(world.at(1_000), ["probe web/0"]);
-    assert_eq!((pass_again(&mut world), world.due()), (Some(2_000), Some(2_000)));
+    assert_eq!((record_repeat_pass(&mut world), world.due()), (Some(2_000), Some(2_000)));
     assert_eq!(world.at(2_000), ["probe web/0"]);
     world.on_event("web/0", bad("refused"));
     assert_eq!(world.at(3_000), ["probe web/0"]);
-    assert_eq!(pass_again(&mut world), None, "its message has to go");
+    assert_eq!(record_repeat_pass(&mut world), None, "its message has to go");
 }
 
 #[test]
-fn a_run_of_an_earlier_agent_goes_on_with_the_volumes_that_it_has() {
+fn an_adopted_run_keeps_its_volumes() {
     let unit = unit(1, None);
     let text = format!(r#"{{"revision":"{}","ports":{{}},"address":"10.0.0.1"}}"#, unit.revision());
     let earlier: Incarnation = serde_json::from_str(&text).unwrap();
-    let mut plan = plan(&[("db/0", &unit)]);
-    assert!(earlier.is_of(&plan, &plan.replicas[&"db/0".parse::<ReplicaId>().unwrap()]));
+    let mut node_config = node_config(&[("db/0", &unit)]);
+    assert!(earlier.is_of(&node_config, &node_config.replicas[&"db/0".parse::<ReplicaId>().unwrap()]));
     let volume = PlannedVolume { id: VolumeId::derive(&0), epoch: Epoch::FIRST, preparation: None };
-    plan.replicas.values_mut().for_each(|replica| replica.volumes = [(name("data"), volume.clone())].into());
-    assert!(!earlier.is_of(&plan, &plan.replicas[&"db/0".parse::<ReplicaId>().unwrap()]), "those are another one's");
+    node_config.replicas.values_mut().for_each(|replica| replica.volumes = [(name("data"), volume.clone())].into());
+    assert!(!earlier.is_of(&node_config, &node_config.replicas[&"db/0".parse::<ReplicaId>().unwrap()]), "those are another one's");
 }

@@ -11,7 +11,7 @@ fn ends_with(code: Option<i32>) -> Event {
 }
 
 fn running() -> World {
-    let mut world = World::new(plan(&[("job/3", &once())]));
+    let mut world = World::new(node_config(&[("job/3", &once())]));
     assert_eq!(world.act(), ["start job/3"]);
     world.on_event("job/3", Event::Started { pid: Some(7) });
     world
@@ -28,21 +28,21 @@ fn settled(world: &mut World) -> (ReplicaState, Option<Exit>) {
 }
 
 #[test]
-fn ends_well_or_not_and_stays_so() {
+fn a_finished_job_keeps_its_result() {
     for (code, state) in
         [(Some(0), ReplicaState::Completed), (Some(3), ReplicaState::Failed), (None, ReplicaState::Failed)]
     {
         let mut world = running();
         world.on_event("job/3", ends_with(code));
         assert_eq!(settled(&mut world), (state, Some(Exit { code, took: Millis::new(7) })));
-        world.plan = Some(plan(&[]));
+        world.plan = Some(node_config(&[]));
         assert_eq!(world.act(), ["remove job/3"]);
     }
 }
 
 #[test]
-fn what_could_not_be_started_is_over() {
-    let mut world = World::new(plan(&[("job/3", &once())]));
+fn a_job_that_cannot_start_has_failed() {
+    let mut world = World::new(node_config(&[("job/3", &once())]));
     assert_eq!(world.act(), ["start job/3"]);
     world.on_event("job/3", Event::NotStarted { message: "no such file".into(), retry: true });
     assert_eq!(settled(&mut world).0, ReplicaState::Failed);
@@ -58,8 +58,8 @@ fn is_not_replaced_for_another_address() {
 }
 
 #[test]
-fn one_that_an_agent_finds_ended_is_not_started_and_told_of() {
-    let mut world = World::new(plan(&[("job/3", &once()), ("job/4", &once())]));
+fn a_job_found_exited_is_reported_and_not_restarted() {
+    let mut world = World::new(node_config(&[("job/3", &once()), ("job/4", &once())]));
     let exit = Exit { code: Some(0), took: Millis::new(7) };
     let incarnation = incarnation(&once());
     let found = InitialState::Ended {
@@ -78,7 +78,7 @@ fn one_that_an_agent_finds_ended_is_not_started_and_told_of() {
 }
 
 #[test]
-fn one_that_was_stopped_is_over() {
+fn a_stopped_job_is_finished() {
     let mut world = running();
     world.stopped = true;
     assert_eq!(world.act(), ["stop job/3"]);

@@ -4,14 +4,14 @@ const NOTHING: [&str; 0] = [];
 
 /// Returns a node on which `web/0` has started at time 0.
 pub(super) fn up(unit: &Unit) -> World {
-    let mut world = World::new(plan(&[("web/0", unit)]));
+    let mut world = World::new(node_config(&[("web/0", unit)]));
     assert_eq!(world.act(), ["start web/0"]);
     world.on_event("web/0", started());
     world
 }
 
 #[test]
-fn without_a_check_it_is_healthy_once_it_has_lived() {
+fn without_a_check_a_replica_is_healthy_after_a_minimum_uptime() {
     let mut world = up(&unit(1, None));
     assert_eq!((world.report().as_str(), world.due()), ("running 0", Some(500)));
     assert_eq!(world.at(500), NOTHING);
@@ -19,7 +19,7 @@ fn without_a_check_it_is_healthy_once_it_has_lived() {
 }
 
 #[test]
-fn a_crash_loop_pauses_longer_and_longer() {
+fn a_crash_loop_increases_the_backoff() {
     let mut world = up(&unit(1, None));
     let mut starts = Vec::new();
     for _ in 0..12 {
@@ -34,8 +34,8 @@ fn a_crash_loop_pauses_longer_and_longer() {
 }
 
 #[test]
-fn what_has_used_its_attempts_stays_down_until_something_else_is_wanted() {
-    let policy = RestartPolicy { pause: Millis::new(1_000), attempts: Some(2), ..RestartPolicy::default() };
+fn a_replica_at_its_restart_limit_stays_down_until_its_spec_changes() {
+    let policy = RestartPolicy { backoff: Millis::new(1_000), attempts: Some(2), ..RestartPolicy::default() };
     let patient = Unit { restart: policy, ..unit(1, None) };
     let mut world = up(&patient);
     for due in [1_000, 3_000] {
@@ -45,30 +45,30 @@ fn what_has_used_its_attempts_stays_down_until_something_else_is_wanted() {
     }
     world.on_event("web/0", ended("exited with status 1"));
     assert_eq!((world.act(), world.due()), (vec![], None));
-    let why = "exited with status 1; it has failed 3 times in a row, and is not restarted any more";
+    let why = "exited with status 1; restart limit reached after 3 consecutive failures";
     assert_eq!(world.report(), format!("failed 3: {why}"));
-    world.plan = Some(plan(&[("web/0", &Unit { restart: policy, ..unit(2, None) })]));
+    world.plan = Some(node_config(&[("web/0", &Unit { restart: policy, ..unit(2, None) })]));
     assert_eq!(world.act(), ["start web/0"]);
 }
 
 #[test]
-fn what_is_never_restarted_is_not_by_the_next_agent_either() {
+fn disabled_restarts_survive_an_agent_restart() {
     let once = Unit { restart: RestartPolicy::NEVER, ..unit(1, None) };
-    let mut world = World::new(plan(&[("web/0", &once)]));
+    let mut world = World::new(node_config(&[("web/0", &once)]));
     let incarnation = incarnation(&once);
     let exit = Exit { code: Some(0), took: Millis::default() };
-    let how = "exited with status 0, while no agent was there".into();
+    let how = "exited with status 0, while the agent was down".into();
     world.state.adopt(
         "web/0".parse().unwrap(),
         InitialState::Ended { incarnation, restarts: 0, failures: 0, how, exit, once: false },
         world.now,
     );
     assert_eq!((world.act(), world.due()), (vec![], None));
-    assert!(world.report().ends_with("while no agent was there; it is never restarted"), "{}", world.report());
+    assert!(world.report().ends_with("while the agent was down; restarts are disabled"), "{}", world.report());
 }
 
 #[test]
-fn what_was_well_is_started_at_once_and_forgiven_later() {
+fn a_healthy_replica_restarts_immediately_and_its_backoff_resets() {
     let mut world = up(&unit(1, None));
     world.at(500);
     world.on_event("web/0", ended("killed by SIGKILL"));
@@ -86,7 +86,7 @@ fn what_was_well_is_started_at_once_and_forgiven_later() {
 }
 
 #[test]
-fn a_check_is_asked_often_at_first_and_then_in_its_interval() {
+fn checks_run_often_at_startup_and_then_at_their_interval() {
     let mut world = up(&unit(1, Some(health())));
     let mut asked = Vec::new();
     assert_eq!(world.act(), ["probe web/0"]);
@@ -109,7 +109,7 @@ fn a_check_is_asked_often_at_first_and_then_in_its_interval() {
 }
 
 #[test]
-fn a_late_answer_does_not_shift_the_interval() {
+fn a_late_result_does_not_shift_the_interval() {
     let mut world = up(&unit(1, Some(health())));
     assert_eq!(world.act(), ["probe web/0"]);
     world.now = Duration::from_millis(400);
@@ -122,9 +122,9 @@ fn a_late_answer_does_not_shift_the_interval() {
 }
 
 #[test]
-fn what_is_not_wanted_is_stopped_killed_and_removed() {
+fn an_unassigned_replica_is_stopped_killed_and_removed() {
     let mut world = up(&unit(1, None));
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.act(), ["stop web/0"]);
     assert_eq!((world.report().as_str(), world.due()), ("stopping 0", Some(2_000)));
     assert_eq!(world.at(2_000), ["kill web/0"]);
@@ -135,18 +135,18 @@ fn what_is_not_wanted_is_stopped_killed_and_removed() {
 }
 
 #[test]
-fn a_change_while_it_stops_waits_for_the_end() {
+fn a_change_during_shutdown_waits_for_the_exit() {
     let old = unit(1, None);
     let new = unit(2, None);
     let mut world = up(&old);
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.act(), ["stop web/0"]);
-    world.plan = Some(plan(&[("web/0", &new)]));
+    world.plan = Some(node_config(&[("web/0", &new)]));
     assert_eq!(world.act(), NOTHING);
     world.on_event("web/0", ended("killed by SIGTERM"));
     assert_eq!(world.act(), ["start web/0"]);
     assert_eq!(world.report(), "starting 0");
-    world.plan = Some(plan(&[("web/0", &old)]));
+    world.plan = Some(node_config(&[("web/0", &old)]));
     assert_eq!(world.act(), ["stop web/0"], "it need not start first");
     assert_eq!(world.report(), "stopping 0");
     world.on_event("web/0", started());
@@ -154,28 +154,28 @@ fn a_change_while_it_stops_waits_for_the_end() {
 }
 
 #[test]
-fn what_is_being_started_and_not_wanted_is_stopped_until_it_is() {
+fn cancelling_a_start_is_retried_until_it_succeeds() {
     let old = unit(1, None);
     let new = unit(2, None);
-    let mut world = World::new(plan(&[("web/0", &old)]));
+    let mut world = World::new(node_config(&[("web/0", &old)]));
     assert_eq!(world.act(), ["start web/0"]);
-    world.plan = Some(plan(&[("web/0", &new)]));
+    world.plan = Some(node_config(&[("web/0", &new)]));
     assert_eq!(world.act(), ["stop web/0"]);
     assert_eq!(world.at(5_000), ["stop web/0"], "that may have been lost");
-    world.plan = Some(plan(&[("web/0", &old)]));
+    world.plan = Some(node_config(&[("web/0", &old)]));
     assert_eq!(world.at(10_000), ["stop web/0"], "too late");
     world.on_event("web/0", Event::NotStarted { message: "it was stopped".into(), retry: true });
     assert_eq!(world.act(), ["start web/0"], "no failure of its own");
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.act(), ["stop web/0"]);
     world.on_event("web/0", Event::NotStarted { message: "it was stopped".into(), retry: false });
     assert_eq!(world.act(), ["remove web/0"]);
 }
 
 #[test]
-fn what_an_earlier_agent_was_starting_is_waited_for() {
+fn an_adopted_start_is_awaited() {
     let unit = unit(1, None);
-    let mut world = World::new(plan(&[("web/0", &unit)]));
+    let mut world = World::new(node_config(&[("web/0", &unit)]));
     let incarnation = incarnation(&unit);
     let grace = unit.stop_grace;
     let drain = super::super::drain(&unit);
@@ -197,22 +197,22 @@ fn another_address_is_another_incarnation() {
 }
 
 #[test]
-fn what_cannot_be_started_is_tried_again_or_not() {
-    let mut world = World::new(plan(&[("web/0", &unit(1, None))]));
+fn only_retryable_start_errors_are_retried() {
+    let mut world = World::new(node_config(&[("web/0", &unit(1, None))]));
     world.act();
-    world.on_event("web/0", Event::NotStarted { message: "no such program".into(), retry: true });
-    assert_eq!((world.report().as_str(), world.due()), ("failed 0: no such program", Some(100)));
+    world.on_event("web/0", Event::NotStarted { message: "executable not found".into(), retry: true });
+    assert_eq!((world.report().as_str(), world.due()), ("failed 0: executable not found", Some(100)));
     assert_eq!(world.at(100), ["start web/0"]);
     world.on_event("web/0", Event::NotStarted { message: "no such driver".into(), retry: false });
     assert_eq!((world.report().as_str(), world.due()), ("failed 0: no such driver", None));
-    world.plan = Some(plan(&[("web/0", &unit(2, None))]));
+    world.plan = Some(node_config(&[("web/0", &unit(2, None))]));
     assert_eq!(world.act(), ["start web/0"], "something else is wanted");
 }
 
 #[test]
-fn what_was_running_is_taken_over_as_it_was() {
+fn a_running_replica_is_adopted_unchanged() {
     let unit = unit(1, Some(health()));
-    let mut world = World::new(plan(&[("web/0", &unit)]));
+    let mut world = World::new(node_config(&[("web/0", &unit)]));
     world.state.adopt("web/0".parse().unwrap(), found_running(&unit, true), world.now);
     assert_eq!(world.report(), "healthy 4");
     assert_eq!(world.act(), ["probe web/0"]);
@@ -221,9 +221,9 @@ fn what_was_running_is_taken_over_as_it_was() {
 }
 
 #[test]
-fn without_a_plan_what_runs_goes_on() {
+fn replicas_keep_running_without_a_node_config() {
     let unit = unit(1, Some(health()));
-    let mut world = World::new(plan(&[]));
+    let mut world = World::new(node_config(&[]));
     world.plan = None;
     world.state.adopt("web/0".parse().unwrap(), found_running(&unit, false), world.now);
     let how = "exited with status 1".into();
@@ -241,7 +241,7 @@ fn without_a_plan_what_runs_goes_on() {
     );
     world.state.adopt("web/2".parse().unwrap(), InitialState::NoRecord, world.now);
     assert_eq!((world.act(), world.due()), (vec![], None));
-    world.plan = Some(plan(&[("web/0", &unit), ("web/1", &unit)]));
+    world.plan = Some(node_config(&[("web/0", &unit), ("web/1", &unit)]));
     assert_eq!(world.act(), ["probe web/0", "start web/1", "remove web/2"]);
 }
 
@@ -262,86 +262,86 @@ fn called(version: u32) -> Unit {
 }
 
 #[test]
-fn what_is_called_runs_on_until_its_callers_know() {
+fn a_replica_with_ports_drains_before_it_stops() {
     let mut world = up(&called(1));
     world.at(500);
-    world.plan = Some(plan(&[("web/0", &called(2))]));
+    world.plan = Some(node_config(&[("web/0", &called(2))]));
     assert_eq!((world.act(), world.due()), (vec![], Some(2_500)));
     assert_eq!(world.report(), "stopping 0");
     assert_eq!(world.at(2_500), ["stop web/0"]);
     world.on_event("web/0", ended("exited with status 0"));
     assert_eq!(world.act(), ["start web/0"]);
     world.on_event("web/0", started());
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.act(), ["stop web/0"], "nobody calls what has not served yet");
 }
 
 #[test]
-fn an_attempt_of_a_job_is_called_by_nobody() {
+fn a_job_attempt_is_not_drained() {
     assert_eq!(crate::core::drain(&called(1)), Unit::default_drain());
     assert_eq!(crate::core::drain(&Unit { once: true, ..called(1) }), icefield_spec::Millis::default());
 }
 
 #[test]
-fn what_is_wanted_again_before_it_was_to_end_runs_on() {
+fn a_draining_replica_that_is_reassigned_keeps_running() {
     let mut world = up(&called(1));
     world.at(500);
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.act(), NOTHING);
-    world.plan = Some(plan(&[("web/0", &called(1))]));
+    world.plan = Some(node_config(&[("web/0", &called(1))]));
     assert_eq!((world.act(), world.due()), (vec![], None));
     assert_eq!(world.report(), "healthy 0");
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.due(), Some(2_500), "it has its whole time again");
     world.stopped = true;
     assert_eq!(world.act(), ["stop web/0"], "unless its agent ends");
 }
 
 #[test]
-fn what_ends_before_it_was_to_is_replaced_at_once() {
+fn a_replica_that_exits_while_draining_is_replaced_immediately() {
     let mut world = up(&called(1));
     world.at(500);
-    world.plan = Some(plan(&[("web/0", &called(2))]));
+    world.plan = Some(node_config(&[("web/0", &called(2))]));
     world.act();
     world.on_event("web/0", ended("exited with status 1"));
     assert_eq!(world.act(), ["start web/0"]);
 }
 
 #[test]
-fn what_is_held_back_is_not_started_and_says_what_it_waits_for() {
+fn a_blocked_replica_is_not_started_and_reports_why() {
     let unit = unit(1, None);
-    let mut world = World::new(plan(&[("web/0", &unit)]));
+    let mut world = World::new(node_config(&[("web/0", &unit)]));
     let held = |world: &mut World, why: &[(&str, &str)]| {
         world.state.set_waiting(why.iter().map(|(id, why)| (id.parse().unwrap(), (*why).to_owned())).collect());
     };
-    held(&mut world, &[("web/0", "waits for the secret db")]);
+    held(&mut world, &[("web/0", "waiting for the secret db")]);
     assert_eq!(world.act(), [""; 0]);
     assert_eq!(world.due(), None, "time alone changes nothing");
-    assert_eq!(world.report(), "starting 0: waits for the secret db");
+    assert_eq!(world.report(), "starting 0: waiting for the secret db");
     held(&mut world, &[]);
     assert_eq!(world.act(), ["start web/0"]);
     world.on_event("web/0", started());
     // The running process is not replaced by a revision that cannot be started yet.
     let next = super::unit(2, None);
-    world.plan = Some(plan(&[("web/0", &next)]));
-    held(&mut world, &[("web/0", "waits for the secret db")]);
+    world.plan = Some(node_config(&[("web/0", &next)]));
+    held(&mut world, &[("web/0", "waiting for the secret db")]);
     assert_eq!(world.act(), [""; 0]);
-    assert_eq!(world.report(), "running 0: waits for the secret db");
+    assert_eq!(world.report(), "running 0: waiting for the secret db");
     world.on_event("web/0", ended("exited with status 1"));
     assert_eq!(world.act(), [""; 0]);
     held(&mut world, &[]);
     assert_eq!(world.act(), ["start web/0"]);
-    // A replica that is no longer planned is stopped all the same.
+    // A replica that is no longer planned is stopped anyway.
     world.on_event("web/0", started());
     held(&mut world, &[("web/0", "waits")]);
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.act(), ["stop web/0"]);
 }
 
 #[test]
-fn what_is_to_be_renewed_is_stopped_and_started_once() {
+fn a_requested_restart_happens_once() {
     let unit = unit(1, None);
-    let mut world = World::new(plan(&[("web/0", &unit)]));
+    let mut world = World::new(node_config(&[("web/0", &unit)]));
     assert_eq!(world.act(), ["start web/0"]);
     world.state.restart(&"web/0".parse().unwrap());
     world.on_event("web/0", started());

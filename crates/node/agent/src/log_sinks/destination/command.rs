@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::Failure;
 use crate::log_sinks::line::LogLine;
 
-/// A program that takes lines on its standard input.
+/// A log sink that pipes lines to a command's stdin.
 #[derive(Debug)]
 pub(in crate::log_sinks) struct CommandSink {
     pub(super) command: Vec<String>,
@@ -25,12 +25,12 @@ pub(in crate::log_sinks) struct CommandSink {
 }
 
 impl CommandSink {
-    /// The time in which the program must end.
-    const END: Duration = Duration::from_secs(30);
-    /// The number of bytes of its standard error that are read for the message.
-    const OUTPUT: usize = 512;
+    /// The timeout for the command.
+    const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+    /// The number of bytes of its stderr that are read for the message.
+    const MAX_STDERR: usize = 512;
 
-    /// Runs the program with these lines. It has accepted them if it ends with status 0. Processes that it leaves behind are killed.
+    /// Runs the command with these lines. Exit status 0 acknowledges them. Any processes that it orphans are killed.
     pub(super) async fn send(&self, lines: &[LogLine]) -> Result<(), Failure> {
         let (Some(program), Some((shim, shim_arguments))) = (self.command.first(), self.shim.split_first()) else {
             return Err(Failure::new("no command"));
@@ -39,21 +39,21 @@ impl CommandSink {
         let user = self.user.map(|user| user.to_string()).unwrap_or_default();
         // The shim is not killed with this task, because it still has to kill what the program has started.
         let mut command = Command::new(shim);
-        command.args(shim_arguments).args(["bounded", &Self::END.as_millis().to_string(), &user]).args(&self.command);
+        command.args(shim_arguments).args(["bounded", &Self::EXIT_TIMEOUT.as_millis().to_string(), &user]).args(&self.command);
         command.env_clear().envs(&self.environment).current_dir("/").process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let begun = Instant::now();
         let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
         let mut output = Vec::new();
-        match timeout(Self::END * 2, run(&mut child, &self.encode(lines), &mut output)).await {
+        match timeout(Self::EXIT_TIMEOUT * 2, run(&mut child, &self.encode(lines), &mut output)).await {
             Ok(Err(error)) => Err(failed(error.to_string())),
             Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) if begun.elapsed() < Self::END => {
+            Ok(Ok(status)) if begun.elapsed() < Self::EXIT_TIMEOUT => {
                 let output = String::from_utf8_lossy(&output);
                 let last = output.trim().lines().next_back().unwrap_or_default();
                 Err(failed(format!("{status} {last}").trim_end().to_owned()))
             }
-            _ => Err(failed(format!("did not end within {} seconds", Self::END.as_secs()))),
+            _ => Err(failed(format!("timed out after {} seconds", Self::EXIT_TIMEOUT.as_secs()))),
         }
     }
 
@@ -77,28 +77,28 @@ impl CommandSink {
     }
 }
 
-/// Gives `input` to the program and waits for its end. `output` gets the beginning of its standard error.
+/// Writes `input` to the command and waits for it to exit. `output` gets the beginning of its stderr.
 async fn run(child: &mut Child, input: &[u8], output: &mut Vec<u8>) -> io::Result<ExitStatus> {
     let stdin = child.stdin.take();
     let stderr = child.stderr.take();
     let write = async {
         let Some(mut stdin) = stdin else { return };
-        // A program that ends early says by its status whether it has what it needs.
+        // If the command exits early, its status decides whether the lines were accepted.
         let _ = stdin.write_all(input).await;
     };
     let read = async {
         let Some(mut stderr) = stderr else { return };
-        let mut buffer = [0; CommandSink::OUTPUT];
+        let mut buffer = [0; CommandSink::MAX_STDERR];
         while let Ok(length @ 1..) = stderr.read(&mut buffer).await {
-            let room = CommandSink::OUTPUT - output.len();
-            output.extend_from_slice(&buffer[..length.min(room)]);
+            let capacity = CommandSink::MAX_STDERR - output.len();
+            output.extend_from_slice(&buffer[..length.min(capacity)]);
         }
     };
     let streams = async {
         tokio::join!(write, read);
         pending::<()>().await;
     };
-    // What it leaves running may hold its standard error open.
+    // An orphaned child may keep stderr open.
     tokio::select! {
         biased;
         () = streams => Err(io::ErrorKind::Other.into()),

@@ -22,21 +22,21 @@ use self::network::Network;
 use self::syslog::SyslogSink;
 use super::line::LogLine;
 
-/// The facts about the node that log sinks need.
+/// The node settings that log sinks need.
 #[derive(Debug)]
 pub(crate) struct NodeContext {
     pub(crate) node: Name,
-    /// A PEM file with the CAs that this node trusts.
+    /// The node's CA bundle, in PEM format.
     pub(crate) authorities: PathBuf,
     /// The variables of commands.
     pub(crate) environment: BTreeMap<String, String>,
-    /// The number of the user and the group that commands run as, if it is not the agent's user.
+    /// The UID and GID that commands run as; `None` for the agent's user.
     pub(crate) user: Option<u32>,
     /// The command that starts a shim.
     pub(crate) shim: Vec<OsString>,
 }
 
-/// The other end of a log sink.
+/// The destination of a log sink.
 #[derive(Debug)]
 pub(super) enum Destination {
     Http(HttpSink),
@@ -44,20 +44,20 @@ pub(super) enum Destination {
     Command(CommandSink),
 }
 
-/// The reason why lines must be sent again later.
+/// A retryable failure to send lines.
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) reason: String,
-    /// The time for which the other end wants to be left alone.
-    pub(super) pause: Option<Duration>,
+    /// The retry delay that the destination has requested.
+    pub(super) delay: Option<Duration>,
 }
 
-/// The outcome of an attempt to send lines, if it is not success.
+/// An error while sending a batch.
 #[derive(Debug)]
 enum SendError {
-    /// They must be sent again later.
+    /// A transient failure: retry the batch later.
     Failed(Failure),
-    /// They will never be accepted together. The text says why.
+    /// The batch was permanently rejected, for this reason.
     Refused(String),
 }
 
@@ -70,7 +70,7 @@ pub(super) struct Rejections {
 
 impl Failure {
     pub(super) fn new(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), pause: None }
+        Self { reason: reason.into(), delay: None }
     }
 }
 
@@ -82,7 +82,7 @@ impl From<Failure> for SendError {
 
 impl Destination {
     /// The longest line of messages over HTTP, in bytes. Loki accepts up to 256 KiB by default.
-    const LONGEST_LINE: usize = 64 << 10;
+    const MAX_LINE_LENGTH: usize = 64 << 10;
 
     pub(super) fn new(
         sink: &LogSink,
@@ -120,16 +120,16 @@ impl Destination {
         })
     }
 
-    /// Returns the size in bytes above which a line must be divided.
-    pub(super) const fn longest_line(&self) -> usize {
+    /// Returns the size in bytes above which a line must be split.
+    pub(super) const fn max_line_length(&self) -> usize {
         match self {
-            Self::Http(_) | Self::Command(_) => Self::LONGEST_LINE,
-            Self::Syslog(_) => SyslogSink::LONGEST_LINE,
+            Self::Http(_) | Self::Command(_) => Self::MAX_LINE_LENGTH,
+            Self::Syslog(_) => SyslogSink::MAX_LINE_LENGTH,
         }
     }
 
-    /// Returns the time to collect lines before the next attempt.
-    pub(super) const fn pause(&self) -> Duration {
+    /// Returns the flush interval.
+    pub(super) const fn delay(&self) -> Duration {
         match self {
             Self::Http(_) => Duration::ZERO,
             // Each attempt is a connection or a process of its own.
@@ -146,40 +146,40 @@ impl Destination {
     }
 }
 
-/// Sends lines. If some are refused, it finds them by sending halves, and leaves them out.
+/// Sends lines. If the batch is rejected, bisects it to find and drop the offending lines.
 ///
 /// # Errors
 /// All lines must be sent again later, and some may come twice then.
 pub(super) async fn deliver(destination: &mut Destination, lines: &[LogLine]) -> Result<Rejections, Failure> {
-    /// The bounds for the search. What is refused after that is left out as a whole.
-    const MOST: (u32, Duration) = (64, Duration::from_secs(60));
+    /// The request and time limits for bisecting. After that, a rejected batch is dropped whole.
+    const BISECT_LIMITS: (u32, Duration) = (64, Duration::from_secs(60));
     let begun = Instant::now();
-    let mut refusals = Rejections::default();
+    let mut rejections = Rejections::default();
     let mut parts = vec![lines];
     let mut attempts = 0;
     while let Some(part) = parts.pop() {
         attempts += 1;
         match destination.send(part).await {
             Ok(Rejections { lines, reason }) => {
-                refusals.lines += lines;
-                refusals.reason = reason.or(refusals.reason);
+                rejections.lines += lines;
+                rejections.reason = reason.or(rejections.reason);
             }
             Err(SendError::Refused(reason)) => {
-                if part.len() > 1 && attempts < MOST.0 && begun.elapsed() < MOST.1 {
+                if part.len() > 1 && attempts < BISECT_LIMITS.0 && begun.elapsed() < BISECT_LIMITS.1 {
                     let (first, second) = part.split_at(part.len() / 2);
                     parts.extend([second, first]);
                 } else {
-                    refusals.lines += part.len() as u64;
-                    refusals.reason = Some(reason);
+                    rejections.lines += part.len() as u64;
+                    rejections.reason = Some(reason);
                 }
             }
             Err(SendError::Failed(failure)) => return Err(failure),
         }
     }
-    Ok(refusals)
+    Ok(rejections)
 }
 
-/// Returns the innermost cause of an error, which says most in the least words.
+/// Returns the root cause of an error, which is usually the most specific message.
 fn root_cause(error: &dyn Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {

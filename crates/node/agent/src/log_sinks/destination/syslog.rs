@@ -29,11 +29,11 @@ pub(in crate::log_sinks) struct SyslogSink {
 
 impl SyslogSink {
     /// The longest line in bytes. Many servers accept messages of 8 KiB.
-    pub(super) const LONGEST_LINE: usize = 7 << 10;
-    /// The time for a connection with all its messages.
-    const CONNECTION: Duration = Duration::from_secs(30);
-    /// The time after which the machine of a UDP server has answered that nobody listens there.
-    const UNREACHABLE: Duration = Duration::from_millis(100);
+    pub(super) const MAX_LINE_LENGTH: usize = 7 << 10;
+    /// The timeout for a connection, including all of its messages.
+    const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
+    /// The time to wait for an ICMP port unreachable error after sending over UDP.
+    const ICMP_WAIT: Duration = Duration::from_millis(100);
 
     pub(super) async fn send(&self, lines: &[LogLine]) -> Result<(), Failure> {
         let failed = |error: &dyn std::error::Error| Failure::new(format!("{}: {}", self.address, root_cause(error)));
@@ -59,11 +59,11 @@ impl SyslogSink {
                 }
             }
         };
-        let late = || Failure::new(format!("{} does not take the lines in time", self.address));
-        timeout(Self::CONNECTION, sent).await.unwrap_or_else(|_| Err(late()))
+        let late = || Failure::new(format!("sending to {} timed out", self.address));
+        timeout(Self::CONNECTION_TIMEOUT, sent).await.unwrap_or_else(|_| Err(late()))
     }
 
-    /// Sends lines over a connection of their own. Syslog has no responses, but a server that closes its end after the sender's has read
+    /// Sends lines over a new connection. Syslog has no acknowledgements, but a server that closes after the sender's shutdown has read
     /// everything.
     async fn send_stream(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin, lines: &[LogLine]) -> io::Result<()> {
         let mut text = String::new();
@@ -78,14 +78,14 @@ impl SyslogSink {
             match stream.read(&mut ignored).await {
                 Ok(0) => return Ok(()),
                 Ok(_) => {}
-                // Few servers end TLS before they close the connection.
+                // Few servers send a TLS `close_notify`.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Begins TLS on a connection.
+    /// Performs the TLS handshake.
     async fn secure(&self, stream: TcpStream) -> Result<TlsStream<TcpStream>, Failure> {
         let failed = |error: String| Failure::new(format!("{}: {error}", self.address));
         let mut config = ClientConfig::clone(&*verified(&self.authorities).map_err(|error| failed(error.to_string()))?);
@@ -99,24 +99,24 @@ impl SyslogSink {
 
     async fn send_datagrams(&self, lines: &[LogLine]) -> io::Result<()> {
         let address = tokio::net::lookup_host(&self.address).await?.next();
-        let address = address.ok_or_else(|| io::Error::other("its name has no address"))?;
+        let address = address.ok_or_else(|| io::Error::other("the host name does not resolve"))?;
         let own = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
         let socket = self.network.run(UdpSocket::bind(own)).await?;
         socket.connect(address).await?;
         for line in lines {
             socket.send(self.message(line).as_bytes()).await?;
         }
-        sleep(Self::UNREACHABLE).await;
+        sleep(Self::ICMP_WAIT).await;
         socket.take_error()?.map_or(Ok(()), Err)
     }
 
     /// Writes a line as a message of RFC 5424: facility "user", severity "informational".
     fn message(&self, line: &LogLine) -> String {
-        const LONGEST_NAME: usize = 48;
+        const MAX_NAME_LENGTH: usize = 48;
         let time =
             jiff::Timestamp::from_microsecond(i64::try_from(line.nanos / 1_000).unwrap_or(0)).unwrap_or_default();
         let service = line.replica.service.name();
-        let service = &service[..service.len().min(LONGEST_NAME)];
+        let service = &service[..service.len().min(MAX_NAME_LENGTH)];
         format!("<14>1 {time} {} {service} {} - - {}", self.node, line.replica, line.text)
     }
 }

@@ -8,11 +8,11 @@ use crate::fixture::{Fixture, check, exec, number_in, runs, sh};
 use crate::runner::tests;
 
 tests![
-    a_replica_that_takes_too_much_memory_is_killed_and_told_so,
-    one_killed_process_among_several_is_told,
-    groups_come_and_go,
+    an_oom_kill_is_reported,
+    an_oom_kill_of_a_child_process_is_reported,
+    cgroups_are_created_and_removed,
     a_health_check_has_the_limits_of_its_replica,
-    a_pulled_plug_kills_what_has_left_its_session,
+    kill_all_kills_processes_that_left_their_session,
 ];
 
 async fn node_with_cgroups() -> Fixture {
@@ -22,7 +22,7 @@ async fn node_with_cgroups() -> Fixture {
     fixture
 }
 
-/// Returns the cgroups in the order of `web/0`.
+/// Returns the cgroups in the launch spec of `web/0`.
 fn groups(fixture: &Fixture) -> Vec<String> {
     let order = std::fs::read(fixture.replica_path("web/0", "run.json")).unwrap_or_default();
     let order: serde_json::Value = serde_json::from_slice(&order).unwrap_or_default();
@@ -30,16 +30,16 @@ fn groups(fixture: &Fixture) -> Vec<String> {
     groups.iter().filter_map(|group| group.as_str().map(str::to_owned)).collect()
 }
 
-async fn a_replica_that_takes_too_much_memory_is_killed_and_told_so() {
+async fn an_oom_kill_is_reported() {
     let fixture = node_with_cgroups().await;
     let mut unit = exec(&["dd", "if=/dev/zero", "of=/dev/null", "bs=200M", "count=1"]);
     unit.memory = Bytes::new(32 << 20);
     fixture.want(1, &[("web/0", &unit)]);
     let killed = fixture.report("web/0", |report| report.state == ReplicaState::Failed).await;
-    assert_eq!(killed.message.as_deref(), Some("killed: out of memory (limit 32MiB)"));
+    assert_eq!(killed.message.as_deref(), Some("OOM-killed: out of memory (limit 32MiB)"));
 }
 
-async fn one_killed_process_among_several_is_told() {
+async fn an_oom_kill_of_a_child_process_is_reported() {
     let fixture = node_with_cgroups().await;
     let mut unit = exec(&["sh", "-c", "tail /dev/zero; exec sleep 1000"]);
     unit.memory = Bytes::new(32 << 20);
@@ -47,16 +47,16 @@ async fn one_killed_process_among_several_is_told() {
     let reported = fixture.report("web/0", |report| report.message.is_some()).await;
     let message = reported.message.as_deref().unwrap();
     if std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
-        // With version 2, the kernel kills the whole replica.
-        return assert_eq!(message, "killed: out of memory (limit 32MiB)");
+        // With cgroup v2, the kernel kills the whole replica.
+        return assert_eq!(message, "OOM-killed: out of memory (limit 32MiB)");
     }
-    assert_eq!((reported.state, reported.memory_kills, reported.restarts), (ReplicaState::Healthy, 1, 0), "{message}");
-    let rest = " was killed: out of memory (limit 32MiB); declare more memory";
+    assert_eq!((reported.state, reported.oom_kills, reported.restarts), (ReplicaState::Healthy, 1, 0), "{message}");
+    let rest = " was OOM-killed: out of memory (limit 32MiB); raise the memory limit";
     let who = message.strip_suffix(rest).unwrap_or_else(|| panic!("{message}"));
-    assert!(who == "one of its processes" || who.starts_with("its process tail ("), "{message}");
+    assert!(who == "a process" || who.starts_with("process tail ("), "{message}");
 }
 
-async fn groups_come_and_go() {
+async fn cgroups_are_created_and_removed() {
     let fixture = node_with_cgroups().await;
     let mut unit = exec(&["sleep", "1000"]);
     unit.cpu = Cpu::from_millis(500);
@@ -94,14 +94,14 @@ async fn a_health_check_has_the_limits_of_its_replica() {
 }
 
 /// Only its cgroup shows that such a process belongs to the replica.
-async fn a_pulled_plug_kills_what_has_left_its_session() {
+async fn kill_all_kills_processes_that_left_their_session() {
     let mut fixture = node_with_cgroups().await;
     let child = fixture.path("child");
     let unit = sh(&format!("trap '' TERM; setsid sleep 1000 & echo $$! > {}; wait", child.display()));
     fixture.want(1, &[("web/0", &unit)]);
     fixture.healthy("web/0").await;
     let child = number_in(&child).await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     assert_eq!(icefield_agent::kill_all(&fixture.data()).unwrap(), 1);
     assert!(!runs(child));
 }

@@ -1,8 +1,8 @@
 //! The network of a container.
 //!
-//! A node that has root and an address of a real network uses Podman's bridge, where the kernel forwards the ports. Other nodes
-//! use a network in user space. In both cases something must be done when the namespace exists and the program does not run yet. So
-//! the runtime calls the shim as a hook, which calls the monitor and waits for its response.
+//! A rootful node with a non-loopback address uses Podman's bridge, where the kernel forwards the ports. Other nodes use user-mode
+//! networking. Both need setup after the network namespace is created and before the entrypoint runs. So the runtime calls the shim as an
+//! OCI hook, which calls the monitor and waits for its response.
 
 use std::fs::{self, File};
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
@@ -33,12 +33,12 @@ use crate::network::{NAME_SERVER, netlink};
 
 /// The monitor's socket, in the replica's directory. Only the agent's user can reach it.
 const SOCKET: &str = "hook/socket";
-/// The time that the hook may take to say what it has to.
+/// The timeout for the hook's message.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The monitor's side of the hook.
 pub(super) struct NetworkSetup<'a> {
-    order: &'a ContainerNetwork,
+    spec: &'a ContainerNetwork,
     directory: PathBuf,
     forwards: Vec<Forward>,
     is_in_user_space: bool,
@@ -48,15 +48,15 @@ pub(super) struct NetworkSetup<'a> {
 
 impl<'a> NetworkSetup<'a> {
     /// Writes the hook's files. The working directory must be the replica's.
-    pub(super) fn new(order: &'a ContainerNetwork, run: &LaunchSpec, home: &ReplicaDir) -> io::Result<Self> {
+    pub(super) fn new(spec: &'a ContainerNetwork, run: &LaunchSpec, dirs: &ReplicaDir) -> io::Result<Self> {
         use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-        let mut forwards = order.forwards.clone();
+        let mut forwards = spec.forwards.clone();
         let is_local = listening_address(&run.incarnation.address, &mut forwards)?.is_loopback();
         delete("hook".as_ref())?;
         fs::DirBuilder::new().mode(0o700).create("hook")?;
-        let directory = home.root().to_owned();
+        let directory = dirs.root().to_owned();
         let own = ["hook".to_owned(), text(&directory), if is_local { "local" } else { "" }.to_owned()];
-        let words = [&order.shim[..], &own].concat();
+        let words = [&spec.shim[..], &own].concat();
         let hook = json!({
             "version": "1.0.0",
             "hook": {"path": words[0], "args": words, "timeout": 60},
@@ -64,12 +64,12 @@ impl<'a> NetworkSetup<'a> {
             "stages": ["createRuntime"],
         });
         fs::write("hook/network.json", hook.to_string())?;
-        let resolver = order.resolver.as_ref().map(Resolver::configuration);
+        let resolver = spec.resolver.as_ref().map(Resolver::configuration);
         fs::write("resolv.conf", resolver.unwrap_or_else(|| format!("nameserver {NAME_SERVER}\n")))?;
         fs::set_permissions("resolv.conf", fs::Permissions::from_mode(0o644))?;
         let listener = UnixListener::bind(SOCKET)?;
         Ok(Self {
-            order,
+            spec,
             directory,
             forwards,
             is_in_user_space: is_local || !geteuid().is_root(),
@@ -92,7 +92,7 @@ impl<'a> NetworkSetup<'a> {
     pub(super) fn options(&self) -> Vec<String> {
         // As under Docker, every user of the container may listen on its low ports.
         let mut options = vec!["--sysctl=net.ipv4.ip_unprivileged_port_start=0".to_owned()];
-        if self.is_in_user_space || self.order.resolver.is_some() {
+        if self.is_in_user_space || self.spec.resolver.is_some() {
             options.push(format!("--volume={}:/etc/resolv.conf:ro", self.directory.join("resolv.conf").display()));
         }
         if self.is_in_user_space {
@@ -105,8 +105,8 @@ impl<'a> NetworkSetup<'a> {
         options
     }
 
-    /// Returns the connection of the hook when that calls; never without a network.
-    pub(super) async fn hook_calls(setup: Option<&Self>) -> io::Result<UnixStream> {
+    /// Accepts the hook's connection. Without a network setup, it never returns.
+    pub(super) async fn accept_hook(setup: Option<&Self>) -> io::Result<UnixStream> {
         match setup {
             Some(setup) => setup.listener.accept().await?.0.into_std(),
             None => std::future::pending().await,
@@ -124,12 +124,12 @@ impl<'a> NetworkSetup<'a> {
             recvmsg(&hook, &mut [IoSliceMut::new(&mut pid)], &mut control, RecvFlags::CMSG_CLOEXEC)
         })?;
         if let (Some(resolver), Some(RecvAncillaryMessage::ScmRights(mut sockets))) =
-            (&self.order.resolver, control.drain().next())
+            (&self.spec.resolver, control.drain().next())
             && let (Some(udp), Some(tcp)) = (sockets.next(), sockets.next())
         {
             resolver.serve(udp.into(), tcp.into())?;
         }
-        let pid = Pid::from_raw(i32::from_ne_bytes(pid)).ok_or_else(|| io::Error::other("its hook has failed"))?;
+        let pid = Pid::from_raw(i32::from_ne_bytes(pid)).ok_or_else(|| io::Error::other("the container's network hook failed"))?;
         if self.is_in_user_space {
             self.running =
                 Some(UserNetwork::start(&container.podman.path, pid, Tap::Configured, &self.forwards).await?);
@@ -154,11 +154,11 @@ pub(crate) fn network_hook(directory: &Path, is_local: bool) -> i32 {
 fn call_monitor(directory: &Path, is_local: bool) -> io::Result<()> {
     let state: Value = serde_json::from_reader(io::stdin().lock().take(16 << 20))?;
     let pid = state["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok());
-    let pid = pid.ok_or_else(|| io::Error::other("the runtime has named no process"))?;
+    let pid = pid.ok_or_else(|| io::Error::other("the OCI runtime reported no PID"))?;
     std::env::set_current_dir(directory)?;
     let mut monitor = UnixStream::connect(SOCKET).context("reach the monitor")?;
     let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
-    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).context("enter its network")?;
+    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).context("enter the container's network namespace")?;
     if is_local {
         netlink::share_loopback()?
     } else {
@@ -174,8 +174,8 @@ fn call_monitor(directory: &Path, is_local: bool) -> io::Result<()> {
     monitor.read_exact(&mut [0])
 }
 
-/// Disables IPv6 in this network namespace, except on loopback. The bridge routes none, but a link-local address would bypass the
-/// firewall of the mesh.
+/// Disables IPv6 in this network namespace, except on loopback. The bridge routes none, but a link-local address would bypass the mesh
+/// firewall.
 fn disable_ipv6() -> io::Result<()> {
     // Podman creates the interface after this hook if the container has a user namespace, and else before.
     for interface in ["default", "eth0"] {

@@ -36,7 +36,7 @@ const OPTIONS: [&str; 9] = [
 ];
 
 fn roots(host: &DriverHost) -> PathBuf {
-    host.home.containers().join("nixos")
+    host.dirs.containers().join("nixos")
 }
 
 fn store_in(root: &Path, host: &DriverHost) -> PathBuf {
@@ -81,7 +81,7 @@ pub(super) fn prepare(host: &DriverHost, closure: &StorePath) -> io::Result<()> 
 /// Deletes the roots of closures that the agent has released.
 pub(super) fn remove_unused(host: &DriverHost) {
     for root in fs::read_dir(roots(host)).into_iter().flatten().flatten() {
-        if !host.home.closures().join(root.file_name()).is_symlink()
+        if !host.dirs.closures().join(root.file_name()).is_symlink()
             && let Err(error) = delete(&root.path())
         {
             tracing::warn!("{error}");
@@ -91,7 +91,7 @@ pub(super) fn remove_unused(host: &DriverHost) {
 
 pub(super) fn root(host: &DriverHost, launch: &Launch<'_>) -> Result<Root, StartError> {
     if !launch.account.is_some_and(|account| ContainerIds::ALL.contains(&account.uid)) {
-        return Err(StartError::permanent("a NixOS container needs a user namespace, and so an agent that is root"));
+        return Err(StartError::permanent("a NixOS container needs a user namespace, so the agent must run as root"));
     }
     let closure = built_closure(launch.unit, launch.system)?;
     let root = roots(host).join(closure.base_name());

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use icefield_cgroup::{memory_kills, most_tasks, path_for_runtime, prepare_for_runtime, with_subgroups};
+use icefield_cgroup::{oom_kills, max_tasks, path_for_runtime, prepare_for_runtime, with_subgroups};
 use icefield_spec::{Stop, StopTarget};
 use rustix::mount::{MountPropagationFlags, mount_bind_recursive, mount_change};
 use rustix::process::{Pid, Signal, WaitStatus, pidfd_send_signal, setpriority_process};
@@ -29,30 +29,30 @@ use crate::process::{Process, pidfd, signal_descendants_of, signal_number};
 const CONMON_PID: &str = "conmon.pid";
 const FIRST_PID: &str = "container.pid";
 
-/// The longest value in a file of variables, in bytes.
-const LONGEST_LINE: usize = 60_000;
+/// The maximum length of a value in an env file, in bytes.
+const MAX_LINE_LENGTH: usize = 60_000;
 
 /// `SIGRTMIN+3` of glibc, on which systemd stops all units and exits.
 #[expect(unsafe_code, reason = "rustix has no constants for real-time signals")]
 // SAFETY: the number is valid, no C library reserves it, and it is only sent to other processes.
 const HALT: Signal = unsafe { Signal::from_raw_unchecked(37) };
 
-/// Runs a container to its end.
+/// Runs a container until it exits.
 pub(super) async fn run(
     monitor: &mut Monitor,
-    order: &LaunchSpec,
-    home: &ReplicaDir,
+    spec: &LaunchSpec,
+    dirs: &ReplicaDir,
     container: ContainerSpec,
     secrets: SecretValues,
 ) -> io::Result<Outcome> {
     // The paths of sockets must be short.
-    std::env::set_current_dir(home.root())?;
+    std::env::set_current_dir(dirs.root())?;
     [ADDRESS, CONMON_PID, FIRST_PID, PROCESS].iter().try_for_each(|file| delete(file.as_ref()))?;
     if container.nice > 0 {
-        // An agent that already gives way to others cannot give more than it has.
+        // This can fail if the agent itself runs with a higher nice value.
         let _ = setpriority_process(None, container.nice.into());
     }
-    let mut network = container.network.as_ref().map(|network| NetworkSetup::new(network, order, home)).transpose()?;
+    let mut network = container.network.as_ref().map(|network| NetworkSetup::new(network, spec, dirs)).transpose()?;
     if network.as_ref().is_some_and(NetworkSetup::is_bridged) {
         share_network_namespaces().context("make /run/netns a shared mount")?;
     }
@@ -60,11 +60,11 @@ pub(super) async fn run(
     network.iter().for_each(|network| network.add_global_options(&mut command));
     command.args(["run", "--detach", "--rm", "--log-driver=passthrough", "--no-healthcheck", "--http-proxy=false"]);
     command.args(["--systemd=false", "--sdnotify=ignore", "--passwd=false", "--name", &container.name]);
-    command.arg("--conmon-pidfile").arg(home.root().join(CONMON_PID)).arg("--pidfile").arg(home.root().join(FIRST_PID));
+    command.arg("--conmon-pidfile").arg(dirs.root().join(CONMON_PID)).arg("--pidfile").arg(dirs.root().join(FIRST_PID));
     command.args(network.as_ref().map_or_else(|| vec!["--network=host".into()], NetworkSetup::options));
-    prepare_for_runtime(&order.groups);
-    command.args(limit_options(order));
-    add_variables(&mut command, &container, order, secrets)?;
+    prepare_for_runtime(&spec.groups);
+    command.args(limit_options(spec));
+    add_variables(&mut command, &container, spec, secrets)?;
     let terminal = container.systemd_user.map(ConsoleTerminal::open).transpose().context("open its console")?;
     command.args(terminal.iter().map(|terminal| format!("--volume={}:/dev/console:dev", terminal.path)));
     command.args(&container.options).args(&container.image);
@@ -92,12 +92,12 @@ pub(super) async fn run(
         network: network.and_then(|network| network.process()),
         stop: container.stop,
         has_systemd: terminal.is_some(),
-        stop_again: None,
+        stop_retry_at: None,
     };
     if is_stopped {
         running.stop();
     }
-    let outcome = running.await_end(monitor, order).await;
+    let outcome = running.wait_for_exit(monitor, spec).await;
     if let Some(terminal) = terminal {
         terminal.drain();
     }
@@ -123,7 +123,7 @@ fn pin_bridge_address(podman: &Podman) {
     let _ = run_tool(Command::new("/bin/sh").args(["-c", SCRIPT]).env("PATH", &podman.path), Duration::from_secs(10));
 }
 
-/// Waits until Podman has started the container. Returns true if the container was asked to end meanwhile.
+/// Waits until Podman has started the container. Returns true if the container was asked to stop meanwhile.
 async fn await_start(
     monitor: &mut Monitor,
     child: Pid,
@@ -138,12 +138,12 @@ async fn await_start(
         }
         tokio::select! {
             event = monitor.next(Some(deadline)) => match event? {
-                MonitorEvent::Deadline => return Err(io::Error::other("Podman has not started it in two minutes")),
-                // A Podman that is interrupted leaves more behind.
+                MonitorEvent::Deadline => return Err(io::Error::other("timed out after two minutes waiting for Podman to start the container")),
+                // Interrupting Podman would leave more to clean up.
                 MonitorEvent::Stop => is_stopped = true,
                 MonitorEvent::Changed | MonitorEvent::Reload(_) => {}
             },
-            hook = NetworkSetup::hook_calls(network.as_deref()) => {
+            hook = NetworkSetup::accept_hook(network.as_deref()) => {
                 if let Some(network) = &mut network {
                     network.connect(hook?, container).await?;
                 }
@@ -166,26 +166,26 @@ fn reason(line: &str) -> String {
     format!("cannot start the container: {}", line.trim_start_matches("exec: "))
 }
 
-fn limit_options(order: &LaunchSpec) -> Vec<String> {
-    let Some(parent) = path_for_runtime(&order.groups) else { return Vec::new() };
-    // The replica's group also has room for Podman, so the container's own group needs the limit.
+fn limit_options(spec: &LaunchSpec) -> Vec<String> {
+    let Some(parent) = path_for_runtime(&spec.groups) else { return Vec::new() };
+    // The replica's cgroup includes overhead for Podman, so the container's own cgroup needs the limit.
     let mut options = vec!["--cgroups=no-conmon".to_owned(), format!("--cgroup-parent={}", parent.display())];
-    options.push(format!("--memory={}", order.memory.get()));
-    options.extend(most_tasks().map(|tasks| format!("--pids-limit={tasks}")));
+    options.push(format!("--memory={}", spec.memory.get()));
+    options.extend(max_tasks().map(|tasks| format!("--pids-limit={tasks}")));
     options
 }
 
-/// Returns the file in memory from which Podman reads the variables of the container `name`.
+/// Returns the tmpfs file from which Podman reads the variables of the container `name`.
 pub(super) fn variables_file(podman: &Podman, name: &str) -> PathBuf {
     podman.memory.join(format!("{name}.env"))
 }
 
-/// Gives the container its variables. They must be neither on Podman's command line, which everybody can read, nor in its
-/// environment, where they would steer Podman itself.
+/// Sets the container's environment. The variables must be neither on Podman's command line, which is world-readable, nor in its
+/// environment, where they would affect Podman itself.
 fn add_variables(
     command: &mut Command,
     container: &ContainerSpec,
-    order: &LaunchSpec,
+    spec: &LaunchSpec,
     secrets: SecretValues,
 ) -> io::Result<()> {
     let path = variables_file(&container.podman, &container.name);
@@ -193,22 +193,22 @@ fn add_variables(
         let mut file = File::options().create(true).truncate(true).write(true).mode(0o600).open(&path)?;
         file.write_all(text.as_bytes())
     };
-    let plain = order.program.environment.iter().map(|(name, value)| (name, value.as_str()));
+    let plain = spec.program.environment.iter().map(|(name, value)| (name, value.as_str()));
     let mut lines = Zeroizing::new(String::new());
     let mut stored = String::new();
     for (number, (name, value)) in plain.chain(secrets.iter().map(|(name, value)| (name, value.as_str()))).enumerate() {
-        if value.len() <= LONGEST_LINE && !value.contains(['\n', '\r']) {
+        if value.len() <= MAX_LINE_LENGTH && !value.contains(['\n', '\r']) {
             lines.extend([name.as_str(), "=", value, "\n"]);
             continue;
         }
-        // A line cannot hold it, but a secret of Podman can.
-        let secret = format!("run-{}-{number}", order.run);
+        // An env file cannot hold this value, but a Podman secret can.
+        let secret = format!("run-{}-{number}", spec.run);
         stored.extend([secret.as_str(), "\n"]);
         fs::write(SECRETS, &stored)?;
         write(value)?;
         let created =
             run_tool(container.podman.command().args(["secret", "create", &secret]).arg(&path), Podman::TIMEOUT);
-        created.context(format_args!("give it the variable {name}"))?;
+        created.context(format_args!("set the environment variable {name}"))?;
         command.arg(format!("--secret={secret},type=env,target={name}"));
     }
     write(&lines)?;
@@ -232,10 +232,10 @@ fn record_address(container: &ContainerSpec) -> io::Result<()> {
 
 fn read_pid(file: &str) -> io::Result<Pid> {
     let number = fs::read_to_string(file).context(format_args!("read {file}"))?.trim().parse().ok();
-    number.and_then(Pid::from_raw).ok_or_else(|| io::Error::other(format!("Podman has written no process to {file}")))
+    number.and_then(Pid::from_raw).ok_or_else(|| io::Error::other(format!("Podman wrote no PID to {file}")))
 }
 
-/// Opens the container's first process, and records it. Returns `None` if it has ended already.
+/// Opens the container's first process, and records it. Returns `None` if it has exited already.
 fn first_process(conmon: Pid) -> io::Result<Option<AsyncFd<OwnedFd>>> {
     let pid = read_pid(FIRST_PID)?.as_raw_nonzero().get().unsigned_abs();
     let (Some(opened), Ok(process)) = (pidfd(pid)?, Process::of(pid)) else { return Ok(None) };
@@ -255,40 +255,40 @@ struct RunningContainer {
     stop: Stop,
     has_systemd: bool,
     /// The time at which the request to stop is repeated.
-    stop_again: Option<Instant>,
+    stop_retry_at: Option<Instant>,
 }
 
 impl RunningContainer {
-    async fn await_end(mut self, monitor: &mut Monitor, order: &LaunchSpec) -> io::Result<Outcome> {
-        let ran_out_of_memory = || memory_kills(&with_subgroups(&order.groups)) > 0;
-        let mut out_of_memory = ran_out_of_memory();
+    async fn wait_for_exit(mut self, monitor: &mut Monitor, spec: &LaunchSpec) -> io::Result<Outcome> {
+        let was_oom_killed = || oom_kills(&with_subgroups(&spec.groups)) > 0;
+        let mut out_of_memory = was_oom_killed();
         let status = loop {
             if let Some(status) = monitor.status(self.conmon) {
                 break status;
             }
             if self.first.is_some() && self.network.is_some_and(|network| monitor.status(network).is_some()) {
-                return Err(io::Error::other("slirp4netns, which provides its network, has ended"));
+                return Err(io::Error::other("slirp4netns, which provides its network, has exited"));
             }
             tokio::select! {
-                event = monitor.next(self.stop_again) => match event? {
+                event = monitor.next(self.stop_retry_at) => match event? {
                     MonitorEvent::Stop | MonitorEvent::Deadline => self.stop(),
                     MonitorEvent::Reload(signal) => self.signal(signal),
                     MonitorEvent::Changed => {}
                 },
                 () = ended(self.first.as_ref()) => {
-                    // In version 1, the count is in the container's own group, which Podman is about to remove.
-                    out_of_memory = ran_out_of_memory();
+                    // In cgroup v1, the count is in the container's own group, which Podman is about to remove.
+                    out_of_memory = was_oom_killed();
                     self.first = None;
                 }
             }
         };
-        out_of_memory |= ran_out_of_memory();
-        let outcome = match outcome(status, out_of_memory, order)? {
+        out_of_memory |= was_oom_killed();
+        let outcome = match outcome(status, out_of_memory, spec)? {
             // The kernel reports a reboot or a halt of a PID namespace as SIGHUP or SIGINT.
             Outcome::Exited { code: 129 | 130, left } if self.has_systemd => Outcome::Exited { code: 0, left },
             // systemd outlives the unit that the kernel has killed.
             Outcome::Exited { code: 1.., .. } if self.has_systemd && out_of_memory => {
-                Outcome::OutOfMemory { limit: order.memory }
+                Outcome::OutOfMemory { limit: spec.memory }
             }
             outcome => outcome,
         };
@@ -299,8 +299,8 @@ impl RunningContainer {
 
     fn stop(&mut self) {
         if self.has_systemd {
-            // It is lost while the activation script runs.
-            self.stop_again = Some(Instant::now() + Duration::from_secs(5));
+            // The signal is lost while the activation script runs.
+            self.stop_retry_at = Some(Instant::now() + Duration::from_secs(5));
             return self.signal(HALT);
         }
         let signal = signal_number(self.stop.signal);
@@ -312,7 +312,7 @@ impl RunningContainer {
 
     fn signal(&self, signal: Signal) {
         if let Some(first) = &self.first {
-            // It may have just ended.
+            // It may have just exited.
             let _ = pidfd_send_signal(first.get_ref(), signal);
         }
     }
@@ -325,11 +325,11 @@ async fn ended(process: Option<&AsyncFd<OwnedFd>>) {
     }
 }
 
-fn outcome(conmon: WaitStatus, out_of_memory: bool, order: &LaunchSpec) -> io::Result<Outcome> {
-    /// The status of conmon if SIGKILL has ended the container. Nearly no other signal ends the first process of a namespace.
+fn outcome(conmon: WaitStatus, out_of_memory: bool, spec: &LaunchSpec) -> io::Result<Outcome> {
+    /// The exit status of conmon after the container got SIGKILL. Almost no other signal kills PID 1 of a namespace.
     const KILLED: i32 = 128 + 9;
     match conmon.exit_status() {
-        Some(KILLED) if out_of_memory => Ok(Outcome::OutOfMemory { limit: order.memory }),
+        Some(KILLED) if out_of_memory => Ok(Outcome::OutOfMemory { limit: spec.memory }),
         Some(KILLED) => Ok(Outcome::Signalled { signal: 9 }),
         Some(code) => Ok(Outcome::Exited { code, left: None }),
         None => Err(io::Error::other("Podman's conmon was killed, and the container with it")),

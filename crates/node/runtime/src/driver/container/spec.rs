@@ -19,7 +19,7 @@ use crate::driver::{DriverHost, DriverSpec, Launch, built_closure};
 use crate::network::resolver::Resolver;
 
 /// The memory that the monitor, Podman and the network may use besides that of the container.
-const OVERHEAD: Bytes = Bytes::new(128 << 20);
+const MEMORY_OVERHEAD: Bytes = Bytes::new(128 << 20);
 
 /// The settings of one run of a container.
 #[derive(Debug, Serialize, Deserialize)]
@@ -48,7 +48,7 @@ pub(super) struct ContainerNetwork {
     pub(super) shim: Vec<String>,
 }
 
-/// The file system and the program of a container.
+/// The root file system and the command of a container.
 pub(super) struct Root {
     pub(super) image: Vec<String>,
     pub(super) arguments: Vec<String>,
@@ -57,16 +57,16 @@ pub(super) struct Root {
     pub(super) closure: Option<PathBuf>,
 }
 
-pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
-    let podman = Podman::find(&host.home)
-        .ok_or_else(|| StartError::retryable("somebody has deleted Podman's directory in memory; restart the agent"))?;
+pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
+    let podman = Podman::find(&host.dirs)
+        .ok_or_else(|| StartError::retryable("Podman's runtime directory was deleted; restart the agent"))?;
     let (mut root, container) = match &launch.unit.run {
         Run::Nixos(_) => (super::nixos::root(host, launch)?, None),
         Run::Container(container) => match container.image {
             Image::Nix { .. } => (closure_root(host, launch, container, &podman)?, Some(&**container)),
             _ => (image_root(host, launch, container)?, Some(&**container)),
         },
-        _ => return Err(StartError::permanent("it is no container")),
+        _ => return Err(StartError::permanent("the unit is not a container")),
     };
     // The whole command is given as the entry point, so that Podman adds nothing of the image's own.
     let program = serde_json::Value::from(root.arguments.drain(..1).collect::<Vec<_>>());
@@ -91,12 +91,12 @@ pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec
         options,
         image: [root.image, root.arguments].concat(),
         network,
-        // Images are made for a signal to their first process alone.
+        // Images expect the stop signal to go only to PID 1.
         stop: launch.unit.stop.unwrap_or(Stop { signal: root.stop_signal, to: StopTarget::Main }),
         nice: launch.unit.process.nice,
         systemd_user: if container.is_none() { launch.account.map(|account| account.uid) } else { None },
     };
-    sandbox::order(launch, root.closure, OVERHEAD, &settings)
+    sandbox::build_spec(launch, root.closure, MEMORY_OVERHEAD, &settings)
 }
 
 fn image_root(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Result<Root, StartError> {
@@ -160,7 +160,7 @@ fn process_options(launch: &Launch<'_>) -> Result<Vec<String>, StartError> {
     // Podman would set these two higher than the agent's own, which are the operator's.
     let mut limits = process.limits.clone();
     let highest = |resource| getrlimit(resource).maximum;
-    // Podman lowers its own limit to the number of process ids, and may not be able to raise it again.
+    // Podman lowers its own limit to the number of PIDs, and may not be able to raise it again.
     let ids = fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|text| text.trim().parse().ok());
     let processes = highest(Resource::Nproc).into_iter().chain(ids).min();
     for (resource, own) in [(LimitedResource::Nofile, highest(Resource::Nofile)), (LimitedResource::Nproc, processes)] {
@@ -237,7 +237,7 @@ fn declared_mounts(host: &DriverHost, launch: &Launch<'_>, container: &Container
     Ok(options)
 }
 
-/// Fails if one of `targets` lies within the read-only `directory` at `outer`, and that has no place for it.
+/// Fails if one of `targets` lies within the read-only `directory` mounted at `outer`, and has no mount point there.
 fn check_mount_points<'a>(
     directory: &Path,
     outer: &str,

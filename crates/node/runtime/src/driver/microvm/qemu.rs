@@ -16,11 +16,11 @@ pub(super) const PROGRAM: &str = "qemu-system-x86_64";
 /// The socket for commands (QMP), in QEMU's working directory.
 pub(super) const SOCKET: &str = "vmm.sock";
 
-/// The time that QEMU has for a response.
+/// The timeout for a QMP response.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the command line of QEMU. The guest's console is its standard output, and it keeps what the guest writes to its root in
-/// its working directory.
+/// Returns the command line of QEMU. The guest's console is its stdout, and it keeps what the guest writes to its root in its working
+/// directory.
 pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]) -> io::Result<Command> {
     let mut command = Command::new(PROGRAM);
     command.env_clear().env("PATH", &hardware.path).env("TMPDIR", ".");
@@ -81,10 +81,10 @@ pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]
     Ok(command)
 }
 
-/// Returns the kernel's options for the clock of an emulated machine, which is that of the node's CPU. A guest that measures
-/// it on a busy node fails to, and hangs.
+/// Returns kernel options that preset the TSC frequency of an emulated machine to the host's. On a busy node, the guest would hang while
+/// calibrating it.
 fn emulated_clock() -> String {
-    // On x86, BogoMIPS are twice the megahertz of the time stamp counter, whatever the present speed of the CPU is.
+    // On x86, BogoMIPS are twice the megahertz of the time stamp counter, whatever the current speed of the CPU is.
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let bogomips =
         info.lines().find_map(|line| line.strip_prefix("bogomips")?.split(':').nth(1)?.trim().parse::<f64>().ok());
@@ -103,7 +103,7 @@ fn escaped(path: &Path) -> String {
     path.to_string_lossy().replace(',', ",,")
 }
 
-/// A connection for commands to QEMU. Its methods block.
+/// A QMP connection to QEMU. All methods block.
 pub(super) struct Qmp(BufReader<UnixStream>);
 
 impl Qmp {
@@ -115,16 +115,16 @@ impl Qmp {
         Ok(qmp)
     }
 
-    /// Carries out a command, and returns its result.
+    /// Executes a command, and returns its result.
     pub(super) fn execute(&mut self, command: &str, arguments: &Value) -> io::Result<Value> {
         self.0.get_mut().write_all(json!({"execute": command, "arguments": arguments}).to_string().as_bytes())?;
         loop {
             let mut line = Vec::new();
             self.0.by_ref().take(1 << 20).read_until(b'\n', &mut line)?;
             // The greeting and events come in between.
-            let mut message: Value = serde_json::from_slice(&line).context("read the answer of QEMU")?;
+            let mut message: Value = serde_json::from_slice(&line).context("read QEMU's response")?;
             if let Some(error) = message.get("error") {
-                return Err(io::Error::other(format!("QEMU refuses {command}: {}", error["desc"])));
+                return Err(io::Error::other(format!("QEMU rejected {command}: {}", error["desc"])));
             }
             if let Some(result) = message.get_mut("return") {
                 return Ok(result.take());

@@ -21,7 +21,7 @@ use crate::guest::{GuestAction, GuestMessage};
 use crate::launch::{LaunchSpec, Outcome, SecretValues};
 use crate::time::unix_time;
 
-/// The interval at which files that can change are looked at, and a request to shut down is repeated.
+/// The interval for polling files for changes, and for repeating a shutdown request.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the disk in the directory of a volume.
@@ -29,16 +29,16 @@ pub(super) fn volume_disk(directory: &Path) -> PathBuf {
     directory.join("disk.ext4")
 }
 
-/// Runs a virtual machine to its end.
+/// Runs a virtual machine until it exits.
 pub(super) async fn run(
     monitor: &mut Monitor,
-    order: &LaunchSpec,
+    spec: &LaunchSpec,
     mut machine: VmSpec,
     secrets: SecretValues,
 ) -> io::Result<Outcome> {
-    std::env::set_current_dir(&order.program.directory)?;
+    std::env::set_current_dir(&spec.program.directory)?;
     [qemu::SOCKET, firecracker::ROOT_COPY].iter().try_for_each(|file| delete(file.as_ref()))?;
-    listening_address(&order.incarnation.address, &mut machine.forwards)?;
+    listening_address(&spec.incarnation.address, &mut machine.forwards)?;
     machine.forwards.push(machine.channel.forward());
     for disk in &machine.hardware.disks {
         if let Disk::Volume(directory, size) = disk {
@@ -46,7 +46,7 @@ pub(super) async fn run(
                 .context(format_args!("use {}", directory.display()))?;
         }
     }
-    let plain = order.program.environment.iter().map(|(name, value)| (name.clone(), value.clone().into()));
+    let plain = spec.program.environment.iter().map(|(name, value)| (name.clone(), value.clone().into()));
     machine.guest.variables = plain.chain(secrets).collect();
     machine.guest.resumed = machine.snapshot.as_ref().map(|_| random().map(|seed| (seed, unix_time()))).transpose()?;
     let versions = file_versions(&machine);
@@ -58,7 +58,7 @@ pub(super) async fn run(
         Vmm::Firecracker => start_firecracker(monitor, &machine, &identity).await?,
     };
     let running = RunningMachine { machine, vmm, network, versions, is_ready: false, is_stopping: false };
-    let outcome = running.await_end(monitor, order.memory).await;
+    let outcome = running.wait_for_exit(monitor, spec.memory).await;
     let _ = delete(firecracker::ROOT_COPY.as_ref());
     outcome
 }
@@ -70,12 +70,12 @@ async fn start_qemu(monitor: &mut Monitor, machine: &VmSpec, identity: &Identity
     let vmm =
         monitor.spawn(command.args(["-incoming", "fd:0"]), File::open(file).context("read its snapshot")?.into())?;
     let deadline = Instant::now() + machine.boot_timeout.duration();
-    // The socket is missing at first. If QEMU ends, the caller finds out why.
+    // The socket is missing at first. If QEMU exits, the caller finds out why.
     while !spawn_blocking(snapshot::resume).await?.unwrap_or(false) && monitor.status(vmm).is_none() {
         let event = monitor.next(Some(Instant::now() + Duration::from_millis(2))).await?;
         if event == MonitorEvent::Stop || Instant::now() > deadline {
             return Err(io::Error::other(format!(
-                "QEMU has not resumed its snapshot: {}",
+                "QEMU failed to restore the snapshot: {}",
                 monitor.console.last_line()
             )));
         }
@@ -94,7 +94,7 @@ async fn start_firecracker(
     while !firecracker::is_listening().await {
         let event = monitor.next(Some(Instant::now() + Duration::from_millis(1))).await?;
         if event == MonitorEvent::Stop || monitor.status(vmm).is_some() || Instant::now() > deadline {
-            return Err(io::Error::other(format!("Firecracker does not start: {}", monitor.console.last_line())));
+            return Err(io::Error::other(format!("Firecracker failed to start: {}", monitor.console.last_line())));
         }
     }
     let network = UserNetwork::start(&machine.hardware.path, vmm, Tap::Bridged, &machine.forwards).await?;
@@ -113,7 +113,7 @@ fn create_volume(path: &str, directory: &Path, size: Bytes) -> io::Result<()> {
     if fs::read_dir(directory)?.flatten().any(|entry| entry.file_name() != "lost+found") {
         // An empty disk beside them would look like lost data.
         return Err(io::Error::other(
-            "it has files, and a virtual machine needs a disk; export them, and copy them in",
+            "the volume holds files, but a virtual machine needs a disk image; export them, and copy them in",
         ));
     }
     File::create_new(&draft)?.set_len(size.get())?;
@@ -142,13 +142,13 @@ struct RunningMachine {
 }
 
 impl RunningMachine {
-    async fn await_end(mut self, monitor: &mut Monitor, memory: Bytes) -> io::Result<Outcome> {
+    async fn wait_for_exit(mut self, monitor: &mut Monitor, memory: Bytes) -> io::Result<Outcome> {
         let mut deadline = Some(Instant::now() + self.machine.boot_timeout.duration());
         loop {
-            let mut is_ready = monitor.console.has_wanted();
+            let mut is_ready = monitor.console.has_ready_marker();
             let messages = monitor.console.take_messages();
             let mut end = None;
-            // A guest with a system of its own has no program that could end.
+            // A guest with its own init system has no main process that could exit.
             if self.machine.ready.is_none() {
                 for message in messages.iter() {
                     match serde_json::from_str(message) {
@@ -170,19 +170,19 @@ impl RunningMachine {
                 return self.outcome(monitor, status);
             }
             if self.network.is_some_and(|network| monitor.status(network).is_some()) {
-                return Err(io::Error::other("slirp4netns, which provides its network, has ended"));
+                return Err(io::Error::other("slirp4netns, which provides its network, has exited"));
             }
             match monitor.next(deadline).await? {
                 MonitorEvent::Changed => continue,
-                MonitorEvent::Stop if !self.is_ready => return Err(io::Error::other("it was stopped while it booted")),
-                MonitorEvent::Deadline if !self.is_ready => return Err(self.too_slow(monitor)),
+                MonitorEvent::Stop if !self.is_ready => return Err(io::Error::other("stopped while booting")),
+                MonitorEvent::Deadline if !self.is_ready => return Err(self.boot_timeout_error(monitor)),
                 MonitorEvent::Reload(_) if !self.is_ready => continue,
                 MonitorEvent::Stop => {
                     self.is_stopping = true;
-                    self.ask_to_stop();
+                    self.request_stop();
                 }
                 MonitorEvent::Reload(signal) => self.update_files(Some(signal)),
-                MonitorEvent::Deadline if self.is_stopping => self.ask_to_stop(),
+                MonitorEvent::Deadline if self.is_stopping => self.request_stop(),
                 MonitorEvent::Deadline => self.update_files(None),
             }
             // A guest that has just booted may not listen to its power button yet. A program is asked only once.
@@ -192,8 +192,8 @@ impl RunningMachine {
         }
     }
 
-    /// Asks the guest to end. If that fails, the supervisor kills it after the grace period.
-    fn ask_to_stop(&self) {
+    /// Asks the guest to shut down. If it does not, the supervisor kills it after the grace period.
+    fn request_stop(&self) {
         let channel = self.machine.channel.clone();
         match (&self.machine.guest.program, self.machine.hardware.vmm) {
             (Some(_), _) => drop(spawn_blocking(move || client::send(&channel, GuestAction::Stop, &[]))),
@@ -218,11 +218,11 @@ impl RunningMachine {
         spawn_blocking(move || client::send(&channel, action, &files));
     }
 
-    fn too_slow(&self, monitor: &Monitor) -> io::Error {
+    fn boot_timeout_error(&self, monitor: &Monitor) -> io::Error {
         let sign = self.machine.ready.as_ref().map(|text| format!(" ({text:?} on its console)")).unwrap_or_default();
         let last = match monitor.console.last_line() {
-            line if line.is_empty() => "it has written nothing".to_owned(),
-            line => format!("its last line: {line}"),
+            line if line.is_empty() => "no console output".to_owned(),
+            line => format!("last console line: {line}"),
         };
         io::Error::other(format!("the guest is not ready after {}{sign}; {last}", self.machine.boot_timeout))
     }
@@ -230,16 +230,16 @@ impl RunningMachine {
     fn outcome(&self, monitor: &Monitor, status: WaitStatus) -> io::Result<Outcome> {
         let last = monitor.console.last_line();
         let message = match (monitor.console.panic(), status.exit_status()) {
-            (Some(reason), _) => format!("the guest's kernel has panicked: {reason}"),
+            (Some(reason), _) => format!("guest kernel panic: {reason}"),
             (None, None) => return Ok(Outcome::Signalled { signal: status.terminating_signal().unwrap_or_default() }),
             (None, Some(0)) if !self.is_ready && last.is_empty() => {
-                "the guest has ended before it was ready, without a word; it may need more memory".to_owned()
+                "the guest exited before it was ready, without console output; it may need more memory".to_owned()
             }
             (None, Some(0)) if !self.is_ready => {
-                format!("the guest has ended before it was ready; its last line: {last}")
+                format!("the guest exited before it was ready; last console line: {last}")
             }
             (None, Some(0)) if self.machine.ready.is_some() => return Ok(Outcome::Exited { code: 0, left: None }),
-            (None, Some(0)) => "the guest has ended, without a word about its program".to_owned(),
+            (None, Some(0)) => "the guest exited without reporting an exit status".to_owned(),
             (None, Some(_)) => format!("the virtual machine has failed: {last}"),
         };
         Err(io::Error::other(message))

@@ -15,7 +15,7 @@ use icefield_spec::{Unit, VmSettings};
 use serde_json::json;
 
 use super::boot::BootFiles;
-use super::disks::write_whole;
+use super::disks::write_atomically;
 use super::identity::IdentityDisk;
 use super::qemu::{self, Qmp};
 use super::spec::Hardware;
@@ -27,7 +27,7 @@ use crate::guest::GuestMessage;
 /// Boots the machine of a unit, and saves it to `file`.
 pub(super) fn take(host: &DriverHost, unit: &Unit, files: &BootFiles, file: &Path) -> io::Result<()> {
     let limit = unit.run.vm().and_then(|vm| vm.boot_timeout).unwrap_or(VmSettings::BOOT_TIMEOUT).duration();
-    let taken = write_whole(host, file, |draft| {
+    let taken = write_atomically(host, file, |draft| {
         let directory = draft.parent().unwrap_or(draft);
         let identity = IdentityDisk::blank()?;
         let mut command = qemu::command(&Hardware::of(host, unit, files), &identity.path(), &[])?;
@@ -41,7 +41,7 @@ pub(super) fn take(host: &DriverHost, unit: &Unit, files: &BootFiles, file: &Pat
     taken.context("take a snapshot")
 }
 
-/// Lets the machine of the QEMU in the working directory go on, once that has read its snapshot. Returns false if it is too early.
+/// Resumes the VM of the QEMU in the working directory, once it has loaded its snapshot. Returns false if it has not yet.
 pub(super) fn resume() -> io::Result<bool> {
     let mut qmp = Qmp::connect(qemu::SOCKET.as_ref())?;
     if qmp.execute("query-status", &json!({}))?["status"] == "inmigrate" {
@@ -60,7 +60,7 @@ fn await_init(qemu: &mut Child, limit: Duration) -> io::Result<()> {
     });
     receiver
         .recv_timeout(limit)
-        .map_err(|_| io::Error::other("the guest does not boot; without snapshot, its log says why"))
+        .map_err(|_| io::Error::other("the guest failed to boot; disable snapshot to see the reason in its log"))
 }
 
 fn save(draft: &Path, limit: Duration) -> io::Result<()> {

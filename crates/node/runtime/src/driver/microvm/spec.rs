@@ -16,7 +16,7 @@ use crate::launch::ExecContext;
 use crate::network::GATEWAY;
 
 /// The memory that the monitor and the VMM may use besides that of the guest.
-const OVERHEAD: Bytes = Bytes::new(192 << 20);
+const MEMORY_OVERHEAD: Bytes = Bytes::new(192 << 20);
 /// The size of a volume's disk, unless the volume declares one.
 const VOLUME_SIZE: Bytes = Bytes::new(1 << 30);
 
@@ -26,7 +26,7 @@ pub(super) struct VmSpec {
     pub(super) hardware: Hardware,
     pub(super) forwards: Vec<Forward>,
     pub(super) channel: GuestChannel,
-    /// The text on the console that shows that the guest is ready; `None` if Icefield's program says it.
+    /// The console output that marks the guest as ready; `None` if the guest agent reports readiness.
     pub(super) ready: Option<String>,
     pub(super) boot_timeout: Millis,
     pub(super) snapshot: Option<PathBuf>,
@@ -38,7 +38,7 @@ pub(super) struct VmSpec {
     pub(super) has_changing_files: bool,
 }
 
-/// A virtual machine, regardless of the program that runs it.
+/// The virtual hardware of a VM, independent of the VMM.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Hardware {
     pub(super) vmm: Vmm,
@@ -60,7 +60,7 @@ pub(super) struct Hardware {
 pub(super) enum Disk {
     /// A shared file, which the guest cannot change.
     ReadOnly(PathBuf),
-    /// A shared file. What the guest writes is kept apart, and lost at its end.
+    /// A copy-on-write view of a shared file. The guest's writes are discarded when it exits.
     Copy(PathBuf),
     /// The replica's identity.
     Identity,
@@ -68,11 +68,11 @@ pub(super) enum Disk {
     Volume(PathBuf, Bytes),
 }
 
-/// The way to Icefield's program in the guest.
+/// The control channel to the guest agent.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct GuestChannel {
     pub(super) address: SocketAddr,
-    /// The secret without which the guest does not answer. Every program of the node can reach the address.
+    /// The token that authenticates requests, since any process on the node can reach the address.
     pub(super) token: String,
 }
 
@@ -87,7 +87,7 @@ impl Hardware {
         let identity = device(disks.len() - 2);
         let tools = device(disks.len() - 1);
         disks.extend(files.packages.iter().map(|(disk, _)| Disk::ReadOnly(disk.clone())));
-        // After a panic the guest restarts at once, which ends the VMM.
+        // After a panic the guest reboots immediately, which makes the VMM exit.
         let reboot = if vm.vmm == Vmm::Qemu { "t" } else { "k" };
         let mut cmdline =
             format!("console=ttyS0 quiet loglevel=3 panic=-1 reboot={reboot} icefield.identity={identity}");
@@ -99,7 +99,7 @@ impl Hardware {
                     &format!(" loglevel=1 root={tools} ro fastboot init={} -- {} init", words[0], words[1..].join(" "));
             }
         }
-        let by_cpu = unit.cpu.millis().div_ceil(1_000).clamp(1, VmSettings::MOST_VCPUS.into());
+        let by_cpu = unit.cpu.millis().div_ceil(1_000).clamp(1, VmSettings::MAX_VCPUS.into());
         Self {
             vmm: vm.vmm,
             path: host.tool_path.clone(),
@@ -120,7 +120,7 @@ fn device(index: usize) -> String {
     format!("/dev/vd{}", char::from(b'a' + index.min(25) as u8))
 }
 
-pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
+pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
     let unit = launch.unit;
     let files = BootFiles::of(host, unit, launch.system)?;
     let mut hardware = Hardware::of(host, unit, &files);
@@ -139,10 +139,10 @@ pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec
     let (program, ready) = match &unit.run {
         Run::Container(container) => (Some(program(host, launch, container)?), None),
         Run::Microvm(machine) => (None, Some(machine.ready.clone().unwrap_or_else(|| Microvm::READY.to_owned()))),
-        _ => return Err(StartError::permanent("it is no virtual machine")),
+        _ => return Err(StartError::permanent("the unit is not a virtual machine")),
     };
     let channel =
-        channel().map_err(|error| StartError::retryable(format!("no port is free for its commands: {error}")))?;
+        channel().map_err(|error| StartError::retryable(format!("no free port for the guest's control channel: {error}")))?;
     let mut resolver = sandbox::resolver(host, launch);
     // The guest has a 127.0.0.1 of its own, and reaches that of the node by its router.
     if let Some(resolver) = resolver.as_mut().filter(|resolver| resolver.upstream.ip() == Ipv4Addr::LOCALHOST) {
@@ -167,7 +167,7 @@ pub(super) fn order(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec
         files: guest_files(launch),
         has_changing_files: !unit.peers().is_empty(),
     };
-    sandbox::order(launch, files.closure, OVERHEAD, &settings)
+    sandbox::build_spec(launch, files.closure, MEMORY_OVERHEAD, &settings)
 }
 
 impl GuestChannel {
@@ -200,14 +200,14 @@ fn program(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Res
     });
     let files = unit.files.keys().map(|path| (format!("{FILES}{path}"), path.clone()));
     let paths = unit.volumes.keys().map(|key| (key.clone(), PathBuf::from(format!("{VOLUMES}/{key}")))).collect();
-    let surroundings = ExecContext::new(unit, launch.variables, &paths, false).map_err(StartError::permanent)?;
+    let exec_context = ExecContext::new(unit, launch.variables, &paths, false).map_err(StartError::permanent)?;
     Ok(GuestProgram {
         arguments: image.arguments(launch, container)?,
         stop: unit.stop.unwrap_or(Stop { signal: image.stop_signal(), to: StopTarget::Main }),
         image_env: image.env.unwrap_or_default(),
         user: container.user.clone().or(image.user).unwrap_or_default(),
         workdir: image.working_dir.unwrap_or_default(),
-        surroundings,
+        exec_context,
         read_only_root: unit.process.read_only_root,
         tmpfs: container.tmpfs.iter().cloned().collect(),
         binds: volumes.chain(files).collect(),

@@ -8,7 +8,7 @@ use icefield_spec::{Container, ImageFiles, Revision, StopSignal, StorePath, Unit
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::tool::check_room;
+use super::tool::check_free_space;
 use super::{Podman, delete, regular_file, run_tool, run_tool_on};
 use crate::StartError;
 use crate::context::Context as _;
@@ -16,15 +16,15 @@ use crate::driver::exec::expanded;
 use crate::driver::{DriverHost, Launch, not_built};
 
 /// The largest configuration of an image, in bytes.
-const LARGEST_CONFIG: u64 = 4 << 20;
-/// The most bytes in all layers of an image when they are decompressed.
-const LARGEST_IMAGE: u64 = 32 << 30;
-/// The longest time for unpacking an image.
+const MAX_CONFIG_BYTES: u64 = 4 << 20;
+/// The maximum number of bytes in all layers of an image when they are decompressed.
+const MAX_IMAGE_BYTES: u64 = 32 << 30;
+/// The timeout for unpacking an image.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// An image whose packages are on this node.
 pub(crate) struct NodeImage {
-    /// The name of everything that is made of it: see [`is_of_missing_package`].
+    /// The name of all artifacts derived from the image; see [`is_orphaned`].
     pub(crate) name: String,
     config: PathBuf,
     layers: Vec<PathBuf>,
@@ -43,15 +43,15 @@ pub(crate) struct ImageSettings {
 }
 
 /// True if a file whose name is `PACKAGE.ANYTHING` is not needed any more, because that package is gone.
-pub(crate) fn is_of_missing_package(host: &DriverHost, name: &str) -> bool {
-    name.split_once('.').is_some_and(|(package, _)| !host.home.packages().path(package).exists())
+pub(crate) fn is_orphaned(host: &DriverHost, name: &str) -> bool {
+    name.split_once('.').is_some_and(|(package, _)| !host.dirs.packages().path(package).exists())
 }
 
 impl NodeImage {
     /// Returns the image of a container on nodes of `system`.
     pub(crate) fn of(host: &DriverHost, unit: &Unit, system: &str) -> Result<Self, StartError> {
         let files = unit.run.image_on(system).ok_or_else(|| not_built(system))?;
-        let blob = |path: &StorePath| host.home.packages().path(path.base_name()).join(ImageFiles::BLOB);
+        let blob = |path: &StorePath| host.dirs.packages().path(path.base_name()).join(ImageFiles::BLOB);
         Ok(Self {
             name: format!("{}.{}", files.config.base_name(), Revision::of(files)),
             config: blob(&files.config),
@@ -88,7 +88,7 @@ impl NodeImage {
         });
         delete(&layouts)?;
         if pulled.is_err() {
-            // The next command deletes the half of a layer that a killed Podman has left in the storage.
+            // The next command deletes any partial layer that a killed Podman has left in its storage.
             let _ = run_tool(podman.command().args(["image", "prune", "--force"]), Podman::TIMEOUT);
         }
         pulled.context("unpack its image")?;
@@ -107,22 +107,22 @@ impl NodeImage {
 
     /// Removes the images from Podman's storage whose packages are gone.
     pub(crate) fn unload_unused(host: &DriverHost) {
-        let Some(podman) = Podman::find(&host.home) else { return };
+        let Some(podman) = Podman::find(&host.dirs) else { return };
         let loaded = fs::read_dir(podman.directory.join("images")).into_iter().flatten().flatten();
         let names = loaded.filter_map(|entry| entry.file_name().into_string().ok());
-        names.filter(|name| is_of_missing_package(host, name)).for_each(|name| unload(&podman, &name));
+        names.filter(|name| is_orphaned(host, name)).for_each(|name| unload(&podman, &name));
     }
 
     fn read_config(&self) -> io::Result<Value> {
         let mut text = Vec::new();
-        File::open(regular_file(self.config.clone())?)?.take(LARGEST_CONFIG).read_to_end(&mut text)?;
+        File::open(regular_file(self.config.clone())?)?.take(MAX_CONFIG_BYTES).read_to_end(&mut text)?;
         let config = serde_json::from_slice::<serde_json::Map<String, Value>>(&text);
         Ok(config.context("read the configuration of its image")?.into())
     }
 
     /// Writes an OCI image layout to `directory`, which is on the disk with `disk`. Returns the id that Podman will give the image.
     ///
-    /// Podman reads an image with the agent's rights, so it gets only cleaned layers and the settings that it needs.
+    /// Podman reads an image with the agent's permissions, so it gets only cleaned layers and the settings that it needs.
     fn write_layout(&self, directory: &Path, disk: &Path) -> io::Result<Hash> {
         let blobs = directory.join("blobs/sha256");
         fs::create_dir_all(&blobs)?;
@@ -133,24 +133,24 @@ impl NodeImage {
             fs::write(blobs.join(hash.hex()), &text).map(|()| (hash, describe(kind, hash, text.len() as u64)))
         };
         let mut layers = Vec::new();
-        let mut room = LARGEST_IMAGE;
+        let mut capacity = MAX_IMAGE_BYTES;
         let draft = directory.join("layer");
         for layer in &self.layers {
             let from = BufReader::new(File::open(regular_file(layer.clone())?)?);
             let to = BufWriter::with_capacity(1 << 20, SpaceLimitedFile { file: File::create(&draft)?, disk });
-            icefield_archive::clean_layer(from, to, room)?;
+            icefield_archive::clean_layer(from, to, capacity)?;
             let hash = Hash::read(File::open(&draft)?)?;
             let size = fs::metadata(&draft)?.len();
             fs::rename(&draft, blobs.join(hash.hex()))?;
             layers.push(describe("layer.v1.tar", hash, size));
-            room = room.saturating_sub(size);
+            capacity = capacity.saturating_sub(size);
         }
         let given = self.read_config()?;
         let settings = self.settings()?;
         // Without `=`, an entry would import variables of Podman's own environment.
         let env: Vec<&String> = settings.env.iter().flatten().filter(|entry| entry.contains('=')).collect();
         let config = json!({
-            // Podman knows an image by the hash of this, and two images must not have the same.
+            // Podman identifies an image by its config digest, which must be unique.
             "author": self.name,
             "architecture": given["architecture"],
             "os": "linux",
@@ -174,7 +174,7 @@ struct SpaceLimitedFile<'a> {
 
 impl Write for SpaceLimitedFile<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        check_room(self.disk)?;
+        check_free_space(self.disk)?;
         self.file.write(bytes)
     }
 
@@ -188,10 +188,10 @@ fn tag(name: &str) -> String {
 }
 
 fn unload(podman: &Podman, name: &str) {
-    // This fails while a container uses the image. It is tried again later.
+    // This fails while a container uses the image. It is retried later.
     match run_tool(podman.command().args(["rmi", "--ignore", &tag(name)]), Podman::TIMEOUT) {
         Ok(()) => drop(fs::remove_file(podman.directory.join("images").join(name))),
-        Err(error) => tracing::debug!(%error, name, "an image stays for now"),
+        Err(error) => tracing::debug!(%error, name, "cannot remove an image; will retry"),
     }
 }
 
@@ -208,12 +208,12 @@ impl ImageSettings {
         };
         let arguments = [entrypoint, command].concat();
         match arguments.is_empty() {
-            true => Err(StartError::permanent("its image names no program; give container() a command")),
+            true => Err(StartError::permanent("the image has no entrypoint or command; give container() a command")),
             false => Ok(arguments),
         }
     }
 
-    /// Returns the signal that the image wants to be stopped with. It is SIGTERM if a service could not declare that one.
+    /// Returns the image's `STOPSIGNAL`, or SIGTERM if that signal is not supported.
     pub(crate) fn stop_signal(&self) -> StopSignal {
         let wanted = self.stop_signal.as_deref().unwrap_or_default().to_ascii_uppercase();
         let is_wanted = |word: &str, signal: StopSignal| {

@@ -1,8 +1,8 @@
 //! The parts that containers and virtual machines share.
 //!
-//! The supervisor of such a replica does not start the program itself, but a `Monitor`. That process starts Podman or the
-//! virtual machine, passes output and signals on, and writes to the replica's directory when the program is ready and how it has
-//! ended ([`RunProgress`]). Everything that it starts stays its descendant, so killing the replica needs no other program.
+//! The supervisor of such a replica starts a `Monitor` rather than the workload itself. The monitor starts Podman or the VMM, forwards
+//! output and signals, and records readiness and the exit status in the replica's directory ([`RunProgress`]). Everything that it starts
+//! stays its descendant, so the replica can be killed without external tools.
 
 mod image;
 mod monitor;
@@ -20,7 +20,7 @@ use icefield_spec::{Bytes, DOMAIN, Name, Package, Unit};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(super) use self::image::{ImageSettings, NodeImage, is_of_missing_package};
+pub(super) use self::image::{ImageSettings, NodeImage, is_orphaned};
 pub(super) use self::monitor::{Monitor, MonitorEvent, monitor_main};
 pub(crate) use self::podman::Podman;
 pub use self::progress::RunProgress;
@@ -41,8 +41,8 @@ pub const ENDPOINTS: &str = "/run/icefield/endpoints";
 /// The directory in a virtual machine with the replica's files.
 pub const FILES: &str = "/run/icefield/files";
 
-/// Returns a driver's order for a sandbox. `closure` is the one that must stay in the store while it runs.
-pub(super) fn order(
+/// Builds the driver spec for a sandbox. `closure` must stay in the store while it runs.
+pub(super) fn build_spec(
     launch: &Launch<'_>,
     closure: Option<PathBuf>,
     overhead: Bytes,
@@ -58,24 +58,24 @@ pub(super) fn order(
         program: closure.unwrap_or_default(),
         arguments: Vec::new(),
         environment: launch.variables.clone(),
-        directory: launch.home.work(),
+        directory: launch.dirs.work(),
     };
     Ok(DriverSpec { program, sandbox: Some(sandbox) })
 }
 
-/// Reads the settings that a driver gave to [`order`].
-pub(super) fn settings<T: DeserializeOwned>(order: &LaunchSpec) -> io::Result<T> {
-    let sandbox = order.sandbox.as_ref().ok_or_else(|| io::Error::other("the replica has no sandbox"))?;
-    T::deserialize(&sandbox.settings).context("read the order of its run")
+/// Reads the settings that a driver gave to [`build_spec`].
+pub(super) fn settings<T: DeserializeOwned>(spec: &LaunchSpec) -> io::Result<T> {
+    let sandbox = spec.sandbox.as_ref().ok_or_else(|| io::Error::other("the replica has no sandbox"))?;
+    T::deserialize(&sandbox.settings).context("read the launch spec")
 }
 
-/// Returns the numbers that the ports of a replica have for its program. `on_node` are those that they have on the node.
+/// Returns a replica's port numbers inside its sandbox. `on_node` are the host ports.
 pub fn inner_ports(unit: &Unit, on_node: &BTreeMap<Name, u16>) -> BTreeMap<Name, u16> {
     let published = |name: &Name| unit.run.published()?.get(name).copied();
     on_node.iter().map(|(name, number)| (name.clone(), published(name).unwrap_or(*number))).collect()
 }
 
-/// Returns the DNS settings for a replica; `None` if the agent answers no DNS, or the replica needs port 53 itself.
+/// Returns the DNS settings for a replica; `None` if the agent serves no DNS, or the replica needs port 53 itself.
 pub(super) fn resolver(host: &DriverHost, launch: &Launch<'_>) -> Option<Resolver> {
     if inner_ports(launch.unit, &launch.incarnation.ports).values().any(|port| *port == 53) {
         return None;
@@ -93,15 +93,15 @@ pub(super) fn host_name(launch: &Launch<'_>) -> String {
 
 /// Returns the directory of a package on this node.
 pub(super) fn package_directory(host: &DriverHost, package: &Package) -> io::Result<PathBuf> {
-    let stored = package.stored().ok_or_else(|| io::Error::other("its files are not in the cluster"))?;
-    Ok(host.home.packages().path(stored.base_name()))
+    let stored = package.stored().ok_or_else(|| io::Error::other("the package has not been uploaded to the cluster"))?;
+    Ok(host.dirs.packages().path(stored.base_name()))
 }
 
 /// Returns `path` if it is a regular file. A package can contain a link to any file of the node.
 pub(super) fn regular_file(path: PathBuf) -> io::Result<PathBuf> {
     match path.symlink_metadata().context(format_args!("read {}", path.display()))?.is_file() {
         true => Ok(path),
-        false => Err(io::Error::other(format!("{} is no regular file", path.display()))),
+        false => Err(io::Error::other(format!("{} is not a regular file", path.display()))),
     }
 }
 

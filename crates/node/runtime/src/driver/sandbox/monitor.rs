@@ -17,21 +17,21 @@ use crate::data::ReplicaDir;
 use crate::launch::{ExecError, Outcome};
 use crate::process::signal_descendants;
 
-/// The signals that tell a program to read its files again.
-const RELOADS: [Signal; 4] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::WINCH];
+/// The signals that tell a process to reload its config files.
+const RELOAD_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::WINCH];
 
-/// The process that stands for a container or a virtual machine: the parent of everything that belongs to it.
+/// The process that represents a container or virtual machine, and is the ancestor of all its processes.
 pub(crate) struct Monitor {
     pub(crate) console: Console,
     progress: RunProgress,
     /// The ends of the pipe that all children write to.
     output: Receiver,
     input: PipeWriter,
-    /// The children that have ended, by process id.
+    /// The children that have exited, by PID.
     ended: BTreeMap<i32, WaitStatus>,
     children: unix::Signal,
     stop: unix::Signal,
-    /// Arrives when the supervisor has ended.
+    /// Arrives when the supervisor has exited.
     abandoned: unix::Signal,
     reloads: Vec<(Signal, unix::Signal)>,
 }
@@ -39,11 +39,11 @@ pub(crate) struct Monitor {
 /// The reason why [`Monitor::next`] has returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MonitorEvent {
-    /// A child has ended, or there was output.
+    /// A child has exited, or there was output.
     Changed,
-    /// The supervisor asks the program to end.
+    /// The supervisor has requested a stop.
     Stop,
-    /// The agent has changed a file of the program, which is to get this signal.
+    /// The agent has changed a config file; forward this reload signal.
     Reload(Signal),
     /// The deadline has passed.
     Deadline,
@@ -53,12 +53,12 @@ pub(crate) enum MonitorEvent {
 ///
 /// `change_user` is called first. It may give up the agent's privileges.
 pub(crate) fn monitor_main(
-    home: &ReplicaDir,
+    dirs: &ReplicaDir,
     supervisor: &str,
     change_user: impl FnOnce() -> Result<(), ExecError>,
     run: impl AsyncFnOnce(&mut Monitor) -> io::Result<Outcome>,
 ) -> Result<(), ExecError> {
-    let progress = RunProgress::open(home).map_err(ExecError::Sandbox)?;
+    let progress = RunProgress::open(dirs).map_err(ExecError::Sandbox)?;
     change_user()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ExecError::Sandbox)?;
     let watched = runtime.block_on(async {
@@ -66,7 +66,7 @@ pub(crate) fn monitor_main(
         let outcome = run(&mut monitor).await.unwrap_or_else(|error| Outcome::Failed { message: error.to_string() });
         // The supervisor does this too, unless it is gone.
         signal_descendants(&[Signal::KILL]);
-        monitor.copy_rest();
+        monitor.drain_output();
         monitor.console.flush();
         monitor.progress.set_outcome(&outcome)
     });
@@ -78,7 +78,7 @@ pub(crate) fn monitor_main(
 impl Monitor {
     fn new(progress: RunProgress, supervisor: &str) -> io::Result<Self> {
         let listen = |signal: Signal| unix::signal(SignalKind::from_raw(signal.as_raw()));
-        let reloads = RELOADS.into_iter().map(|signal| Ok((signal, listen(signal)?))).collect::<io::Result<_>>()?;
+        let reloads = RELOAD_SIGNALS.into_iter().map(|signal| Ok((signal, listen(signal)?))).collect::<io::Result<_>>()?;
         let abandoned = listen(Signal::QUIT)?;
         // SIGKILL would leave the children running, and a singleton without its fence.
         set_parent_process_death_signal(Some(Signal::QUIT))?;
@@ -108,7 +108,7 @@ impl Monitor {
         Ok(Pid::from_child(&child.context(format_args!("start {}", command.get_program().display()))?))
     }
 
-    /// Returns the status of a child, if it has ended. All of its output has then reached the console.
+    /// Returns the status of a child, if it has exited. All of its output has then reached the console.
     pub(crate) fn status(&self, child: Pid) -> Option<WaitStatus> {
         self.ended.get(&child.as_raw_nonzero().get()).copied()
     }
@@ -118,7 +118,7 @@ impl Monitor {
         self.progress.set_ready()
     }
 
-    /// Copies output and reaps children until something has happened. Dropping the future loses nothing.
+    /// Copies output and reaps children until the next event. It is cancel-safe.
     ///
     /// # Errors
     /// The supervisor is gone.
@@ -141,7 +141,7 @@ impl Monitor {
                 while let Ok(Some((child, status))) = rustix::process::wait(WaitOptions::NOHANG) {
                     self.ended.insert(child.as_raw_nonzero().get(), status);
                 }
-                self.copy_rest();
+                self.drain_output();
             }
             ready = self.output.readable() => {
                 ready?;
@@ -154,8 +154,8 @@ impl Monitor {
         Ok(MonitorEvent::Changed)
     }
 
-    /// Copies what is in the pipe now. A program that writes without a pause cannot keep this busy.
-    fn copy_rest(&mut self) {
+    /// Drains the pipe's current content. A process that writes continuously cannot keep this busy.
+    fn drain_output(&mut self) {
         let mut rest = vec![0; rustix::io::ioctl_fionread(&self.output).map_or(0, |length| length as usize)];
         if let Ok(length) = rustix::io::read(&self.output, &mut rest) {
             self.console.write(&rest[..length]);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use icefield_cgroup::has_version_1;
+use icefield_cgroup::has_cgroup_v1;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Signal, geteuid};
 use serde::{Deserialize, Serialize};
@@ -13,22 +13,22 @@ use serde::{Deserialize, Serialize};
 use super::{delete, random_text, run_tool};
 use crate::context::Context as _;
 use crate::data::DataDir;
-use crate::data::private::{IN_MEMORY, is_in_memory};
+use crate::data::private::{TMPFS_PATHS, is_in_memory};
 use crate::data::record::{self, Durability};
 use crate::driver::DriverHost;
-use crate::process::{Process, boot_id, signal_alone};
+use crate::process::{Process, boot_id, signal_process};
 
 /// The directories of Podman's storage that describe containers. They contain the values of secret variables, so they are in memory.
-const OF_CONTAINERS: [&str; 3] = ["libpod", "overlay-containers", "secrets"];
+const CONTAINER_STATE_DIRS: [&str; 3] = ["libpod", "overlay-containers", "secrets"];
 
-/// The Podman of one agent. It has its own storage, which lasts until the machine restarts: images are loaded again from their
-/// packages then. So neither left-over containers nor a storage that a power cut has damaged can keep a node from working.
+/// The Podman of one agent. It has its own storage, which lasts until the machine reboots: images are loaded again from their packages
+/// then. So neither left-over containers nor a storage that a power cut has damaged can keep a node from working.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Podman {
     program: PathBuf,
     /// The directory on the disk, with the images and what containers write.
     pub(crate) directory: PathBuf,
-    /// The directory in memory, with the state of the containers.
+    /// The tmpfs directory, with the state of the containers.
     pub(crate) memory: PathBuf,
     /// The boot that these directories belong to.
     boot: String,
@@ -40,27 +40,27 @@ pub(crate) struct Podman {
 }
 
 impl Podman {
-    /// The time that a command may take which does not copy an image. Commands wait for each other.
+    /// The timeout for commands that do not copy an image. It includes waiting for other Podman commands.
     pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
-    /// Returns the agent's Podman, if it was set up since the machine started.
-    pub(crate) fn find(home: &DataDir) -> Option<Self> {
-        Self::recorded(home).filter(Self::is_set_up)
+    /// Returns the agent's Podman, if it was set up since the last boot.
+    pub(crate) fn find(dirs: &DataDir) -> Option<Self> {
+        Self::recorded(dirs).filter(Self::is_set_up)
     }
 
     /// Returns the agent's Podman, and sets it up if necessary.
     pub(crate) fn open(host: &DriverHost) -> io::Result<Self> {
         let program = host.tool("podman")?;
-        // Of the runtimes, only runc knows groups that are relative to its own, which version 1 needs.
-        let runtime = if has_version_1() { host.tool("runc").ok() } else { None };
+        // Only runc supports cgroup paths relative to its own, which cgroup v1 requires.
+        let runtime = if has_cgroup_v1() { host.tool("runc").ok() } else { None };
         let path = host.tool_path.clone();
         let home = host.base_env.get("HOME").cloned();
-        let podman = match Self::find(&host.home) {
+        let podman = match Self::find(&host.dirs) {
             Some(known) => Self { program, path, home, runtime, ..known },
             None => {
-                let memory = memory_directory(&host.home)?;
+                let memory = memory_directory(&host.dirs)?;
                 let podman =
-                    Self { program, directory: host.home.podman(), memory, boot: boot_id()?, path, home, runtime };
+                    Self { program, directory: host.dirs.podman(), memory, boot: boot_id()?, path, home, runtime };
                 podman.set_up().inspect_err(|_| podman.remove_memory())?;
                 podman
             }
@@ -85,18 +85,18 @@ impl Podman {
         self.unshare(self.command(), program)
     }
 
-    /// Deletes all that the agent with this directory has of Podman. No container may run.
-    pub(crate) fn remove(home: &DataDir) {
-        let Some(podman) = Self::find(home) else { return };
+    /// Deletes all Podman state of the agent with this data directory. No container may be running.
+    pub(crate) fn remove(dirs: &DataDir) {
+        let Some(podman) = Self::find(dirs) else { return };
         let removed = run_tool(podman.command().args(["rm", "--all", "--force", "--time=0"]), Self::TIMEOUT);
         if let Err(error) = removed.and_then(|()| podman.delete_directory()) {
-            tracing::warn!(%error, "the images in {} stay", podman.directory.display());
+            tracing::warn!(%error, "cannot delete the images in {}", podman.directory.display());
         }
         podman.remove_memory();
     }
 
-    fn recorded(home: &DataDir) -> Option<Self> {
-        record::read(&home.podman().join("podman.json")).ok().flatten()
+    fn recorded(dirs: &DataDir) -> Option<Self> {
+        record::read(&dirs.podman().join("podman.json")).ok().flatten()
     }
 
     fn set_up(&self) -> io::Result<()> {
@@ -107,10 +107,10 @@ impl Podman {
                 .recursive(true)
                 .mode(0o700)
                 .create(directory)
-                .context(format_args!("make {}", directory.display()))?;
+                .context(format_args!("create {}", directory.display()))?;
         }
         fs::create_dir(self.directory.join("empty"))?;
-        for name in OF_CONTAINERS {
+        for name in CONTAINER_STATE_DIRS {
             // Without root, Podman has made one of them while it deleted the storage of an earlier boot.
             DirBuilder::new().recursive(true).mode(0o700).create(self.memory.join(name))?;
             symlink(self.memory.join(name), storage.join(name))?;
@@ -119,13 +119,13 @@ impl Podman {
         fs::set_permissions(self.memory.join("overlay-containers"), fs::Permissions::from_mode(0o711))?;
         // Since version 4.8, Podman has a database of SQLite instead of the directory `libpod`.
         symlink(self.memory.join("libpod/db.sql"), storage.join("db.sql"))?;
-        // Without root, the first command leaves a process that keeps the user namespace. It must not belong to a replica.
+        // The first rootless command leaves a pause process that holds the user namespace. It must not belong to a replica.
         run_tool(self.command().args(["images", "--quiet"]), Self::TIMEOUT).context("use Podman")
     }
 
     fn command_for(&self, storage: &Path, run: &str) -> Command {
         let mut command = Command::new(&self.program);
-        command.env_clear().env("PATH", &self.path).envs(self.home.iter().map(|home| ("HOME", home)));
+        command.env_clear().env("PATH", &self.path).envs(self.home.iter().map(|path| ("HOME", path)));
         command.env("XDG_RUNTIME_DIR", &self.memory).env("TMPDIR", self.directory.join("tmp"));
         command.arg("--root").arg(storage).arg("--runroot").arg(self.memory.join(run));
         command.arg("--tmpdir").arg(self.memory.join("tmp"));
@@ -161,7 +161,7 @@ impl Podman {
         deleted.context(format_args!("delete {}", self.directory.display()))
     }
 
-    /// Ends the process that keeps the user namespace, and deletes the directory in memory.
+    /// Kills the pause process, and deletes the runtime directory.
     fn remove_memory(&self) {
         for file in ["tmp/pause.pid", "libpod/tmp/pause.pid"] {
             let pid = fs::read_to_string(self.memory.join(file)).ok().and_then(|pid| pid.trim().parse::<u32>().ok());
@@ -169,7 +169,7 @@ impl Podman {
             if let Some(process) = pid.and_then(|pid| Process::of(pid).ok())
                 && ["catatonit", "podman"].iter().any(|known| name.starts_with(known))
             {
-                signal_alone(&process, Signal::KILL);
+                signal_process(&process, Signal::KILL);
             }
         }
         if let Err(error) = delete(&self.memory) {
@@ -178,20 +178,20 @@ impl Podman {
     }
 }
 
-/// Creates a directory in memory that only the agent can enter. Its path is short, because Podman puts sockets there.
-fn memory_directory(home: &DataDir) -> io::Result<PathBuf> {
-    if let Some(before) = Podman::recorded(home) {
+/// Creates a tmpfs directory that only the agent can enter. Its path is short, because Podman puts sockets there.
+fn memory_directory(dirs: &DataDir) -> io::Result<PathBuf> {
+    if let Some(before) = Podman::recorded(dirs) {
         before.remove_memory();
     }
     let name = format!("icefield-{}", random_text::<6>()?);
-    let directories = IN_MEMORY.iter().map(Path::new).filter(|directory| is_in_memory(directory));
+    let directories = TMPFS_PATHS.iter().map(Path::new).filter(|directory| is_in_memory(directory));
     let made = directories
         .map(|directory| directory.join(&name))
         .find(|directory| DirBuilder::new().mode(0o700).create(directory).is_ok());
     made.ok_or_else(|| {
         io::Error::other(format!(
-            "neither {} is a file system in memory that this agent may write to",
-            IN_MEMORY.join(" nor ")
+            "neither {} is a writable tmpfs",
+            TMPFS_PATHS.join(" nor ")
         ))
     })
 }

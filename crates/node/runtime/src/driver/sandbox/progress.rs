@@ -7,17 +7,16 @@ use crate::context::Context as _;
 use crate::data::ReplicaDir;
 use crate::launch::Outcome;
 
-/// The files in which a monitor says that its program is ready, and how it has ended. They are opened in advance, because the
-/// monitor may give up the right to do so.
+/// The files in which a monitor records readiness and the exit status. They are opened in advance, because the monitor may drop privileges.
 pub struct RunProgress {
     ready: File,
     outcome: File,
 }
 
 impl RunProgress {
-    pub(super) fn open(home: &ReplicaDir) -> io::Result<Self> {
+    pub(super) fn open(dirs: &ReplicaDir) -> io::Result<Self> {
         let open = |path: PathBuf| File::options().create(true).truncate(true).write(true).mode(0o600).open(path);
-        Ok(Self { ready: open(home.ready())?, outcome: open(home.outcome())? })
+        Ok(Self { ready: open(dirs.ready())?, outcome: open(dirs.outcome())? })
     }
 
     /// Records that the program runs, or that the guest has booted.
@@ -30,12 +29,12 @@ impl RunProgress {
     }
 
     /// True if the program of the current run has been ready.
-    pub fn is_ready(home: &ReplicaDir) -> bool {
-        fs::metadata(home.ready()).is_ok_and(|file| file.len() > 0)
+    pub fn is_ready(dirs: &ReplicaDir) -> bool {
+        fs::metadata(dirs.ready()).is_ok_and(|file| file.len() > 0)
     }
 
-    /// Returns how the program has ended, if its monitor has lived to see that.
-    pub fn outcome(home: &ReplicaDir) -> Option<Outcome> {
-        serde_json::from_slice(&fs::read(home.outcome()).ok()?).ok()
+    /// Returns the outcome, if the monitor survived to record it.
+    pub fn outcome(dirs: &ReplicaDir) -> Option<Outcome> {
+        serde_json::from_slice(&fs::read(dirs.outcome()).ok()?).ok()
     }
 }

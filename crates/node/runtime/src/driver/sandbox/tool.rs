@@ -11,14 +11,14 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
 
 use crate::context::Context as _;
 
-/// The number of bytes at the end of a program's errors that are kept.
-const KEPT: usize = 4 << 10;
+/// The number of trailing stderr bytes that are kept.
+const MAX_STDERR: usize = 4 << 10;
 /// The free space in bytes that must stay on a disk. Logs, volumes and records need it more.
-const RESERVE: u64 = 256 << 20;
-/// The interval at which the free space is looked at.
+const RESERVED_BYTES: u64 = 256 << 20;
+/// The interval at which the free space is polled.
 const INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
-/// Runs a program to its end, for `limit` at most.
+/// Runs a command to completion, with the timeout `limit`.
 ///
 /// # Errors
 /// It fails or takes longer. The message is the last line of its errors.
@@ -26,26 +26,26 @@ pub fn run_tool(command: &mut Command, limit: Duration) -> io::Result<()> {
     run_tool_into(command, Stdio::null(), limit)
 }
 
-/// Runs a program like [`run_tool`], and writes its standard output to `output`.
+/// Runs a program like [`run_tool`], and writes its stdout to `output`.
 pub(crate) fn run_tool_into(command: &mut Command, output: impl Into<Stdio>, limit: Duration) -> io::Result<()> {
     run(command.stdout(output), limit, || Ok(()))
 }
 
-/// Runs a program like [`run_tool`], and ends it before it has filled the disk with `directory`.
+/// Like [`run_tool`], but kills the command before it fills the disk that contains `directory`.
 pub(crate) fn run_tool_on(directory: &Path, command: &mut Command, limit: Duration) -> io::Result<()> {
-    check_room(directory)?;
-    run(command.stdout(Stdio::null()), limit, || check_room(directory))
+    check_free_space(directory)?;
+    run(command.stdout(Stdio::null()), limit, || check_free_space(directory))
 }
 
 /// Fails if the disk with `directory` is nearly full.
-pub(super) fn check_room(directory: &Path) -> io::Result<()> {
+pub(super) fn check_free_space(directory: &Path) -> io::Result<()> {
     let disk = rustix::fs::statvfs(directory)?;
     match disk.f_bavail.saturating_mul(disk.f_frsize) {
-        RESERVE.. => Ok(()),
+        RESERVED_BYTES.. => Ok(()),
         _ => Err(io::Error::other(format!(
             "the disk with {} is full: less than {} MiB would stay free",
             directory.display(),
-            RESERVE >> 20
+            RESERVED_BYTES >> 20
         ))),
     }
 }
@@ -64,7 +64,7 @@ fn run(command: &mut Command, limit: Duration, may_go_on: impl Fn() -> io::Resul
         while !poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&INTERVAL)).is_ok_and(|ready| ready > 0) {
             may_go_on()?;
             if started.elapsed() > limit {
-                return Err(io::Error::other(format!("{name} has not ended after {} s", limit.as_secs())));
+                return Err(io::Error::other(format!("{name} timed out after {} s", limit.as_secs())));
             }
         }
         Ok(())
@@ -88,10 +88,10 @@ fn run(command: &mut Command, limit: Duration, may_go_on: impl Fn() -> io::Resul
 
 fn last_line(mut pipe: impl Read) -> String {
     let mut kept = Vec::new();
-    let mut buffer = [0; KEPT];
+    let mut buffer = [0; MAX_STDERR];
     while let Ok(length @ 1..) = pipe.read(&mut buffer) {
         kept.extend_from_slice(&buffer[..length]);
-        kept.drain(..kept.len().saturating_sub(KEPT));
+        kept.drain(..kept.len().saturating_sub(MAX_STDERR));
     }
     String::from_utf8_lossy(&kept).trim().lines().next_back().unwrap_or_default().trim().to_owned()
 }
@@ -113,6 +113,6 @@ mod tests {
     fn a_tool_that_fails_or_hangs_says_so() {
         assert_eq!(sh("yes | head -c 1000000 >&2; echo Error: no space >&2; exit 1", 20_000), "no space");
         assert_eq!(sh("kill -9 $$", 20_000), "sh was killed");
-        assert_eq!(sh("sleep 1000", 10), "sh has not ended after 0 s");
+        assert_eq!(sh("sleep 1000", 10), "sh timed out after 0 s");
     }
 }

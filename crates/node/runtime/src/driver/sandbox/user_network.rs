@@ -22,7 +22,7 @@ const SOCKET: &str = "slirp.sock";
 /// The time that slirp4netns may take to start.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A port of the node that leads into a sandbox.
+/// A host port that is forwarded into a sandbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Forward {
     pub(crate) protocol: Protocol,
@@ -53,7 +53,7 @@ impl Forward {
         match self.from.ip() {
             IpAddr::V4(address) => Ok(address),
             IpAddr::V6(address) => {
-                Err(io::Error::other(format!("ports of {address} cannot be forwarded to it: that needs IPv4")))
+                Err(io::Error::other(format!("cannot forward ports from {address}: user-mode networking needs IPv4")))
             }
         }
     }
@@ -75,7 +75,7 @@ pub(crate) fn forwards(launch: &Launch<'_>) -> Vec<Forward> {
 
 /// Looks up the node's address, and makes it that of `forwards`. It blocks if the node is known by a host name.
 pub(crate) fn listening_address(node: &str, forwards: &mut [Forward]) -> io::Result<IpAddr> {
-    let found = (node, 0).to_socket_addrs().context(format_args!("look up {node}"))?;
+    let found = (node, 0).to_socket_addrs().context(format_args!("resolve {node}"))?;
     let address = found.map(|found| found.ip()).min_by_key(IpAddr::is_ipv6);
     let address = address.ok_or_else(|| io::Error::other(format!("{node} has no address")))?;
     forwards.iter_mut().for_each(|forward| forward.from.set_ip(address));
@@ -91,7 +91,7 @@ pub(crate) enum Tap {
     Bridged,
 }
 
-/// A network in user space (slirp4netns) for the namespace of a process. It needs no privileges, and changes nothing on the node.
+/// User-mode networking (slirp4netns) for a process's network namespace. It needs no privileges, and changes nothing on the host.
 pub(crate) struct UserNetwork {
     pub(crate) process: Pid,
 }
@@ -113,15 +113,15 @@ impl UserNetwork {
         command.arg(format!("{namespaces}/net")).arg("tap0");
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
         let mut child =
-            child.context("start slirp4netns, which gives it a network (Debian: apt install slirp4netns)")?;
+            child.context("start slirp4netns for user-mode networking (Debian: apt install slirp4netns)")?;
         let started = tokio::time::Instant::now();
         // It answers only when the device is ready.
         while request(&json!({"execute": "list_hostfwd"})).await.is_err() {
             if started.elapsed() > TIMEOUT || child.try_wait()?.is_some() {
                 let _ = child.kill();
                 let errors = io::read_to_string(child.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?)?;
-                let reason = errors.lines().find(|line| !line.starts_with("WARNING")).unwrap_or("it does not answer");
-                return Err(io::Error::other(format!("slirp4netns cannot give it a network: {reason}")));
+                let reason = errors.lines().find(|line| !line.starts_with("WARNING")).unwrap_or("timed out");
+                return Err(io::Error::other(format!("slirp4netns cannot set up the network: {reason}")));
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -134,7 +134,7 @@ impl UserNetwork {
                 "guest_port": forward.to,
             });
             if request(&json!({"execute": "add_hostfwd", "arguments": arguments})).await?.get("error").is_some() {
-                let hint = if forward.from.port() < 1024 { ", or needs a privilege" } else { "" };
+                let hint = if forward.from.port() < 1024 { ", or is a privileged port" } else { "" };
                 return Err(io::Error::other(format!("cannot listen on {}: it is in use{hint}", forward.from)));
             }
         }
@@ -147,9 +147,9 @@ async fn request(request: &Value) -> io::Result<Value> {
         let mut stream = UnixStream::connect(SOCKET).await?;
         stream.write_all(request.to_string().as_bytes()).await?;
         stream.shutdown().await?;
-        let mut answer = Vec::new();
-        stream.take(64 << 10).read_to_end(&mut answer).await?;
-        Ok(serde_json::from_slice(&answer)?)
+        let mut reply = Vec::new();
+        stream.take(64 << 10).read_to_end(&mut reply).await?;
+        Ok(serde_json::from_slice(&reply)?)
     };
     tokio::time::timeout(TIMEOUT, exchange).await?
 }

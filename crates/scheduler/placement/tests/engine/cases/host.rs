@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_placement::{Acceptance, Host};
+use icefield_placement::{Schedulability, Host};
 use icefield_spec::{Bytes, Cpu, Name, PortRange, Reserve};
 use proptest::collection::btree_set;
 use proptest::prelude::*;
@@ -9,15 +9,15 @@ use proptest::sample::select;
 use super::demand::resources;
 use crate::fleet::name;
 
-/// Generates the acceptance of a node; most nodes are ready.
-pub(super) fn acceptance() -> impl Strategy<Value = Acceptance> {
+/// Generates the schedulability of a node; most nodes are ready.
+pub(super) fn schedulability() -> impl Strategy<Value = Schedulability> {
     prop_oneof![
-        8 => Just(Acceptance::Ready),
-        1 => Just(Acceptance::Cordoned),
-        1 => Just(Acceptance::Suspect),
-        1 => Just(Acceptance::Full),
-        1 => Just(Acceptance::Evicting),
-        1 => Just(Acceptance::Lost),
+        8 => Just(Schedulability::Ready),
+        1 => Just(Schedulability::Cordoned),
+        1 => Just(Schedulability::Suspect),
+        1 => Just(Schedulability::Full),
+        1 => Just(Schedulability::Evicting),
+        1 => Just(Schedulability::Lost),
     ]
 }
 
@@ -30,12 +30,12 @@ pub(super) fn host() -> impl Strategy<Value = Host> {
         1 => btree_set(select(&["gpu", "old"][..]).prop_map(str::to_owned), 1..=2),
     ];
     let ports = (100..104u16, 0..4u16, prop_oneof![3 => Just(BTreeSet::new()), 1 => btree_set(100..107u16, 1..=2)]);
-    (size, ports, labels(), acceptance(), resources, reserve(), taints).prop_map(
-        |((cpu, memory), (first, more, foreign_ports), labels, acceptance, resources, reserve, taints)| Host {
+    (size, ports, labels(), schedulability(), resources, reserve(), taints).prop_map(
+        |((cpu, memory), (first, more, foreign_ports), labels, schedulability, resources, reserve, taints)| Host {
             ports: PortRange::new(first, first + more).unwrap(),
             foreign_ports: foreign_ports.range(first..=first + more).copied().collect(),
             labels,
-            acceptance,
+            schedulability,
             resources,
             reserve,
             taints,

@@ -1,4 +1,4 @@
-use icefield_placement::{Acceptance, Assignment, Demand, Engine, Host, Objective, ReplicaId, Solution};
+use icefield_placement::{Schedulability, Assignment, Demand, Engine, Host, Objective, ReplicaId, Solution};
 use icefield_spec::{Name, Quota, ServiceName};
 use proptest::collection::vec;
 use proptest::option;
@@ -7,18 +7,18 @@ use proptest::prelude::*;
 use super::{assignment, demands, host, namespace, node, objective, quota, replica};
 use crate::fleet::{Fleet, name};
 
-/// An update that an engine is fed.
+/// An update to the engine's inputs.
 #[derive(Debug, Clone)]
 pub(crate) enum Step {
     SetHost(Host),
-    /// Only the acceptance of a node changes. An unknown node is ignored.
-    SetAcceptance(Name, Acceptance),
+    /// Only the schedulability of a node changes. An unknown node is ignored.
+    SetSchedulability(Name, Schedulability),
     RemoveHost(Name),
     SetService(ServiceName, Vec<Demand>),
     SetReplica(ReplicaId, Option<Assignment>),
     SetQuota(Name, Option<Quota>),
     SetObjective(Objective),
-    /// The engine's last solution is carried out.
+    /// The engine's last solution is applied.
     Accept,
 }
 
@@ -30,9 +30,9 @@ impl Step {
                 fleet.add_host(host.clone());
                 engine.set_host(host);
             }
-            Self::SetAcceptance(node, acceptance) => {
+            Self::SetSchedulability(node, schedulability) => {
                 if let Some(host) = fleet.hosts.get(&node) {
-                    Self::SetHost(Host { acceptance, ..host.clone() }).take(engine, fleet, solution);
+                    Self::SetHost(Host { schedulability, ..host.clone() }).take(engine, fleet, solution);
                 }
             }
             Self::RemoveHost(node) => {
@@ -77,10 +77,10 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
     let host = (node(), host::host()).prop_map(|(node, host)| host::called(node, host));
     let service = (0..7u8).prop_map(|service| name(&format!("s{service}")));
     let demands = prop_oneof![4 => demands().boxed(), 1 => Just(vec![]).boxed()];
-    let acceptance = prop_oneof![6 => host::acceptance(), 1 => Just(Acceptance::Draining)];
+    let schedulability = prop_oneof![6 => host::schedulability(), 1 => Just(Schedulability::Draining)];
     let step = prop_oneof![
         4 => host.prop_map(Step::SetHost),
-        4 => (node(), acceptance).prop_map(|(node, acceptance)| Step::SetAcceptance(node, acceptance)),
+        4 => (node(), schedulability).prop_map(|(node, schedulability)| Step::SetSchedulability(node, schedulability)),
         3 => node().prop_map(Step::RemoveHost),
         4 => (service, demands).prop_map(|(service, demands)| Step::SetService(service, demands)),
         4 => (replica(), option::weighted(0.7, assignment())).prop_map(|(id, at)| Step::SetReplica(id, at)),

@@ -1,13 +1,13 @@
 //! Changes to nodes and to the replicas on them.
 
-use icefield_placement::{Acceptance, Host};
+use icefield_placement::{Schedulability, Host};
 use icefield_spec::PortRange;
 
 use super::amount;
 use crate::cases::other_node;
 use crate::fleet::{Fleet, name};
 
-/// Carries out the change that `words` describe. Returns false if they describe none of this kind.
+/// Applies the change that `words` describe. Returns false if they describe none of this kind.
 pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
     match *words {
         ["free", "port", _, "on", _, "(used", "by", ref owners @ ..] => remove(fleet, owners),
@@ -29,7 +29,7 @@ pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
         ["add", "a", "node", "like", node, ref but @ ..] => {
             let mut host = fleet.host(node).clone();
             host.name = other_node();
-            host.acceptance = Acceptance::Ready;
+            host.schedulability = Schedulability::Ready;
             host.labels.insert("node".into(), host.name.to_string());
             match but {
                 ["in", "another", label] => {
@@ -47,7 +47,7 @@ pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
             fleet.add_host(host);
         }
         ["uncordon", node] | ["bring", node, "back", "online"] | ["free", "space", "on", "the", "disk", "of", node] => {
-            fleet.host(node).acceptance = Acceptance::Ready
+            fleet.host(node).schedulability = Schedulability::Ready
         }
         _ => return false,
     }

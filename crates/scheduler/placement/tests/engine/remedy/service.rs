@@ -6,7 +6,7 @@ use icefield_spec::{Condition, Port, ServiceName};
 use super::{amount, of};
 use crate::fleet::{Fleet, name};
 
-/// Carries out the change that `words` describe. Returns false if they describe none of this kind.
+/// Applies the change that `words` describe. Returns false if they describe none of this kind.
 pub(super) fn change(fleet: &mut Fleet, replica: &ReplicaId, words: &[&str]) -> bool {
     match *words {
         ["lower", "the", "required", "minimum", "of", label, "to", least] => {
@@ -36,11 +36,11 @@ pub(super) fn change(fleet: &mut Fleet, replica: &ReplicaId, words: &[&str]) -> 
             of(fleet, replica).rules.tolerate.extend(taints);
         }
         ["give", "up", "its", "data", "on", node] => {
-            assert_eq!(of(fleet, replica).ties.remove(&replica.index), Some(name(node)));
+            assert_eq!(of(fleet, replica).pins.remove(&replica.index), Some(name(node)));
         }
         ["drop", "affinity", other] => {
             let own = fleet.services.get_mut(&replica.service).unwrap().iter_mut();
-            own.for_each(|demand| demand.rules.affinity.retain(|company| company.service.as_str() != other));
+            own.for_each(|demand| demand.rules.affinity.retain(|affinity_rule| affinity_rule.service.as_str() != other));
         }
         ["drop", "anti_affinity", other] => apart(fleet, &replica.service, other),
         ["drop", "anti_affinity", other, "of", owner] => apart(fleet, &name(owner), other),
@@ -70,8 +70,8 @@ pub(super) fn change(fleet: &mut Fleet, replica: &ReplicaId, words: &[&str]) -> 
             let claim = port.fixed_claim().unwrap();
             let mut seen = false;
             of(fleet, replica).ports.retain(|_, own| {
-                let clashes = own.fixed_claim().is_some_and(|own| own.clashes(claim));
-                !clashes || *own == port && !std::mem::replace(&mut seen, true)
+                let port_conflicts = own.fixed_claim().is_some_and(|own| own.clashes(claim));
+                !port_conflicts || *own == port && !std::mem::replace(&mut seen, true)
             });
         }
         _ => return false,
@@ -95,5 +95,5 @@ fn port_of(text: &str) -> Port {
 /// Drops the `anti_affinity` rules of `owner` about `other`.
 fn apart(fleet: &mut Fleet, owner: &ServiceName, other: &str) {
     let demands = fleet.services.get_mut(owner).unwrap().iter_mut();
-    demands.for_each(|demand| demand.rules.anti_affinity.retain(|company| company.service.as_str() != other));
+    demands.for_each(|demand| demand.rules.anti_affinity.retain(|affinity_rule| affinity_rule.service.as_str() != other));
 }

@@ -1,30 +1,39 @@
-//! `icefield machine plan` and `apply`: the machines and other resources of clouds, by OpenTofu or Terraform.
+//! `icefield machine plan` and `apply`: provisions cloud resources with OpenTofu or Terraform.
 
 mod view;
 
 use std::path::PathBuf;
+use icefield_command::paint::style;
+use icefield_command::CommandError;
+use icefield_fleet::cloud::Survey;
+use icefield_fleet::cloud::Steps;
+use icefield_fleet::cloud::Clusters;
+use icefield_fleet::cloud::MemberStates;
+use icefield_fleet::cloud::ApplyOptions;
+use icefield_fleet::cloud::Project;
+use clap::Args;
+use icefield_spec::Millis;
+use icefield_spec::Name;
+use super::seed::SshKeyArgs;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::args::SourceArgs;
+use crate::commands::apply::confirmed;
+use crate::output;
+use crate::source::Evaluated;
+use crate::source::Source;
 
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
-use icefield_fleet::cloud::{Survey, Steps, Clusters, MemberStates, ApplyOptions, Project};
-use clap::{Args};
-use icefield_spec::{Millis, Name};
 
-use super::seed::{SshKeyArgs};
-use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
-use crate::commands::apply::{confirmed};
-use crate::{output};
-use crate::source::{Evaluated, Source};
 
 /// The options that both commands have.
 #[derive(Debug, Args)]
 struct CloudArgs {
     #[command(flatten)]
     source: SourceArgs,
-    /// The program; by default tofu, or else terraform
+    /// The executable [default: tofu, else terraform]
     #[arg(long, env = "ICEFIELD_TERRAFORM", value_name = "PROGRAM")]
     terraform: Option<PathBuf>,
-    /// Make this machine again, with the present image; may be given several times
+    /// Recreate this machine with the current image; may be repeated
     #[arg(long, value_name = "NAME|POOL")]
     replace: Vec<Name>,
     /// The kubeconfig for draining and awaiting the workers of a Kubernetes cluster that the file does not declare
@@ -32,9 +41,9 @@ struct CloudArgs {
     kubeconfig: Option<PathBuf>,
 }
 
-/// Shows what would change in the clouds
+/// Shows planned changes to cloud resources
 ///
-/// Asks OpenTofu or Terraform, and changes nothing. Exits with 0 if all is as declared, and with 2 if there are changes.
+/// Runs an OpenTofu or Terraform plan, and changes nothing. Exits with 0 if everything is up to date, and with 2 if there are changes.
 #[derive(Debug, Args)]
 pub(super) struct CloudPlanArgs {
     #[command(flatten)]
@@ -43,15 +52,15 @@ pub(super) struct CloudPlanArgs {
     json: JsonArgs,
 }
 
-/// Makes the machines and other resources of clouds that a file declares
+/// Provisions the cloud machines and resources that a file declares
 ///
-/// Shows the plan, asks, and has OpenTofu or Terraform carry it out. New machines get their seeds, and are awaited until they have
-/// joined. Machines are drained before they are destroyed, and replaced a few at a time. After a failure, the same command goes on.
+/// Shows the plan, asks for confirmation, and applies it with OpenTofu or Terraform. Seeds new machines and waits for them to join.
+/// Machines are drained before they are destroyed, and replaced in batches. After a failure, run the same command to resume.
 #[derive(Debug, Args)]
 pub(super) struct CloudApplyArgs {
     #[command(flatten)]
     cloud: CloudArgs,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
     /// Destroy machines even if they have data, or cannot be drained
@@ -59,11 +68,11 @@ pub(super) struct CloudApplyArgs {
     force: bool,
     /// The number of machines that are replaced at a time
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
-    at_once: u16,
-    /// The longest time to wait for a drain, and for machines to join
+    parallel: u16,
+    /// The timeout for drains, and for machines to join
     #[arg(long, value_name = "TIME", default_value = "15m")]
     timeout: Millis,
-    /// Do not wait for new machines to join. Replacements are awaited nevertheless
+    /// Do not wait for new machines to join, except for replacements
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -81,35 +90,35 @@ pub(super) fn plan(cluster: &ClusterArgs, arguments: &CloudPlanArgs) -> Result<u
     survey.discard(&project);
     // A plan needs no cluster. With one, it also knows the machines that have not joined.
     let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref(), &output::Terminal)?;
-    let standings = clusters.standings(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>());
-    let standings = standings.unwrap_or_else(|error| {
+    let member_states = clusters.member_states(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>());
+    let member_states = member_states.unwrap_or_else(|error| {
         let reason = error.lines().next().unwrap_or_default();
         output::print_to_stderr(&format!("{} {reason}\n", style("!").yellow()));
         MemberStates::new()
     });
     if arguments.json.json {
-        output::json(&view::json(&survey, &standings))?;
+        output::json(&view::json(&survey, &member_states))?;
     } else {
-        output::print(&view::text(&project, &survey, &standings))?;
+        output::print(&view::text(&project, &survey, &member_states))?;
     }
     Ok(if survey.has_changes() { 2 } else { 0 })
 }
 
 pub(super) fn apply(cluster: &ClusterArgs, arguments: &CloudApplyArgs) -> Result<(), CommandError> {
     let file = Source::find(&arguments.cloud.source)?.load()?;
-    let CloudApplyArgs { force, at_once, timeout, no_wait, .. } = *arguments;
-let options = ApplyOptions { force, at_once, timeout, no_wait, keys: arguments.keys.read()? };
+    let CloudApplyArgs { force, parallel, timeout, no_wait, .. } = *arguments;
+let options = ApplyOptions { force, parallel, timeout, no_wait, keys: arguments.keys.read()? };
     let project = arguments.cloud.project(&file)?;
     let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref(), &output::Terminal)?;
     let mut survey = Survey::take(&project, &arguments.cloud.replace)?;
     loop {
-        let standings = clusters.standings(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>())?;
-        output::print(&view::text(&project, &survey, &standings))?;
+        let member_states = clusters.member_states(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>())?;
+        output::print(&view::text(&project, &survey, &member_states))?;
         let steps = Steps {
             project: &project,
             clusters: &clusters,
             survey: &survey,
-            standings: &standings,
+            member_states: &member_states,
             options: &options,
         };
         let outcome = steps.check().and_then(|()| match survey.has_changes() && !arguments.yes {
@@ -119,7 +128,7 @@ let options = ApplyOptions { force, at_once, timeout, no_wait, keys: arguments.k
         survey.discard(&project);
         outcome?;
         if survey.deferred.is_empty() {
-            return output::line(&format!("{} the clouds are as declared", style("✓").green()));
+            return output::line(&format!("{} cloud resources are up to date", style("✓").green()));
         }
         survey = survey.take_deferred(&project, &arguments.cloud.replace)?;
     }

@@ -1,28 +1,36 @@
-//! A survey for people and for programs.
+//! Renders a survey as text or JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use icefield_command::paint::style;
+use icefield_fleet::cloud::Survey;
+use icefield_fleet::cloud::machine_names;
+use icefield_fleet::cloud::MemberState;
+use icefield_fleet::cloud::MemberStates;
+use icefield_fleet::cloud::Project;
+use icefield_fleet::cloud::names;
+use icefield_infra::MachineAddress;
+use icefield_infra::Role;
+use icefield_provision::terraform::Action;
+use icefield_provision::terraform::Change;
+use icefield_spec::Name;
+use serde_json::Value;
+use serde_json::json;
+use crate::render::count;
 
-use icefield_command::paint::{style};
-use icefield_fleet::cloud::{Survey, machine_names, MemberState, MemberStates, Project, names};
-use icefield_infra::{MachineAddress, Role};
-use icefield_provision::terraform::{Action, Change};
-use icefield_spec::{Name};
-use serde_json::{Value, json};
-
-use crate::render::{count};
 
 
-/// Returns the machines that stay, and are no members of their cluster.
-fn strays<'a>(survey: &'a Survey, standings: &MemberStates) -> Vec<&'a Name> {
+
+/// Returns the machines that are kept but are not members of their cluster.
+fn strays<'a>(survey: &'a Survey, member_states: &MemberStates) -> Vec<&'a Name> {
     let staying = survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
     staying
         .map(|(machine, _)| &machine.node)
-        .filter(|node| standings.get(*node) == Some(&MemberState::Absent))
+        .filter(|node| member_states.get(*node) == Some(&MemberState::Absent))
         .collect()
 }
 
-pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &MemberStates) -> String {
+pub(super) fn text(project: &Project<'_>, survey: &Survey, member_states: &MemberStates) -> String {
     let mut text = String::new();
     let mut resources: BTreeMap<(Action, String, &[String]), u64> = BTreeMap::new();
     let mut machines: BTreeMap<(Action, &Name, &[String]), Vec<&MachineAddress>> = BTreeMap::new();
@@ -41,10 +49,10 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &MemberSta
     for ((action, pool, arguments), all) in machines {
         let kind = if action == Action::Create { project.infrastructure.pools.get(pool) } else { None };
         let kind = kind.map(|pool| format!(" of {}", pool.machine.kind())).unwrap_or_default();
-        let serves = |machine: &&MachineAddress| standings.get(&machine.node) != Some(&MemberState::Absent);
+        let serves = |machine: &&MachineAddress| member_states.get(&machine.node) != Some(&MemberState::Absent);
         let care = match all[0].role {
             _ if !action.destroys() => "",
-            Role::ControlPlane => "; all data of Kubernetes is lost",
+            Role::ControlPlane => "; all Kubernetes data is lost",
             _ if all.iter().any(serves) => "; drained first",
             _ => "",
         };
@@ -59,19 +67,19 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, standings: &MemberSta
     if !survey.has_changes() {
         text.push_str("no changes\n");
     }
-    if let all @ [first, ..] = &strays(survey, standings)[..] {
+    if let all @ [first, ..] = &strays(survey, member_states)[..] {
         let which = names(all.iter().copied());
         let _ = writeln!(
             text,
-            "{} paid for, and in no cluster: {which}; --replace {first} makes one anew",
+            "{} billed, but not in any cluster: {which}; recreate one with --replace {first}",
             style("!").yellow()
         );
     }
     let existing =
         survey.machines().filter(|(_, change)| change.action != Action::Create).map(|(machine, _)| &machine.node);
-    let unknown = names(existing.filter(|node| standings.get(*node) == Some(&MemberState::Unknown)));
+    let unknown = names(existing.filter(|node| member_states.get(*node) == Some(&MemberState::Unknown)));
     if !unknown.is_empty() {
-        let _ = writeln!(text, "{} paid for, and their Kubernetes cannot be asked: {unknown}", style("!").yellow());
+        let _ = writeln!(text, "{} billed, but their Kubernetes cluster is unreachable: {unknown}", style("!").yellow());
     }
     if project.infrastructure.backend.is_none() && survey.has_changes() {
         let _ = writeln!(text, "the state is in {}", project.directory.display());
@@ -104,7 +112,7 @@ fn effect(action: Action, arguments: &[String]) -> String {
     if arguments.is_empty() { format!(", {word}") } else { format!(", {word} ({})", arguments.join(", ")) }
 }
 
-pub(super) fn json(survey: &Survey, standings: &MemberStates) -> Value {
+pub(super) fn json(survey: &Survey, member_states: &MemberStates) -> Value {
     let change = |change: &Change| {
         let machine = change.machine.as_ref().filter(|machine| machine.is_machine).map(|machine| &machine.node);
         json!({"address": change.address, "action": change.action, "arguments": change.arguments, "machine": machine})
@@ -113,7 +121,7 @@ pub(super) fn json(survey: &Survey, standings: &MemberStates) -> Value {
         "schema": 1,
         "changes": survey.changes().map(change).collect::<Value>(),
         "deferred": survey.deferred.iter().map(|state| state.name.as_str()).collect::<Value>(),
-        "not_joined": strays(survey, standings),
+        "not_joined": strays(survey, member_states),
     })
 }
 

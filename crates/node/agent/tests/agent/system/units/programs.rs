@@ -8,7 +8,7 @@ use icefield_agent::{AgentConfig, ServiceUsers, Shutdown, SystemdConfig};
 use icefield_api::ReplicaState;
 use icefield_lab::require;
 
-use super::{Silence, config, log, node, program};
+use super::{UnreachableManager, config, log, node, program};
 use crate::fixture::{Fixture, check, exec, free_port, runs, signal, until};
 use crate::runner::tests;
 
@@ -16,8 +16,8 @@ tests![
     a_program_is_the_unit_of_its_closure,
     a_program_runs_as_the_services_user,
     units_outlive_their_agent,
-    what_systemd_does_not_tell_of_goes_on,
-    drift_is_healed_and_told,
+    replicas_keep_running_while_systemd_is_unreachable,
+    drift_is_corrected_and_reported,
     a_lost_stop_request_is_repeated,
     a_missing_manager_is_reported,
 ];
@@ -104,7 +104,7 @@ async fn units_outlive_their_agent() {
     let unit = program(&fixture, "s", "trap 'exit 7' USR1; while :; do sleep 0.02; done", &["web"]);
     fixture.want(1, &[("web/0", &unit)]);
     let pid = fixture.healthy("web/0").await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     assert!(runs(pid));
     fixture.start_with(config(&fixture, systemd.config())).await;
     assert_eq!(fixture.healthy("web/0").await, pid);
@@ -116,28 +116,28 @@ async fn units_outlive_their_agent() {
     assert_eq!(report.message.as_deref(), Some("restarted after: exited with status 7"));
     let pid = report.pid.unwrap();
     fixture.report("web/0", |report| report.state == ReplicaState::Healthy).await;
-    fixture.lose_agent();
+    fixture.kill_agent();
     signal(pid, "KILL");
     until("it is gone", || !runs(pid)).await;
     fixture.start_with(config(&fixture, systemd.config())).await;
     let report = fixture.report("web/0", |report| report.pid.is_some_and(|now| now != pid)).await;
-    assert_eq!(report.message.as_deref(), Some("restarted after: killed by SIGKILL, while no agent was there"));
+    assert_eq!(report.message.as_deref(), Some("restarted after: killed by SIGKILL, while the agent was down"));
     assert_eq!(report.restarts, 2);
 
     // Changes that were made while no agent ran are applied.
-    fixture.lose_agent();
+    fixture.kill_agent();
     fixture.want(2, &[]);
     fixture.start_with(config(&fixture, systemd.config())).await;
     until("nothing is left", || systemd.units().is_empty()).await;
     assert!(!runs(report.pid.unwrap()));
 }
 
-async fn what_systemd_does_not_tell_of_goes_on() {
+async fn replicas_keep_running_while_systemd_is_unreachable() {
     let (mut fixture, systemd) = node().await;
     let unit = program(&fixture, "s", "exec sleep 1000", &["web"]);
     fixture.want(1, &[("web/0", &unit)]);
     let pid = fixture.healthy("web/0").await;
-    let silence = Silence::of(&systemd);
+    let silence = UnreachableManager::of(&systemd);
     signal(pid, "KILL");
     tokio::time::sleep(Duration::from_millis(300)).await;
     fixture.report("web/0", |report| report.pid == Some(pid) && report.restarts == 0).await;
@@ -145,10 +145,10 @@ async fn what_systemd_does_not_tell_of_goes_on() {
     let report = fixture.report("web/0", |report| report.restarts == 1 && report.pid.is_some()).await;
     assert_eq!(report.message.as_deref(), Some("restarted after: killed by SIGKILL"));
 
-    // An agent that starts while systemd does not answer must not end the replica either.
+    // An agent that starts while systemd does not respond must not end the replica either.
     let pid = fixture.healthy("web/0").await;
-    let silence = Silence::of(&systemd);
-    fixture.lose_agent();
+    let silence = UnreachableManager::of(&systemd);
+    fixture.kill_agent();
     fixture.start_with(config(&fixture, systemd.config())).await;
     assert_eq!(fixture.healthy("web/0").await, pid);
     drop(silence);
@@ -159,7 +159,7 @@ async fn what_systemd_does_not_tell_of_goes_on() {
     assert_eq!(report.message.as_deref(), Some("restarted after: killed by SIGKILL"));
 }
 
-async fn drift_is_healed_and_told() {
+async fn drift_is_corrected_and_reported() {
     let (fixture, systemd) = node().await;
     let unit = program(&fixture, "s", "exec sleep 1000", &["web"]);
     fixture.want(1, &[("web/0", &unit)]);
@@ -171,7 +171,7 @@ async fn drift_is_healed_and_told() {
     fs::remove_file(systemd.unit(&service)).unwrap();
     let beat = fixture.cluster.heartbeat(|beat| !beat.drift.is_empty()).await;
     assert_eq!(beat.drift.len(), 1);
-    for part in ["web/0: ", &format!("{service}, "), "50-icefield.conf in ", "as declared again"] {
+    for part in ["web/0: ", &format!("{service}, "), "50-icefield.conf in ", "has been restored"] {
         assert!(beat.drift[0].contains(part), "{:?}", beat.drift);
     }
     assert_eq!(fs::read_to_string(&drop_in).unwrap(), declared);
@@ -179,15 +179,15 @@ async fn drift_is_healed_and_told() {
     assert!(runs(pid), "what runs goes on");
 
     // A unit that is stopped by hand counts as ended.
-    systemd.ask(&["stop", &service]).unwrap();
+    systemd.systemctl(&["stop", &service]).unwrap();
     let report =
         fixture.report("web/0", |report| report.restarts == 1 && report.pid.is_some_and(|now| now != pid)).await;
     assert_eq!(report.message.as_deref(), Some("restarted after: killed by SIGTERM"));
 
     // So does one that is restarted by hand.
-    systemd.ask(&["restart", &service]).unwrap();
+    systemd.systemctl(&["restart", &service]).unwrap();
     let report = fixture.report("web/0", |report| report.restarts == 2 && report.pid.is_some()).await;
-    let reported = "restarted after: it has ended, and runs again: someone else started it";
+    let reported = "restarted after: restarted outside of Icefield";
     assert_eq!(report.message.as_deref(), Some(reported));
     assert_eq!(systemd.property(&service, "MainPID"), report.pid.unwrap().to_string());
 }
@@ -196,7 +196,7 @@ async fn a_lost_stop_request_is_repeated() {
     let (fixture, systemd) = node().await;
     fixture.want(1, &[("web/0", &program(&fixture, "s", "exec sleep 1000", &["web"]))]);
     fixture.healthy("web/0").await;
-    let silence = Silence::of(&systemd);
+    let silence = UnreachableManager::of(&systemd);
     fixture.want(2, &[]);
     fixture.report("web/0", |report| report.state == ReplicaState::Stopping).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
@@ -210,5 +210,5 @@ async fn a_missing_manager_is_reported() {
     fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
     fixture.start_with(config(&fixture, SystemdConfig::user(fixture.path("nothing")))).await;
     let message = fixture.cluster.heartbeat(|beat| !beat.replicas.is_empty()).await.message.unwrap_or_default();
-    assert!(message.contains("no service runs under systemd here (--systemd user)"), "{message}");
+    assert!(message.contains("cannot run services under systemd (--systemd user)"), "{message}");
 }

@@ -1,0 +1,89 @@
+use std::path::PathBuf;
+use icefield_command::CommandError;
+use clap::Args;
+use clap::Subcommand;
+use icefield_api::SCHEMA;
+use icefield_client::Client;
+use icefield_client::ClientError;
+use crate::args::ClusterArgs;
+use crate::args::JsonArgs;
+use crate::login_file::LoginFile;
+use crate::hardening;
+use crate::hardening::ClusterFacts;
+use crate::hardening::Finding;
+use crate::hardening::Outcome;
+use crate::hardening::Daemon;
+use crate::connect;
+use crate::output;
+use crate::render;
+
+
+
+/// Checks this machine and the cluster for insecure settings
+#[derive(Debug, Args)]
+pub(crate) struct SecurityArgs {
+    #[command(subcommand)]
+    command: SecurityCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum SecurityCommand {
+    /// Runs the hardening checklist
+    ///
+    /// Checks this machine's files and processes (run it as root on each server and node), and the cluster if you are logged in as an
+    /// admin. Changes nothing. Exits with 1 if any check fails, else with 0.
+    #[command(verbatim_doc_comment)]
+    Check {
+        /// Also check this data directory of a server or an agent that is not running; may be repeated
+        #[arg(long, value_name = "DIR")]
+        data: Vec<PathBuf>,
+        #[command(flatten)]
+        json: JsonArgs,
+    },
+}
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecurityArgs) -> Result<u8, CommandError> {
+    let SecurityCommand::Check { data, json } = &arguments.command;
+    let (programs, hidden) =
+        Daemon::running().map_err(|error| CommandError::caused_by("cannot read /proc", &error))?;
+    let login = LoginFile::path().ok();
+    let mut findings = hardening::check_files(&programs, data, login.as_deref());
+    findings.extend(hardening::check_programs(&programs));
+    findings.extend(hardening::Exposure::read(&programs).iter().flat_map(hardening::Exposure::check));
+    findings.extend(cluster_findings(cluster));
+    if json.json {
+        output::json(&serde_json::json!({ "schema": SCHEMA, "findings": findings }))?;
+    } else {
+        output::print(&render::hardening(&findings))?;
+        if hidden > 0 {
+            output::print_to_stderr(&format!("skipped {hidden} processes of other users; run as root to check them\n"));
+        }
+    }
+    Ok(u8::from(findings.iter().any(|finding| finding.outcome == Outcome::Fail)))
+}
+
+/// Checks the cluster that the user is logged in to. If that is not possible, the finding says why.
+fn cluster_findings(cluster: &ClusterArgs) -> Vec<Finding> {
+    let skipped = |reason: String| vec![Finding::skipped("3", "The cluster's settings are secure", reason)];
+    let client = match connect::require(cluster) {
+        Ok(client) => client,
+        Err(_) => return skipped("no cluster found: log in as an admin (icefield login URL)".into()),
+    };
+    let facts = connect::runtime().map(|runtime| runtime.block_on(fetch_facts(&client)));
+    match facts {
+        Ok(Ok(facts)) => hardening::check_cluster(&facts, connect::now()),
+        Ok(Err(error)) => skipped(format!("cluster request failed: {error}")),
+        Err(_) => skipped("cannot query the cluster".into()),
+    }
+}
+
+async fn fetch_facts(client: &Client) -> Result<ClusterFacts, ClientError> {
+    Ok(ClusterFacts {
+        tokens: client.tokens().await?.tokens,
+        join_tokens: client.join_tokens().await?.tokens,
+        authorities: client.ca().await?,
+        spec: client.spec().await?,
+        secrets: client.secrets().await?.secrets.len(),
+        audit: client.audit(0).await?.entries,
+    })
+}

@@ -1,0 +1,10 @@
+//! Commands that access running replicas, through a session with their node's agent.
+
+pub(crate) mod cp;
+pub(crate) mod exec;
+pub(crate) mod port_forward;
+mod target;
+mod streams;
+pub(super) mod terminal;
+pub(crate) mod top;
+pub(crate) mod volumes;

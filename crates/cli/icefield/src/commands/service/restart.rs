@@ -1,0 +1,126 @@
+use std::str::FromStr;
+use icefield_command::CommandError;
+use clap::Args;
+use icefield_api::ReplicaState;
+use icefield_api::RolloutAction;
+use icefield_api::RolloutState;
+use icefield_api::ServiceStatus;
+use icefield_placement::ReplicaId;
+use icefield_spec::ServiceName;
+use crate::args::ClusterArgs;
+use crate::commands::wait::WaitArgs;
+use crate::commands::wait::WaitState;
+use crate::commands::wait::follow;
+use crate::commands::wait::is_job;
+use crate::commands::naming::full_name;
+use crate::commands::naming::split;
+use crate::commands::rollout::explained;
+use crate::connect;
+
+
+
+/// Performs a rolling restart of a service
+///
+/// Replicas keep their revision, nodes and volumes. The service's `update` policy limits how many restart at once, and each must become
+/// healthy before the next. SERVICE/N restarts immediately, even during a rollout. Waits for completion, with the exit codes of `icefield
+/// apply`.
+#[derive(Debug, Args)]
+pub(crate) struct RestartArgs {
+    /// The service, or one of its replicas: `web`, `web/3`
+    #[arg(value_name = "SERVICE[/N]")]
+    of: Restarted,
+    #[command(flatten)]
+    follow: WaitArgs,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Restarted {
+    Service(ServiceName),
+    Replica(ReplicaId),
+}
+
+impl FromStr for Restarted {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Ok(match split(text)? {
+            (service, Some(index)) => Self::Replica(ReplicaId::new(service, index)),
+            (service, None) => Self::Service(service),
+        })
+    }
+}
+
+/// A replica's restart fails once its new process has exited this many times.
+const MAX_EXITS: u32 = 3;
+
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &RestartArgs) -> Result<u8, CommandError> {
+    let (service, action) = match &arguments.of {
+        Restarted::Service(service) => (service, RolloutAction::Restart),
+        Restarted::Replica(replica) => (&replica.service, RolloutAction::RestartReplica(replica.index)),
+    };
+    let client = connect::require(cluster)?;
+    connect::runtime()?.block_on(async {
+        let service = &full_name(&client, service).await?;
+        if let Err(error) = client.rollout(service, action).await {
+            if is_job(&client, service).await {
+                return Err(CommandError::new(format!("{service} is a job and cannot be restarted"))
+                    .hint(format!("`icefield job run {service}` runs it again")));
+            }
+            return Err(explained(&client, service, error).await);
+        }
+        match &arguments.of {
+            Restarted::Service(_) => follow(&client, service, arguments.follow, service_state).await,
+            Restarted::Replica(replica) => {
+                let replica = ReplicaId::new(service.clone(), replica.index);
+                follow(&client, service, arguments.follow, |service| replica_state(service, &replica)).await
+            }
+        }
+    })
+}
+
+/// Returns the progress of the restart of a whole service.
+fn service_state(service: &ServiceStatus) -> WaitState {
+    let name = &service.name;
+    let Some(rollout) = &service.rollout else { return WaitState::Failed(format!("{name} was removed")) };
+    match (rollout.restarted, rollout.state) {
+        (Some(_), _) if rollout.paused => WaitState::NeedsApproval(format!("{name}: {}", rollout.message)),
+        (Some(_), _) => WaitState::in_progress(service),
+        (None, RolloutState::Failed) => WaitState::Failed(format!("{name}: {}", rollout.message)),
+        (None, RolloutState::Progressing | RolloutState::RollingBack) => {
+            WaitState::Done(format!("{name} is rolling out another revision, which restarts all its replicas"))
+        }
+        (None, _) if service.replicas.len() > service.desired as usize => {
+            WaitState::Waiting(format!("{name}: waiting for surge replicas to stop"))
+        }
+        (None, _) => WaitState::Done(format!("{name} is restarted: {} healthy", service.healthy)),
+    }
+}
+
+/// Returns the progress of the restart of one replica.
+fn replica_state(service: &ServiceStatus, replica: &ReplicaId) -> WaitState {
+    let Some(row) = service.replicas.iter().find(|row| row.index == replica.index) else {
+        return WaitState::Failed(format!("{replica} was removed: it is no longer needed"));
+    };
+    let because = row.message.as_ref().map_or_else(String::new, |message| format!(": {message}"));
+    match row.state {
+        ReplicaState::Healthy => WaitState::Done(format!("{replica} is restarted")),
+        _ if row.restarts >= MAX_EXITS => {
+            WaitState::Failed(format!("{replica} exited {} times{because}", row.restarts))
+        }
+        state => WaitState::Waiting(format!("{replica} is {state}{because}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use icefield_command::rollout::progress::tests::{HEALTHY, status};
+
+    #[test]
+    fn a_restart_is_not_done_while_its_surge_replica_exists() {
+        let mut service = status([HEALTHY, HEALTHY], RolloutState::Done).services.remove(0);
+        assert!(matches!(service_state(&service), WaitState::Done(_)));
+        service.desired = 1;
+        assert!(matches!(service_state(&service), WaitState::Waiting(_)));
+    }
+}

@@ -1,0 +1,283 @@
+use std::collections::BTreeSet;
+
+use icefield_api::{ErrorBody, ErrorCode, RolloutAction};
+use icefield_spec::{Millis, Name, Quota, Rules, ServiceName, Spec, Unit, Volume};
+
+use super::budget::exceeded_budgets;
+use crate::State;
+
+const MAX_SHUTDOWN: Millis = Millis::new(360_000);
+
+/// Rejects a spec that affects services which a deployer of `namespaces` may not change. `namespaces` is empty for an
+/// author who may change all of them.
+///
+/// # Errors
+/// The response to send, which says what the spec affects.
+pub fn check_admission(state: &State, spec: &Spec, namespaces: &BTreeSet<Name>) -> Result<(), ErrorBody> {
+    if namespaces.is_empty() {
+        return Ok(());
+    }
+    let details = violations(state, spec, namespaces);
+    if details.is_empty() {
+        return Ok(());
+    }
+    let message = "permission denied: the spec exceeds what your namespaces allow; a cluster-wide deployer can apply it".to_owned();
+    Err(ErrorBody { code: ErrorCode::Forbidden, message, details })
+}
+
+/// Denies a deployer of `namespaces` a session in a privileged service or job, unless the deployer could have declared it.
+///
+/// # Errors
+/// The response to send.
+pub fn check_session(state: &State, name: &ServiceName, namespaces: &BTreeSet<Name>) -> Result<(), ErrorBody> {
+    let quota = name.namespace().and_then(|own| state.spec.as_ref()?.namespaces.get(own));
+    if namespaces.is_empty() || quota.is_some_and(|quota| quota.privileged) {
+        return Ok(());
+    }
+    // The agent may still run the revision before the placed one.
+    let of_service = state.services.get(name).into_iter().flat_map(|record| record.units.values());
+    let of_job = state.jobs.get(name).into_iter().flat_map(|record| record.units.values());
+    if of_service.chain(of_job).all(|planned| planned.unit.privileges().is_empty()) {
+        return Ok(());
+    }
+    let message = format!("a revision of {name} is privileged, so a session needs namespace(privileged = True)");
+    Err(ErrorBody::new(ErrorCode::Forbidden, message))
+}
+
+/// Denies a deployer of `namespaces` a rollback to a revision that needs a grant which the namespace no longer has.
+///
+/// # Errors
+/// The response to send.
+pub fn check_rollback(
+    state: &State,
+    service: &ServiceName,
+    action: RolloutAction,
+    namespaces: &BTreeSet<Name>,
+) -> Result<(), ErrorBody> {
+    let namespace = service.namespace().filter(|own| namespaces.contains(*own));
+    let quota = namespace.and_then(|own| state.spec.as_ref()?.namespaces.get(own));
+    let Some((quota, record)) = quota.zip(state.services.get(service)) else { return Ok(()) };
+    let target = match action {
+        RolloutAction::Undo => record.undo_target(),
+        RolloutAction::UndoTo(revision) => Some(revision),
+        _ => None,
+    };
+    let Some(planned) = target.and_then(|revision| record.units.get(&revision)) else { return Ok(()) };
+    match missing_grants(quota, &Rules::default(), &planned.unit).first() {
+        Some(what) => Err(ErrorBody::new(ErrorCode::Forbidden, format!("that revision of {service} {what}"))),
+        None => Ok(()),
+    }
+}
+
+/// Lists what a deployer of `namespaces` declares in their own services and jobs though it would affect others: far too
+/// many replicas, privileges without a grant, and rules that keep away services of other namespaces. One line each, empty if there
+/// is nothing.
+///
+/// The applied spec was checked when it was applied, so the parts that it already has are allowed.
+fn violations(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<String> {
+    let before = state.spec.as_deref();
+    // Changes outside the author's own namespaces are found by `outside`.
+    let is_own = |namespace: &Option<Name>| namespace.as_ref().is_some_and(|own| namespaces.contains(own));
+    let services = after.services.iter().filter(|(_, service)| is_own(&service.namespace)).map(|(name, service)| {
+        let before = before.and_then(|before| before.services.get(name));
+        ("service", name, (&service.rules, &service.unit), before.map(|before| (&before.rules, &before.unit)))
+    });
+    let jobs = after.jobs.iter().filter(|(_, job)| is_own(&job.namespace)).map(|(name, job)| {
+        let before = before.and_then(|before| before.jobs.get(name));
+        ("job", name, (&job.rules, &job.unit), before.map(|before| (&before.rules, &before.unit)))
+    });
+    let mut found: Vec<String> = namespaces.iter().filter_map(|own| too_many_replicas(before, after, own)).collect();
+    found.extend(exceeded_budgets(before, after, namespaces));
+    for (kind, name, (rules, unit), before) in services.chain(jobs) {
+        if !before.is_some_and(|before| before.0 == rules && is_same_unit(before.1, unit)) {
+            let quota = name.namespace().and_then(|own| after.namespaces.get(own)).cloned().unwrap_or_default();
+            found.extend(missing_grants(&quota, rules, unit).into_iter().map(|what| format!("{kind} {name} {what}")));
+        }
+        let before = before.map(|(rules, _)| rules);
+        let kept_away = new_anti_affinities(rules, before).map(|other| (other, "repel", "anti_affinity"));
+        let attracted = new_affinities(rules, before).map(|other| (other, "attract", "talks_to"));
+        for (other, effect, rule) in kept_away.chain(attracted) {
+            let Some(service) = after.services.get(other) else { continue };
+            let whose = match &service.namespace {
+                own if is_own(own) => continue,
+                Some(namespace) => format!("in namespace {namespace}"),
+                None => "no namespace".into(),
+            };
+            // Both rules work in both directions, so they also decide where the other service is placed.
+            found.push(format!("{kind} {name} would {effect} service {other} ({whose}) through its {rule} rule"));
+        }
+    }
+    found
+}
+
+/// Returns a violation if `namespace` would have far more replicas than can ever be placed: trying to schedule them keeps the leader busy.
+fn too_many_replicas(before: Option<&Spec>, after: &Spec, namespace: &Name) -> Option<String> {
+    /// The maximum number of replicas in a namespace without a replica quota.
+    const MAX_REPLICAS: u64 = 10_000;
+    /// The maximum number of replicas beyond a quota; they stay pending.
+    const MAX_BEYOND_QUOTA: u64 = 100;
+    let count = |spec: &Spec| -> u64 {
+        let own = spec.services.values().filter(|service| service.namespace.as_ref() == Some(namespace));
+        own.map(|service| u64::from(service.max_replicas())).sum()
+    };
+    let quota = after.namespaces.get(namespace).and_then(|quota| quota.replicas);
+    let desired = count(after);
+    let max = quota.map_or(MAX_REPLICAS, |quota| u64::from(quota) + MAX_BEYOND_QUOTA);
+    let are_too_many = desired > max && desired > before.map_or(0, count);
+    are_too_many
+        .then(|| format!("namespace {namespace} would have {desired} replicas; the limit is {max}"))
+}
+
+/// True if two units differ only in the fields that the cluster itself writes: the versions of secrets and the used ports.
+fn is_same_unit(before: &Unit, unit: &Unit) -> bool {
+    Unit { secrets: unit.secrets.clone(), used_ports: unit.used_ports.clone(), ..before.clone() } == *unit
+}
+
+/// Lists the privileges that a service or job requests but its namespace has not been granted.
+fn missing_grants(quota: &Quota, rules: &Rules, unit: &Unit) -> Vec<String> {
+    let mut missing = Vec::new();
+    if let Some(privilege) = unit.privileges().first()
+        && !quota.privileged
+    {
+        missing.push(format!("has the {privilege}, which needs namespace(privileged = True)"));
+    }
+    // A terminating replica keeps its ports and memory, which the leader has already given to others.
+    if unit.drain.get().saturating_add(unit.stop_grace.get()) > MAX_SHUTDOWN.get() && !quota.privileged {
+        missing.push(format!(
+            "has more than {MAX_SHUTDOWN} of drain and stop_grace, which needs namespace(privileged = True)"
+        ));
+    }
+    for taint in rules.tolerate.iter().filter(|taint| !quota.taints.contains(*taint)) {
+        missing.push(format!("tolerates a taint, which needs namespace(taints = [{taint:?}])"));
+    }
+    for (key, Volume { source, size }) in &unit.volumes {
+        // The agent mounts it as root, with the node's credentials.
+        if !source.is_host() && !quota.volumes.contains(source) {
+            missing.push(format!("mounts {}, which needs the same entry in namespace(volumes = […])", source.device()));
+        }
+        if source.is_host() && size.is_none() && quota.resources.contains_key("disk") {
+            missing.push(format!("must give its volume {key} a size, because its namespace has a disk quota"));
+        }
+    }
+    missing
+}
+
+/// Returns the services that `rules` keep away (`anti_affinity`) and that the same rules did not keep away before.
+fn new_anti_affinities<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Iterator<Item = &'a ServiceName> {
+    let known = move |company| before.is_some_and(|before| before.anti_affinity.contains(company));
+    rules.anti_affinity.iter().filter(move |company| !known(company)).map(|company| &company.service)
+}
+
+/// Returns the services with which `rules` declare more traffic (`talks_to`) than the same rules did before.
+fn new_affinities<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Iterator<Item = &'a ServiceName> {
+    let known = move |other: &ServiceName| before.and_then(|before| before.talks_to.get(other));
+    rules.talks_to.iter().filter(move |(other, traffic)| Some(*traffic) > known(other)).map(|(other, _)| other)
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_spec::{Affinity, Bytes, SecretVersion};
+
+    use super::*;
+    use crate::state::sample::{Sample, name, service, spec};
+
+    /// Returns a spec with "shop/web", "shop/api", "bank/vault" and "log". "shop/web" has these `anti_affinity` rules.
+    fn declared(anti_affinity: &[&str]) -> Spec {
+        let mut spec = spec(&["n1"], &[("log", "a", 1)]);
+        for (text, namespace) in [("shop/web", "shop"), ("shop/api", "shop"), ("bank/vault", "bank")] {
+            spec.namespaces.entry(name(namespace)).or_default();
+            let mut service = service("a", 1);
+            service.namespace = Some(name(namespace));
+            spec.services.insert(name(text), service);
+        }
+        let company = |text: &&str| Affinity { service: name(text), label: Affinity::same_node() };
+        spec.services.get_mut("shop/web").unwrap().rules.anti_affinity = anti_affinity.iter().map(company).collect();
+        spec
+    }
+
+    #[test]
+    fn anti_affinity_is_limited_to_the_authors_namespaces() {
+        let shop = BTreeSet::from([name("shop")]);
+        let sample = Sample::with(&["n1"], &declared(&["log"]));
+        let found = |anti_affinity: &[&str]| violations(&sample.state, &declared(anti_affinity), &shop);
+        assert_eq!(found(&["shop/api", "shop/web"]), [""; 0]);
+        assert_eq!(found(&["log"]), [""; 0], "an operator has let it");
+        assert_eq!(
+            found(&["log", "bank/vault"]),
+            ["service shop/web would repel service bank/vault (in namespace bank) through its anti_affinity rule"]
+        );
+        let both = BTreeSet::from([name("shop"), name("bank")]);
+        assert_eq!(violations(&sample.state, &declared(&["bank/vault"]), &both), [""; 0]);
+    }
+
+    #[test]
+    fn affinity_is_limited_to_the_authors_namespaces() {
+        let sample = Sample::with(&["n1"], &declared(&[]));
+        let mut spec = declared(&[]);
+        let traffic = ["shop/api", "bank/vault"].map(|other| (other.parse().unwrap(), Bytes::new(1)));
+        spec.services.get_mut("shop/web").unwrap().rules.talks_to = traffic.into();
+        assert_eq!(
+            violations(&sample.state, &spec, &BTreeSet::from([name("shop")])),
+            ["service shop/web would attract service bank/vault (in namespace bank) through its talks_to rule"]
+        );
+    }
+
+    #[test]
+    fn only_operators_declare_what_runs_as_root() {
+        let shop = BTreeSet::from([name("shop")]);
+        let mut as_root = declared(&[]);
+        let unit = &mut as_root.services.get_mut("shop/web").unwrap().unit;
+        unit.user = serde_json::from_value("root".into()).unwrap();
+        let found = |before: &Spec, after: &Spec| violations(&Sample::with(&["n1"], before).state, after, &shop);
+        assert_eq!(
+            found(&declared(&[]), &as_root),
+            ["service shop/web has the user root, which needs namespace(privileged = True)"]
+        );
+        let mut next = as_root.clone();
+        next.services.get_mut("shop/web").unwrap().replicas = 2;
+        next.services.get_mut("shop/web").unwrap().unit.secrets.insert(name("key"), SecretVersion::new(7));
+        assert_eq!(found(&as_root, &next), [""; 0], "an operator has let it");
+        next.services.get_mut("shop/web").unwrap().unit.env.insert("LD_PRELOAD".into(), "/tmp/x.so".into());
+        assert_eq!(found(&as_root, &next).len(), 1);
+    }
+
+    #[test]
+    fn a_namespace_has_few_replicas_beyond_its_quota() {
+        let declared = |replicas| {
+            let mut spec = spec(&["n1"], &[("shop/web", "a", replicas)]);
+            spec.services.get_mut("shop/web").unwrap().namespace = Some(name("shop"));
+            spec.namespaces.insert(name("shop"), Quota { replicas: Some(50), ..Quota::default() });
+            spec
+        };
+        let shop = BTreeSet::from([name("shop")]);
+        let found = |before, after| violations(&Sample::with(&["n1"], &declared(before)).state, &declared(after), &shop);
+        assert_eq!(found(2, 150), [""; 0]);
+        let reported = "namespace shop would have 1000000 replicas; the limit is 150";
+        let budget = "your namespaces would have 1000000 replicas; the limit is 20050";
+        assert_eq!(found(2, 1_000_000), [reported, budget]);
+        assert_eq!(found(2_000, 1_000), [""; 0], "fewer than before are let through");
+    }
+
+    #[test]
+    fn a_tenant_cannot_use_up_the_totals_that_all_share() {
+        let sample = Sample::with(&["n1"], &declared(&[]));
+        let greedy: [fn(&mut Unit); 5] = [
+            |unit| {
+                unit.ports = (0..33).map(|number| (name(&format!("p{number}")), icefield_spec::Port::Dynamic)).collect()
+            },
+            |unit| unit.uses = (0..1_001).map(|number| name(&format!("s{number}"))).collect(),
+            |unit| unit.env = [("A".into(), "x".repeat(17 << 20))].into(),
+            |unit| unit.memory = Bytes::new(1 << 62),
+            |unit| {
+                unit.used_ports =
+                    [(name("log"), (1..30_000).map(|port| (name(&format!("p{port}")), port)).collect())].into()
+            },
+        ];
+        for change in greedy {
+            let mut spec = declared(&[]);
+            change(&mut spec.services.get_mut("shop/web").unwrap().unit);
+            assert_eq!(violations(&sample.state, &spec, &[name("shop")].into()).len(), 1);
+            assert_eq!(violations(&sample.state, &spec, &[name("bank")].into()), [""; 0]);
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! The differences between two specs, field by field.
+//!
+//! They are read from the canonical JSON, so that no field can be forgotten. It contains no values of secrets, only the
+//! numbers of their versions.
+
+use icefield_api::FieldChange;
+use icefield_spec::StorePath;
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+/// The maximum number of changed fields reported per object.
+const FIELDS: usize = 100;
+/// The maximum number of characters that are shown of a value.
+const WIDTH: usize = 60;
+/// The maximum number of characters that are shown before the first difference of a long value.
+const LEAD: usize = 20;
+/// The maximum number of changed lines shown for a string.
+const LINES: usize = 12;
+/// Levels of the JSON that are omitted of a field's path, because they mean nothing to users.
+const OMITTED_KEYS: [&str; 10] =
+    ["unit", "gateway", "machine", "rules", "content", "text", "command", "probe", "fixed", "in"];
+
+/// Returns the fields that differ from `old` to `new`.
+pub(super) fn fields(old: &impl Serialize, new: &impl Serialize) -> Vec<FieldChange> {
+    let mut found = Vec::new();
+    if let (Ok(old), Ok(new)) = (serde_json::to_value(old), serde_json::to_value(new)) {
+        walk(&mut found, "", Some(&with_auto(old)), Some(&with_auto(new)));
+    }
+    found
+}
+
+/// Writes the sizes of a service that the cluster chooses as they are in its file. The bare amount is only the one to begin with.
+fn with_auto(mut declared: Value) -> Value {
+    let Some(unit) = declared.get_mut("unit").and_then(Value::as_object_mut) else { return declared };
+    let auto = unit.remove("autosize").unwrap_or_default();
+    for resource in ["cpu", "memory"] {
+        let (Some(bounds), Some(start)) = (auto.get(resource), unit.get_mut(resource)) else { continue };
+        let mode = if bounds.get("recommend").is_some() { ", recommend" } else { "" };
+        let [min, max, day, first] = [&bounds["min"], &bounds["max"], &auto["day"], &*start].map(text);
+        *start = format!("auto({min} to {max}, start {first}, day {day}{mode})").into();
+    }
+    declared
+}
+
+fn walk(found: &mut Vec<FieldChange>, path: &str, old: Option<&Value>, new: Option<&Value>) {
+    if old == new || found.len() >= FIELDS {
+        return;
+    }
+    match (old, new) {
+        (Some(Value::Object(_)) | None, Some(Value::Object(_)) | None) => {
+            let none = Map::new();
+            let entries = |value: Option<&Value>| value.and_then(Value::as_object).cloned().unwrap_or_default();
+            let old_entries = entries(old);
+            let new_entries = entries(new);
+            if old_entries == none && new_entries == none {
+                found.push(change(path, old, new));
+            }
+            let added = new_entries.keys().filter(|key| !old_entries.contains_key(*key));
+            for key in old_entries.keys().chain(added) {
+                walk(found, &join(path, key), old_entries.get(key), new_entries.get(key));
+            }
+        }
+        // A command is shown as a whole; other lists are compared entry by entry.
+        (Some(Value::Array(_)) | None, Some(Value::Array(_)) | None) if path != "run" => {
+            let entries = |value: Option<&Value>| value.and_then(Value::as_array).cloned().unwrap_or_default();
+            let old_entries = entries(old);
+            let new_entries = entries(new);
+            let gone: Vec<&Value> = old_entries.iter().filter(|entry| !new_entries.contains(entry)).collect();
+            let added: Vec<&Value> = new_entries.iter().filter(|entry| !old_entries.contains(entry)).collect();
+            // An entry mostly replaces the one in its place, so long ones are cut where these two differ.
+            let same = |at: usize| match (gone.get(at), added.get(at)) {
+                (Some(old), Some(new)) => same_start(&text(old), &text(new)),
+                _ => 0,
+            };
+            for (at, entry) in gone.iter().enumerate() {
+                found.push(change_after(same(at), path, Some(entry), None));
+            }
+            for (at, entry) in added.iter().enumerate() {
+                found.push(change_after(same(at), path, None, Some(entry)));
+            }
+            if gone.is_empty() && added.is_empty() {
+                found.push(change(path, old, new));
+            }
+        }
+        _ => found.push(change(path, old, new)),
+    }
+}
+
+fn join(path: &str, key: &str) -> String {
+    match (path, OMITTED_KEYS.contains(&key)) {
+        (_, true) => path.to_owned(),
+        ("", false) => key.to_owned(),
+        (_, false) => format!("{path}.{key}"),
+    }
+}
+
+fn change(path: &str, old: Option<&Value>, new: Option<&Value>) -> FieldChange {
+    let same = match (old, new) {
+        (Some(old), Some(new)) => same_start(&text(old), &text(new)),
+        _ => 0,
+    };
+    change_after(same, path, old, new)
+}
+
+/// Returns the change of a field whose value stays the same in its first `same` characters.
+fn change_after(same: usize, path: &str, old: Option<&Value>, new: Option<&Value>) -> FieldChange {
+    let version = |text: String| if path.starts_with("secrets.") { format!("version {text}") } else { text };
+    let old = old.map(text).map(version);
+    let new = new.map(text).map(version);
+    let is_long = |text: &Option<String>| text.as_ref().is_some_and(|text| text.trim_end().contains('\n'));
+    if is_long(&old) || is_long(&new) {
+        let lines = match (&old, &new) {
+            (Some(old), Some(new)) => changed_lines(old, new),
+            _ => Vec::new(),
+        };
+        let size = |text: String| match text.lines().count() {
+            1 => "1 line".to_owned(),
+            lines => format!("{lines} lines"),
+        };
+        return FieldChange { field: path.into(), old: old.map(size), new: new.map(size), lines };
+    }
+    let cut = |text: String| cut(&text, same);
+    FieldChange { field: path.into(), old: old.map(cut), new: new.map(cut), lines: Vec::new() }
+}
+
+/// Returns a value as text, on one line unless the value itself has several.
+fn text(value: &Value) -> String {
+    let all = |parts: Vec<String>, between: &str| parts.join(between);
+    match value {
+        // The whole hash of a package would say no more than its beginning.
+        Value::String(text) => {
+            let package = StorePath::new(text).ok().filter(StorePath::is_package);
+            package.map_or_else(|| text.clone(), |path| path.short())
+        }
+        Value::Array(entries) => all(entries.iter().map(text).collect(), " "),
+        Value::Object(entries) => {
+            let entry = |(key, value): (&String, &Value)| match text(value) {
+                value if OMITTED_KEYS.contains(&key.as_str()) => value,
+                value => format!("{key} {value}"),
+            };
+            all(entries.iter().map(entry).collect(), ", ")
+        }
+        other => other.to_string(),
+    }
+}
+
+/// Returns the number of characters that two texts have in common at their starts.
+fn same_start(old: &str, new: &str) -> usize {
+    old.chars().zip(new.chars()).take_while(|(old, new)| old == new).count()
+}
+
+/// Returns the part of a long text around its first difference, which is after `same` characters.
+fn cut(text: &str, same: usize) -> String {
+    let length = text.chars().count();
+    if length <= WIDTH {
+        return text.to_owned();
+    }
+    let start = same.saturating_sub(LEAD).min(length - WIDTH);
+    let part: String = text.chars().skip(start).take(WIDTH).collect();
+    let before = if start > 0 { "…" } else { "" };
+    let after = if start + WIDTH < length { "…" } else { "" };
+    format!("{before}{part}{after}")
+}
+
+/// Returns the lines from the first to the last that differ, old ones with `-` and new ones with `+`.
+fn changed_lines(old: &str, new: &str) -> Vec<String> {
+    let old: Vec<&str> = old.lines().collect();
+    let new: Vec<&str> = new.lines().collect();
+    let start = old.iter().zip(&new).take_while(|(old, new)| old == new).count();
+    let old = &old[start..];
+    let new = &new[start..];
+    let end = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
+    let old = &old[..old.len() - end];
+    let new = &new[..new.len() - end];
+    // A long line is cut where it differs from the one in its place.
+    let signed = |sign: &str, lines: &[&str], others: &[&str]| -> Vec<String> {
+        let same = |at: usize, line: &str| others.get(at).map_or(0, |other| same_start(line, other));
+        lines.iter().enumerate().map(|(at, line)| format!("{sign} {}", cut(line, same(at, line)))).collect()
+    };
+    let removed = signed("-", old, new);
+    let added = signed("+", new, old);
+    let mut lines: Vec<String> = removed.iter().take(LINES / 2).cloned().collect();
+    lines.extend(added.iter().take(LINES - lines.len()).cloned());
+    match removed.len() + added.len() - lines.len() {
+        0 => {}
+        more => lines.push(format!("… and {more} more")),
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use icefield_spec::{Dependency, SecretVersion, Service, Spread};
+
+    use super::*;
+    use crate::state::sample::{name, service};
+
+    fn old_and_new(change: impl FnOnce(&mut Service)) -> [String; 2] {
+        let old = service("a", 2);
+        let mut new = service("a", 2);
+        change(&mut new);
+        let old_and_new = |old, new| fields(old, new).iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+        [old_and_new(&old, &new), old_and_new(&new, &old)]
+    }
+
+    #[test]
+    fn shows_old_and_new_values_by_entry() {
+        assert_eq!(old_and_new(|_| {}), ["", ""]);
+        assert_eq!(old_and_new(|service| service.replicas = 3)[0], "replicas 2 → 3");
+        assert_eq!(old_and_new(|service| service.unit = crate::state::sample::unit("b"))[0], "run serve a → serve b");
+        let env = old_and_new(|service| drop(service.unit.env.insert("LOG_LEVEL".into(), "debug".into())));
+        assert_eq!(env, ["+ env.LOG_LEVEL debug", "- env.LOG_LEVEL debug"]);
+        let after = old_and_new(|service| service.after.push(Dependency::Service(name("db"))));
+        assert_eq!(after[0], "+ after db");
+        let spread = old_and_new(|service| service.rules.spread.push(Spread::over("zone")));
+        assert_eq!(spread[0], "+ spread label zone");
+        let secret = old_and_new(|service| service.unit.secrets.extend([(name("password"), SecretVersion::new(4))]));
+        assert_eq!(secret[0], "+ secrets.password version 4");
+    }
+
+    #[test]
+    fn long_values_are_cut_around_their_difference() {
+        let long = |end: &str| format!("{}{end}{}", "a".repeat(200), "b".repeat(200));
+        let [old, new] = ["X", "Y"].map(|end| Value::from(long(end)));
+        let change = change("env.LONG", Some(&old), Some(&new));
+        let old = change.old.unwrap();
+        let new = change.new.unwrap();
+        assert_eq!((old.chars().count(), old.find('X').is_some(), new.find('Y').is_some()), (WIDTH + 2, true, true));
+        let lines = changed_lines(&format!("a\n{}\nb", long("X")), &format!("a\n{}\nb", long("Y")));
+        assert!(lines.len() == 2 && lines[0].contains('X') && lines[1].contains('Y'), "{lines:?}");
+        let [old, new] = ["X", "Y"].map(|end| Value::from(vec![long(end)]));
+        let mut entries = Vec::new();
+        walk(&mut entries, "list", Some(&old), Some(&new));
+        let entries: Vec<String> = entries.iter().map(ToString::to_string).collect();
+        assert!(entries.len() == 2 && entries[0].contains('X') && entries[1].contains('Y'), "{entries:?}");
+    }
+
+    #[test]
+    fn multiline_strings_show_only_changed_lines() {
+        let file = |port: u32| Value::from(format!("server {{\n  listen {port};\n  root /srv;\n}}\n"));
+        let change = change("files.nginx.conf", Some(&file(80)), Some(&file(81)));
+        assert_eq!(change.lines, ["-   listen 80;", "+   listen 81;"]);
+        assert_eq!(change.to_string(), "files.nginx.conf 4 lines → 4 lines");
+        let many = |text: &str| format!("{text}\n").repeat(100);
+        assert_eq!(changed_lines(&many("a"), &many("b")).len(), LINES + 1);
+        assert_eq!(changed_lines("a\na\n", "a\na\na\n"), ["+ a"]);
+    }
+}

@@ -1,0 +1,87 @@
+use std::collections::BTreeMap;
+
+use icefield_api::{PlannedChange};
+use icefield_spec::{StackName, Spec};
+use serde::{Serialize};
+
+use super::{created};
+use super::field_diff::{fields};
+
+/// Returns the stacks that differ between two specs, in the order of a file: the cluster, bases, nodes, pools,
+/// namespaces, the policy, services, jobs, log sinks.
+pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange> {
+    let empty = Spec::empty(after.cluster.clone());
+    let mut changes = Vec::new();
+    match before {
+        None => changes.push(change("cluster", &after.cluster, "create", "new cluster".into())),
+        Some(before) if before.cluster != after.cluster => {
+            let reason = format!("name {} → {}", before.cluster, after.cluster);
+            changes.push(change("cluster", &after.cluster, "update", reason));
+        }
+        Some(_) => {}
+    }
+    let before = before.unwrap_or(&empty);
+    if before.lease != after.lease {
+        let lease = |spec: &Spec| BTreeMap::from([("lease", spec.lease.unwrap_or(Spec::MIN_LEASE))]);
+        changes.push(update("cluster", &after.cluster, &lease(before), &lease(after)));
+    }
+    compare(&mut changes, "base", &before.bases, &after.bases, |_| "new base".into());
+    compare(&mut changes, "node", &before.nodes, &after.nodes, created::node);
+    compare(&mut changes, "pool", &before.pools, &after.pools, created::pool);
+    compare(&mut changes, "namespace", &before.namespaces, &after.namespaces, created::quota);
+    if before.policy != after.policy {
+        changes.push(update("policy", &after.cluster, &before.policy, &after.policy));
+    }
+    if before.telemetry() != after.telemetry() {
+        changes.push(update("telemetry", &after.cluster, &before.telemetry(), &after.telemetry()));
+    }
+    if let (Some(old), Some(new)) = (&before.mesh, &after.mesh)
+        && old != new
+    {
+        changes.push(update("mesh", &after.cluster, old, new));
+    }
+    if before.push_policy() != after.push_policy() {
+        changes.push(update("push", &after.cluster, &before.push_policy(), &after.push_policy()));
+    }
+    let known = before.workloads();
+    for name in after.workloads().into_iter().filter(|name| known.contains(name)) {
+        let old = before.declared_by.get(name);
+        let new = after.declared_by.get(name);
+        if old != new {
+            let reason = format!("from {} to {}", StackName::describe(old), StackName::describe(new));
+            changes.push(change("owner of", name, "update", reason));
+        }
+    }
+    compare(&mut changes, "service", &before.services, &after.services, created::service);
+    compare(&mut changes, "job", &before.jobs, &after.jobs, created::job);
+    compare(&mut changes, "log sink", &before.log_sinks, &after.log_sinks, created::log_sink);
+    changes
+}
+
+pub(super) fn change(kind: &str, name: &dyn std::fmt::Display, action: &str, reason: String) -> PlannedChange {
+    PlannedChange { kind: kind.into(), name: name.to_string(), action: action.into(), reason, fields: Vec::new() }
+}
+
+fn update(kind: &str, name: &dyn std::fmt::Display, old: &impl Serialize, new: &impl Serialize) -> PlannedChange {
+    let fields = fields(old, new);
+    let reason = fields.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    PlannedChange { fields, ..change(kind, name, "update", reason) }
+}
+
+fn compare<K: Ord + std::fmt::Display, T: PartialEq + Serialize>(
+    changes: &mut Vec<PlannedChange>,
+    kind: &str,
+    before: &BTreeMap<K, T>,
+    after: &BTreeMap<K, T>,
+    created: impl Fn(&T) -> String,
+) {
+    for (name, new) in after {
+        match before.get(name) {
+            None => changes.push(change(kind, name, "create", created(new))),
+            Some(old) if old != new => changes.push(update(kind, name, old, new)),
+            Some(_) => {}
+        }
+    }
+    let gone = before.keys().filter(|name| !after.contains_key(*name));
+    changes.extend(gone.map(|name| change(kind, name, "delete", "no longer declared".into())));
+}

@@ -1,0 +1,148 @@
+//! The stacks of teams beside the fleet's: an apply replaces one of them, and is checked together with all others.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use axum::http::Uri;
+use icefield_api::{ApplyRequest, Stack, ErrorBody, ErrorCode, HistoryEntry, PlanBasis, Releases, SCHEMA};
+use icefield_cluster::State as Agreed;
+use icefield_cluster::state::{Author, GitRejection, Rejection};
+use icefield_spec::{StackName, Name, Spec};
+
+use super::specs::{checked, invalid};
+use crate::http::app::App;
+use crate::http::auth::sender::Sender;
+use crate::http::error::ApiError;
+use crate::http::reading::{Read, ReadResponse};
+
+/// The maximum number of names that a rejection lists.
+const MAX_LISTED: usize = 20;
+
+/// Returns the releases of a stack.
+pub(crate) async fn releases(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    Path(name): Path<String>,
+    uri: Uri,
+) -> Result<ReadResponse<Releases>, ApiError> {
+    let name: StackName = name.parse().map_err(|error| ApiError::invalid(format!("{error}")))?;
+    sender.author.check_team(Some(name.team())).map_err(Rejection::from)?;
+    let read = Read::of(&app, &uri).await?;
+    let releases = read.state.releases.of(&name).to_vec();
+    Ok(read.respond(Releases { schema: SCHEMA, releases }))
+}
+
+/// Leaves only the request's own part in its spec, under the names that the state has, and checks what needs no state.
+/// It waits for the process that runs the templates, so the caller must hold no lock.
+pub(crate) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), ApiError> {
+    let empty = Spec::empty(request.spec.cluster.clone());
+    let mut spec = std::mem::replace(&mut request.spec, empty);
+    spec.with_namespaces().map_err(|same| ApiError::new(ErrorCode::InvalidSpec, same.to_string()))?;
+    if app.extras.is_local {
+        spec.make_gateways_local();
+    }
+    let Some(stack) = &request.stack else {
+        // A client may send the applied spec back with its changes. The fleet's part must hold without the others, which
+        // their teams can remove at any time.
+        let mut own = spec.into_part(None);
+        invalid(&app.templates.check(&mut own))?;
+        request.spec = checked(own, None)?;
+        return Ok(());
+    };
+    check_team_part(stack, &spec)?;
+    invalid(&app.templates.check(&mut spec))?;
+    request.spec = spec;
+    Ok(())
+}
+
+/// Rejects a team's spec that has anything but services, jobs and log sinks of its own namespace.
+fn check_team_part(stack: &Stack, spec: &Spec) -> Result<(), ApiError> {
+    let name = &stack.name;
+    check_variables(&stack.variables)?;
+    if *spec != spec.clone().into_workloads() {
+        let message = format!("{name} may declare only services, jobs and log sinks; everything else belongs in the fleet's spec");
+        return Err(ApiError::new(ErrorCode::InvalidSpec, message));
+    }
+    let workloads = spec.workloads().into_iter();
+    let outside = workloads.filter(|workload| !workload.namespace().is_some_and(|namespace| name.may_use(namespace)));
+    let details: Vec<String> = outside.take(MAX_LISTED).map(ToString::to_string).collect();
+    if details.is_empty() {
+        return Ok(());
+    }
+    let message = format!("{name} may declare objects only in its own namespace; these are outside it");
+    Err(ErrorBody { code: ErrorCode::Forbidden, message, details }.into())
+}
+
+/// Rejects values for `var()` that are too large to be kept.
+pub(crate) fn check_variables<'a>(
+    variables: impl IntoIterator<Item = (&'a String, &'a String)>,
+) -> Result<(), ApiError> {
+    match variables.into_iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() {
+        0..=Stack::VARIABLES => Ok(()),
+        _ => Err(ApiError::new(
+            ErrorCode::TooLarge,
+            format!("variables must total at most {} KiB", Stack::VARIABLES >> 10),
+        )),
+    }
+}
+
+/// Returns the environment that the request's stack may use.
+pub(crate) fn namespace(request: &ApplyRequest) -> Option<Name> {
+    request.part()?.namespace().ok()
+}
+
+/// True if the spec after the request has more than one part, or has had that before.
+pub(crate) fn is_shared(state: &Agreed, request: &ApplyRequest) -> bool {
+    request.stack.is_some() || !state.releases.is_empty()
+}
+
+/// Merges the request with the other stacks, using the files' replica counts, and validates the result.
+pub(crate) fn merged_spec(state: &Agreed, request: &ApplyRequest, author: Option<&Author>) -> Result<Spec, ApiError> {
+    if !is_shared(state, request) {
+        return Ok(request.spec.clone());
+    }
+    if let Some(name) = request.part() {
+        check_team(state, name, &request.spec, author)?;
+    }
+    let taken = state.spec.iter().flat_map(|spec| spec.declared_elsewhere(request.part(), &request.spec));
+    let details: Vec<String> =
+        taken.take(MAX_LISTED).map(|(name, owner)| format!("{name} is in {}", StackName::describe(owner))).collect();
+    if !details.is_empty() && !request.take_over {
+        let message = "another stack already owns these; rename them, or move them here with `icefield apply --take-over`";
+        return Err(ErrorBody { code: ErrorCode::Conflict, message: message.into(), details }.into());
+    }
+    checked(state.with_part(request.part(), request.spec.clone()).map_err(Rejection::from)?, request.part())
+}
+
+/// Rejects a stack that belongs to another team, is in another team's namespace, or exceeds the stack limit.
+fn check_team(state: &Agreed, name: &StackName, spec: &Spec, author: Option<&Author>) -> Result<(), ApiError> {
+    if let Some(author) = author {
+        state.check_team(Some(name.team()), author).map_err(Rejection::from)?;
+        let environment = name.namespace().ok();
+        let allowed = state.with_environments(author.namespaces.clone(), environment.as_ref());
+        let used: BTreeSet<&str> = spec.workloads().into_iter().filter_map(|workload| workload.namespace()).collect();
+        if let Some(foreign) = used.into_iter().find(|used| !allowed.is_empty() && !allowed.contains(*used)) {
+            let message = format!("namespace {foreign} belongs to another team; rename the branch");
+            return Err(ApiError::new(ErrorCode::Forbidden, message));
+        }
+    }
+    let limit = state.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default().stacks;
+    let others = state.releases.names().filter(|other| other.team() == name.team());
+    if state.releases.of(name).is_empty() && !spec.workloads().is_empty() && others.count() >= limit as usize {
+        return Err(Rejection::from(GitRejection::Stacks { limit }).into());
+    }
+    Ok(())
+}
+
+/// Returns the basis of the request's plan. Specs of other stacks since then do not make it outdated.
+pub(crate) fn own_basis(state: &Agreed, request: &ApplyRequest) -> Option<PlanBasis> {
+    let mut basis = request.expect?;
+    if basis
+        .spec
+        .is_some_and(|planned| HistoryEntry::only_others_since(state.history.iter().rev(), planned, request.part()))
+    {
+        basis.spec = state.history.back().map(|entry| entry.revision);
+    }
+    Some(basis)
+}

@@ -1,0 +1,198 @@
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use data_encoding::HEXLOWER;
+use icefield_pki::{Bundle, Chain, TokenId};
+use icefield_spec::Timestamp;
+use ring::digest::{Context, SHA256, digest};
+
+use super::replace::TIMER;
+use super::{AGENT_DATA, PACKAGED, PROGRAM, SERVER_DATA, Shell, Unit, nixos};
+use crate::system::Context as _;
+
+/// The binary that is to be installed.
+#[derive(Debug, Clone)]
+pub struct Program {
+    /// Its file on this machine.
+    pub path: PathBuf,
+    /// The hash of the file, as `sha256sum` shows it.
+    pub sha256: String,
+}
+
+impl Program {
+    /// Reads the binary in a file.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub fn read(path: &Path) -> io::Result<Self> {
+        let hash = || {
+            if !path.metadata()?.is_file() {
+                return Err(io::Error::other("it is not a file"));
+            }
+            let mut file = File::open(path)?;
+            let mut hash = Context::new(&SHA256);
+            let mut piece = vec![0; 256 << 10];
+            loop {
+                match file.read(&mut piece)? {
+                    0 => return Ok(HEXLOWER.encode(hash.finish().as_ref())),
+                    read => hash.update(&piece[..read]),
+                }
+            }
+        };
+        Ok(Self { path: path.to_owned(), sha256: hash().context(format_args!("read {}", path.display()))? })
+    }
+
+    /// Copies the binary to [`PROGRAM`] with the suffix `.new`, verifies its checksum, and checks that it runs.
+    pub(super) fn stage(&self, shell: &Shell) -> io::Result<()> {
+        let script = format!(
+            r#"mkdir -p "$(dirname {PROGRAM})"; rm -f {PROGRAM}.new; cat > {PROGRAM}.new; chmod 755 {PROGRAM}.new; sync {PROGRAM}.new
+            fail() {{ rm -f {PROGRAM}.new; echo "$1" >&2; exit 1; }}
+            echo '{}  {PROGRAM}.new' | sha256sum -c --status || fail 'checksum mismatch after copying the binary'
+            timeout 60 {PROGRAM}.new --version | grep -q '^icefield ' || fail 'the binary does not run there; ./dist builds a static one'"#,
+            self.sha256
+        );
+        shell.send(&script, &self.path).map(drop)
+    }
+}
+
+/// Facts gathered from a machine before an install or upgrade.
+#[derive(Debug, Clone, Default)]
+pub struct HostFacts {
+    /// The first part of its host name.
+    pub host_name: String,
+    /// Its addresses, excluding loopback, link-local and container bridge addresses.
+    pub addresses: Vec<IpAddr>,
+    /// True if systemd runs it.
+    pub has_systemd: bool,
+    /// True if it runs NixOS.
+    pub is_nixos: bool,
+    /// The hash of [`PROGRAM`], if it exists.
+    pub installed: Option<String>,
+    /// The hash of the binary of a package manager, if there is one.
+    pub packaged: Option<String>,
+    /// The units that run [`PROGRAM`].
+    pub units: Vec<&'static str>,
+    /// The name of the server that has joined from this machine; empty if its unit does not tell.
+    pub server: Option<String>,
+    /// True if that server has been a Raft member. An interrupted installation may have left only a certificate.
+    pub server_has_state: bool,
+    /// True if that server has exited because it was removed from its cluster.
+    pub server_was_removed: bool,
+    /// The CAs that the server trusts.
+    pub server_bundle: Option<Bundle>,
+    /// The name of the node that has joined from this machine; empty if its unit does not tell.
+    pub node: Option<String>,
+    /// The time at which that node's certificate expires.
+    pub node_expiry: Option<Timestamp>,
+    /// The token with which that node has joined.
+    pub node_token: Option<TokenId>,
+    /// The CAs that the node trusts.
+    pub node_bundle: Option<Bundle>,
+    /// True if it has the `nft` binary.
+    pub has_nft: bool,
+    /// The hashes of the files of those units that run, and whose binary has not been replaced since their start.
+    pub(super) running: Vec<String>,
+    /// True if an upgrade is neither confirmed nor undone yet.
+    pub is_upgrading: bool,
+}
+
+impl HostFacts {
+    /// Gathers the facts of a machine without changing it.
+    ///
+    /// # Errors
+    /// The machine is unreachable, or root access is denied.
+    pub fn of(shell: &Shell) -> io::Result<Self> {
+        let server = Unit::SERVER;
+        let agent = Unit::AGENT;
+        let git = Unit::GIT;
+        let output = shell.run(&format!(
+            r#"set +e
+            command_of() {{ systemctl show -P ExecStart "$1" 2>/dev/null | grep -e " --" -e "path={PROGRAM} " || cat {arguments} 2>/dev/null; }}
+            echo "host=$(uname -n)"
+            echo "addresses=$(ip -o addr show scope global |
+              awk '$2 !~ /^(docker|podman|cni|virbr|br-|icefield)/ {{ sub("/.*", "", $4); print $4 }}' | xargs)"
+            [ -d /run/systemd/system ] && echo systemd=
+            units=/etc/systemd/system
+            [ -e /etc/NIXOS ] && units={nixos_units} && echo nixos=
+            [ -f {PROGRAM} ] && echo "installed=$(sha256sum < {PROGRAM} | cut -c -64)"
+            [ -f {PACKAGED} ] && echo "packaged=$(sha256sum < {PACKAGED} | cut -c -64)"
+            for unit in {server} {agent}; do command_of $unit | grep -q 'path={PROGRAM} ' && echo $unit=; done
+            [ -f {SERVER_DATA}/identity.pem ] && echo "server=$(command_of {server} | sed -n 's/.* --name \([a-z0-9-]*\) .*/\1/p')"
+            [ -f {SERVER_DATA}/server.json ] && echo state=
+            [ -f {AGENT_DATA}/identity.pem ] && echo "node=$(command_of {agent} | sed -n 's/.* --node \([a-z0-9-]*\) .*/\1/p')"
+            echo "certificate=$(sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' {AGENT_DATA}/identity.pem 2>/dev/null | tr '\n' '|')"
+            [ "$(systemctl show -P ExecMainStatus {server} 2>/dev/null)" = 5 ] && echo removed=
+            echo "token=$(cat {AGENT_DATA}/joined-with 2>/dev/null)"
+            echo "node-bundle=$(cat {AGENT_DATA}/bundle.pem 2>/dev/null | tr '\n' '|')"
+            echo "server-bundle=$(cat {SERVER_DATA}/bundle.pem 2>/dev/null | tr '\n' '|')"
+            PATH=$PATH:/usr/sbin:/sbin command -v nft >/dev/null && echo nft=
+            for unit in {server} {agent} {git}; do
+              program=$(readlink "/proc/$(systemctl show -P MainPID $unit 2>/dev/null)/exe") && [ -e "$program" ] &&
+                [ "$(systemctl show -P NeedDaemonReload $unit)" = no ] &&
+                echo "running-$unit=$(sha256sum < $units/$unit.service | cut -c -64)"
+            done
+            systemctl -q is-active {TIMER}.timer 2>/dev/null && echo upgrading=
+            true"#, nixos_units = nixos::UNITS, arguments = nixos::arguments_file("$1"),
+        ))?;
+        let facts: BTreeMap<&str, &str> = output.lines().filter_map(|line| line.split_once('=')).collect();
+        let text = |key: &str| facts.get(key).map(|value| (*value).to_owned());
+        let pem = |key: &str| facts.get(key).map(|lines| lines.replace('|', "\n"));
+        let bundle = |key: &str| Bundle::from_pem(&pem(key)?).ok();
+        let addresses = facts.get("addresses").into_iter().flat_map(|line| line.split(' '));
+        Ok(Self {
+            host_name: text("host").unwrap_or_default().split('.').next().unwrap_or_default().to_lowercase(),
+            addresses: addresses.filter_map(|address| address.parse().ok()).collect(),
+            has_systemd: facts.contains_key("systemd"),
+            is_nixos: facts.contains_key("nixos"),
+            installed: text("installed"),
+            packaged: text("packaged"),
+            units: [server, agent].into_iter().filter(|unit| facts.contains_key(unit)).collect(),
+            server: text("server"),
+            server_has_state: facts.contains_key("state"),
+            server_was_removed: facts.contains_key("removed"),
+            node: text("node"),
+            node_token: facts.get("token").and_then(|id| id.parse().ok()),
+            node_expiry: pem("certificate").and_then(|pem| Some(Chain::from_pem(&pem).ok()?.expires())),
+            node_bundle: bundle("node-bundle"),
+            server_bundle: bundle("server-bundle"),
+            has_nft: facts.contains_key("nft"),
+            running: [server, agent, git].into_iter().filter_map(|unit| text(&format!("running-{unit}"))).collect(),
+            is_upgrading: facts.contains_key("upgrading"),
+        })
+    }
+
+    /// Returns true if the machine runs exactly this unit.
+    pub(super) fn runs(&self, unit: &Unit) -> bool {
+        self.running.contains(&HEXLOWER.encode(digest(&SHA256, unit.text.as_bytes()).as_ref()))
+    }
+
+    /// Picks the cluster address: the only private IPv4 address, else the only IPv4 address, else the only address. Returns `None` if the
+    /// choice is ambiguous.
+    pub fn address(&self) -> Option<IpAddr> {
+        let kinds: [fn(&IpAddr) -> bool; 3] =
+            [|address| matches!(address, IpAddr::V4(v4) if v4.is_private()), IpAddr::is_ipv4, |_| true];
+        let mut lists =
+            kinds.into_iter().map(|is_kind| self.addresses.iter().copied().filter(is_kind).collect::<Vec<_>>());
+        lists.find(|list| !list.is_empty()).filter(|list| list.len() == 1).map(|list| list[0])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_chosen_only_if_there_is_no_doubt() {
+        let choose = |all: &[&str]| {
+            let facts =
+                HostFacts { addresses: all.iter().map(|one| one.parse().unwrap()).collect(), ..HostFacts::default() };
+            facts.address().map(|address| address.to_string())
+        };
+        assert_eq!(choose(&["203.0.113.9", "10.0.0.2", "2001:db8::1"]).as_deref(), Some("10.0.0.2"));
+        assert_eq!(choose(&["203.0.113.9", "2001:db8::1"]).as_deref(), Some("203.0.113.9"));
+        assert_eq!((choose(&["10.0.0.2", "192.168.1.2", "203.0.113.9"]), choose(&[])), (None, None));
+    }
+}

@@ -1,0 +1,98 @@
+use icefield_spec::{DOMAIN, Protocols, ReplicaIndex};
+
+use crate::zone::{Replica, Service, Zone};
+
+/// The result of looking up a name in the zone.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Lookup<'a> {
+    /// The name is not below [`DOMAIN`].
+    Outside,
+    /// The name is [`DOMAIN`] itself.
+    Apex,
+    /// The name exists only because there are names below it.
+    EmptyNonTerminal,
+    /// The name of a service.
+    Service(&'a Service),
+    /// The name of a healthy replica.
+    Replica(&'a Replica),
+    /// The name of a service's port.
+    Port(&'a Service, &'a str),
+    /// The name belongs to a service whose endpoints have not been fetched.
+    Listed,
+    /// The name does not exist.
+    NxDomain,
+}
+
+impl Lookup<'_> {
+    /// True unless the answer depends on the address of a node whose host name has not been resolved yet.
+    pub(crate) fn is_resolved(&self) -> bool {
+        match self {
+            Self::Service(service) | Self::Port(service, _) => !service.is_unresolved(),
+            Self::Replica(replica) => !replica.addresses.is_empty(),
+            Self::Listed => false,
+            Self::Outside | Self::Apex | Self::EmptyNonTerminal | Self::NxDomain => true,
+        }
+    }
+}
+
+impl Zone {
+    /// True if a name with these labels belongs to the clusters' domain.
+    pub(crate) fn covers(labels: &[&str]) -> bool {
+        labels.last() == Some(&DOMAIN)
+    }
+
+    /// Looks up the name with these labels, which are in lower case and without the root label.
+    pub(crate) fn lookup<'a>(&'a self, labels: &[&'a str]) -> Lookup<'a> {
+        let Some((&DOMAIN, inner)) = labels.split_last() else { return Lookup::Outside };
+        let Some((last, before)) = inner.split_last() else { return Lookup::Apex };
+        let is_own = self.cluster.as_ref().is_some_and(|cluster| cluster == last);
+        // `web.prod.icefield` has the short form `web.icefield` in its own cluster. If a service or namespace has the same
+        // name as the cluster, or a service has a number as its name, the long form takes precedence.
+        let long = if is_own && !before.is_empty() { self.in_cluster(before) } else { None };
+        match long.or_else(|| self.in_cluster(inner)) {
+            Some(found) => found,
+            None if before.is_empty() && (is_own || self.has_namespace(last)) => Lookup::EmptyNonTerminal,
+            None if is_own && matches!(before, [namespace] if self.has_namespace(namespace)) => {
+                Lookup::EmptyNonTerminal
+            }
+            None => Lookup::NxDomain,
+        }
+    }
+
+    /// Looks up the labels before the cluster's name; `None` if they match no known service.
+    fn in_cluster<'a>(&'a self, labels: &[&'a str]) -> Option<Lookup<'a>> {
+        let (last, before) = labels.split_last()?;
+        // Only an index or a port can precede a service name, and neither is a valid name for a namespaced service.
+        if let Some((name, before)) = before.split_last()
+            && !name.starts_with('_')
+            && !name.bytes().all(|byte| byte.is_ascii_digit())
+        {
+            return Some(of_service(self.service_of(last, name)?, before));
+        }
+        Some(of_service(self.service(last)?, before))
+    }
+}
+
+/// Looks up the labels before a service's name.
+fn of_service<'a>(service: &'a Service, before: &[&'a str]) -> Lookup<'a> {
+    service.was_queried.store(true, std::sync::atomic::Ordering::Relaxed);
+    match before {
+        _ if service.is_only_listed => Lookup::Listed,
+        [] => Lookup::Service(service),
+        ["_tcp" | "_udp"] => Lookup::EmptyNonTerminal,
+        [port, protocol @ ("_tcp" | "_udp")] => match port.strip_prefix('_') {
+            Some(port) if service.has_port(port, if *protocol == "_udp" { Protocols::Udp } else { Protocols::Tcp }) => {
+                Lookup::Port(service, port)
+            }
+            _ => Lookup::NxDomain,
+        },
+        [index] => match index.parse::<ReplicaIndex>() {
+            // `03` is not a name of replica 3.
+            Ok(number) if number.to_string() == *index => {
+                service.replica(number).map_or(Lookup::NxDomain, Lookup::Replica)
+            }
+            _ => Lookup::NxDomain,
+        },
+        _ => Lookup::NxDomain,
+    }
+}

@@ -1,0 +1,30 @@
+use icefield_plan::{GenerationNumber, NODE_CONFIG_SCHEMA, ReplicaId};
+use icefield_spec::Name;
+
+/// The rejection of a generation that a server offered.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("generation {number} rejected: {reason}")]
+pub(crate) struct GenerationRejection {
+    pub(super) number: GenerationNumber,
+    #[source]
+    pub(super) reason: RejectionReason,
+}
+
+/// The reason why a generation must not be applied.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum RejectionReason {
+    #[error("it has schema {0}, but this agent supports {NODE_CONFIG_SCHEMA}")]
+    UnknownSchema(u32),
+    #[error("it is for node {offered}, but this is {own}")]
+    OtherNode { offered: Name, own: Name },
+    #[error("its hash does not match its node config")]
+    WrongHash,
+    #[error("it has no unit for {0}")]
+    NoUnit(ReplicaId),
+    #[error("it is for cluster {offered}, but this node belongs to {own}; to move the node, give it an empty data directory")]
+    OtherCluster { offered: Name, own: Name },
+    #[error("this node has already applied generation {0}")]
+    Outdated(GenerationNumber),
+    #[error("this node has a different generation with that number")]
+    SameNumber,
+}
