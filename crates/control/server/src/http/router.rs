@@ -32,7 +32,7 @@ fn routes() -> [Route; OPERATIONS.len()] {
         route(GetSpec, specs::spec),
         route(Plan, specs::plan),
         route(Apply, specs::apply),
-        route(ProposeRebalance, rebalance::propose),
+        route(ProposeRebalance, rebalance::proposal),
         route(GetRebalanceProblem, rebalance::problem),
         route(ProposeLayout, rebalance::layout),
         route(StartRebalance, rebalance::start),

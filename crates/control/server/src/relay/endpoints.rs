@@ -141,7 +141,7 @@ async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
 /// Computes the table until this server loses leadership.
 async fn compute(app: &Arc<App>, mut table: EndpointTable) {
     let feed = &app.relay.endpoints;
-    app.catalog_updater.record_keepalive().await;
+    app.catalog_updater.await_reports().await;
     let mut changes = app.group.changes();
     let mut observation_changes = app.leader_state.observation_changes();
     let mut before: Option<Arc<State>> = None;

@@ -22,7 +22,7 @@ use crate::http::write::JsonWrite;
 use crate::monitoring;
 
 /// Searches for a better layout.
-pub(crate) async fn propose(
+pub(crate) async fn proposal(
     State(app): State<Arc<App>>,
     body: JsonBody<RebalanceRequest>,
 ) -> Result<Json<RebalanceProposal>, ApiError> {
