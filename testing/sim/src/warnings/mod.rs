@@ -200,7 +200,7 @@ impl FailingFleet {
             let is_late = began.elapsed() > WAIT_TIMEOUT;
             if is_whole && (is_late || !self.running.iter().any(is_at_risk)) {
                 let group = view::Group { api: String::new(), leader: None, servers: Vec::new() };
-                let nodes = self.server.leading.observe(|seen| view::status(&state, seen, group).nodes).await;
+                let nodes = self.server.leading.inspect(|seen| view::status(&state, seen, group).nodes).await;
                 return nodes.map_err(|_| RunError::Refused);
             } else if began.elapsed() > GIVE_UP {
                 return Err(RunError::Incomplete);
