@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::layout::Layout;
 use crate::building::BuildOptions;
 use crate::command_error::CommandError;
-use crate::commands::git::check_programs;
+use crate::commands::git::check_tools;
 use crate::environment::variable;
 use crate::home::home;
 use crate::private_files::private_directory;
@@ -42,7 +42,7 @@ impl DevGit {
 
     /// Checks that this machine can take pushes with the keys in `files`; without any, with those in `~/.ssh`.
     pub(crate) fn new(files: &[PathBuf]) -> Result<Self, CommandError> {
-        check_programs()?;
+        check_tools()?;
         let mut keys = files.iter().map(std::path::absolute).collect::<Result<Vec<_>, _>>()?;
         if keys.is_empty() {
             let own = variable("HOME").and_then(|home| fs::read_dir(PathBuf::from(home).join(".ssh")).ok());

@@ -15,4 +15,4 @@ pub(crate) use exposure::Exposure;
 pub(crate) use files::check as check_files;
 pub(crate) use finding::{Finding, Outcome};
 pub(crate) use program::Daemon;
-pub(crate) use programs::check as check_programs;
+pub(crate) use programs::check as check_tools;

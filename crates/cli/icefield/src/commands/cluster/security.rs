@@ -39,7 +39,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecurityArgs) -> Result<u8,
         Daemon::running().map_err(|error| CommandError::caused_by("cannot read /proc", &error))?;
     let login = LoginFile::path().ok();
     let mut findings = hardening::check_files(&programs, data, login.as_deref());
-    findings.extend(hardening::check_programs(&programs));
+    findings.extend(hardening::check_tools(&programs));
     findings.extend(hardening::Exposure::read(&programs).iter().flat_map(hardening::Exposure::check));
     findings.extend(cluster_findings(cluster));
     if json.json {

@@ -11,7 +11,7 @@ use icefield_gitops::call_socket;
 
 use self::options::EndpointArgs;
 use self::serve::GitServeArgs;
-pub(crate) use self::serve::check_programs;
+pub(crate) use self::serve::check_tools;
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::building::BuildOptions;
 use crate::command_error::CommandError;

@@ -52,7 +52,7 @@ pub(super) async fn run(client: &Client, arguments: &DrainArgs) -> Result<u8, Co
     if has_changed && !yes && report.down().next().is_some() && !apply::confirmed(&format!("Drain {node}?"))? {
         return Err(CommandError::new("not drained"));
     }
-    let status = node::ask(client, node, NodeAction::Drain).await?;
+    let status = node::request_action(client, node, NodeAction::Drain).await?;
     node::print_state(&status)?;
     if !wait || status.state == NodeState::Undeclared {
         return Ok(0);

@@ -9,7 +9,7 @@ use crate::args::{ClusterArgs};
 use crate::command_error::{CommandError};
 use crate::commands::wait::{WaitArgs, WaitState, follow, is_job};
 use crate::commands::naming::{full_name, split};
-use crate::commands::rollout::{explained};
+use crate::commands::rollout::{with_hint};
 use crate::{connect};
 
 /// Performs a rolling restart of a service
@@ -59,7 +59,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RestartArgs) -> Result<u8, 
                 return Err(CommandError::new(format!("{service} is a job and cannot be restarted"))
                     .hint(format!("`icefield job run {service}` runs it again")));
             }
-            return Err(explained(&client, service, error).await);
+            return Err(with_hint(&client, service, error).await);
         }
         match &arguments.of {
             Restarted::Service(_) => follow(&client, service, arguments.follow, service_state).await,

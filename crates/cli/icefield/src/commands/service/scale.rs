@@ -6,7 +6,7 @@ use crate::args::{ClusterArgs};
 use crate::command_error::{CommandError};
 use crate::commands::wait::{WaitArgs, WaitState, follow, is_job};
 use crate::commands::naming::{full_name};
-use crate::commands::rollout::{explained};
+use crate::commands::rollout::{with_hint};
 use crate::progress::{service_progress};
 use crate::{connect, output, render};
 
@@ -44,7 +44,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ScaleArgs) -> Result<u8, Co
             Err(_) if is_job(&client, service).await => {
                 return Err(CommandError::new(format!("{service} is a job and cannot be scaled")));
             }
-            Err(error) => return Err(explained(&client, service, error).await),
+            Err(error) => return Err(with_hint(&client, service, error).await),
         };
         let is_auto = client
             .spec()
