@@ -9,7 +9,7 @@ use icefield_cluster::reconcile::place_offline;
 use icefield_emit::{Emitter, EnvoyGateway, File, Target, nix_string};
 use icefield_infra::{Infrastructure, Layout};
 use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
-use icefield_nix::{LockFile, neighbours};
+use icefield_nix::{LockFile, referenced_files};
 use icefield_placement::{Placement, Solution, Unplaced};
 use icefield_plan::{Fleet, NodeConfig, compile, endpoints_in, units_of};
 use icefield_provision::install::AGENT_PORT;
@@ -244,7 +244,7 @@ fn complete_flake(
     let bases = spec.bases.iter().map(|(name, base)| (format!("bases/{name}"), &*base.modules));
     let services = spec.units().map(|(name, unit)| (format!("services/{}", name.file_name()), unit.run.modules()));
     for (destination, modules) in bases.chain(services).filter(|(_, modules)| !modules.is_empty()) {
-        for (path, source) in neighbours(directory, modules, &destination).map_err(failed)? {
+        for (path, source) in referenced_files(directory, modules, &destination).map_err(failed)? {
             artefacts.copy(&source, &path)?;
         }
     }
