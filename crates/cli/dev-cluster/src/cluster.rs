@@ -24,7 +24,6 @@ use super::process::Supervised;
 use super::reserved_port::ReservedPort;
 use super::slots::Slots;
 use super::stop::kill_replicas;
-use crate::building::NixArgs;
 
 
 

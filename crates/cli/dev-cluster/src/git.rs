@@ -9,7 +9,7 @@ use icefield_command::CommandError;
 use icefield_command::private_files::private_directory;
 use icefield_command::environment::home;
 use icefield_command::environment::variable;
-use icefield_gitops::check_programs;
+use icefield_gitops::check_tools;
 use icefield_build::BuildOptions;
 use icefield_fs::write_private;
 use serde::Deserialize;
@@ -44,7 +44,7 @@ impl DevGit {
 
     /// Checks that this machine can take pushes with the keys in `files`; without any, with those in `~/.ssh`.
     pub fn new(files: &[PathBuf]) -> Result<Self, CommandError> {
-        check_programs()?;
+        check_tools()?;
         let mut keys = files.iter().map(std::path::absolute).collect::<Result<Vec<_>, _>>()?;
         if keys.is_empty() {
             let own = variable("HOME").and_then(|home| fs::read_dir(PathBuf::from(home).join(".ssh")).ok());

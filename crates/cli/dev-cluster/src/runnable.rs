@@ -2,8 +2,6 @@ use icefield_command::CommandError;
 use icefield_spec::Run;
 use icefield_spec::Spec;
 use icefield_spec::Unit;
-use crate::building::NixArgs;
-use crate::guest_arguments::GuestArgs;
 
 
 /// Removes the services and jobs whose runtime is not installed from `spec`. Returns a message for each.

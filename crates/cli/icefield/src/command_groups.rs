@@ -4,11 +4,11 @@ use clap::Command;
 
 /// The top-level commands by group, most used first.
 pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
-    ("Deploy", &["dev", "check", "plan", "apply", "completions", "lsp"]),
+    ("Deploy", &["dev", "check", "plan", "apply", "rollout"]),
     ("Inspect and debug", &["status", "logs", "events", "explain", "top", "dashboard", "exec", "cp", "port-forward"]),
     ("Manage", &["service", "job", "secret", "volume", "stack", "gitops", "node", "machine", "cluster", "auth"]),
     ("Setup", &["login", "install", "server", "agent", "cache", "git"]),
-    ("Tools", &["docs", "import", "build", "lock", "compile", "completions"]),
+    ("Tools", &["docs", "import", "build", "lock", "compile", "completions", "lsp"]),
     ("Add-ons", &["kubernetes", "nomad", "quantum"]),
 ];
 

@@ -31,7 +31,7 @@ pub enum LspError {
     Starlark(#[from] starlark_lsp::server::LspServerError),
     /// A worker crashed or exceeded a limit.
     #[error("cannot analyze the file: {0}")]
-    Worker(#[from] icefield_worker::Failure),
+    Worker(#[from] icefield_worker::WorkerError),
     /// The other side closed the connection.
     #[error("the LSP connection is closed")]
     Disconnected,

@@ -35,7 +35,6 @@ use crate::Scope;
 use crate::cache::http;
 use crate::cache::open;
 use crate::cache::secret_key;
-use crate::building::BuildListener as _;
 
 
 

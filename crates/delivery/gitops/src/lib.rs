@@ -54,7 +54,7 @@ pub use directories::{Directories, random_hex, remove_tree};
 pub use endpoint::{Developer, Endpoint, HostKey, call_socket, serve_https, serve_rounds, serve_socket, serve_ssh};
 pub use error::PushError;
 pub use git::Git;
-pub use pipeline::{BuildJob, BuildSettings, Evaluator, addresses, check_programs, push, rollback, run_build, sync, team_context};
+pub use pipeline::{BuildJob, BuildSettings, Evaluator, addresses, check_tools, push, rollback, run_build, sync, team_context};
 pub use repository::{LockedRepository, stack_of};
 pub use propose::{Proposal, flake_machine, propose};
 pub use receive::{Deploy, Deployer, PushOptions, serve_git};

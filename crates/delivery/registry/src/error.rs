@@ -2,7 +2,7 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::{io, iter};
 
-use icefield_worker::Failure;
+use icefield_worker::WorkerError;
 use oci_client::errors::{DigestError, OciDistributionError, OciErrorCode};
 use serde::{Deserialize, Serialize};
 
@@ -58,14 +58,14 @@ pub enum RegistryError {
     /// The worker process did not respond.
     #[error("the registry client failed: {0}")]
     #[serde(skip)]
-    Worker(Failure),
+    Worker(WorkerError),
 }
 
-impl From<Failure> for RegistryError {
-    fn from(failure: Failure) -> Self {
+impl From<WorkerError> for RegistryError {
+    fn from(failure: WorkerError) -> Self {
         match failure {
-            Failure::OutOfMemory => Self::OutOfMemory,
-            Failure::TimedOut => Self::TooSlow,
+            WorkerError::OutOfMemory => Self::OutOfMemory,
+            WorkerError::TimedOut => Self::TooSlow,
             other => Self::Worker(other),
         }
     }

@@ -26,6 +26,7 @@ use icefield_nix::neighbours;
 use icefield_placement::Placement;
 use icefield_placement::Solution;
 use icefield_placement::Unplaced;
+use icefield_nix::{LockFile, referenced_files};
 use icefield_provision::install::AGENT_PORT;
 use icefield_plan::Fleet;
 use icefield_plan::NodeConfig;
@@ -274,7 +275,7 @@ fn complete_flake(
     let bases = spec.bases.iter().map(|(name, base)| (format!("bases/{name}"), &*base.modules));
     let services = spec.units().map(|(name, unit)| (format!("services/{}", name.file_name()), unit.run.modules()));
     for (destination, modules) in bases.chain(services).filter(|(_, modules)| !modules.is_empty()) {
-        for (path, source) in neighbours(directory, modules, &destination).map_err(failed)? {
+        for (path, source) in referenced_files(directory, modules, &destination).map_err(failed)? {
             artefacts.copy(&source, &path)?;
         }
     }

@@ -195,7 +195,7 @@ proptest! {
                 continue;
             }
             for reason in reasons.iter() {
-                let Some((other, _)) = reason.rule.split_once(" keeps from it by ") else { continue };
+                let ["anti_affinity", _, "of", other, ..] = reason.rule.split(' ').collect::<Vec<_>>()[..] else { continue };
                 let keeps_away = |service: &Service| service.rules.anti_affinity.iter().any(|own| own.service.name() == replica.service.name());
                 prop_assert!(before.services.get(other).is_some_and(keeps_away), "{replica} is kept away by {other}");
             }

@@ -54,10 +54,10 @@ struct Pipeline<'a> {
 }
 
 /// Returns the surroundings of the file of the declaration `name`.
-pub fn team_context(name: &StackName, applied_spec: Spec) -> Result<TeamContext, CommandError> {
+pub fn team_context(name: &StackName, applied: Spec) -> Result<TeamContext, CommandError> {
     let namespace =
         name.namespace().map_err(|error| CommandError::caused_by(format!("cannot derive a namespace for stack {name}"), &error))?;
-    Ok(TeamContext { stack: name.clone(), namespace, applied_spec })
+    Ok(TeamContext { stack: name.clone(), namespace, applied })
 }
 
 /// Checks that the tools every push needs are installed.

@@ -15,8 +15,8 @@ use icefield_spec::Spec;
 use icefield_spec::Timestamp;
 
 
-/// Returns a service's peak replica count from `now` until a new machine (which takes `lead`) and a replica on it could start.
-pub(super) fn expected_replicas(forecast: &Forecast, now: Timestamp, lead: Millis) -> u32 {
+/// Returns a service's peak replica count from `now` until a new machine (which takes `startup_time`) and a replica on it could start.
+pub(super) fn expected_replicas(forecast: &Forecast, now: Timestamp, startup_time: Millis) -> u32 {
     if forecast.autoscale.recommend || forecast.blocker == Some(ScalingBlocker::Pinned) {
         return forecast.replicas;
     }
@@ -25,7 +25,7 @@ pub(super) fn expected_replicas(forecast: &Forecast, now: Timestamp, lead: Milli
     let planned = forecast
         .changes
         .iter()
-        .filter(|(at, _)| forecast.forecasts != ForecastUse::Inaccurate && *at <= now + lead + forecast.start)
+        .filter(|(at, _)| forecast.forecasts != ForecastUse::Inaccurate && *at <= now + startup_time + forecast.start)
         .map(|(_, replicas)| *replicas);
     planned.chain(unmet).map(|replicas| forecast.autoscale.clamp(replicas)).fold(forecast.replicas, u32::max)
 }
@@ -134,8 +134,8 @@ mod tests {
             expected: Vec::new(),
             changes: vec![(at(50), 2), (at(100), 8), (at(200), 12)],
         };
-        let expected = |forecast: &Forecast, lead: u64| expected_replicas(forecast, at(0), Millis::new(lead * 1_000));
-        assert_eq!([60, 90, 300].map(|lead| expected(&forecast, lead)), [3, 8, 12]);
+        let expected = |forecast: &Forecast, startup_time: u64| expected_replicas(forecast, at(0), Millis::new(startup_time * 1_000));
+        assert_eq!([60, 90, 300].map(|startup_time| expected(&forecast, startup_time)), [3, 8, 12]);
         assert_eq!(expected(&Forecast { need: Some(1e9), ..forecast.clone() }, 0), 20);
         assert_eq!(expected(&Forecast { blocker: Some(ScalingBlocker::Pinned), ..forecast }, 300), 3);
     }

@@ -28,7 +28,7 @@ use icefield_command::client::applied_spec;
 use icefield_command::environment::home;
 use icefield_command::environment::now;
 use icefield_command::format::count;
-use icefield_command::private_files::own_directory;
+use icefield_command::private_files::private_directory;
 use icefield_command::CommandError;
 use icefield_command::Reporter;
 use icefield_spec::Millis;
@@ -72,7 +72,7 @@ pub min: u32,
 /// The time for which a machine must be unneeded before it is drained.
 pub scale_down_delay: Millis,
 /// The assumed time for a machine to join, until one was measured.
-pub lead: Millis,
+pub startup_time: Millis,
 }
 
 impl AutoscalerConfig {
@@ -92,7 +92,7 @@ pending: Pending,
 cooldowns: Cooldowns,
 opened: Timestamp,
 /// The longest time that a machine took to join.
-measured_lead: Option<Millis>,
+measured_startup: Option<Millis>,
 }
 
 impl<'a> Autoscaler<'a> {
@@ -106,7 +106,7 @@ let spec = applied_spec(&client).await?;
 let max = config.max(&spec)?;
 if *min > max { return Err(CommandError::new(format!("--min is {min}, but the pool's count is {max}"))); }
 
-let directory = own_directory(&home()?.join("autoscaler").join(spec.cluster.as_str()))?;
+let directory = private_directory(&home()?.join("autoscaler").join(spec.cluster.as_str()))?;
 KnownCluster::recognise(&client, &directory).await?.remember(&directory)?;
 let state_file = directory.join(format!("pool-{pool}.json"));
 let lock = File::create(state_file.with_extension("lock"))?;
@@ -120,7 +120,7 @@ Err(error) => return Err(CommandError::caused_by(format!("cannot read {}", state
 reporter.info(&format!("scaling pool {pool} between {min} and {}", count(max.into(), "machine")));
 let opened = now();
 let cooldowns = Cooldowns { scale_up: opened, scale_down: opened + config.scale_down_delay };
-Ok(Self { client, config, reporter, state_file, _lock: lock, pending, cooldowns, opened, measured_lead: None })
+Ok(Self { client, config, reporter, state_file, _lock: lock, pending, cooldowns, opened, measured_startup: None })
 }
 
 /// Runs until `shutdown` completes, and then cancels an unfinished drain. Errors before that are reported and retried.
@@ -214,9 +214,9 @@ Ok(pool)
 async fn needed(&self, mut spec: Spec, status: &Status) -> Result<u32, CommandError> {
 let max = self.config.max(&spec)?;
 // A quarter more allows for the poll interval, and for a slower start.
-let lead = self.measured_lead.unwrap_or(self.config.lead) * 5 / 4;
+let startup_time = self.measured_startup.unwrap_or(self.config.startup_time) * 5 / 4;
 for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.autoscale.is_some()) {
-service.replicas = expected_replicas(&self.client.forecast(name).await?, now(), lead);
+service.replicas = expected_replicas(&self.client.forecast(name).await?, now(), startup_time);
 }
 current_spec(&mut spec, status);
 Ok(needed_machines(&spec, &self.config.pool, (self.config.min.min(max), max)))
@@ -228,7 +228,7 @@ let Some(Start { since, .. }) = self.pending.starts.get(&node.name).copied() els
 self.record(|pending| pending.starts.remove(&node.name))?;
 let elapsed = now() - since;
 // A start from before a restart would include our own downtime.
-if since >= self.opened { self.measured_lead = self.measured_lead.max(Some(elapsed)); }
+if since >= self.opened { self.measured_startup = self.measured_startup.max(Some(elapsed)); }
 self.event(format!("machine {} joined within {} s", node.name, elapsed.duration().as_secs())).await;
 }
 Ok(())

@@ -32,8 +32,6 @@ use crate::known_cluster::KnownCluster;
 use crate::join::create_token;
 use crate::join::TokenHolder;
 use crate::kubernetes::KubernetesSeeder;
-use crate::args::ClusterArgs;
-use crate::commands::auth::join_token;
 
 
 

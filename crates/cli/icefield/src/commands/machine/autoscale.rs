@@ -46,8 +46,8 @@ pub(crate) struct AutoscaleArgs {
 }
 
 pub(super) fn run(cluster: &ClusterArgs, arguments: AutoscaleArgs) -> Result<(), CommandError> {
-let AutoscaleArgs { pool, start, stop, min, scale_down_delay, lead } = arguments;
-let config = AutoscalerConfig { pool, start, stop, min, scale_down_delay, lead };
+let AutoscaleArgs { pool, start, stop, min, scale_down_delay, startup_time } = arguments;
+let config = AutoscalerConfig { pool, start, stop, min, scale_down_delay, startup_time };
 let client = connect::require(cluster)?;
 connect::runtime()?.block_on(async { Autoscaler::open(client, config, &output::Terminal).await?.run(daemon::shutdown_signal()).await })
 }

@@ -18,6 +18,7 @@ use crate::commands::rollout::explained;
 use crate::connect;
 
 
+use crate::commands::rollout::{with_hint};
 
 /// Performs a rolling restart of a service
 ///
@@ -66,7 +67,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RestartArgs) -> Result<u8, 
                 return Err(CommandError::new(format!("{service} is a job and cannot be restarted"))
                     .hint(format!("`icefield job run {service}` runs it again")));
             }
-            return Err(explained(&client, service, error).await);
+            return Err(with_hint(&client, service, error).await);
         }
         match &arguments.of {
             Restarted::Service(_) => follow(&client, service, arguments.follow, service_state).await,

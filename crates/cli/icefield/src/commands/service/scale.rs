@@ -16,6 +16,7 @@ use crate::connect;
 use crate::output;
 use crate::render;
 
+use crate::commands::rollout::{with_hint};
 
 /// Changes the number of replicas of a service
 ///
@@ -51,7 +52,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ScaleArgs) -> Result<u8, Co
             Err(_) if is_job(&client, service).await => {
                 return Err(CommandError::new(format!("{service} is a job and cannot be scaled")));
             }
-            Err(error) => return Err(explained(&client, service, error).await),
+            Err(error) => return Err(with_hint(&client, service, error).await),
         };
         let is_auto = client
             .spec()
