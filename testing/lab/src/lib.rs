@@ -14,6 +14,7 @@
 //!
 //! This crate knows nothing of clusters.
 
+pub mod status;
 mod busybox;
 mod firecracker;
 pub mod gates;

@@ -26,7 +26,6 @@ use rustix::fs::Access;
 use rustix::fs::access;
 use crate::args::ClusterArgs;
 use crate::environment::without_empty_variables;
-use crate::platform::Platform;
 use crate::cli;
 use crate::render;
 

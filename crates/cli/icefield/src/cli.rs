@@ -119,7 +119,7 @@ pub(crate) enum Command {
     Job(commands::job::JobArgs),
     Secret(commands::secret::SecretArgs),
     Volume(commands::volume::VolumeArgs),
-    Build(commands::build::BuildArgs),
+    Build(commands::build::BuildCommandArgs),
     Lock(commands::lock::LockArgs),
     Service(commands::service::ServiceArgs),
     Auth(commands::auth::AuthArgs),

@@ -14,7 +14,6 @@ use icefield_spec::Spec;
 use icefield_api::ApplyRequest;
 use icefield_api::Stack;
 use icefield_api::StateVersion;
-use icefield_spec::StackName;
 use crate::build_view::BuildView;
 use crate::builders::BuildersArgs;
 use crate::building::BuildArgs;

@@ -25,7 +25,7 @@ use crate::source::Source;
 /// Builds every base, service and job. Results with unchanged inputs are not evaluated again. `apply` and `plan` build automatically; this
 /// command needs no cluster, and publishes the results to a binary cache, or as a spec with all store paths (--out).
 #[derive(Debug, Args)]
-pub(crate) struct BuildArgs {
+pub(crate) struct BuildCommandArgs {
     #[command(flatten)]
     source: SourceArgs,
     #[command(flatten)]
@@ -57,7 +57,7 @@ struct BuildJson<'a> {
     spec: &'a Spec,
 }
 
-pub(crate) fn run(cluster: &ClusterArgs, arguments: &BuildArgs) -> Result<u8, CommandError> {
+pub(crate) fn run(cluster: &ClusterArgs, arguments: &BuildCommandArgs) -> Result<u8, CommandError> {
     let source = Source::find(&arguments.source)?;
     let mut spec = source.load()?.spec;
     let scope = Scope { directory: source.directory(), bases: !arguments.no_bases };

@@ -26,7 +26,6 @@ use super::apply::confirmed;
 use super::login::log_in;
 use crate::args::ClusterArgs;
 use crate::login_file::LoginFile;
-use super::auth::join_token;
 use crate::connect;
 use crate::output;
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 use icefield_command::paint::style;
 use icefield_command::CommandError;
-use clap::Args;
 use console::Term;
 use crate::args::ClusterArgs;
 use crate::args::JsonArgs;

@@ -88,7 +88,7 @@ mod tests {
     use icefield_api::RolloutState;
 
     use super::*;
-    use icefield_command::rollout::progress::tests::{HEALTHY, status};
+    use icefield_lab::status::{HEALTHY, status};
 
     fn followed(since: Duration) -> TrackedApply {
         TrackedApply::new(Revision::of("spec"), Instant::now().checked_sub(since).unwrap())

@@ -4,7 +4,7 @@ use icefield_api::ForecastUse;
 use icefield_api::Replay;
 use icefield_api::ScalingRule;
 use icefield_spec::Autoscale;
-use super::kpi::seconds;
+use super::slo::seconds;
 use super::table::Table;
 use super::count;
 use super::time;

@@ -8,7 +8,7 @@ pub(crate) mod token;
 use clap::{Args, Subcommand};
 
 use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
+use icefield_command::CommandError;
 
 /// Manages tokens, single sign-on and the cluster CA
 #[derive(Debug, Args)]

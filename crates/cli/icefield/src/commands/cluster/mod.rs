@@ -14,7 +14,7 @@ pub(crate) mod xds;
 use clap::{Args, Subcommand};
 
 use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
+use icefield_command::CommandError;
 use crate::commands::upgrade;
 use crate::platform::Delegation;
 

@@ -38,7 +38,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio::time::timeout;
-use super::naming::full_name;
+use crate::commands::naming::full_name;
 use crate::args::ClusterArgs;
 use crate::connect;
 use crate::daemon;

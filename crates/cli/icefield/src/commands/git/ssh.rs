@@ -12,8 +12,6 @@ use icefield_gitops::Session;
 use clap::Parser;
 use clap::Subcommand;
 use icefield_api::operations::GetReleases;
-use icefield_api::Stack;
-use icefield_gitops::LockedRepository;
 use icefield_spec::StackName;
 use icefield_spec::ServiceName;
 use crate::output::Terminal;

@@ -8,7 +8,7 @@ use icefield_command::CommandError;
 use icefield_fleet::local::Site;
 use clap::Args;
 use icefield_spec::Name;
-use crate::commands::reach::terminal::RawTerminal;
+use crate::commands::replica::terminal::RawTerminal;
 use crate::output;
 
 

@@ -27,7 +27,6 @@ use ipnet::IpNet;
 use crate::args::ClusterArgs;
 use crate::args::SourceArgs;
 use crate::render::count;
-use crate::commands::auth::join_token;
 use crate::source::Evaluated;
 use crate::source::Source;
 use crate::connect;

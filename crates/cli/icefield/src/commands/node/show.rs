@@ -7,8 +7,7 @@ use icefield_emit::Emitter;
 use icefield_emit::File;
 use icefield_emit::Target;
 use icefield_spec::Name;
-use super::compile::targets;
-use crate::args::ClusterArgs;
+use crate::commands::compile::targets;
 use crate::connect;
 use crate::output;
 

@@ -10,7 +10,7 @@ use icefield_client::Client;
 use icefield_client::Session;
 use icefield_placement::ReplicaId;
 use tokio::sync::mpsc;
-use super::replica::choose;
+use super::target::choose;
 use super::streams::StreamSource;
 use super::streams::StreamWriter;
 use super::streams::lost;

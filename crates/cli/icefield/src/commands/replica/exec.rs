@@ -8,7 +8,7 @@ use icefield_client::Session;
 use icefield_placement::ReplicaId;
 use tokio::signal::unix::SignalKind;
 use tokio::signal::unix::signal;
-use super::replica::choose;
+use super::target::choose;
 use super::streams::copy;
 use super::streams::lost;
 use super::streams::standard_input;

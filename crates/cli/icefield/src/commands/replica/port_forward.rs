@@ -11,7 +11,7 @@ use icefield_client::SessionError;
 use tokio::net::TcpListener;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
-use super::replica::choose;
+use super::target::choose;
 use super::streams::lost;
 use crate::args::ClusterArgs;
 use crate::connect;

@@ -13,7 +13,7 @@ use icefield_client::Client;
 use icefield_client::Session;
 use icefield_client::SessionError;
 use icefield_placement::ReplicaId;
-use super::replica::choose;
+use super::target::choose;
 use super::streams::file;
 use super::streams::lost;
 use super::streams::standard_input;

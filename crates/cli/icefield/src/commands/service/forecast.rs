@@ -1,7 +1,7 @@
 use icefield_command::CommandError;
 use clap::Args;
 use icefield_spec::ServiceName;
-use super::naming::full_name;
+use crate::commands::naming::full_name;
 use crate::args::ClusterArgs;
 use crate::args::JsonArgs;
 use crate::connect;

@@ -9,7 +9,7 @@ pub(crate) mod slo;
 use clap::{Args, Subcommand};
 
 use crate::args::ClusterArgs;
-use crate::command_error::CommandError;
+use icefield_command::CommandError;
 
 /// Scales and restarts services, and shows their SLOs
 #[derive(Debug, Args)]

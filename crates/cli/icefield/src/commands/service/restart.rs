@@ -14,7 +14,6 @@ use crate::commands::wait::follow;
 use crate::commands::wait::is_job;
 use crate::commands::naming::full_name;
 use crate::commands::naming::split;
-use crate::commands::rollout::explained;
 use crate::connect;
 
 
@@ -115,7 +114,7 @@ fn replica_state(service: &ServiceStatus, replica: &ReplicaId) -> WaitState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use icefield_command::rollout::progress::tests::{HEALTHY, status};
+    use icefield_lab::status::{HEALTHY, status};
 
     #[test]
     fn a_restart_is_not_done_while_its_surge_replica_exists() {

@@ -7,7 +7,6 @@ use icefield_api::ServiceStatus;
 use icefield_spec::ServiceName;
 use crate::args::ClusterArgs;
 use crate::commands::naming::full_name;
-use crate::commands::rollout::explained;
 use crate::commands::wait::WaitArgs;
 use crate::commands::wait::WaitState;
 use crate::commands::wait::follow;
