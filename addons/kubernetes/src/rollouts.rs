@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
-use crate::api::PARALLEL;
+use crate::api::MAX_CONCURRENCY;
 use crate::kinds::WORKLOADS;
 use crate::manifests::rollout::{Observed, Phase, Record, ReplicaCounts, revision_of};
 use crate::manifests::{Object, ObjectId, keys};
@@ -91,7 +91,7 @@ pub async fn advance(api: &Kubernetes, scope: &Scope) -> Result<Vec<(Rollout, Op
     let must_recheck = rollouts.iter().any(|own| !own.record.policy.after.is_empty() && may_start(own, &rollouts));
     let newer = if must_recheck { read(api, scope).await? } else { Vec::new() };
     let steps: Vec<_> = rollouts.iter().map(|rollout| rollout.step(api, now, may_start(rollout, &newer))).collect();
-    let results: Vec<_> = stream::iter(steps).buffered(PARALLEL).collect().await;
+    let results: Vec<_> = stream::iter(steps).buffered(MAX_CONCURRENCY).collect().await;
     // After a conflict, the next step starts from a newer view.
     let errors = results.into_iter().map(|result| result.err().filter(|error| !error.is(409)));
     Ok(rollouts.into_iter().zip(errors).collect())

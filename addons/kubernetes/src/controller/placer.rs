@@ -9,7 +9,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::{Bridge, GATED};
-use crate::api::{MANAGER, PARALLEL, path};
+use crate::api::{MANAGER, MAX_CONCURRENCY, path};
 use crate::manifests::{ObjectId, keys};
 use crate::model::{CHOSEN_NODE, Decision, PodFacts, REASON, Snapshot};
 use crate::{ApiError, Kubernetes};
@@ -77,7 +77,7 @@ impl Bridge {
         }
         // A pod that an admission rule keeps from being updated must not hold up the others.
         let results: Vec<_> =
-            stream::iter(decisions).map(|decision| self.execute(decision)).buffer_unordered(PARALLEL).collect().await;
+            stream::iter(decisions).map(|decision| self.execute(decision)).buffer_unordered(MAX_CONCURRENCY).collect().await;
         let has_progress = results.iter().any(Result::is_ok);
         results.into_iter().find_map(Result::err).map_or(Ok(()), |error| {
             if !has_progress {
@@ -196,6 +196,6 @@ pub(crate) async fn ungate_pods(api: &Kubernetes, age: i64) -> Result<usize, Api
     let lifts = pods.iter().map(async |pod| {
         delegate_to_kube_scheduler(api, (&pod.id(), pod.text("/metadata/uid")), "delegated to kube-scheduler because the Icefield scheduler was unavailable").await
     });
-    let results: Vec<_> = stream::iter(lifts.collect::<Vec<_>>()).buffer_unordered(PARALLEL).collect().await;
+    let results: Vec<_> = stream::iter(lifts.collect::<Vec<_>>()).buffer_unordered(MAX_CONCURRENCY).collect().await;
     results.into_iter().try_fold(0, |count, result| result.map(|()| count + 1))
 }

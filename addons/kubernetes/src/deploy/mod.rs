@@ -13,7 +13,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use icefield_platforms::{Difference, Rejected};
 use icefield_spec::{Name, ResolvedSpec, Strategy};
 
-use crate::api::PARALLEL;
+use crate::api::MAX_CONCURRENCY;
 use crate::manifests::rollout::{Phase, Policy, Record, revision_of};
 use crate::manifests::{Manifests, Object, ObjectId, Options, compile, keys};
 use crate::{ApiError, Kubernetes};
@@ -137,7 +137,7 @@ pub async fn plan(api: &Kubernetes, spec: &ResolvedSpec, mut request: Request) -
         let request = &request;
         async move { compare(api, &object, policies, request, now).await.map(|compared| (object, compared)) }
     });
-    let compared: Vec<_> = stream::iter(comparisons).buffered(PARALLEL).try_collect().await?;
+    let compared: Vec<_> = stream::iter(comparisons).buffered(MAX_CONCURRENCY).try_collect().await?;
     if let Some((object, _)) =
         compared.iter().find(|(_, own)| own.joins_mesh && spec.mesh.as_ref().is_some_and(|mesh| !mesh.permissive))
     {
@@ -282,7 +282,7 @@ impl Plan {
             let writes = wave.iter().map(|object| async move {
                 self.write(api, object, now).await.map_err(|error| DeployError::Object(object.id(), error))
             });
-            stream::iter(writes).buffer_unordered(PARALLEL).try_collect::<()>().await?;
+            stream::iter(writes).buffer_unordered(MAX_CONCURRENCY).try_collect::<()>().await?;
         }
         prune::delete(api, &self.pruned).await
     }

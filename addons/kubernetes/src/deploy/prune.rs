@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::{Action, DeployError, Plan};
-use crate::api::{MANAGER, PARALLEL};
+use crate::api::{MANAGER, MAX_CONCURRENCY};
 use crate::kinds::KINDS;
 use crate::manifests::{Object, ObjectId};
 use crate::{ApiError, Kubernetes};
@@ -69,5 +69,5 @@ pub(super) async fn delete(api: &Kubernetes, objects: &[(ObjectId, String)]) -> 
     let deletions = objects.iter().map(|(id, uid)| async move {
         api.delete(id, uid).await.map_err(|error| DeployError::Object(id.clone(), error))
     });
-    stream::iter(deletions).buffer_unordered(PARALLEL).try_collect().await
+    stream::iter(deletions).buffer_unordered(MAX_CONCURRENCY).try_collect().await
 }

@@ -15,7 +15,7 @@ use crate::Qaoa;
 #[derive(Debug, Args)]
 pub(super) struct ProposeArgs {
     /// The time to search, in seconds
-    #[arg(long, value_name = "S", value_parser = clap::value_parser!(u64).range(1..=RebalanceRequest::MAX_LEN))]
+    #[arg(long, value_name = "S", value_parser = clap::value_parser!(u64).range(1..=RebalanceRequest::MAX_SECONDS))]
     seconds: u64,
     /// The maximum number of replicas to move
     #[arg(long, value_name = "N")]

@@ -46,7 +46,7 @@ pub fn public_http(options: HttpOptions) -> Result<Http, CommandError> {
     Ok(Http::new(options, Some(config)))
 }
 
-/// Fetches the applied spec, which a team's declaration needs around it.
+/// Fetches the applied spec, and fails if there is none yet.
 pub async fn applied_spec(client: &Client) -> Result<Spec, CommandError> {
     client.spec().await?.ok_or_else(|| {
         CommandError::new("no machines are declared yet; an operator must first apply a file with node() or pool()")

@@ -5,16 +5,16 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `endpoint/` | SSH, HTTPS, the socket for the system's sshd, and the rounds of followed branches |
-//! | `session` | the process of one request, and its clients of the cluster |
-//! | `wire/` | git's protocol for pushes, and the limits of a pack |
-//! | `receive` | the order of a push: queue, objects, and a deploy and a verdict for each branch |
+//! | `endpoint/` | SSH, HTTPS, the socket for the system sshd, and GitOps sync scheduling |
+//! | `session` | the per-request process and its cluster clients |
+//! | `wire/` | the receive-pack protocol, and pack limits |
+//! | `receive` | the push pipeline: lock, store objects, then deploy and report each branch |
+//! | `repository` | a hosted repository: packages plus a record in the cluster state |
+//! | `git`, `tree` | the `git` CLI on a temporary repository, and tree limits |
+//! | `remote` | GitOps fetches, signature verification, and commits for review |
+//! | `sandbox/` | bubblewrap, and build resource limits |
+//! | `propose` | generates `icefield.star` for a repository that has none |
 //! | `pipeline/` | build, plan, apply and rollback of a commit; the sync of a GitOps source |
-//! | `kept` | a repository that the cluster keeps, as packages and a record in its state |
-//! | `git`, `tree` | the real `git` on a temporary repository, and the limits of a commit's files |
-//! | `remote` | fetches from a followed repository, signatures, and commits for review |
-//! | `sandbox/` | bubblewrap, and the limits of a build |
-//! | `propose` | a declaration for a repository that has none |
 //!
 //! No on-disk repository is the source of truth. Each session assembles its own from the cluster's record and a pack cache, so any server
 //! can accept any push, and a crash leaves no stale locks.

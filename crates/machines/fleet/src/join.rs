@@ -25,7 +25,7 @@ pub enum TokenHolder {
 /// Creates a join token, and registers it with the cluster.
 pub async fn create_token(client: &Client, holder: TokenHolder, ttl: Millis) -> Result<JoinToken, CommandError> {
     let token = JoinToken::generate(client.trust().await?.signer);
-    let token = token.map_err(|error| CommandError::caused_by("no token can be made", &error))?;
+    let token = token.map_err(|error| CommandError::caused_by("cannot generate a token", &error))?;
     let (role, name, pool) = match holder {
         TokenHolder::Server => (JoinRole::Server, None, None),
         TokenHolder::Node(name) => (JoinRole::Node, name, None),

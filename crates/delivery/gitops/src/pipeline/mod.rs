@@ -53,7 +53,7 @@ struct Pipeline<'a> {
     say: &'a (dyn Fn(&str) + Sync),
 }
 
-/// Returns the surroundings of the file of the declaration `name`.
+/// Returns the evaluation context for the stack `name`.
 pub fn team_context(name: &StackName, applied: Spec) -> Result<TeamContext, CommandError> {
     let namespace =
         name.namespace().map_err(|error| CommandError::caused_by(format!("cannot derive a namespace for stack {name}"), &error))?;

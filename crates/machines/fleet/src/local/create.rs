@@ -82,8 +82,8 @@ impl VmTemplate {
         let token = create_token(client, holder, TOKEN_TTL).await?;
         let emulated = self.emulate || !has_kvm();
         if emulated && !self.emulate {
-            reporter.report(MessageKind::Warning, "KVM does not work here, so the machines are emulated and take minutes to boot; \
-                 `icefield machine console NAME --log` shows how far one is");
+            reporter.report(MessageKind::Warning, "KVM is unavailable, so the machines are emulated and take minutes to boot; \
+                 check progress with `icefield machine console NAME --log`");
         }
         let bridge = site.bridge();
         let image = site.keep(image)?;

@@ -135,7 +135,7 @@ impl Site {
         Ok(())
 }
 
-/// Switches a machine on, unless it runs.
+/// Powers a machine on, unless it is running.
     pub fn power_on(&self, machine: &LocalMachine, reporter: &dyn Reporter) -> Result<(), CommandError> {
         if machine.settings.form.is_fetched() {
             self.serve_seeds()?;
@@ -143,7 +143,7 @@ impl Site {
         machine.start(&self.seeds(), &self.seed_url())?;
         let name = &machine.name;
         let address = self.bridge().address(machine.settings.slot).addr();
-        reporter.progress(&format!("booting {name} at {address}"));
+        reporter.progress(&format!("{name} is booting at {address}"));
 Ok(())
     }
 

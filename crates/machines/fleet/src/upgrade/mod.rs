@@ -45,7 +45,7 @@ let trial = Trial::new(client, runtime, program, options, reporter);
 for wave in waves(due, options.parallel.into()) {
 attempted += wave.len();
         let names = wave.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", ");
-        reporter.report(MessageKind::Progress, &format!("copying the program to {names}, and restarting", ));
+        reporter.report(MessageKind::Progress, &format!("copying the binary to {names}, and restarting", ));
         let mut failures = Vec::new();
         for (machine, result) in wave.iter().zip(trial.upgrade(wave)) {
             match result {

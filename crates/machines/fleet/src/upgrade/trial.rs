@@ -135,7 +135,7 @@ impl<'a> Trial<'a> {
 
     fn roll_back_one(&self, machine: &Candidate) -> Verdict {
         self.restart(machine, false, || machine.replacement.roll_back())?;
-        self.reporter.report(MessageKind::RolledBack, &format!("{} has gone back",  machine.name));
+        self.reporter.report(MessageKind::RolledBack, &format!("{} is rolled back",  machine.name));
         Ok(())
     }
 

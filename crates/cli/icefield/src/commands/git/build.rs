@@ -23,7 +23,7 @@ pub(super) fn run(job: BuildJob, build: &BuildArgs) -> u8 {
 let Err(error) = result else { return 0 };
     // The pusher can neither read the server's files nor give it options.
     for line in error.text().lines().filter(|line| !(line.starts_with("hint:") && line.contains("--"))) {
-        say(&line.split("; the whole log is in").next().unwrap_or(line).replace("/source/", ""));
+        say(&line.split("; the full log is in").next().unwrap_or(line).replace("/source/", ""));
     }
     1
 }
