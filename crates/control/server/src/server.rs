@@ -131,6 +131,8 @@ pub struct Server {
     disk: Arc<dyn Disk>,
     shutting_down: watch::Sender<bool>,
     tasks: JoinSet<()>,
+    /// The task that serves requests.
+    listener: tokio::task::Id,
     admin_token: Option<PathBuf>,
     _runtimes: Runtimes,
 }
@@ -253,7 +255,7 @@ impl Server {
         let runtimes = runtimes.map_err(|source| StartError::Listen { address, source })?;
         Relay::start(&app, own_http(), &mut tasks, &runtimes);
         let served = (http::router(Arc::clone(&app)), runtimes.separate());
-        tasks.spawn(http::serve(listener, keyring, app.local.clone(), served, shutting_down.subscribe()));
+        let listener = tasks.spawn(http::serve(listener, keyring, app.local.clone(), served, shutting_down.subscribe())).id();
         tasks.spawn_on(async move { leader_state.run().await }, &runtimes.control);
         tasks.spawn_on(async move { catalog_updater.run().await }, &runtimes.control);
         tasks.spawn_on(async move { packages.run().await }, &runtimes.control);
@@ -296,7 +298,7 @@ impl Server {
                 tasks.spawn(commit_identity(Arc::clone(&group), vault, clock, data, unwritten));
             }
         }
-        Ok(Self { address, group, disk, shutting_down, tasks, admin_token, _runtimes: runtimes })
+        Ok(Self { address, group, disk, shutting_down, tasks, listener, admin_token, _runtimes: runtimes })
     }
 
     /// Returns the path of the file with the first admin's token, if this start has created the cluster.
@@ -333,8 +335,9 @@ impl Server {
     /// Shuts the server down gracefully. When this returns, its port and its directory are free.
     pub async fn end(mut self) {
         self.shutting_down.send_replace(true);
-        // The first task to end by itself is the one that serves requests.
-        let served = tokio::time::timeout(Self::SHUTDOWN_GRACE, self.tasks.join_next()).await;
+        // Some startup tasks have finished long ago, so the first result need not be the listener's.
+let drained = async { while let Some(result) = self.tasks.join_next_with_id().await { if result.map_or_else(|error| error.id(), |(id, ())| id) == self.listener { break; } } };
+        let served = tokio::time::timeout(Self::SHUTDOWN_GRACE, drained).await;
         if served.is_err() {
             tracing::debug!("shutting down with requests still in flight");
         }
