@@ -7,7 +7,7 @@ use std::process::{Child, Command};
 
 use icefield_lab::require;
 
-use crate::cgroup::{self, ControlGroup};
+use crate::cgroup::{self, Cgroup};
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{all_healthy, replicas};
 
@@ -36,7 +36,7 @@ struct Machine {
     process: Child,
     /// The host PID of the machine's init process.
     first: u32,
-    _group: ControlGroup,
+    _group: Cgroup,
 }
 
 impl Machine {
@@ -47,7 +47,7 @@ impl Machine {
             let text = format!("[Unit]\nDescription={target}\nDefaultDependencies=no\n{wants}");
             fs::write(own.join(format!("{target}.target")), text).unwrap();
         }
-        let group = ControlGroup::of(own.parent().unwrap());
+        let group = Cgroup::of(own.parent().unwrap());
         let mut command = group.command(START, &own.join("log"));
         let process = command.env("OWN", own).env("MANAGER", manager).spawn().unwrap();
         let children = format!("/proc/{0}/task/{0}/children", process.id());

@@ -1,20 +1,14 @@
 use std::collections::BTreeSet;
-use icefield_build::packages;
-use icefield_command::CommandError;
-use icefield_api::PlanReport;
-use icefield_api::operations::GetCaller;
-use icefield_spec::Revision;
-use icefield_spec::ServiceName;
-use icefield_spec::Spec;
-use icefield_spec::nearest;
-use crate::args::ClusterArgs;
-use crate::args::SourceArgs;
-use crate::builders::BuildersArgs;
-use crate::source::Source;
-use crate::connect;
-use crate::output;
-use crate::building::BuildArgs;
-use crate::building::build_services;
+use icefield_build::{packages};
+use icefield_command::{CommandError};
+use icefield_api::{PlanReport};
+use icefield_api::operations::{GetCaller};
+use icefield_spec::{Revision, ServiceName, Spec, nearest};
+use crate::args::{ClusterArgs, SourceArgs};
+use crate::args::builders::{BuildersArgs};
+use crate::source::{Source};
+use crate::{connect, output};
+use crate::args::build::{BuildArgs, build_services};
 
 
 

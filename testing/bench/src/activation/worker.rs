@@ -54,7 +54,7 @@ pub(crate) async fn work(worker: &Worker) -> Result<(), Failure> {
     };
     let input = ActivationInput {
         generation: GenerationNumber::new(worker.asked),
-        wanted: Some(wanted),
+        desired: Some(wanted),
         ..ActivationInput::default()
     };
     let (_input, inputs) = watch::channel(input);

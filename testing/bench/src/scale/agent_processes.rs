@@ -44,9 +44,9 @@ impl AgentProcesses {
     pub(super) async fn join(servers: &SecureGroup, nodes: u32) -> Result<Self, Failure> {
         let token = JoinToken::generate(servers.token.authority())?;
         let pool = Some(PoolLimit { name: Name::new("n")?, limit: nodes });
-        let valid = Millis::new(3_600_000);
+        let ttl = Millis::new(3_600_000);
         let request =
-            JoinTokenRequest { id: token.id(), hash: token.hash(), role: JoinRole::Node, name: None, pool, valid };
+            JoinTokenRequest { id: token.id(), hash: token.hash(), role: JoinRole::Node, name: None, pool, ttl };
         servers.client.create_join_token(&request).await?;
         let mut agent_processes = Self(Vec::new());
         for first in (1..=nodes).step_by(PER_PROCESS as usize) {

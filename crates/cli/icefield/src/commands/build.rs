@@ -1,22 +1,18 @@
 use std::path::PathBuf;
-use icefield_command::paint::style;
-use icefield_command::CommandError;
-use icefield_build::Builds;
-use icefield_build::Scope;
-use clap::Args;
-use icefield_nix::Built;
-use icefield_spec::Spec;
-use serde::Serialize;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::args::SourceArgs;
-use crate::build_view::BuildView;
-use crate::builders::BuildersArgs;
-use crate::building::BuildArgs;
-use crate::output;
-use crate::render::count;
-use crate::render::size;
-use crate::source::Source;
+use icefield_command::paint::{style};
+use icefield_command::{CommandError};
+use icefield_build::{Builds, Scope};
+use clap::{Args};
+use icefield_nix::{Built};
+use icefield_spec::{Spec};
+use serde::{Serialize};
+use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
+use crate::build_view::{BuildView};
+use crate::args::builders::{BuildersArgs};
+use crate::args::build::{BuildArgs};
+use crate::{output};
+use crate::render::{count, size};
+use crate::source::{Source};
 
 
 

@@ -1,18 +1,15 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
-use icefield_dev_cluster::DevGit;
-use icefield_dev_cluster::DevSecrets;
-use icefield_dev_cluster::Registry;
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
-use icefield_spec::Millis;
-use crate::output::Terminal;
-use crate::args::SourceArgs;
-use crate::building::BuildArgs;
-use crate::dev;
-use crate::dev::Options;
-use crate::source::Source;
+use icefield_dev_cluster::{DevGit, DevSecrets, Registry};
+use icefield_command::{CommandError};
+use clap::{Args, Subcommand};
+use icefield_spec::{Millis};
+use crate::output::{Terminal};
+use crate::args::{SourceArgs};
+use crate::args::build::{BuildArgs};
+use crate::{dev};
+use crate::dev::{Options};
+use crate::source::{Source};
 
 
 

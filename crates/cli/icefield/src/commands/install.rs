@@ -92,7 +92,7 @@ pub(super) struct SshArgs {
 
 impl SshArgs {
 /// Returns the SSH command and its options.
-pub(super) fn command(&self) -> Vec<String> { self.ssh.split_whitespace().map(str::to_owned).collect() }
+pub(crate) fn command(&self) -> Vec<String> { self.ssh.split_whitespace().map(str::to_owned).collect() }
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, CommandError> {

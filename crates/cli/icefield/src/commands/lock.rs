@@ -1,13 +1,11 @@
-use icefield_command::CommandError;
-use icefield_build::Scope;
-use clap::Args;
-use icefield_nix::LockFile;
-use icefield_nix::Nix;
-use icefield_nix::targets;
-use crate::args::SourceArgs;
-use crate::building::BuildArgs;
-use crate::output;
-use crate::source::Source;
+use icefield_command::{CommandError};
+use icefield_build::{Scope};
+use clap::{Args};
+use icefield_nix::{LockFile, Nix, targets};
+use crate::args::{SourceArgs};
+use crate::args::build::{BuildArgs};
+use crate::{output};
+use crate::source::{Source};
 
 
 /// Pins nixpkgs and other remote flakes in icefield.lock

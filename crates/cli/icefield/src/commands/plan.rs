@@ -1,30 +1,22 @@
 use std::path::PathBuf;
-use icefield_command::rollout::RolloutScope;
-use icefield_command::CommandError;
-use clap::Args;
-use icefield_api::PlanReport;
-use icefield_infra::Infrastructure;
-use icefield_spec::Spec;
-use icefield_tsn::Schedule;
-use serde::Serialize;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::builders::BuildersArgs;
-use crate::building::BuildArgs;
-use crate::commands::apply::send_packages;
-use crate::commands::apply::existing_failure;
-use crate::platform::Delegation;
-use crate::platform::Intent;
-use crate::saved_plan::SavedPlan;
-use crate::source::Evaluated;
-use crate::source::Source;
-use crate::system_changes::SystemChange;
-use crate::system_changes::system_changes;
-use crate::wanted::DesiredSpec;
-use crate::wanted::DesiredSpecArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
+use icefield_command::rollout::{RolloutScope};
+use icefield_command::{CommandError};
+use clap::{Args};
+use icefield_api::{PlanReport};
+use icefield_infra::{Infrastructure};
+use icefield_spec::{Spec};
+use icefield_tsn::{Schedule};
+use serde::{Serialize};
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::args::builders::{BuildersArgs};
+use crate::args::build::{BuildArgs};
+use crate::commands::apply::{send_packages, existing_failure};
+use crate::platform::{Delegation, Intent};
+use crate::saved_plan::{SavedPlan};
+use crate::source::{Evaluated, Source};
+use crate::system_changes::{SystemChange, system_changes};
+use crate::args::desired_spec::{DesiredSpec, DesiredSpecArgs};
+use crate::{connect, output, render};
 
 
 

@@ -1,18 +1,18 @@
 //! The terminal side of `icefield dev`. The cluster itself is `icefield-dev-cluster`.
 
+mod tracked_apply;
 mod detach;
-mod followed_apply;
 mod session;
 mod token;
 
-use icefield_agent::Agent;
-use icefield_command::environment::variable;
-use icefield_nix::NixConfig;
+use icefield_agent::{Agent};
+use icefield_command::environment::{variable};
+use icefield_nix::{NixConfig};
 pub(crate) use self::detach::detach;
 pub(crate) use self::session::Options;
 pub(crate) use self::session::run;
 pub(crate) use self::token::print_token;
-use crate::guest_arguments::GuestArgs;
+use crate::args::guest::{GuestArgs};
 
 
 /// Returns the drivers that work on this machine.

@@ -221,8 +221,8 @@ fn job_progress(job: &JobStatus) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use icefield_lab::status::{HEALTHY, status};
-    use icefield_api::{ReplicaStatus, ServiceStatus};
-    use icefield_spec::ReplicaIndex;
+    
+    
 
     use super::*;
 

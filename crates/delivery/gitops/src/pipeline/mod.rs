@@ -1,28 +1,25 @@
 //! The pipeline from a commit to a rollout: build in a sandbox, plan, apply, wait, and roll back on failure.
 
+mod sync;
 mod build;
 mod deploy;
 mod recommended;
 mod rollout;
-mod round;
 mod worker;
 
 use std::process::Command;
 use std::path::Path;
-use crate::Lease;
-use crate::SandboxSettings;
-use crate::Session;
-use icefield_command::CommandError;
-use icefield_build::BuildOptions;
-use icefield_spec::StackName;
-use icefield_spec::Spec;
-use icefield_lang::TeamContext;
-use icefield_api::PlanReport;
-use icefield_client::Client;
+use crate::{Lease, SandboxSettings, Session};
+use icefield_command::{CommandError};
+use icefield_build::{BuildOptions};
+use icefield_spec::{StackName, Spec};
+use icefield_lang::{TeamContext};
+use icefield_api::{PlanReport};
+use icefield_client::{Client};
 pub use self::deploy::push;
 pub use self::deploy::rollback;
 pub use self::rollout::addresses;
-pub use self::round::sync;
+pub use self::sync::{sync};
 pub use self::worker::BuildJob;
 pub use self::worker::Evaluator;
 pub use self::worker::run_build;

@@ -1,5 +1,6 @@
 //! The `icefield cluster` subcommands.
 
+mod upgrade;
 pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod history;
@@ -13,10 +14,9 @@ pub(crate) mod xds;
 
 use clap::{Args, Subcommand};
 
-use crate::args::ClusterArgs;
-use icefield_command::CommandError;
-use crate::commands::upgrade;
-use crate::platform::Delegation;
+use crate::args::{ClusterArgs};
+use icefield_command::{CommandError};
+use crate::platform::{Delegation};
 
 /// Administers the cluster: members, upgrades, backups, audit
 #[derive(Debug, Args)]

@@ -2,18 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use icefield_command::CommandError;
-use icefield_compose::compose::ProjectFiles;
-use icefield_gitops::BuildJob;
-use icefield_gitops::Evaluator;
-use icefield_gitops::run_build;
-use icefield_lang::TeamContext;
-use icefield_spec::Spec;
-use crate::build_view::BuildView;
-use crate::building::BuildArgs;
-use crate::commands::ComposeDirectory;
-use crate::output;
-use crate::source::Source;
+use icefield_command::{CommandError};
+use icefield_compose::compose::{ProjectFiles};
+use icefield_gitops::{BuildJob, Evaluator, run_build};
+use icefield_lang::{TeamContext};
+use icefield_spec::{Spec};
+use crate::build_view::{BuildView};
+use crate::args::build::{BuildArgs};
+use crate::commands::{ComposeDirectory};
+use crate::{output};
+use crate::source::{Source};
 
 
 

@@ -5,22 +5,17 @@ mod ssh;
 
 use std::io::Read as _;
 use std::path::PathBuf;
-use icefield_command::environment::variable;
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
-use icefield_api::SshKey;
-use icefield_api::operations::ListRepositories;
-use icefield_gitops::Task;
-use icefield_gitops::call_socket;
-use self::options::EndpointArgs;
-use self::serve::GitServeArgs;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::building::BuildArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
+use icefield_command::environment::{variable};
+use icefield_command::{CommandError};
+use clap::{Args, Subcommand};
+use icefield_api::{SshKey};
+use icefield_api::operations::{ListRepositories};
+use icefield_gitops::{Task, call_socket};
+use self::options::{EndpointArgs};
+use self::serve::{GitServeArgs};
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::args::build::{BuildArgs};
+use crate::{connect, output, render};
 
 
 

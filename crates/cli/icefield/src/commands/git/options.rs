@@ -1,26 +1,16 @@
 use std::ffi::OsString;
 use std::path::Path;
 use std::path::PathBuf;
-use icefield_gitops::BuildSettings;
-use icefield_gitops::Connections;
-use icefield_gitops::Directories;
-use icefield_gitops::Network;
-use icefield_gitops::SandboxSettings;
-use icefield_gitops::Session;
-use icefield_command::environment::variable;
-use icefield_command::CommandError;
-use clap::Args;
-use clap::ValueEnum;
-use icefield_client::Http;
-use icefield_client::HttpOptions;
-use icefield_client::IdentityDirectory;
-use icefield_client::Keyring;
-use icefield_client::KeyringContent;
-use icefield_pki::ExpectedPeer;
-use crate::args::ClusterArgs;
-use crate::building::BuildArgs;
-use crate::connect;
-use crate::daemon::die_with_parent;
+use icefield_gitops::{BuildSettings, Connections, Directories, Network, SandboxSettings, Session};
+use icefield_command::environment::{variable};
+use icefield_command::{CommandError};
+use clap::{Args, ValueEnum};
+use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent};
+use icefield_pki::{ExpectedPeer};
+use crate::args::{ClusterArgs};
+use crate::args::build::{BuildArgs};
+use crate::{connect};
+use crate::daemon::{die_with_parent};
 
 
 

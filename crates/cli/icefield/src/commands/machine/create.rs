@@ -1,30 +1,20 @@
 use std::collections::BTreeMap;
 use std::process::Command;
-use icefield_build::pool_image::find_pool;
-use icefield_command::CommandError;
-use icefield_fleet::local::Site;
-use icefield_fleet::local::VmTemplate;
-use icefield_fleet::local::declare_machines;
-use icefield_fleet::local::wait;
-use clap::Args;
-use clap::ValueEnum;
-use icefield_provision::image::Format;
-use icefield_provision::local::LocalMachine;
-use icefield_provision::local::SeedForm;
-use icefield_spec::Bytes;
-use icefield_spec::Millis;
-use icefield_spec::Name;
-use super::site;
-use crate::build_view::BuildView;
-use crate::building::ImageBuildArgs;
-use super::seed::SshKeyArgs;
-use crate::args::ClusterArgs;
-use crate::args::SourceArgs;
-use crate::commands::image::summary;
-use crate::source::Source;
-use crate::connect;
-use crate::output;
-use crate::render;
+use icefield_build::pool_image::{find_pool};
+use icefield_command::{CommandError};
+use icefield_fleet::local::{Site, VmTemplate, declare_machines, wait};
+use clap::{Args, ValueEnum};
+use icefield_provision::image::{Format};
+use icefield_provision::local::{LocalMachine, SeedForm};
+use icefield_spec::{Bytes, Millis, Name};
+use super::{site};
+use crate::build_view::{BuildView};
+use crate::args::build::{ImageBuildArgs};
+use super::seed::{SshKeyArgs};
+use crate::args::{ClusterArgs, SourceArgs};
+use super::image::{summary};
+use crate::source::{Source};
+use crate::{connect, output, render};
 
 
 

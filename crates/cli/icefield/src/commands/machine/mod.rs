@@ -1,5 +1,6 @@
 //! Commands for machines that boot from a pool's image: their seeds, and virtual ones on this computer.
 
+mod image;
 mod autoscale;
 mod cloud;
 mod console;
@@ -10,12 +11,10 @@ mod seed;
 mod serve;
 mod site;
 
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
-use icefield_spec::Name;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
+use icefield_command::{CommandError};
+use clap::{Args, Subcommand};
+use icefield_spec::{Name};
+use crate::args::{ClusterArgs, JsonArgs};
 
 
 /// Provisions cloud machines and local VMs, and builds images
@@ -51,7 +50,7 @@ enum MachineCommand {
     },
     Destroy(manage::DestroyArgs),
     Autoscale(autoscale::AutoscaleArgs),
-    Image(Box<super::image::ImageArgs>),
+    Image(Box<super::machine::image::ImageArgs>),
     Seed(seed::SeedArgs),
     Serve(serve::ServeSeedsArgs),
     Join(join::JoinArgs),
@@ -74,7 +73,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: MachineArgs) -> Result<u8, C
         MachineCommand::Start { name } => manage::start(&name),
         MachineCommand::Destroy(arguments) => manage::destroy(&arguments),
         MachineCommand::Autoscale(arguments) => autoscale::run(cluster, arguments),
-        MachineCommand::Image(arguments) => return super::image::run(cluster, &arguments),
+        MachineCommand::Image(arguments) => return super::machine::image::run(cluster, &arguments),
         MachineCommand::Seed(arguments) => seed::run(cluster, &arguments),
         MachineCommand::Serve(arguments) => serve::run(&arguments),
         MachineCommand::Join(arguments) => return join::run(arguments),

@@ -1,30 +1,19 @@
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
-use icefield_api::operations::DetachVolume;
-use icefield_api::operations::ResumeVolumes;
-use icefield_api::ConditionKind;
-use icefield_api::VolumeChoice;
-use icefield_api::VolumeDetach;
-use icefield_api::VolumeOwner;
-use icefield_api::VolumeRemoval;
-use icefield_client::Client;
-use icefield_plan::VolumeId;
-use icefield_spec::Name;
-use icefield_spec::ServiceName;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::args::StaleArgs;
-use crate::commands::apply;
-use crate::commands::naming::full_name;
-use super::replica::volumes;
-use super::replica::volumes::ExportArgs;
-use super::replica::volumes::VolumeImportArgs;
-use crate::commands::volume_move;
-use crate::commands::volume_move::MoveArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
+mod transfer;
+
+use icefield_command::{CommandError};
+use clap::{Args, Subcommand};
+use icefield_api::operations::{DetachVolume, ResumeVolumes};
+use icefield_api::{ConditionKind, VolumeChoice, VolumeDetach, VolumeOwner, VolumeRemoval};
+use icefield_client::{Client};
+use icefield_plan::{VolumeId};
+use icefield_spec::{Name, ServiceName};
+use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
+use crate::commands::{apply};
+use crate::commands::naming::{full_name};
+use super::replica::{volumes};
+use super::replica::volumes::{ExportArgs, VolumeImportArgs};
+use self::transfer::{MoveArgs};
+use crate::{connect, output, render};
 
 
 /// Lists, moves, exports, imports or removes volumes
@@ -134,7 +123,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeArgs) -> Result<u8, C
                     connect::warn_if_stale(list.stale.as_ref());
                 }
             }
-            VolumeCommand::Move(arguments) => return volume_move::run(&client, arguments).await,
+            VolumeCommand::Move(arguments) => return transfer::run(&client, arguments).await,
             VolumeCommand::Cancel { owner } => {
                 let owner = &full_owner(&client, owner).await?;
                 client.cancel_volume_move(owner).await?;

@@ -1,22 +1,14 @@
 use std::time::Duration;
 use std::time::Instant;
-use icefield_command::CommandError;
-use clap::Args;
-use console::Term;
-use icefield_api::CopyProgress;
-use icefield_api::ReplicaState;
-use icefield_api::VolumeMovePreview;
-use icefield_api::VolumeOwner;
-use icefield_client::Client;
-use icefield_client::ClientError;
-use icefield_spec::Millis;
-use icefield_spec::Name;
-use super::volume::agreed;
-use super::volume::full_owner;
-use crate::render::LiveText;
-use crate::render::amount;
-use crate::connect;
-use crate::output;
+use icefield_command::{CommandError};
+use clap::{Args};
+use console::{Term};
+use icefield_api::{CopyProgress, ReplicaState, VolumeMovePreview, VolumeOwner};
+use icefield_client::{Client, ClientError};
+use icefield_spec::{Millis, Name};
+use super::{agreed, full_owner};
+use crate::render::{LiveText, amount};
+use crate::{connect, output};
 
 
 

@@ -1,5 +1,12 @@
 //! Options that several commands share.
 
+pub(crate) mod desired_spec;
+pub(crate) mod time;
+pub(crate) mod guest;
+pub(crate) mod clock;
+pub(crate) mod builders;
+pub(crate) mod build;
+
 use std::path::PathBuf;
 
 use clap::Args;

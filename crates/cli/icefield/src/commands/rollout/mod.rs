@@ -1,36 +1,18 @@
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
-use icefield_api::ErrorCode;
-use icefield_api::RolloutAction;
-use icefield_api::RolloutState;
-use icefield_api::RolloutStatus;
-use icefield_api::ServiceStatus;
-use icefield_client::Client;
-use icefield_client::ClientError;
-use icefield_spec::Name;
-use icefield_spec::Revision;
-use icefield_spec::ServiceName;
-use serde_json::json;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::args::StaleArgs;
-use super::wait::WaitArgs;
-use super::wait::WaitState;
-use super::wait::follow;
-use crate::commands::naming::full_name;
-use crate::commands::naming::service_or_replica;
-use crate::commands::rollout_target::RolloutTarget;
-use crate::commands::status::on_platform;
-use crate::commands::status::unknown_service;
-use crate::platform::Delegation;
-use crate::platform::OnArgs;
-use crate::platform::RolloutRequest;
-use crate::platform::Task;
-use crate::platform::unsupported;
-use crate::connect;
-use crate::output;
-use crate::render;
+mod target;
+
+use icefield_command::{CommandError};
+use clap::{Args, Subcommand};
+use icefield_api::{ErrorCode, RolloutAction, RolloutState, RolloutStatus, ServiceStatus};
+use icefield_client::{Client, ClientError};
+use icefield_spec::{Name, Revision, ServiceName};
+use serde_json::{json};
+use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
+use super::wait::{WaitArgs, WaitState, follow};
+use crate::commands::naming::{full_name, service_or_replica};
+use self::target::{RolloutTarget};
+use crate::commands::status::{on_platform, unknown_service};
+use crate::platform::{Delegation, OnArgs, RolloutRequest, Task, unsupported};
+use crate::{connect, output, render};
 
 
 /// Shows, pauses, promotes, rolls back or retries rollouts

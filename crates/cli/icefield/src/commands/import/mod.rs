@@ -1,27 +1,21 @@
+mod flake;
+pub(crate) mod compose;
+
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::Path;
 use std::path::PathBuf;
-use icefield_command::CommandError;
-use icefield_build::hint_for;
-use clap::Args;
-use icefield_nix::Configuration;
-use icefield_nix::Nix;
-use icefield_nix::NixError;
-use icefield_spec::Bytes;
-use icefield_spec::Cpu;
-use icefield_spec::Name;
-use parking_lot::Mutex;
-use super::import_compose;
-use crate::building::NixArgs;
-use crate::imported::Imported;
-use crate::imported::name_of;
-use crate::output;
-use crate::platform::Delegation;
-use crate::platform::ManifestImport;
-use crate::platform::OnArgs;
-use crate::platform::Task;
+use icefield_command::{CommandError};
+use icefield_build::{hint_for};
+use clap::{Args};
+use icefield_nix::{Configuration, Nix, NixError};
+use icefield_spec::{Bytes, Cpu, Name};
+use parking_lot::{Mutex};
+use crate::args::build::{NixArgs};
+use self::flake::{Imported, name_of};
+use crate::{output};
+use crate::platform::{Delegation, ManifestImport, OnArgs, Task};
 
 
 
@@ -74,9 +68,9 @@ impl ImportArgs {
 
 pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     let out = arguments.out.as_deref();
-    if let Some(file) = import_compose::find_compose_file(Path::new(&arguments.flake)) {
+    if let Some(file) = compose::find_compose_file(Path::new(&arguments.flake)) {
         let cluster = arguments.cluster.as_ref().map(Name::as_str);
-        write(out, &import_compose::starlark(&file, out, cluster)?)?;
+        write(out, &compose::starlark(&file, out, cluster)?)?;
         return Ok(0);
     }
     let failed = |error: NixError| with_cause(CommandError::new("cannot import"), &error);

@@ -1,39 +1,23 @@
 //! Builds the request for `apply` and `plan` from their options.
 
-use icefield_command::CommandError;
-use icefield_build::Scope;
-use icefield_gitops::team_context;
-use icefield_command::client::applied_spec;
-use clap::Args;
-use icefield_api::operations::GetReleases;
-use icefield_client::Client;
-use icefield_infra::Infrastructure;
-use icefield_spec::Base;
-use icefield_spec::ServiceName;
-use icefield_spec::Spec;
-use icefield_api::ApplyRequest;
-use icefield_api::Stack;
-use icefield_api::StateVersion;
-use crate::build_view::BuildView;
-use crate::builders::BuildersArgs;
-use crate::building::BuildArgs;
-use crate::args::ClusterArgs;
-use crate::args::StackArgs;
-use crate::args::SourceArgs;
-use crate::platform;
-use crate::platform::Delegation;
-use crate::platform::DeployTask;
-use crate::platform::Intent;
-use crate::platform::KubernetesArgs;
-use crate::platform::OnArgs;
-use crate::platform::SpecSource;
-use crate::platform::Task;
-use crate::selection::Selection;
-use crate::source::Evaluated;
-use crate::source::Source;
-use crate::source::variables;
-use crate::connect;
-use crate::output;
+use icefield_command::{CommandError};
+use icefield_build::{Scope};
+use icefield_gitops::{team_context};
+use icefield_command::client::{applied_spec};
+use clap::{Args};
+use icefield_api::operations::{GetReleases};
+use icefield_client::{Client};
+use icefield_infra::{Infrastructure};
+use icefield_spec::{Base, ServiceName, Spec};
+use icefield_api::{ApplyRequest, Stack, StateVersion};
+use crate::build_view::{BuildView};
+use super::builders::{BuildersArgs};
+use super::build::{BuildArgs};
+use crate::args::{ClusterArgs, StackArgs, SourceArgs};
+use crate::{platform, connect, output};
+use crate::platform::{Delegation, DeployTask, Intent, KubernetesArgs, OnArgs, SpecSource, Task};
+use crate::selection::{Selection};
+use crate::source::{Evaluated, Source, variables};
 
 
 /// The options that select the desired spec.

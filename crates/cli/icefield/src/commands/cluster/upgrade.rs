@@ -2,24 +2,18 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use icefield_command::paint::style;
-use icefield_command::CommandError;
-use icefield_fleet::upgrade;
-use icefield_fleet::upgrade::Candidate;
-use icefield_fleet::upgrade::Fleet;
-use icefield_fleet::upgrade::UpgradeOptions;
-use icefield_fleet::upgrade::waves;
-use clap::Args;
-use icefield_provision::install::PROGRAM;
-use icefield_provision::install::Program;
-use icefield_spec::Millis;
-use icefield_spec::Name;
-use super::apply::confirmed;
-use super::install::SshArgs;
-use crate::args::ClusterArgs;
-use crate::render::count;
-use crate::connect;
-use crate::output;
+use icefield_command::paint::{style};
+use icefield_command::{CommandError};
+use icefield_fleet::{upgrade};
+use icefield_fleet::upgrade::{Candidate, Fleet, UpgradeOptions, waves};
+use clap::{Args};
+use icefield_provision::install::{PROGRAM, Program};
+use icefield_spec::{Millis, Name};
+use crate::commands::apply::{confirmed};
+use crate::commands::install::{SshArgs};
+use crate::args::{ClusterArgs};
+use crate::render::{count};
+use crate::{connect, output};
 
 
 

@@ -1,25 +1,17 @@
-use icefield_build::pool_image::ImageOptions;
-use icefield_build::pool_image::ImageOrigin;
-use icefield_build::pool_image::PoolImage;
-use icefield_build::pool_image::find_pool;
-use icefield_command::paint::style;
-use icefield_command::CommandError;
-use clap::builder::PossibleValuesParser;
-use clap::builder::TypedValueParser as _;
-use clap::Args;
-use clap::Subcommand;
-use icefield_provision::image::Format;
-use icefield_spec::Name;
-use serde::Serialize;
-use crate::build_view::BuildView;
-use crate::building::ImageBuildArgs;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::args::SourceArgs;
-use crate::builders::BuildersArgs;
-use crate::output;
-use crate::source::Evaluated;
-use crate::source::Source;
+use icefield_build::pool_image::{ImageOptions, ImageOrigin, PoolImage, find_pool};
+use icefield_command::paint::{style};
+use icefield_command::{CommandError};
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use clap::{Args, Subcommand};
+use icefield_provision::image::{Format};
+use icefield_spec::{Name};
+use serde::{Serialize};
+use crate::build_view::{BuildView};
+use crate::args::build::{ImageBuildArgs};
+use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
+use crate::args::builders::{BuildersArgs};
+use crate::{output};
+use crate::source::{Evaluated, Source};
 
 
 /// Builds the boot image for a pool's machines

@@ -2,23 +2,18 @@ use std::sync::Arc;
 use std::ffi::OsString;
 use std::path::Path;
 use std::path::PathBuf;
-use icefield_build::BuildOptions;
-use icefield_build::Scope;
-use icefield_command::CommandError;
-use icefield_cache::PublicKey;
-use icefield_build::pool_image::ImageOptions;
-use clap::Args;
-use icefield_nix::NixConfig;
-use icefield_nix::fill_in;
-use icefield_nix::is_needed;
-use icefield_nix::targets;
-use icefield_spec::Millis;
-use icefield_spec::Spec;
-use crate::commands::cache::source::public_key;
-use crate::args::ClusterArgs;
-use crate::build_view::BuildView;
-use crate::builders::BuildersArgs;
-use crate::login_file::LoginFile;
+use icefield_build::{BuildOptions, Scope};
+use icefield_command::{CommandError};
+use icefield_cache::{PublicKey};
+use icefield_build::pool_image::{ImageOptions};
+use clap::{Args};
+use icefield_nix::{NixConfig, fill_in, is_needed, targets};
+use icefield_spec::{Millis, Spec};
+use crate::commands::cache::source::{public_key};
+use crate::args::{ClusterArgs};
+use crate::build_view::{BuildView};
+use super::builders::{BuildersArgs};
+use crate::login_file::{LoginFile};
 
 
 
