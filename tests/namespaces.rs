@@ -67,7 +67,9 @@ fn a_deployer_can_only_change_its_own_namespace() {
     refused(&cluster.run_as(&sam, &["apply", file, "-D", "bank=hi", "--yes"]), "service bank/web");
     let own = cluster.environment.write("own.star", "service(\"own\", run = exec([\"true\"]))\n");
     refused(&cluster.run_as(&sam, &["apply", "-s", "bank", own.to_str().unwrap(), "--yes"]), "this needs bank");
-    cluster.until("a refused plan is audited", &["cluster", "audit", "--json"], |log| log.to_string().contains("this needs bank"));
+    cluster.until("a refused plan is audited", &["cluster", "audit", "--json"], |log| {
+        log.to_string().contains("this needs bank")
+    });
     let applied = cluster.run_as(&sam, &["apply", file, "-D", "shop=hi", "--yes"]);
     assert_eq!(applied.code, Some(0), "{applied:#?}");
     // For sam, "web" resolves within sam's namespace.

@@ -276,7 +276,8 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
     let address = cluster.address("s1");
     let restore = |more: &[&str]| {
         let data = restored.to_str().unwrap();
-        let all = ["cluster", "restore", backup.to_str().unwrap(), "--name", "s1", "--listen", &address, "--data", data];
+        let all =
+            ["cluster", "restore", backup.to_str().unwrap(), "--name", "s1", "--listen", &address, "--data", data];
         cluster.environment.run([&all, more].concat())
     };
     let refused = restore(&[]);
@@ -353,7 +354,9 @@ fn new_servers_can_decrypt_secrets_and_removal_rotates_the_key() {
     for name in ["s2", "s3"] {
         let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
         cluster.server(name, &["--join", &url, "--token", &token]);
-        wait_for("it to be granted the key", || happened(&cluster, &format!("server {name}"), "received the secrets encryption key"));
+        wait_for("it to be granted the key", || {
+            happened(&cluster, &format!("server {name}"), "received the secrets encryption key")
+        });
     }
     let file = cluster.environment.write("icefield.star", FILE);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);

@@ -148,7 +148,10 @@ fn machines_join_and_user_roles_are_enforced() {
     // Users and machines of another cluster are not accepted.
     let other = SecureCluster::start();
     let foreign = other.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
-    refused(&cluster.run_as(&foreign, &["status"]), "not issued by the certificate authority pinned by the token or --ca");
+    refused(
+        &cluster.run_as(&foreign, &["status"]),
+        "not issued by the certificate authority pinned by the token or --ca",
+    );
     let (status, body) = get_as(&cluster.data("n1"), &other.url("s1"));
     assert!(status == 0 && body.contains("InvalidCertificate"), "{status} {body}");
 
@@ -168,7 +171,9 @@ fn machines_join_and_user_roles_are_enforced() {
 
     // The audit log has all of this, but no secret.
     let audit = cluster.environment.ok(["cluster", "audit"]);
-    for words in ["user fred", "user vera", "join token", "rejected: permission denied: restricted to the role admin", "node/n1"] {
+    for words in
+        ["user fred", "user vera", "join token", "rejected: permission denied: restricted to the role admin", "node/n1"]
+    {
         assert!(audit.contains(words), "{words:?} is not in {audit}");
     }
     assert!(cluster.environment.ok(["cluster", "audit", "verify"]).contains("form an intact hash chain"));
@@ -179,7 +184,10 @@ fn machines_join_and_user_roles_are_enforced() {
     });
     cluster.environment.ok(["cluster".as_ref(), "audit".as_ref(), "verify".as_ref(), kept.as_os_str()]);
     let forged = cluster.environment.write("forged.jsonl", &fs::read_to_string(&kept).unwrap().replace("vera", "eve"));
-    refused(&cluster.environment.run(["cluster".as_ref(), "audit".as_ref(), "verify".as_ref(), forged.as_os_str()]), "was changed");
+    refused(
+        &cluster.environment.run(["cluster".as_ref(), "audit".as_ref(), "verify".as_ref(), forged.as_os_str()]),
+        "was changed",
+    );
     let secret = |token: &str| token.split('.').nth(2).unwrap().to_owned();
     let shown = [
         audit,
@@ -212,7 +220,10 @@ fn tokens_are_rotated_and_revoked() {
     refused(&cluster.run_as(&second, &["status"]), "unknown token");
     assert!(works(&third));
     refused(&cluster.environment.run(["auth", "token", "create", "vera", "--role", "admin"]), "already has a token");
-    refused(&cluster.environment.run(["auth", "token", "create", "x", "--role", "admin", "--namespace", "a"]), "cluster-wide");
+    refused(
+        &cluster.environment.run(["auth", "token", "create", "x", "--role", "admin", "--namespace", "a"]),
+        "cluster-wide",
+    );
     cluster.environment.ok(["auth", "token", "revoke", "vera"]);
     refused(&cluster.run_as(&third, &["status"]), "unknown token");
     refused(&cluster.environment.run(["auth", "token", "revoke", "admin"]), "the only admin");
@@ -376,7 +387,13 @@ fn a_restored_cluster_keeps_its_machines_and_users() {
     cluster.join(&["n1"]);
     let backup = cluster.environment.path("backup");
     let key = cluster.environment.path("backup.key");
-    cluster.environment.ok(["cluster".as_ref(), "backup".as_ref(), backup.as_os_str(), "--key-out".as_ref(), key.as_os_str()]);
+    cluster.environment.ok([
+        "cluster".as_ref(),
+        "backup".as_ref(),
+        backup.as_os_str(),
+        "--key-out".as_ref(),
+        key.as_os_str(),
+    ]);
     assert_eq!((mode(&backup), mode(&key)), (0o600, 0o600));
     cluster.kill("n1");
     cluster.kill("s1");

@@ -6,12 +6,14 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use icefield_pki::{
-    CertificateAuthority, Chain, Identity, Join, SigningRequest, Token, TokenKind, User, parse_port_name, port_name, service_of,
+    CertificateAuthority, Chain, Identity, Join, SigningRequest, Token, TokenKind, User, parse_port_name, port_name,
+    service_of,
 };
 use icefield_spec::Timestamp;
 
 const NOW: Timestamp = Timestamp::from_millis(1_800_000_000_000);
-static CA: LazyLock<CertificateAuthority> = LazyLock::new(|| CertificateAuthority::create(&"shop".parse().unwrap(), NOW).unwrap());
+static CA: LazyLock<CertificateAuthority> =
+    LazyLock::new(|| CertificateAuthority::create(&"shop".parse().unwrap(), NOW).unwrap());
 
 fn check_token<K: TokenKind>(text: &str) {
     if let Ok(token) = text.parse::<Token<K>>() {

@@ -265,7 +265,8 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     wait_for("the program's own end", || log().contains("polite end"));
     node.wait_for_cleanup();
     node.apply(&["-D", "run=failing"]);
-    let crashed = node.says("crash", if subject.reports_exit { "exited with status 3" } else { "exited with status 0" });
+    let crashed =
+        node.says("crash", if subject.reports_exit { "exited with status 3" } else { "exited with status 0" });
     if subject.has_limits {
         require::root();
         node.says("hog", &format!("out of memory (limit {memory}MiB)"));

@@ -71,10 +71,16 @@ fn serve(mut stream: &TcpStream, behavior: &Mutex<SinkBehavior>, accepted: &Mute
         let text = String::from_utf8(body).unwrap();
         let behavior = *behavior.lock();
         let answer = match behavior {
-            SinkBehavior::Rejecting(word) if text.contains(word) => "400 Bad Request\r\nContent-Length: 9\r\n\r\nit is bad",
+            SinkBehavior::Rejecting(word) if text.contains(word) => {
+                "400 Bad Request\r\nContent-Length: 9\r\n\r\nit is bad"
+            }
             SinkBehavior::Healthy | SinkBehavior::Rejecting(_) | SinkBehavior::Endless => {
                 accepted.lock().push((head, serde_json::from_str(&text).unwrap()));
-                if behavior == SinkBehavior::Endless { "200 OK\r\n\r\n" } else { "200 OK\r\nContent-Length: 2\r\n\r\n{}" }
+                if behavior == SinkBehavior::Endless {
+                    "200 OK\r\n\r\n"
+                } else {
+                    "200 OK\r\nContent-Length: 2\r\n\r\n{}"
+                }
             }
             SinkBehavior::Busy => "503 Service Unavailable\r\nContent-Length: 4\r\n\r\nbusy",
         };

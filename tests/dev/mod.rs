@@ -2,9 +2,9 @@
 
 mod access;
 mod changes;
-mod shutdown;
 mod examples;
 mod failures;
+mod shutdown;
 
 use std::path::Path;
 use std::process::{Child, Stdio};

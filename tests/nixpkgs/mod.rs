@@ -106,7 +106,8 @@ fn images_and_guests_have_what_they_need_to_boot() {
     assert_eq!(evaluator.derivations("cases/machines.star", &[]).len(), 3);
     for format in Base::IMAGE_FORMATS {
         evaluator.icefield(&[
-            "machine", "image",
+            "machine",
+            "image",
             "build",
             "web",
             "cases/machines.star",

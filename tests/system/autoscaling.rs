@@ -104,7 +104,8 @@ fn after_two_days_the_forecast_scales_up_before_the_peak() {
     for days in [1, 2] {
         wait_for("another day", || {
             std::thread::sleep(std::time::Duration::from_millis(500));
-            environment.json(["service", "replay", "web", "--json"])["outcomes"][1]["changes"].as_u64() >= Some(2 * days)
+            environment.json(["service", "replay", "web", "--json"])["outcomes"][1]["changes"].as_u64()
+                >= Some(2 * days)
         });
     }
     wait_for("a forecast", || {

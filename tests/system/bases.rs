@@ -118,8 +118,11 @@ impl Fleet {
     fn asked(&self, version: &str) -> Vec<String> {
         let events = self.cluster.environment.json(["events", "--json"]);
         let short = short(&self.system(version));
-        let asked =
-            events["events"].as_array().unwrap().iter().filter(|event| event["message"] == format!("switching to {short}"));
+        let asked = events["events"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|event| event["message"] == format!("switching to {short}"));
         asked.map(|event| event["subject"].as_str().unwrap().trim_start_matches("node ").to_owned()).collect()
     }
 }
@@ -160,7 +163,11 @@ fn systems_roll_out_in_waves_and_a_bad_one_is_rolled_back() {
     fs::write(fleet.root("n3").join("trouble"), "switch v4 fail\nboot v4 fail\n").unwrap();
     let outcome = fleet.apply("v4");
     assert_eq!(outcome.code, Some(3), "{outcome:#?}");
-    assert!(outcome.stderr.contains("base std: rolled back, because n3 rolled back automatically"), "{}", outcome.stderr);
+    assert!(
+        outcome.stderr.contains("base std: rolled back, because n3 rolled back automatically"),
+        "{}",
+        outcome.stderr
+    );
     assert!(outcome.stderr.contains("goes wrong, as it was told to"), "{}", outcome.stderr);
     assert_eq!(fleet.asked("v4"), ["n1", "n2", "n3"]);
     fleet.assert_all("v3");

@@ -260,7 +260,8 @@ fn a_crash_during_an_upload_exposes_no_partial_data() {
     assert_eq!(environment.run(["cache", "verify", "--dir", "cache"]).code, Some(0));
     let second = environment.run(["cache", "serve", "--listen", "127.0.0.1:0", "--dir", "cache", "--tokens", "tokens"]);
     assert!(
-        second.code == Some(1) && second.stderr.contains("one `icefield cache serve` can write to a directory at a time"),
+        second.code == Some(1)
+            && second.stderr.contains("one `icefield cache serve` can write to a directory at a time"),
         "{}",
         second.stderr
     );

@@ -149,9 +149,10 @@ fn hostile_tar(name: &str, kind: tar::EntryType) -> Vec<u8> {
 #[test]
 fn a_hostile_archive_is_refused() {
     let environment = TestEnvironment::new();
-    for (name, kind, reason) in
-        [("../../escaped", tar::EntryType::Regular, "escapes the archive root"), ("mem", tar::EntryType::Char, "neither a file")]
-    {
+    for (name, kind, reason) in [
+        ("../../escaped", tar::EntryType::Regular, "escapes the archive root"),
+        ("mem", tar::EntryType::Char, "neither a file"),
+    ] {
         fs::write(environment.path("image.tar"), hostile_tar(name, kind)).unwrap();
         assert!(refused(&environment, "archive(\"image.tar\")").contains(reason), "{name}");
     }

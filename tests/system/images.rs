@@ -33,8 +33,10 @@ pool("web", count = var("count", default = 5000), base = "std", cpu = 1, memory 
     );
     let program = program(&environment);
     let build = |more: &[&str]| {
-        environment
-            .json([&["machine", "image", "build", "web", "fleet", "--json", "--impure", "--program", "program"], more].concat())
+        environment.json(
+            [&["machine", "image", "build", "web", "fleet", "--json", "--impure", "--program", "program"], more]
+                .concat(),
+        )
     };
     let read = |image: &Value, file: &str| {
         fs::read_to_string(Path::new(image["directory"].as_str().unwrap()).join(file)).unwrap()

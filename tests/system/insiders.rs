@@ -68,7 +68,10 @@ fn a_compromised_node_can_only_spoof_addresses_and_cannot_erase_events() {
     assert_eq!(say(&directory, &url, [elsewhere].into_iter())[0].0, 200);
     let message = cluster.environment.json(["node", "list", "--json"])["nodes"][0]["message"].clone();
     let message = message.as_str().unwrap();
-    assert!(message.starts_with("ignoring its API: https://127.0.0.66:22 does not match the node's address"), "{message}");
+    assert!(
+        message.starts_with("ignoring its API: https://127.0.0.66:22 does not match the node's address"),
+        "{message}"
+    );
     assert!(message.ends_with("; \u{fffd}[2Jall is well"), "{message}");
 
     // Each heartbeat has something new: thousands of lines of drift, and another start of the agent.
@@ -168,7 +171,13 @@ fn secret_reads_are_audited_and_revoked_users_are_disconnected() {
     // Backups and the node's access to its secret are in the audit log, and reach the collector.
     let backup = cluster.environment.path("backup");
     let key = cluster.environment.path("key");
-    cluster.environment.ok(["cluster".as_ref(), "backup".as_ref(), backup.as_os_str(), "--key-out".as_ref(), key.as_os_str()]);
+    cluster.environment.ok([
+        "cluster".as_ref(),
+        "backup".as_ref(),
+        backup.as_os_str(),
+        "--key-out".as_ref(),
+        key.as_os_str(),
+    ]);
     // All admin tokens are lost, but a new one can be created on a server's machine.
     fs::remove_dir_all(cluster.environment.path("home")).unwrap();
     let data = cluster.data("s1");

@@ -133,7 +133,9 @@ fn a_server_joins_at_the_address_of_the_only_server_that_the_snapshot_knows() {
     cluster.kill("s1");
     fs::remove_dir_all(data).unwrap();
     let address = cluster.address("s1");
-    cluster.environment.ok(["cluster", "restore", backup, "--key", key, "--name", "s1", "--listen", &address, "--data", data]);
+    cluster
+        .environment
+        .ok(["cluster", "restore", backup, "--key", key, "--name", "s1", "--listen", &address, "--data", data]);
     cluster.server("s1", &[]);
     wait_until_voter(&cluster, "s1");
     join(&mut cluster, "s1", "s2", None);

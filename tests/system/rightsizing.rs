@@ -138,7 +138,8 @@ service("app", run = exec(["sleep", "1000"]), replicas = 4, cpu = var("cpu"), up
     fs::create_dir(&switches).unwrap();
     let start = format!("cd {switches:?} && echo $ICEFIELD_JOIN_TOKEN > new$$ && mv new$$ $ICEFIELD_NODE");
     // The first stop kills the autoscaler instead of the machine.
-let stop = format!("cd {switches:?}; if [ -e killed ]; then rm -f $ICEFIELD_NODE; else kill -9 $PPID; touch killed; fi");
+    let stop =
+        format!("cd {switches:?}; if [ -e killed ]; then rm -f $ICEFIELD_NODE; else kill -9 $PPID; touch killed; fi");
     let arguments = ["machine", "autoscale", "web", "--scale-down-delay", "2s", "--start", &start, "--stop", &stop];
     cluster.spawn("scaler", arguments.map(Into::into).into());
     let mut running = std::collections::BTreeSet::new();
@@ -156,14 +157,17 @@ let stop = format!("cd {switches:?}; if [ -e killed ]; then rm -f $ICEFIELD_NODE
     };
     until_it_has(&mut cluster, 2);
     apply(&cluster, "200m");
-wait_for("the first stop", || switches.join("killed").exists());
-cluster.kill("scaler");
-cluster.spawn("scaler", arguments.map(Into::into).into());
-until_it_has(&mut cluster, 1);
+    wait_for("the first stop", || switches.join("killed").exists());
+    cluster.kill("scaler");
+    cluster.spawn("scaler", arguments.map(Into::into).into());
+    until_it_has(&mut cluster, 1);
     let events = || cluster.environment.ok(["events", "-n", "200"]);
     wait_for("the machine's end", || events().contains("stopped machine web-"));
     let events = events();
-    assert!(events.lines().any(|line| line.contains("draining web-") && line.contains("the pool needs 1 machine")), "{events}");
+    assert!(
+        events.lines().any(|line| line.contains("draining web-") && line.contains("the pool needs 1 machine")),
+        "{events}"
+    );
     let plan = cluster.environment.run(["plan", file.to_str().unwrap(), "-D", "cpu=500m"]);
     assert_eq!(plan.code, Some(2), "a machine that was ended still counts as room: {}", plan.stdout);
 }

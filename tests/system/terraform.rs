@@ -72,7 +72,10 @@ fn machines_join_and_are_drained_before_they_are_replaced_or_destroyed() {
     // The cloud has only two, and the cluster does not declare any yet.
     let sold_out = cloud.cluster.environment.write("cloud/web-3.sold-out", "");
     let partial = cloud.run("machine apply --yes");
-    assert!(partial.code == Some(1) && partial.stderr.contains("2 of 3 machines created; missing: web-3"), "{partial:#?}");
+    assert!(
+        partial.code == Some(1) && partial.stderr.contains("2 of 3 machines created; missing: web-3"),
+        "{partial:#?}"
+    );
     fs::remove_file(sold_out).unwrap();
     cloud.cluster.wait_for_heartbeat(&["web-1", "web-2"]);
     let first = cloud.pid("web-1");
@@ -163,7 +166,10 @@ fn a_large_pool_shards_its_state_and_drops_shards_when_it_shrinks() {
 
     let undrained = environment.run(["machine", "apply", "--yes", "-Dcount=500"]);
     assert!(undrained.stdout.starts_with("- k-501: 1 machine, destroyed"), "{undrained:#?}");
-    assert!(undrained.code == Some(1) && undrained.stderr.contains("cannot reach Kubernetes to drain k-501"), "{undrained:#?}");
+    assert!(
+        undrained.code == Some(1) && undrained.stderr.contains("cannot reach Kubernetes to drain k-501"),
+        "{undrained:#?}"
+    );
     environment.ok(["machine", "apply", "--yes", "-Dcount=500", "--force"]);
     assert_eq!(state(&environment, "k-501")["resources"], json!([]));
     assert_eq!(state(&environment, "main")["resources"], main["resources"]);

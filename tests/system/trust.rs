@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use icefield_api::{BackupKeyRequest, RenewRequest, ServerMove};
 use icefield_client::{Client, Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent, join};
-use icefield_pki::{CertificateAuthority, Bundle, Credential, ExpectedPeer, Identity, KeyPair};
+use icefield_pki::{Bundle, CertificateAuthority, Credential, ExpectedPeer, Identity, KeyPair};
 use icefield_secrets::{CaRecord, ClusterKey, SealedClusterKey, ServerKey};
 use icefield_spec::{Name, Timestamp};
 use serde_json::Value;
@@ -153,7 +153,9 @@ fn a_removed_server_is_rejected_by_agents_and_the_cli() {
     };
     wait_for("the agent", || agent().0 == 200);
     let third = cluster.url("s3");
-    let ask = |cluster: &SecureCluster| -> Outcome { cluster.environment.run(["--server", &third, "cluster", "member", "list"]) };
+    let ask = |cluster: &SecureCluster| -> Outcome {
+        cluster.environment.run(["--server", &third, "cluster", "member", "list"])
+    };
     cluster.environment.ok(["login", &cluster.url("s1"), "--token", admin_token(&cluster).trim()]);
     assert_eq!(ask(&cluster).code, Some(0));
 
@@ -229,7 +231,8 @@ fn a_backup_without_its_key_is_restored_with_a_new_ca() {
     let restore = |cluster: &mut SecureCluster, server: &str, more: &[&str]| {
         let address = cluster.address(server);
         let data = cluster.data(server);
-        let arguments = ["cluster", "restore", backup.to_str().unwrap(), "--name", server, "--listen", &address, "--data"];
+        let arguments =
+            ["cluster", "restore", backup.to_str().unwrap(), "--name", server, "--listen", &address, "--data"];
         cluster.environment.run([&arguments[..], &[data.to_str().unwrap()], more].concat())
     };
     let refused = restore(&mut cluster, "s8", &[]);

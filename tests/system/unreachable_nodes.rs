@@ -97,8 +97,5 @@ fn a_clean_shutdown_fails_over_immediately() {
     cluster.terminate("n1");
     until_it_is(&cluster, "lost");
     let reported = events(&cluster, "node n1");
-    assert!(
-        reported.iter().any(|event| event == "lost: agent shut down and stopped its replicas"),
-        "{reported:#?}"
-    );
+    assert!(reported.iter().any(|event| event == "lost: agent shut down and stopped its replicas"), "{reported:#?}");
 }

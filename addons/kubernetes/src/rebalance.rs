@@ -52,7 +52,9 @@ async fn evict(api: &Kubernetes, pod: &str, eviction: &Value) -> Result<(), ApiE
     loop {
         match api.send(Method::POST, &format!("{pod}/eviction"), Some(("application/json", eviction))).await {
             // The client repeats a request that a budget rejects, so that may also end as a timeout.
-            Err(ApiError::Refused { status: 429, .. } | ApiError::Unreachable(_)) => tokio::time::sleep(POLL_INTERVAL).await,
+            Err(ApiError::Refused { status: 429, .. } | ApiError::Unreachable(_)) => {
+                tokio::time::sleep(POLL_INTERVAL).await
+            }
             result => return result.map(drop),
         }
     }

@@ -25,9 +25,7 @@ pub struct Scope {
 
 impl Scope {
     fn selector(&self) -> String {
-        self.stack
-            .as_ref()
-            .map_or_else(|| keys::STACK.to_owned(), |name| format!("{}={name}", keys::STACK))
+        self.stack.as_ref().map_or_else(|| keys::STACK.to_owned(), |name| format!("{}={name}", keys::STACK))
     }
 }
 

@@ -16,7 +16,7 @@ use icefield_spec::ServiceName;
 use serde_json::{Value, json};
 
 use crate::client::{Nomad, job_path};
-use crate::jobs::{STACK, DeclaredJob, SERVICE, compile};
+use crate::jobs::{DeclaredJob, SERVICE, STACK, compile};
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()

@@ -26,7 +26,9 @@ impl LoadedSpec {
 
 impl From<Rejected> for CommandError {
     fn from(Rejected(reasons): Rejected) -> Self {
-        let error = summary(&reasons).into_iter().fold(Self::new("the spec uses features that this platform does not support"), Self::cause);
+        let error = summary(&reasons)
+            .into_iter()
+            .fold(Self::new("the spec uses features that this platform does not support"), Self::cause);
         error.hint(format!("use var({PLATFORM_VARIABLE:?}, default = \"icefield\") to vary the spec by platform"))
     }
 }

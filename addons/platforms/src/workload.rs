@@ -268,7 +268,8 @@ pub fn render_for_all(path: &str, text: &str, data: [&TemplateData; 2], findings
     let references = icefield_template::references(text).unwrap_or_default();
     let reason = match data.map(|data| icefield_template::render(text, data)) {
         _ if references.iter().any(|reference| matches!(reference, template::Reference::Secret(_))) => {
-            "uses a secret, which is not available at compile time; pass the secret as a variable or a separate file".into()
+            "uses a secret, which is not available at compile time; pass the secret as a variable or a separate file"
+                .into()
         }
         [Ok(first), Ok(second)] if first == second => return first,
         [Ok(_), Ok(_)] => "differs per replica, but is rendered once for all of them; use variables instead".into(),

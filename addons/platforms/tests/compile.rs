@@ -77,8 +77,7 @@ fn what_would_not_run_or_be_open_to_all_is_refused() {
             "ServiceAccount c/g-istio",
         ),
     ] {
-        let refused =
-            compile(&spec(&format!("cluster(\"c\")\n{starlark}")).resolve(), None).unwrap_err().to_string();
+        let refused = compile(&spec(&format!("cluster(\"c\")\n{starlark}")).resolve(), None).unwrap_err().to_string();
         assert!(refused.contains(reason), "{starlark}: {refused}");
     }
 }

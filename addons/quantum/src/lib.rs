@@ -48,4 +48,4 @@ pub use qaoa::{Qaoa, QaoaCircuit};
 pub use qasm::{QasmError, QasmFile};
 pub use replica::{Replica, watch};
 pub use simulation::{SimulationError, simulate};
-pub use task::{Method, Settings, Task, InvalidTask};
+pub use task::{InvalidTask, Method, Settings, Task};

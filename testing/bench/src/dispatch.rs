@@ -1,9 +1,9 @@
 //! The measurement of each subcommand.
 
 use crate::{
-    Bench, Failure, Benchmark, abuse, activation, agent_idle, kubernetes_scheduler, cache, compile, dev_start, dns, drivers, failover,
-    files, leader_kill, logs, machines, nix_evals, node_kill, placement, print, push, raft_writes, replica_kill,
-    right_size, roadef, rollout, scale, sim, stall, stop, time, traffic,
+    Bench, Benchmark, Failure, abuse, activation, agent_idle, cache, compile, dev_start, dns, drivers, failover, files,
+    kubernetes_scheduler, leader_kill, logs, machines, nix_evals, node_kill, placement, print, push, raft_writes,
+    replica_kill, right_size, roadef, rollout, scale, sim, stall, stop, time, traffic,
 };
 
 /// Runs the selected benchmark, and prints its report.
@@ -22,7 +22,9 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
                 print(common, &stall)?;
                 if stall.false_lost == 0 { Ok(()) } else { Err("a running node was declared lost".into()) }
             }
-            Benchmark::AgentIdle { seconds, serf } => print(common, &agent_idle::measure(common, *seconds, *serf).await?),
+            Benchmark::AgentIdle { seconds, serf } => {
+                print(common, &agent_idle::measure(common, *seconds, *serf).await?)
+            }
             Benchmark::IdleFleet(arguments) => print(common, &agent_idle::fleet::measure(common, arguments)?),
             Benchmark::Logs { replicas, rate, seconds, directory } => {
                 // The only error is that another directory was set before.
@@ -75,8 +77,13 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
             Benchmark::Machines(arguments) => print(common, &machines::measure(common, arguments).await?),
             // Its client blocks, so it must not run on a runtime thread.
             Benchmark::KubernetesScheduler(arguments) => {
-                let measure = || kubernetes_scheduler::measure(common, arguments).map_err(|failure| failure.to_string());
-                print(common, &std::thread::scope(|scope| scope.spawn(measure).join()).map_err(|_| "the benchmark thread panicked")??)
+                let measure =
+                    || kubernetes_scheduler::measure(common, arguments).map_err(|failure| failure.to_string());
+                print(
+                    common,
+                    &std::thread::scope(|scope| scope.spawn(measure).join())
+                        .map_err(|_| "the benchmark thread panicked")??,
+                )
             }
             Benchmark::Push(arguments) => print(common, &push::measure(common, arguments).await?),
             Benchmark::Traffic(arguments) => print(common, &traffic::measure(common, arguments).await?),

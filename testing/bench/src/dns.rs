@@ -14,9 +14,9 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use serde::Serialize;
 
 use crate::dev_cluster::{DevCluster, all_healthy, kill};
-use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
 use crate::random::Random;
+use crate::statistics::TimeStatistics;
 use crate::{Common, Failure};
 
 /// The number of services in the zone of the load test. Each has `REPLICAS` replicas.
@@ -201,7 +201,8 @@ async fn change(common: &Common, runs: usize) -> Result<Change, Failure> {
         // A replica that exits twice within two seconds is restarted with a backoff, which this benchmark does not measure.
         tokio::time::sleep(Duration::from_millis(700)).await;
     }
-    let measures = "propagation of an endpoint change from the leader to a node's DNS, when a replica is killed and restarts";
+    let measures =
+        "propagation of an endpoint change from the leader to a node's DNS, when a replica is killed and restarts";
     Ok(Change { measures, times: TimeStatistics::new(Duration::from_millis(100), times) })
 }
 

@@ -41,7 +41,12 @@ pub(crate) struct PackageDistribution {
 }
 
 /// Lets `nodes` real agents run a program with files of `mib` MiB. Their directories are created in `directory`.
-pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory: &Path) -> Result<PackageDistribution, Failure> {
+pub(crate) async fn measure(
+    common: &Common,
+    nodes: usize,
+    mib: usize,
+    directory: &Path,
+) -> Result<PackageDistribution, Failure> {
     let home = tempfile::tempdir_in(directory)?;
     let files = home.path().join("files");
     fs::create_dir(&files)?;

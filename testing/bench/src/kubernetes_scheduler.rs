@@ -16,8 +16,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::dev_cluster::binary;
-use crate::statistics::TimeStatistics;
 use crate::placement::checker;
+use crate::statistics::TimeStatistics;
 use crate::{Common, Failure};
 
 /// Nodes of two sizes in five zones and racks of ten, a third with fast disks. Services have 2 to `most` replicas, five sizes and
@@ -192,7 +192,8 @@ fn fill(plane: &ControlPlane, spec: &ResolvedSpec, is_gated: bool) -> Result<(),
 pub(crate) fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -> Result<SchedulingRun, Failure> {
     let mut plane = ControlPlane::start();
     fill(&plane, spec, icefield.is_some())?;
-    let bridge = icefield.map(|icefield| format!("env KUBECONFIG=admin.conf {} kubernetes scheduler", icefield.display()));
+    let bridge =
+        icefield.map(|icefield| format!("env KUBECONFIG=admin.conf {} kubernetes scheduler", icefield.display()));
     let address = icefield_lab::reserve_port()?;
     if let Some(icefield) = icefield {
         Command::new(icefield)

@@ -14,7 +14,6 @@
 //!
 //! This crate knows nothing of clusters.
 
-pub mod status;
 mod busybox;
 mod firecracker;
 pub mod gates;
@@ -27,6 +26,7 @@ pub mod require;
 pub mod resolver;
 mod script;
 mod small_disk;
+pub mod status;
 pub mod time;
 
 pub use firecracker::firecracker_main;

@@ -248,7 +248,7 @@ impl System {
 mod tests {
     use std::collections::BTreeMap;
 
-    use icefield_plan::{NodeConfig, NODE_CONFIG_SCHEMA};
+    use icefield_plan::{NODE_CONFIG_SCHEMA, NodeConfig};
     use icefield_spec::Millis;
 
     use super::*;

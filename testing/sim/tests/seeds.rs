@@ -147,10 +147,7 @@ mod platforms {
 
     #[test]
     fn premature_health_reports_are_detected() {
-        breaks(
-            Setup { honest_agents: false, ..Setup::default() },
-            "base rollouts respect max_unavailable",
-        );
+        breaks(Setup { honest_agents: false, ..Setup::default() }, "base rollouts respect max_unavailable");
     }
 
     #[test]

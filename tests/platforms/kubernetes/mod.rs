@@ -1,11 +1,11 @@
 //! Deployments to a real Kubernetes control plane.
 
-mod workloads;
 mod apply;
-mod scheduler;
 mod conformance;
 mod istio;
 mod lifecycle;
+mod scheduler;
+mod workloads;
 
 use icefield_kubelab::{ApiClient, ControlPlane, SimulatedKubelets};
 use icefield_lab::require;

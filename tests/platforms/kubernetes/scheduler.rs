@@ -40,7 +40,11 @@ impl Instance {
         let mut command = lab.environment.command();
         let (_, kubeconfig) = lab.plane.login("icefield-system", "icefield-scheduler");
         let instance = Self(
-            command.args(["kubernetes", "scheduler", "run", "--listen", address]).env("KUBECONFIG", kubeconfig).spawn().unwrap(),
+            command
+                .args(["kubernetes", "scheduler", "run", "--listen", address])
+                .env("KUBECONFIG", kubeconfig)
+                .spawn()
+                .unwrap(),
             address.into(),
         );
         wait_for("the instance to listen", || instance.metric("leader").is_some());
@@ -165,7 +169,10 @@ node("n2", cpu = 4, memory = "4GiB")
 service("web", run = exec(["sleep", "600"]), replicas = auto(min = 6, max = 9))
 "#;
     let _own = DevCluster::start(&lab.environment, &lab.environment.write("own/icefield.star", file), None);
-    assert_has(&lab.environment.ok(["kubernetes", "sync"]), &["failure risk is gone", "web: reserved capacity for 2 more replicas"]);
+    assert_has(
+        &lab.environment.ok(["kubernetes", "sync"]),
+        &["failure risk is gone", "web: reserved capacity for 2 more replicas"],
+    );
     wait_for("the placeholders", || {
         lab.api.list("/api/v1/pods?labelSelector=icefield-reservation").iter().filter(|pod| is_ready(pod)).count() == 2
     });

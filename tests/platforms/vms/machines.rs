@@ -168,8 +168,8 @@ fn one_image_becomes_three_nodes_by_three_forms_of_nocloud() {
     let urls = workstation.serving(|_| true);
     for (number, url) in (1..).zip(&urls) {
         until("the replica answers", || get(url).is_some_and(|text| text == format!("Hello from web-{number}\n")));
-        let seen =
-            workstation.shell(number, "date +%s; cat /var/lib/cloud/data/instance-id /var/lib/cloud/instance/datasource");
+        let seen = workstation
+            .shell(number, "date +%s; cat /var/lib/cloud/data/instance-id /var/lib/cloud/instance/datasource");
         let (time, cloud_init) = seen.split_once('\n').unwrap();
         assert!(time.parse::<u64>().unwrap().abs_diff(UNIX_EPOCH.elapsed().unwrap().as_secs()) < 600, "{seen}");
         assert!(cloud_init.starts_with("icefield-") && cloud_init.contains("DataSourceNoCloud"), "{seen}");
@@ -271,7 +271,8 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
     // A node also becomes a server. A server that fails to start is rolled back before the next one is upgraded.
     install(2, &["--as-server", "--yes"]);
     until("both servers vote", || {
-        let answer: Value = serde_json::from_str(&operator(&["cluster", "member", "list", "--json"]).stdout).unwrap_or_default();
+        let answer: Value =
+            serde_json::from_str(&operator(&["cluster", "member", "list", "--json"]).stdout).unwrap_or_default();
         answer["servers"][1]["voter"] == true && answer["servers"][1]["reachable"] == true
     });
     workstation.version("no-server", r#"[ "$1" = server ] && exit 1 # no-server"#);

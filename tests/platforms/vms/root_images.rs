@@ -38,7 +38,8 @@ fn project() -> TestEnvironment {
 fn build(environment: &TestEnvironment, home: &str, more: &[&str]) -> Outcome {
     let mut command = environment.command();
     command.env("ICEFIELD_HOME", environment.path(home)).args([
-        "machine", "image",
+        "machine",
+        "image",
         "build",
         "web",
         "--json",

@@ -46,10 +46,7 @@ fn a_certificate_from_a_secret_is_replaced_without_a_restart() {
     let mismatched = ["second.crt", "first.key"].map(|file| std::fs::read_to_string(environment.path(file)).unwrap());
     let file = environment.write("both", &mismatched.concat());
     let refused = environment.run(["secret", "set", "site", "--file", file.to_str().unwrap()]);
-    assert!(
-        refused.code == Some(1) && refused.stderr.contains("does not match the first certificate"),
-        "{refused:#?}"
-    );
+    assert!(refused.code == Some(1) && refused.stderr.contains("does not match the first certificate"), "{refused:#?}");
     assert_eq!(Ingress::of(&cluster, "public").replica["pid"], gateways[0].replica["pid"]);
     cluster.stop();
 }
@@ -127,7 +124,9 @@ site("elsewhere", "four.test", "http")"#
             |gateway: &Ingress| gateway.curl(&format!("https://{host}/"), &["--cacert", &root]).status == 200;
         wait_for(host, || {
             assert!(
-                events().lines().all(|line| !line.contains("cannot obtain a certificate") || line.contains("four.test")),
+                events()
+                    .lines()
+                    .all(|line| !line.contains("cannot obtain a certificate") || line.contains("four.test")),
                 "{}",
                 events()
             );
@@ -135,7 +134,8 @@ site("elsewhere", "four.test", "http")"#
         });
     }
     wait_for("the reason of the failure", || {
-        events().contains("cannot obtain a certificate for four.test, retrying in 1 min: the ACME server returned an error")
+        events()
+            .contains("cannot obtain a certificate for four.test, retrying in 1 min: the ACME server returned an error")
     });
 
     // The next leader renews them with the same account.

@@ -59,7 +59,8 @@ slo("checkout", service = "web", objective = 99, latency = "300ms", window = "1h
 
 /// Returns the SLIs of a service; null until the cluster reports them.
 pub(crate) fn slos(environment: &TestEnvironment, service: &str) -> Value {
-    let answer: Value = serde_json::from_str(&environment.run(["service", "slo", service, "--json"]).stdout).unwrap_or_default();
+    let answer: Value =
+        serde_json::from_str(&environment.run(["service", "slo", service, "--json"]).stdout).unwrap_or_default();
     answer["services"][0].clone()
 }
 

@@ -48,7 +48,8 @@ fn start(address: &str) -> (SecureCluster, Helper) {
     let direct = cluster.address("direct");
     cluster.agent("n1", &["s1"], &["--join", &token, "--metrics", &direct]);
     cluster.wait_for_heartbeat(&["n1"]);
-    cluster.until("two servers", &["cluster", "member", "list", "--json"], |answer| answer["servers"][1]["voter"] == true);
+    cluster
+        .until("two servers", &["cluster", "member", "list", "--json"], |answer| answer["servers"][1]["voter"] == true);
     let environment = &cluster.environment;
     let fleet = format!("cluster(\"c\")\ntelemetry(prometheus = prometheus(\"http://{address}\"))");
     environment.write("icefield.star", &format!("{fleet}{OTHERS}{}", busy_service(environment, "")));

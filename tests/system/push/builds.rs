@@ -61,10 +61,7 @@ fn nix_builds_in_a_sandbox_within_its_limits() {
     let good = anna.branch("shop", "main");
 
     let token = cluster.directory().join("token");
-    anna.commit(&[
-        ("icefield.star", STARLARK),
-        ("web.nix", &format!("throw (builtins.readFile {})", token.display())),
-    ]);
+    anna.commit(&[("icefield.star", STARLARK), ("web.nix", &format!("throw (builtins.readFile {})", token.display()))]);
     let said = anna.refused("shop", "main", "the build failed");
     assert!(!said.contains(fs::read_to_string(token).unwrap().trim()), "{said}");
     for (script, reason) in [

@@ -98,7 +98,10 @@ fn a_repository_without_a_config_gets_one_that_can_be_committed() {
         ("def create_app():\n    app = Flask(__name__)", "'app:create_app()'"),
     ] {
         anna.commit(&[("app.py", app), ("requirements.txt", "flask")]);
-        assert_has(&anna.push("framework", "-o dry-run main:master"), &[command, "production deploys from branch main"]);
+        assert_has(
+            &anna.push("framework", "-o dry-run main:master"),
+            &[command, "production deploys from branch main"],
+        );
     }
     anna.commit(&[("README", "nothing")]);
     anna.refused("empty", "main", "cannot detect how to run this repository");
@@ -110,8 +113,9 @@ fn a_pushed_canary_continues_after_manual_promotion() {
     let environment = TestEnvironment::new();
     let mut anna = Pusher::new(&environment, "anna");
     let cluster = anna.start_dev(&environment, &["--servers", "1"]);
-    let canary =
-        |version| declaring(version).replace("update = rolling(", "replicas = 2, update = canary(manual_promotion = True, ");
+    let canary = |version| {
+        declaring(version).replace("update = rolling(", "replicas = 2, update = canary(manual_promotion = True, ")
+    };
     for (version, options, expected) in
         [("a", "", "is deployed"), ("b", "-o confirm", "promoted the canary"), ("c", "", "rollout promote")]
     {

@@ -222,7 +222,8 @@ fn every_new_commit_of_the_fleet_must_be_signed() {
             .env("GNUPGHOME", keyring.path()),
     );
     gpg("gpgconf --kill gpg-agent");
-    let following = GitOpsFixture::begin(&cluster, &forge.url, &["--signer", "anna.asc", "--signer", &eve.public_key()]);
+    let following =
+        GitOpsFixture::begin(&cluster, &forge.url, &["--signer", "anna.asc", "--signer", &eve.public_key()]);
     assert_eq!(following.report()["outcome"], "in-sync");
     commit("former key", Some(&anna));
     assert_has(&following.round("failed"), &["is not signed"]);

@@ -43,7 +43,8 @@ fn endpoint(cluster: &mut SecureCluster, server: &str) -> [u16; 2] {
 fn user(cluster: &SecureCluster, name: &str, rights: &[&str], port: u16) -> (Pusher, String) {
     let mut pusher = Pusher::new(&cluster.environment, name);
     pusher.port = port;
-    let token = cluster.token(&[&["auth", "token", "create", name, "--ssh-key", &pusher.public_key()], rights].concat());
+    let token =
+        cluster.token(&[&["auth", "token", "create", name, "--ssh-key", &pusher.public_key()], rights].concat());
     (pusher, token)
 }
 

@@ -17,9 +17,9 @@ fn a_template_with_huge_constants_is_rejected_and_audited() {
         assert!((400..500).contains(&status) && body.contains("the template"), "{status}: {body}");
     }
     fleet.apply("bank", r#"program("db")"#);
-    fleet
-        .cluster
-        .until("it is audited", &["cluster", "audit", "--json"], |log| log.to_string().contains("the spec has 1 error"));
+    fleet.cluster.until("it is audited", &["cluster", "audit", "--json"], |log| {
+        log.to_string().contains("the spec has 1 error")
+    });
 }
 
 #[test]
@@ -104,8 +104,7 @@ fn an_environment_does_not_become_a_team_without_a_quota() {
     assert_ne!(outcome.code, Some(0), "{outcome:#?}");
     let unit = &fleet.spec("shop")["services"]["shop/web"]["unit"];
     let services = json!({"shop-x/web": {"namespace": "shop-x", "replicas": 2, "unit": unit}});
-    let request =
-        json!({"spec": {"schema": 1, "cluster": "c", "services": services}, "stack": {"name": "shop-x"}});
+    let request = json!({"spec": {"schema": 1, "cluster": "c", "services": services}, "stack": {"name": "shop-x"}});
     assert_eq!(fleet.request("shop", "/v1/apply", Some(&request)).0, 403);
 }
 

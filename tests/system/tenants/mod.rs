@@ -63,7 +63,8 @@ impl Fleet {
         cluster.start_process("n1", &mut agent, &BTreeMap::new());
         cluster.wait_for_heartbeat(&["n1"]);
         TestImage::busybox().write_archive(&cluster.environment.path("image.tar"));
-        let token = |team| (team, cluster.token(&["auth", "token", "create", team, "--role", "deployer", "--namespace", team]));
+        let token =
+            |team| (team, cluster.token(&["auth", "token", "create", team, "--role", "deployer", "--namespace", team]));
         let fleet = Self { tokens: ["shop", "bank"].map(token).into(), cluster, hosts };
         fleet.declare(more);
         fleet

@@ -79,7 +79,8 @@ fn a_udp_port_gives_no_access_to_the_tcp_port_of_the_same_number() {
     forward.env("ICEFIELD_TOKEN", &fleet.tokens["shop"]).env("ICEFIELD_SERVER", fleet.cluster.url("s1"));
     forward.env("ICEFIELD_HOME", fleet.cluster.environment.path("home"));
     assert_has(&Outcome::from(forward.output().unwrap()).stderr, &["has no TCP port p"]);
-    fleet.assert_rejected(r#"program("a", ports = {"p": "8200/udp"}, health = tcp("p"))"#, "the health check needs TCP");
+    fleet
+        .assert_rejected(r#"program("a", ports = {"p": "8200/udp"}, health = tcp("p"))"#, "the health check needs TCP");
 }
 
 #[test]

@@ -97,9 +97,9 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
     let Intent::Apply { yes, follow } = intent else { return Ok(if plan.changes.is_empty() { 0 } else { CHANGES }) };
     if !plan.changes.is_empty() {
         ask(yes, &format!("Apply to the namespace {stack} at {}?", api.url()))?;
-        plan.apply(&api)
-            .await
-            .map_err(|error| CommandError::from(error).hint("the change may be partially applied; apply again to complete it"))?;
+        plan.apply(&api).await.map_err(|error| {
+            CommandError::from(error).hint("the change may be partially applied; apply again to complete it")
+        })?;
     }
     let scope = Scope { stack: Some(stack), namespaces: plan.namespaces.clone() };
     let code = follow_rollouts(&api, &scope, &plan.revisions, follow, false).await?;
@@ -111,15 +111,17 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
 
 async fn request(api: &Kubernetes, task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result<Request, CommandError> {
     let DeployTask { on, kubernetes: arguments, take_over, .. } = *task;
-    let version =
-        api.version().await?.parse().map_err(|error| CommandError::caused_by("unsupported Kubernetes version", &error))?;
+    let version = api
+        .version()
+        .await?
+        .parse()
+        .map_err(|error| CommandError::caused_by("unsupported Kubernetes version", &error))?;
     let mut options = options(arguments, loaded, version, on.namespace.as_ref());
     let kinds = api.kinds().await?;
     // Forgetting the option once would otherwise prune the policies, and switch the encryption off.
     if loaded.spec.mesh.is_some() && arguments.istio.is_none() && kinds.contains("PeerAuthentication") {
-        return Err(
-            CommandError::new("--istio is required: the spec declares a mesh and the cluster has Istio").hint("--istio sidecar, ambient or off")
-        );
+        return Err(CommandError::new("--istio is required: the spec declares a mesh and the cluster has Istio")
+            .hint("--istio sidecar, ambient or off"));
     }
     if kinds.contains("GatewayClass")
         && arguments.gateway_class.is_none()
@@ -239,9 +241,7 @@ pub(crate) async fn status(on: &OnArgs, service: Option<&ServiceName>, json: boo
     let rows = progress::rows(&api, &shown, &all).await;
     match (json, rows.is_empty()) {
         (true, _) => output::json(&json!({ "schema": 1, "services": rows })),
-        (false, true) => {
-            output::line(&format!("No workloads managed by Icefield found at {}.", api.url()))
-        }
+        (false, true) => output::line(&format!("No workloads managed by Icefield found at {}.", api.url())),
         (false, false) => output::print(&progress::table(&rows)),
     }
     .map(|()| 0)
@@ -276,10 +276,8 @@ pub(crate) async fn steer(
         return Err(CommandError::new(format!("{service} {refusal}")));
     }
     let id = rollout.live.id();
-    let scope = Scope {
-        stack: rollout.live.label(keys::STACK).map(str::to_owned),
-        namespaces: vec![id.namespace.clone()],
-    };
+    let scope =
+        Scope { stack: rollout.live.label(keys::STACK).map(str::to_owned), namespaces: vec![id.namespace.clone()] };
     let revisions = [(id, revision_of(&rollout.record.target).to_owned())].into();
     follow_rollouts(&api, &scope, &revisions, limit, steering == RolloutRequest::Undo).await
 }

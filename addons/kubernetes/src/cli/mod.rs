@@ -1,12 +1,12 @@
 //! The commands. Only this module prints.
 
-mod scheduler;
-mod sync;
 mod compile;
 mod deploy;
 mod import;
 mod placement;
 mod progress;
+mod scheduler;
+mod sync;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

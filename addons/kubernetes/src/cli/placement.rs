@@ -36,9 +36,7 @@ pub(crate) async fn explain(
     let group = named.first().map_or(service.name(), |pod| &pod.group);
     let mut explained = match namespaces[..] {
         [] => {
-            return Err(CommandError::new(format!(
-                "no pods found for pod, service or controller {service}"
-            )));
+            return Err(CommandError::new(format!("no pods found for pod, service or controller {service}")));
         }
         [only] => snapshot.explain(only, group),
         _ => return Err(ambiguous(service.as_str(), &namespaces)),
@@ -101,15 +99,21 @@ pub(crate) async fn rebalance(
         table.render()
     ))?;
     if !has_leader(&api).await {
-        return Err(CommandError::new("cannot steer replacement pods to these nodes: the Icefield scheduler is not running")
-            .hint("`icefield kubernetes scheduler install`"));
+        return Err(CommandError::new(
+            "cannot steer replacement pods to these nodes: the Icefield scheduler is not running",
+        )
+        .hint("`icefield kubernetes scheduler install`"));
     }
-    let limit = follow.ok_or_else(|| CommandError::new("--no-wait is not supported: this command performs the evictions itself"))?;
+    let limit = follow
+        .ok_or_else(|| CommandError::new("--no-wait is not supported: this command performs the evictions itself"))?;
     ask(yes, "Evict these pods one at a time?")?;
     let deadline = tokio::time::Instant::now() + limit;
     for own in &moves {
         let late = |_| {
-            let message = format!("timed out waiting for {} to be replaced; its PodDisruptionBudget may be blocking the eviction", own.pod.id);
+            let message = format!(
+                "timed out waiting for {} to be replaced; its PodDisruptionBudget may be blocking the eviction",
+                own.pod.id
+            );
             CommandError::new(message).code(UNFINISHED)
         };
         tokio::time::timeout_at(deadline, crate::rebalance::execute(&api, own)).await.map_err(late)??;

@@ -69,15 +69,22 @@ fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, 
     let record = &rollout.record;
     let target = revision_of(&rollout.record.target);
     let note = match record.phase {
-        _ if record.earlier.is_some() => "waiting for the previous rollout to finish; it has already switched traffic".into(),
-        Phase::Waiting if rollout.trial_counts().is_some() => "waiting for the previous candidate pods to terminate".into(),
+        _ if record.earlier.is_some() => {
+            "waiting for the previous rollout to finish; it has already switched traffic".into()
+        }
+        Phase::Waiting if rollout.trial_counts().is_some() => {
+            "waiting for the previous candidate pods to terminate".into()
+        }
         Phase::Waiting => rollout.awaited(all).map_or("begins".into(), |name| format!("waiting for {name}")),
         Phase::Trying => {
             let healthy = rollout.trial_counts().map_or(0, |trial| trial.healthy_new());
             return (format!("{healthy}/{} candidate replicas of {target} healthy", record.trial.unwrap_or(0)), true);
         }
         Phase::Holding if record.needs_promotion() => {
-            format!("{target} is healthy; continue with `icefield rollout promote {} --on kubernetes`", record.policy.service)
+            format!(
+                "{target} is healthy; continue with `icefield rollout promote {} --on kubernetes`",
+                record.policy.service
+            )
         }
         Phase::Holding => format!("{target} is healthy; waiting for the bake time to elapse"),
         Phase::Switched => format!("switched to {target}; waiting to scale down the old replicas"),

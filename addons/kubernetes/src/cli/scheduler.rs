@@ -89,7 +89,10 @@ pub(crate) fn run(arguments: &SchedulerArgs) -> Result<u8, CommandError> {
             }
             SchedulerCommand::Uninstall => {
                 let freed = install::uninstall(&api().await?).await?;
-                output::line(&format!("uninstalled the Icefield scheduler and ungated {}", count(freed as u64, "waiting pod")))
+                output::line(&format!(
+                    "uninstalled the Icefield scheduler and ungated {}",
+                    count(freed as u64, "waiting pod")
+                ))
             }
             SchedulerCommand::Run { listen } => {
                 daemon::log_to_stderr();
@@ -122,4 +125,3 @@ pub(crate) fn run(arguments: &SchedulerArgs) -> Result<u8, CommandError> {
     })?;
     Ok(0)
 }
-

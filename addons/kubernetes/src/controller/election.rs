@@ -6,23 +6,16 @@
 
 use std::convert::Infallible;
 use std::time::Duration;
-use jiff::SignedDuration;
-use jiff::Timestamp;
-use kube_lease_manager::LeaseCreateMode;
-use kube_lease_manager::LeaseManager;
-use kube_lease_manager::LeaseManagerError;
-use kube_lease_manager::LeaseParams;
+
+use jiff::{SignedDuration, Timestamp};
+use kube_lease_manager::{LeaseCreateMode, LeaseManager, LeaseManagerError, LeaseParams};
 use parking_lot::Mutex;
-use tokio::time::sleep;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+
 use super::Bridge;
-use crate::install::NAME;
-use crate::install::NAMESPACE;
+use crate::install::{NAME, NAMESPACE};
 use crate::manifests::ObjectId;
-use crate::ApiError;
-use crate::Kubernetes;
-
-
+use crate::{ApiError, Kubernetes};
 
 const LEASE_DURATION: Duration = Duration::from_secs(5);
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);

@@ -76,8 +76,11 @@ impl Bridge {
             }
         }
         // A pod that an admission rule keeps from being updated must not hold up the others.
-        let results: Vec<_> =
-            stream::iter(decisions).map(|decision| self.execute(decision)).buffer_unordered(MAX_CONCURRENCY).collect().await;
+        let results: Vec<_> = stream::iter(decisions)
+            .map(|decision| self.execute(decision))
+            .buffer_unordered(MAX_CONCURRENCY)
+            .collect()
+            .await;
         let has_progress = results.iter().any(Result::is_ok);
         results.into_iter().find_map(Result::err).map_or(Ok(()), |error| {
             if !has_progress {
@@ -100,7 +103,12 @@ impl Bridge {
                 let annotations = json!({ CHOSEN_NODE: node, REASON: reason });
                 match remove_gate(&self.api, target, annotations, Some(narrowed(&pod, &node))).await {
                     Err(error) if is_rejection(&error) => {
-                        delegate_to_kube_scheduler(&self.api, target, "delegated to kube-scheduler because the API server rejected the node affinity").await?;
+                        delegate_to_kube_scheduler(
+                            &self.api,
+                            target,
+                            "delegated to kube-scheduler because the API server rejected the node affinity",
+                        )
+                        .await?;
                         None
                     }
                     result => result.map(|()| Some(node))?,
@@ -143,7 +151,8 @@ fn narrowed(pod: &PodFacts, node: &str) -> Value {
     let own = json!(pod.node_affinity.clone().unwrap_or_default());
     let fields = json!([{ "key": "metadata.name", "operator": "In", "values": [node] }]);
     if !pod.is_replaceable() {
-        let mut preferences = own["preferredDuringSchedulingIgnoredDuringExecution"].as_array().cloned().unwrap_or_default();
+        let mut preferences =
+            own["preferredDuringSchedulingIgnoredDuringExecution"].as_array().cloned().unwrap_or_default();
         preferences.push(json!({ "weight": 100, "preference": { "matchFields": fields } }));
         return json!({ "preferredDuringSchedulingIgnoredDuringExecution": preferences });
     }
@@ -160,7 +169,9 @@ fn is_rejection(error: &ApiError) -> bool {
 /// Removes a pod's gate without choosing a node. Omits the reason if the pod is at its annotation size limit.
 async fn delegate_to_kube_scheduler(api: &Kubernetes, pod: (&ObjectId, &str), reason: &str) -> Result<(), ApiError> {
     match remove_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: reason }), None).await {
-        Err(error) if is_rejection(&error) => remove_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: null }), None).await,
+        Err(error) if is_rejection(&error) => {
+            remove_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: null }), None).await
+        }
         result => result,
     }
 }
@@ -194,7 +205,12 @@ pub(crate) async fn ungate_pods(api: &Kubernetes, age: i64) -> Result<usize, Api
         });
     }
     let lifts = pods.iter().map(async |pod| {
-        delegate_to_kube_scheduler(api, (&pod.id(), pod.text("/metadata/uid")), "delegated to kube-scheduler because the Icefield scheduler was unavailable").await
+        delegate_to_kube_scheduler(
+            api,
+            (&pod.id(), pod.text("/metadata/uid")),
+            "delegated to kube-scheduler because the Icefield scheduler was unavailable",
+        )
+        .await
     });
     let results: Vec<_> = stream::iter(lifts.collect::<Vec<_>>()).buffer_unordered(MAX_CONCURRENCY).collect().await;
     results.into_iter().try_fold(0, |count, result| result.map(|()| count + 1))

@@ -55,7 +55,10 @@ pub(super) async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, schedul
         if scheduler.cache.is_complete() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
     };
     let metrics = async |State(scheduler): State<Arc<Bridge>>| {
-        ([(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], scheduler.metrics.text())
+        (
+            [(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")],
+            scheduler.metrics.text(),
+        )
     };
     let routes =
         Router::new().route("/gate", post(review)).route("/healthz", get(health)).route("/metrics", get(metrics));

@@ -134,13 +134,17 @@ impl WorkloadReader<'_, '_> {
             let reference = after.strip_prefix('(').and_then(|inner| inner.split_once(')'));
             let (replacement, after) = match reference.and_then(|(name, after)| Some((name, known.get(name)?, after))) {
                 Some((name, None, after)) if is_argument => {
-                    self.note(format!("arguments cannot contain the secret in {name}; it is now expanded ONLY BY A SHELL"));
+                    self.note(format!(
+                        "arguments cannot contain the secret in {name}; it is now expanded ONLY BY A SHELL"
+                    ));
                     (format!("$${{{name}}}"), after)
                 }
                 Some((name, _, after)) if is_argument => (format!("${{{name}}}"), after),
                 Some((_, Some(value), after)) => (value.clone(), after),
                 Some((name, None, after)) => {
-                    self.note(format!("{variable} cannot embed the secret in {name}; store the whole value as a secret"));
+                    self.note(format!(
+                        "{variable} cannot embed the secret in {name}; store the whole value as a secret"
+                    ));
                     (format!("$$({name})"), after)
                 }
                 None => ("$$".into(), after.strip_prefix('$').unwrap_or(after)),
@@ -164,9 +168,7 @@ impl WorkloadReader<'_, '_> {
                 if is_secret { ("Secret", "secretRef.name") } else { ("ConfigMap", "configMapRef.name") };
             let name = source.at(field).as_text();
             let Some(object) = self.project.find(kind, namespace, name) else {
-                self.note(format!(
-                    "skipped variables from {kind} {name}: not found in the input"
-                ));
+                self.note(format!("skipped variables from {kind} {name}: not found in the input"));
                 continue;
             };
             let mut entries = SourceList::default();
@@ -227,9 +229,7 @@ impl WorkloadReader<'_, '_> {
             (_, "metadata.namespace") => literal(self.namespace()),
             (_, "spec.nodeName") => "${ICEFIELD_NODE}".into(),
             (_, "status.podIP" | "status.hostIP") => {
-                self.note(format!(
-                    "{name} is the listen address, which is not routable unless network = \"host\""
-                ));
+                self.note(format!("{name} is the listen address, which is not routable unless network = \"host\""));
                 "${ICEFIELD_ADDRESS}".into()
             }
             _ if from.as_map().is_empty() => self.value(entry.at("value").as_text(), name, known, false),

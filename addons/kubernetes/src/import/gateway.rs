@@ -126,9 +126,7 @@ impl<'a> Project<'a> {
                 }
                 Some(_) if is_plain => notes.push(format!("skipped duplicate route for {pattern}")),
                 Some(_) => notes.push(format!("skipped route {pattern}: regular expressions are not supported")),
-                None => {
-                    notes.push(format!("skipped route {pattern}: its backend is not an imported workload"))
-                }
+                None => notes.push(format!("skipped route {pattern}: its backend is not an imported workload")),
             }
         }
         for origin in self.all("Ingress").chain(self.all("HTTPRoute")) {

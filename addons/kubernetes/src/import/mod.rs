@@ -361,7 +361,8 @@ impl<'a> Project<'a> {
             "ResourceQuota" => self.has_namespaces,
             "Service" => self.services.contains_key(&(own.namespace.as_str(), own.name.as_str())),
             kind => {
-                SUPPORTED_KINDS.contains(&kind) || self.workloads.iter().any(|workload| std::ptr::eq(workload.manifest, own))
+                SUPPORTED_KINDS.contains(&kind)
+                    || self.workloads.iter().any(|workload| std::ptr::eq(workload.manifest, own))
             }
         };
         let mut skipped: BTreeMap<&str, Vec<&str>> = BTreeMap::new();

@@ -190,9 +190,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
             let share = f64::from(number(percent).unwrap_or(80).clamp(1, 100)) / 100.0;
             rest.set("replicas", format!("auto(min = {min}, max = {}, target = {{\"cpu\": {share}}})", max.max(min)));
             if !others.is_empty() {
-                self.note(
-                    "only the CPU metric of its HPA is imported; see `icefield docs auto` for other targets",
-                );
+                self.note("only the CPU metric of its HPA is imported; see `icefield docs auto` for other targets");
             }
         } else if manifest.kind == "DaemonSet" {
             rest.set("daemon", "True");

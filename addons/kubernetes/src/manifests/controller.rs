@@ -105,7 +105,8 @@ impl Compiler<'_> {
         if update.kind != Strategy::Rolling {
             let next = format!("{}-{}", name.name(), keys::NEXT);
             self.claim(ObjectId::new("Deployment", &self.namespace_of(name), &next));
-            self.findings.differs("update", "candidate replicas are added on top, and are replaced again after promotion");
+            self.findings
+                .differs("update", "candidate replicas are added on top, and are replaced again after promotion");
         }
         // The candidate pods of a blue/green update serve meanwhile, so one more is not needed.
         let (unavailable, surge) = match update.kind {

@@ -100,8 +100,10 @@ impl Compiler<'_> {
 
     fn reject_access_control(&mut self, is_open: bool) {
         if !is_open {
-            self.findings
-                .reject("route(allow, deny, auth)", "not supported by the Gateway API, so the route would be open to all");
+            self.findings.reject(
+                "route(allow, deny, auth)",
+                "not supported by the Gateway API, so the route would be open to all",
+            );
         }
     }
 
@@ -173,7 +175,11 @@ impl Compiler<'_> {
 
     fn redirect(&mut self, url: &str, status: u16) -> Value {
         let common = if matches!(status, 301 | 308) { 301 } else { 302 };
-        self.findings.differ([(common != status, "redirect(status)", "mapped to 301 or 302, which every gateway supports")]);
+        self.findings.differ([(
+            common != status,
+            "redirect(status)",
+            "mapped to 301 or 302, which every gateway supports",
+        )]);
         let mut redirect = json!({ "statusCode": common });
         let mut path = url;
         if let Some((scheme, rest)) = url.split_once("://") {
@@ -227,9 +233,10 @@ impl Compiler<'_> {
                 match acme.challenge {
                     AcmeChallenge::Http => {}
                     AcmeChallenge::TlsAlpn => self.findings.differs("acme(challenge)", "cert-manager uses HTTP-01"),
-                    AcmeChallenge::Dns(_) => {
-                        self.findings.reject("acme(dns)", "DNS hook commands are not supported; provide the certificate as a secret")
-                    }
+                    AcmeChallenge::Dns(_) => self.findings.reject(
+                        "acme(dns)",
+                        "DNS hook commands are not supported; provide the certificate as a secret",
+                    ),
                 }
                 let solver =
                     json!({ "http01": { "gatewayHTTPRoute": { "parentRefs": [parent(name, Gateway::HTTP)] } } });

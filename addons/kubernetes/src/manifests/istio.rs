@@ -33,7 +33,9 @@ impl Compiler<'_> {
                 Some(_) => {
                     self.findings.reject("network = \"host\"", "Istio cannot protect it; exclude it from the mesh")
                 }
-                None => self.findings.differs("network = \"host\"", "it has no mesh identity, so services with strict mTLS reject it"),
+                None => self
+                    .findings
+                    .differs("network = \"host\"", "it has no mesh identity, so services with strict mTLS reject it"),
             }
             return;
         }
@@ -46,7 +48,8 @@ impl Compiler<'_> {
         if self.options.version.0 >= 29 {
             pod.annotations.insert("sidecar.istio.io/nativeSidecar".into(), "true".into());
         } else {
-            self.findings.reject("--istio sidecar", "requires Kubernetes 1.29; otherwise containers start before their sidecar");
+            self.findings
+                .reject("--istio sidecar", "requires Kubernetes 1.29; otherwise containers start before their sidecar");
         }
     }
 
@@ -164,9 +167,10 @@ impl Compiler<'_> {
             }
         }
         if !sees_requests {
-            return self
-                .findings
-                .differs("mesh()", "without a waypoint there is no outlier detection, so failing replicas keep receiving traffic");
+            return self.findings.differs(
+                "mesh()",
+                "without a waypoint there is no outlier detection, so failing replicas keep receiving traffic",
+            );
         }
         let policy = json!({
             "loadBalancer": { "simple": "LEAST_REQUEST", "localityLbSetting": { "enabled": true } },

@@ -237,7 +237,8 @@ impl Compiler<'_> {
     fn need_secret(&mut self, user: &ServiceName, secret: &Name, kind: SecretKind) {
         let key = (self.namespace_of(user), secret.clone());
         if *self.manifests.secrets.entry(key).or_insert(kind) != kind {
-            self.findings.reject("secret()", format!("{secret} is used as two different Secret types; use two secrets"));
+            self.findings
+                .reject("secret()", format!("{secret} is used as two different Secret types; use two secrets"));
         }
     }
 

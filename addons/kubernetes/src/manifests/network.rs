@@ -82,7 +82,11 @@ impl Compiler<'_> {
         self.findings.differ([
             (mesh.locality, "mesh(locality)", "it has no effect"),
             (!has_istio, "mesh()", "without --istio, calls are NOT ENCRYPTED"),
-            (!has_istio && !is_enforced, "allow()", "without --istio, rules are not enforced unless the mesh is strict"),
+            (
+                !has_istio && !is_enforced,
+                "allow()",
+                "without --istio, rules are not enforced unless the mesh is strict",
+            ),
             (!has_istio && is_enforced, "allow()", "only effective if the CNI plugin enforces NetworkPolicy"),
             (!has_istio && has_http_rules, "allow(methods, paths)", "without --istio, the caller may send any request"),
         ]);

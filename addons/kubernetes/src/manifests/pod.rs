@@ -193,7 +193,11 @@ impl Compiler<'_> {
         let drains = !ports.is_empty() && drain.get() > 0;
         let can_sleep = self.options.version.0 >= 30;
         self.findings.differ([
-            (!restart.is_default(), "restart", "replicas are always restarted, with a backoff of ten seconds to five minutes"),
+            (
+                !restart.is_default(),
+                "restart",
+                "replicas are always restarted, with a backoff of ten seconds to five minutes",
+            ),
             (stop.is_some(), "stop", "PID 1 receives the image's stop signal"),
             (drains && !can_sleep, "drain", "before Kubernetes 1.30, replicas terminate without draining"),
         ]);
@@ -206,7 +210,8 @@ impl Compiler<'_> {
         pod.spec.termination_grace_period_seconds = Some(i64::from(drain) + i64::from(seconds(*stop_grace)));
         pod.container.termination_message_policy = Some("FallbackToLogsOnError".into());
         if matches!(&workload.unit.run, Run::Container(container) if container.host_network) && !ports.is_empty() {
-            self.findings.differs("network = \"host\"", "all replicas use the same host ports, so at most one runs per node");
+            self.findings
+                .differs("network = \"host\"", "all replicas use the same host ports, so at most one runs per node");
         }
         match workload.kind {
             WorkloadKind::Job(_) => pod.spec.restart_policy = Some("Never".into()),

@@ -81,7 +81,8 @@ impl Compiler<'_> {
             pod.spec.dns_policy = Some("ClusterFirstWithHostNet".into());
         }
         if !devices.is_empty() {
-            self.findings.reject("devices", "pods only get devices from a device plugin; request the device in resources");
+            self.findings
+                .reject("devices", "pods only get devices from a device plugin; request the device in resources");
         }
         // The pause container becomes PID 1 and reaps zombies.
         pod.spec.share_process_namespace = init.then_some(true);
@@ -207,7 +208,11 @@ impl Compiler<'_> {
         .filter(|context| *context != Default::default());
         self.findings.differ([
             (!limits.is_empty(), "limits", "the container runtime's defaults apply"),
-            (!capabilities.is_empty() && user != Some(0), "capabilities", "only effective for processes that run as root"),
+            (
+                !capabilities.is_empty() && user != Some(0),
+                "capabilities",
+                "only effective for processes that run as root",
+            ),
         ]);
         if let Some(workdir) = workdir.as_deref().map(|workdir| variables.expand(workdir)) {
             let is_own = !workdir.starts_with('/');
@@ -223,8 +228,7 @@ impl Compiler<'_> {
     fn account_id(&mut self, account: &str) -> i64 {
         let number = if account == "root" { Some(0) } else { account.parse::<i32>().ok().filter(|id| *id >= 0) };
         if number.is_none() {
-            self.findings
-                .reject("user", format!("Kubernetes requires numeric user and group IDs, not {account:?}"));
+            self.findings.reject("user", format!("Kubernetes requires numeric user and group IDs, not {account:?}"));
         }
         number.unwrap_or_default().into()
     }

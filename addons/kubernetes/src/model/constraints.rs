@@ -97,7 +97,10 @@ impl Constraints {
             spread.weight = hint.weight;
         }
         for rule in spec.topology_spread_constraints.iter().flatten().take(MAX_RULES) {
-            own.unsupported_if(!selects(rule.label_selector.as_ref(), labels), "its topology spread constraint selects other pods");
+            own.unsupported_if(
+                !selects(rule.label_selector.as_ref(), labels),
+                "its topology spread constraint selects other pods",
+            );
             let spread = own.spread(&rule.topology_key);
             if rule.when_unsatisfiable == "DoNotSchedule" {
                 spread.max_skew = u32::try_from(rule.max_skew).ok();

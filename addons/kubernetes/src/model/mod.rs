@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_placement::{
-    Schedulability, Assignment, ChangeKind, Demand, Effort, Engine, Explanation, Host, Improvement, Placement, ReplicaId,
-    Solution,
+    Assignment, ChangeKind, Demand, Effort, Engine, Explanation, Host, Improvement, Placement, ReplicaId,
+    Schedulability, Solution,
 };
 use icefield_spec::{Affinity, Amount, Bytes, Cpu, Name, Prefer, ReplicaIndex, Revision, Rules, ServiceName};
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
@@ -274,8 +274,9 @@ impl Snapshot {
                 self.pods.iter().filter(|other| other.id.namespace == pod.id.namespace && !other.is_terminating);
             others.any(|other| selects(Some(selector), &other.labels) != pod.is_spread_with(other))
         };
-        let is_mixed =
-            || pod.constraints.counted.iter().any(differs).then_some("its topology spread counts pods of other workloads");
+        let is_mixed = || {
+            pod.constraints.counted.iter().any(differs).then_some("its topology spread counts pods of other workloads")
+        };
         pod.constraints.unsupported.or_else(is_mixed)
     }
 

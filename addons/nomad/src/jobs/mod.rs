@@ -120,7 +120,8 @@ impl JobWriter<'_> {
         self.tasks(workload, &mut group);
         if unit.is_singleton() {
             group.disconnect = Some(api::DisconnectStrategy { replace: false });
-            self.findings.differs("singleton", "only rescheduled off a lost node once an operator stops the allocation");
+            self.findings
+                .differs("singleton", "only rescheduled off a lost node once an operator stops the allocation");
         }
         let effect = "offset by 50 and clamped to 1-100; preemption needs a difference above 10";
         self.findings.differ([(priority != 0, "priority", effect)]);
@@ -173,7 +174,11 @@ impl JobWriter<'_> {
         let interval = (delay * u64::from(attempts + 1)).max(nanos(restart.max_backoff)).max(5_000_000_000);
         group.restart_policy = api::RestartPolicy { attempts, interval, delay, mode };
         self.findings.differ([
-            (!restart.is_default(), "restart", "the backoff is constant, and a replica that exhausts its attempts is rescheduled"),
+            (
+                !restart.is_default(),
+                "restart",
+                "the backoff is constant, and a replica that exhausts its attempts is rescheduled",
+            ),
             (service.autoscale.is_some(), "replicas = auto()", "fixed at the minimum replica count"),
             (service.metrics.is_some(), "metrics", "they are not scraped"),
             (service.daemon, "update", "Nomad's defaults for system jobs apply"),
@@ -301,11 +306,7 @@ impl JobWriter<'_> {
             timeout: nanos(health.timeout).max(1_000_000_000),
             ..Default::default()
         };
-        self.findings.differ([(
-            matches!(health.probe, Probe::Grpc { .. }),
-            "grpc()",
-            "falls back to a TCP check",
-        )]);
+        self.findings.differ([(matches!(health.probe, Probe::Grpc { .. }), "grpc()", "falls back to a TCP check")]);
         let Probe::Http { path, http, .. } = &health.probe else { return check };
         let looks_closer = !http.status.is_empty() || http.contains.is_some();
         self.findings.differ([(looks_closer, "http(status, contains)", "every status below 400 is healthy")]);

@@ -145,8 +145,7 @@ impl JobWriter<'_> {
             let Some(port) = ports.get_key_value("http").or(ports.iter().next()).map(|(port, _)| port) else {
                 continue;
             };
-            let effect =
-                "endpoints list only the http port (or the first port) and include unhealthy replicas; …_HOST points to a single \
+            let effect = "endpoints list only the http port (or the first port) and include unhealthy replicas; …_HOST points to a single \
                  replica";
             self.findings.differs("uses", effect);
             let registered = self.registered(name, port);
@@ -203,9 +202,7 @@ impl JobWriter<'_> {
     fn package(&mut self, package: &Package, directory: &str, task: &mut api::Task) {
         for file in Workload::files(package, self.packages, &mut self.findings) {
             let Ok(text) = std::str::from_utf8(&file.bytes) else {
-                return self
-                    .findings
-                    .reject("directory()", format!("cannot embed binary file {} in a job", file.path));
+                return self.findings.reject("directory()", format!("cannot embed binary file {} in a job", file.path));
             };
             task.templates.push(literal(
                 format!("{directory}/{}", file.path),

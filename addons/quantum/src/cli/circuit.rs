@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use icefield::CommandError;
-use icefield::output;
 use icefield::paint::style;
+use icefield::{CommandError, output};
 use icefield_spec::{Bytes, Millis};
 use icefield_worker::{Limits, run_worker};
 
@@ -71,8 +70,7 @@ fn input(text: &str) -> Result<(String, f64), &'static str> {
 }
 
 fn method() -> impl TypedValueParser<Value = Method> {
-    let find =
-        |name: String| Method::ALL.into_iter().find(|method| method.name() == name).ok_or("unknown method");
+    let find = |name: String| Method::ALL.into_iter().find(|method| method.name() == name).ok_or("unknown method");
     PossibleValuesParser::new(Method::ALL.map(Method::name)).try_map(find)
 }
 

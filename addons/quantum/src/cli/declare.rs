@@ -2,43 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use icefield::CommandError;
-use icefield::packages;
-use icefield_command::client::applied_spec;
+
+use icefield::{CommandError, packages};
 use icefield_api::operations::GetCaller;
-use icefield_api::ApplyRequest;
-use icefield_api::Stack;
-use icefield_api::SecretRequest;
-use icefield_api::SecretValue;
+use icefield_api::{ApplyRequest, SecretRequest, SecretValue, Stack};
 use icefield_client::Client;
-use icefield_spec::Affinity;
-use icefield_spec::Allow;
-use icefield_spec::Bytes;
-use icefield_spec::ConfigFile;
-use icefield_spec::Cpu;
-use icefield_spec::StackName;
-use icefield_spec::FileContent;
-use icefield_spec::FileMode;
-use icefield_spec::Millis;
-use icefield_spec::Name;
-use icefield_spec::Port;
-use icefield_spec::Prefer;
-use icefield_spec::RepositoryName;
-use icefield_spec::Rules;
-use icefield_spec::Run;
-use icefield_spec::Service;
-use icefield_spec::ServiceName;
-use icefield_spec::Spec;
-use icefield_spec::Spread;
-use icefield_spec::Unit;
+use icefield_command::client::applied_spec;
+use icefield_spec::{
+    Affinity, Allow, Bytes, ConfigFile, Cpu, FileContent, FileMode, Millis, Name, Port, Prefer, RepositoryName, Rules,
+    Run, Service, ServiceName, Spec, Spread, StackName, Unit,
+};
+
 use super::circuit::random;
-use super::package;
-use super::systems;
-use crate::Gang;
-use crate::RunKey;
-use crate::Task;
-
-
+use super::{package, systems};
+use crate::{Gang, RunKey, Task};
 
 /// The command of a replica. It also tells runs from other services.
 const COMMAND: [&str; 2] = [package::PROGRAM, "replica"];
@@ -130,8 +107,7 @@ impl Draft {
     /// Returns the request that declares the run, without its secrets, so that it can be planned before they exist.
     pub(super) fn request(&self, shape: &Shape) -> Result<ApplyRequest, CommandError> {
         let mut spec = self.spec.clone();
-        let port =
-            Name::new(Gang::PORT).map_err(|error| CommandError::caused_by("invalid port name", &error))?;
+        let port = Name::new(Gang::PORT).map_err(|error| CommandError::caused_by("invalid port name", &error))?;
         for service in spec.services.values_mut() {
             service.replicas = shape.replicas;
             service.unit.memory = shape.memory;

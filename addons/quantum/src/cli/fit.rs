@@ -1,25 +1,15 @@
 //! The choice of a run's replicas. The nodes' free memory rules out most shapes, and the servers' plan decides about the rest.
 
-use icefield::CommandError;
-use icefield::connect;
 use icefield::render::count;
-use icefield_command::client::applied_spec;
-use icefield_api::NodeState;
-use icefield_api::NodeStatus;
-use icefield_api::Status;
-use icefield_api::UnplacedReason;
+use icefield::{CommandError, connect};
+use icefield_api::{NodeState, NodeStatus, Status, UnplacedReason};
 use icefield_client::Client;
-use icefield_spec::Bytes;
-use icefield_spec::Name;
-use super::declare::Draft;
-use super::declare::Locality;
-use super::declare::Shape;
-use super::declare::is_run;
-use super::render::memory;
-use crate::ControlFlow;
-use crate::Method;
-use crate::Task;
+use icefield_command::client::applied_spec;
+use icefield_spec::{Bytes, Name};
 
+use super::declare::{Draft, Locality, Shape, is_run};
+use super::render::memory;
+use crate::{ControlFlow, Method, Task};
 
 /// Topology labels, from narrowest to widest.
 const LOCALITY_LABELS: [&str; 2] = ["rack", "zone"];
@@ -66,7 +56,8 @@ pub(super) async fn choose(
     let labels = match within {
         Some(label) => vec![Some(label.to_owned())],
         None => {
-            let known = LOCALITY_LABELS.into_iter().filter(|label| nodes.iter().any(|node| node.labels.contains_key(*label)));
+            let known =
+                LOCALITY_LABELS.into_iter().filter(|label| nodes.iter().any(|node| node.labels.contains_key(*label)));
             known.map(|label| Some(label.to_owned())).chain([None]).collect()
         }
     };
@@ -80,8 +71,9 @@ pub(super) async fn choose(
         None => {
             let mut error = fitting.refusal(replicas).await?;
             if spec.services.keys().any(|name| is_run(&spec, name)) {
-                error = error
-                    .hint("other runs hold their resources until their results are fetched; see `icefield quantum list`");
+                error = error.hint(
+                    "other runs hold their resources until their results are fetched; see `icefield quantum list`",
+                );
             }
             if !reservations.is_empty() {
                 error = error.hint("some capacity is reserved for forecast load; see `icefield status`");

@@ -1,30 +1,22 @@
 //! Follows a run by executing a command in its first replica. This uses the same path and permissions as `icefield exec`.
 
 use std::cell::RefCell;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
 use console::Term;
 use futures_util::StreamExt as _;
-use icefield::CommandError;
-use icefield::output;
 use icefield::render::LiveText;
-use icefield_command::rollout::StatusFollower;
+use icefield::{CommandError, output};
+use icefield_api::{ReplicaState, ServiceStatus, SessionRequest};
+use icefield_client::{Client, ClientError};
 use icefield_command::client::applied_spec;
-use icefield_api::ReplicaState;
-use icefield_api::ServiceStatus;
-use icefield_api::SessionRequest;
-use icefield_client::Client;
-use icefield_client::ClientError;
-use icefield_spec::ReplicaIndex;
-use icefield_spec::ServiceName;
-use super::declare::REPLICAS;
-use super::declare::TIMEOUT;
+use icefield_command::rollout::StatusFollower;
+use icefield_spec::{ReplicaIndex, ServiceName};
+
+use super::declare::{REPLICAS, TIMEOUT};
 use super::package::PROGRAM;
 use super::render;
-use crate::RunState;
-use crate::Stage;
-
-
+use crate::{RunState, Stage};
 
 /// The longest line with a state.
 const MAX_LINE: usize = 128 << 20;
@@ -56,8 +48,7 @@ struct Display {
 impl Display {
     fn refresh(&mut self) -> Result<(), CommandError> {
         let silent = self.changed.elapsed().as_secs() / STALL_THRESHOLD.as_secs() * STALL_THRESHOLD.as_secs();
-        let waiting =
-            self.waiting.clone().or_else(|| (silent > 0).then(|| format!("no progress for {silent} s")));
+        let waiting = self.waiting.clone().or_else(|| (silent > 0).then(|| format!("no progress for {silent} s")));
         let line = render::progress(&self.state, waiting.as_deref());
         if self.live.is_live() {
             return self.live.show(&line);
@@ -147,9 +138,8 @@ async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) 
                     return Ok(RunState::Failed("its results are too large".into()));
                 }
                 if part.ends_with(b"\n") {
-                    let state: RunState = serde_json::from_slice(&std::mem::take(&mut line)).map_err(|error| {
-                        CommandError::caused_by(format!("cannot read the state of {run}"), &error)
-                    })?;
+                    let state: RunState = serde_json::from_slice(&std::mem::take(&mut line))
+                        .map_err(|error| CommandError::caused_by(format!("cannot read the state of {run}"), &error))?;
                     if state.is_final() {
                         return Ok(state);
                     }
@@ -177,8 +167,9 @@ async fn replicas(
     let mut statuses = StatusFollower::new(client);
     loop {
         let status = statuses.next(Duration::from_secs(1)).await;
-        let status = status
-            .map_err(|error| error.hint(format!("the run continues; wait for it with `icefield quantum result {run}`")))?;
+        let status = status.map_err(|error| {
+            error.hint(format!("the run continues; wait for it with `icefield quantum result {run}`"))
+        })?;
         if let Some(status) = status {
             let service = status.services.iter().find(|service| service.name == *run && service.desired > 0);
             let ServiceStatus { replicas, desired, .. } =

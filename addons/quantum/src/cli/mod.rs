@@ -11,33 +11,21 @@ mod replica;
 mod systems;
 
 use std::process::ExitCode;
-use clap::Args;
-use clap::Subcommand;
+
+use clap::{Args, Subcommand};
 use futures_util::StreamExt as _;
-use icefield::CommandError;
-use icefield::args::ClusterArgs;
-use icefield::args::JsonArgs;
-use icefield_command::client::applied_spec;
-use icefield::addon;
-use icefield::connect;
-use icefield::output;
-use icefield_api::SCHEMA;
-use icefield_api::ServiceStatus;
+use icefield::args::{ClusterArgs, JsonArgs};
+use icefield::{CommandError, addon, connect, output};
+use icefield_api::{SCHEMA, ServiceStatus};
 use icefield_client::Client;
-use icefield_spec::Cpu;
-use icefield_spec::Name;
-use icefield_spec::ServiceName;
-use tokio::signal::unix::SignalKind;
-use tokio::signal::unix::signal;
+use icefield_command::client::applied_spec;
+use icefield_spec::{Cpu, Name, ServiceName};
+use tokio::signal::unix::{SignalKind, signal};
+
 use self::circuit::CircuitArgs;
 use self::declare::Draft;
 use self::propose::ProposeArgs;
-use crate::Outcome;
-use crate::RunState;
-use crate::Stage;
-use crate::Task;
-
-
+use crate::{Outcome, RunState, Stage, Task};
 
 /// The exit code after Ctrl-C.
 const INTERRUPTED: u8 = 130;

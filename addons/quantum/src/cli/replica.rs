@@ -3,8 +3,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::str::FromStr;
 
-use icefield::CommandError;
-use icefield::{connect, daemon, open_files};
+use icefield::{CommandError, connect, daemon, open_files};
 use icefield_spec::file_variable;
 
 use super::declare::{KEY, REPLICAS};
@@ -58,5 +57,7 @@ fn gang() -> Result<Gang, CommandError> {
 
 fn variable<T: FromStr>(name: &str) -> Result<T, CommandError> {
     let value = std::env::var(name).ok().and_then(|value| value.parse().ok());
-    value.ok_or_else(|| CommandError::new(format!("{name} is missing or invalid; this command must be started by an agent")))
+    value.ok_or_else(|| {
+        CommandError::new(format!("{name} is missing or invalid; this command must be started by an agent"))
+    })
 }

@@ -15,7 +15,7 @@ use futures_util::future::try_join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::arrivals::{IncomingConnections, HANDSHAKE_TIMEOUT, Stream, configure};
+use super::arrivals::{HANDSHAKE_TIMEOUT, IncomingConnections, Stream, configure};
 use super::peers::{self, Peer};
 use super::{Gang, Links};
 

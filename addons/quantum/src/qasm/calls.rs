@@ -54,7 +54,8 @@ impl Caller {
 impl Lowering<'_> {
     /// Records `def NAME(PARAMETERS) -> TYPE { BODY }`.
     pub(super) fn define(&mut self, head: &[Token], body: &[Statement]) -> Result<(), QasmError> {
-        let malformed = || head[0].error("invalid subroutine definition").hint("write def NAME(TYPE NAME, …) -> TYPE { … }");
+        let malformed =
+            || head[0].error("invalid subroutine definition").hint("write def NAME(TYPE NAME, …) -> TYPE { … }");
         let (parameters, end) = group(head, 2, "(").ok_or_else(malformed)?;
         let parameters: Option<Vec<Declaration>> = items(parameters).into_iter().map(Declaration::parse).collect();
         let result = match &head[end..] {

@@ -140,7 +140,8 @@ impl Lowering<'_> {
         if let Some(declaration) = Declaration::parse(tokens) {
             return self.declare(&declaration, scope);
         }
-        if let Some(problem) = self.undeclared_in_measurement(tokens, scope).or_else(|| gates::repeated_operand(tokens)) {
+        if let Some(problem) = self.undeclared_in_measurement(tokens, scope).or_else(|| gates::repeated_operand(tokens))
+        {
             return self.tolerate(problem);
         }
         let tokens = self.rewrite(tokens, scope)?;

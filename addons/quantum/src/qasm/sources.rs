@@ -40,7 +40,8 @@ impl Sources {
         }
         let mut bytes = Vec::new();
         fs::File::open(path)?.take(self.bytes_left + 1).read_to_end(&mut bytes)?;
-        let too_large = || io::Error::other(format!("a program may be at most {} MiB with its includes", MAX_BYTES >> 20));
+        let too_large =
+            || io::Error::other(format!("a program may be at most {} MiB with its includes", MAX_BYTES >> 20));
         self.bytes_left = self.bytes_left.checked_sub(bytes.len() as u64).ok_or_else(too_large)?;
         String::from_utf8(bytes).map_err(|_| io::Error::other("invalid UTF-8"))
     }

@@ -33,9 +33,7 @@ pub enum SimulationError {
         place: String,
     },
     /// The state has outgrown its memory.
-    #[error(
-        "the state does not fit in memory: {operation} needs {required} {unit}, but the limit is {limit}"
-    )]
+    #[error("the state does not fit in memory: {operation} needs {required} {unit}, but the limit is {limit}")]
     TooLarge {
         /// The operation of the library.
         operation: String,

@@ -54,7 +54,10 @@ fn a_subroutine_takes_registers_and_returns_bits() {
         result = measure data;";
     assert_eq!(certain(code), "000 10");
     let wrong = code.replace("parities(data, helper)", "parities(data, data)");
-    assert_eq!(refusal(&wrong), "main.qasm:9: an argument has a different number of qubits than the subroutine declares");
+    assert_eq!(
+        refusal(&wrong),
+        "main.qasm:9: an argument has a different number of qubits than the subroutine declares"
+    );
 }
 
 #[test]
@@ -164,10 +167,7 @@ fn errors_report_their_line() {
         ("opaque magic a;", "2: an opaque gate has no definition, so it cannot be simulated"),
         ("h q;\nhadamard q;", "3: `hadamard` is not a known gate or statement"),
         ("h q;\nfor int i in [0:2] {\n x q[i];\n}\nh q;", "4: invalid qubit index 2 (register size: 2)"),
-        (
-            "extern f(int) -> int;\nint a = f(1);",
-            "3: `f` is extern and cannot be called in a simulation",
-        ),
+        ("extern f(int) -> int;\nint a = f(1);", "3: `f` is extern and cannot be called in a simulation"),
         ("def f(qubit a) { f(a); }\nf(q[0]);", "2: the calls are nested too deeply"),
         ("def f(qubit a) { x a; }\nctrl @ f(q[0]);", "3: `f` is a subroutine, not a gate"),
         ("def f() -> bool { return true; }\nwhile (f()) { }", "3: `f` cannot be called in the condition of a `while`"),

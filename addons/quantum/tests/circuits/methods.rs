@@ -1,4 +1,4 @@
-use icefield_quantum::{Method, Observable, Settings, Task, InvalidTask};
+use icefield_quantum::{InvalidTask, Method, Observable, Settings, Task};
 
 use super::{outcome, program};
 

@@ -1,19 +1,14 @@
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use icefield_api::{ApplyRequest, ApplyResponse, ErrorCode};
 use icefield_build::packages;
 use icefield_build::packages::SendError;
+use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
 use icefield_command::client::NO_WAIT;
-use icefield_api::ApplyRequest;
-use icefield_api::ApplyResponse;
-use icefield_api::ErrorCode;
-use icefield_client::Client;
-use icefield_client::ClientError;
-use icefield_spec::Name;
-use icefield_spec::Spec;
+use icefield_spec::{Name, Spec};
+
 use crate::DevSecrets;
-
-
 
 /// The timeout for the servers to start and elect a leader.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -3,29 +3,22 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
-use icefield_command::CommandError;
-use icefield_command::Reporter;
+
 use icefield_build::BuildOptions;
-use icefield_nix::NixConfig;
 use icefield_client::Client;
+use icefield_command::{CommandError, Reporter};
 use icefield_fs::write_private;
+use icefield_nix::NixConfig;
 use icefield_pki::LocalToken;
 use icefield_spec::Name;
 use rustix::process::Signal;
 use tokio::sync::mpsc;
-use crate::DevGit;
-use crate::RunningGit;
-use crate::Layout;
-use crate::Running;
-use crate::RunningNode;
-use crate::RunningServer;
-use super::process::ProcessSpec;
-use super::process::Supervised;
+
+use super::process::{ProcessSpec, Supervised};
 use super::reserved_port::ReservedPort;
 use super::slots::Slots;
 use super::stop::kill_replicas;
-
-
+use crate::{DevGit, Layout, Running, RunningGit, RunningNode, RunningServer};
 
 /// The processes of a dev cluster.
 #[derive(Debug)]
@@ -195,8 +188,10 @@ impl DevCluster {
         Client::local(&self.token, self.urls())
     }
 
-/// Returns the token that the cluster accepts.
-pub const fn token(&self) -> &LocalToken { &self.token }
+    /// Returns the token that the cluster accepts.
+    pub const fn token(&self) -> &LocalToken {
+        &self.token
+    }
 
     /// Returns the URLs of the servers.
     pub fn urls(&self) -> Vec<String> {

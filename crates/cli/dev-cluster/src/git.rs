@@ -3,20 +3,17 @@
 use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
-use icefield_fleet::ssh_keys::read_ssh_keys;
-use icefield_command::ROOT_FILE;
-use icefield_command::CommandError;
-use icefield_command::private_files::private_directory;
-use icefield_command::environment::home;
-use icefield_command::environment::variable;
-use icefield_gitops::check_tools;
+
 use icefield_build::BuildOptions;
+use icefield_command::environment::{home, variable};
+use icefield_command::private_files::private_directory;
+use icefield_command::{CommandError, ROOT_FILE};
+use icefield_fleet::ssh_keys::read_ssh_keys;
 use icefield_fs::write_private;
-use serde::Deserialize;
-use serde::Serialize;
+use icefield_gitops::check_tools;
+use serde::{Deserialize, Serialize};
+
 use crate::Layout;
-
-
 
 /// The fleet of `icefield dev --push` without a file.
 const FLEET: &str =
@@ -35,7 +32,7 @@ pub struct RunningGit {
     /// The SSH port on 127.0.0.1.
     pub ssh: u16,
     /// The HTTP port on 127.0.0.1.
-pub http: u16,
+    pub http: u16,
 }
 
 impl DevGit {

@@ -1,29 +1,20 @@
-use std::fs;
-use std::fs::DirBuilder;
-use std::fs::File;
-use std::fs::Permissions;
-use std::io;
+use std::fs::{DirBuilder, File, Permissions};
 use std::net::SocketAddr;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::os::unix::fs::MetadataExt as _;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
-use std::path::PathBuf;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
-use icefield_command::private_files::private_directory;
-use icefield_command::private_files::read_private;
-use icefield_command::CommandError;
+use std::{fs, io};
+
 use icefield_client::Client;
+use icefield_command::CommandError;
+use icefield_command::private_files::{private_directory, read_private};
 use icefield_fs::write_private;
 use icefield_pki::LocalToken;
-use rustix::fs::FlockOperation;
-use rustix::fs::flock;
+use rustix::fs::{FlockOperation, flock};
 use rustix::process::geteuid;
-use serde::Deserialize;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+
 use crate::RunningGit;
-
-
 
 /// The name of the file with the list of running processes.
 const RUNNING: &str = "dev.json";
@@ -189,7 +180,10 @@ impl Layout {
             // An earlier command may have created the directory above for this user alone.
             for directory in [root.parent(), Some(&root)].into_iter().flatten() {
                 make_traversable(directory).map_err(|error| {
-                    CommandError::caused_by(format!("cannot make {} traversable for service users", directory.display()), &error)
+                    CommandError::caused_by(
+                        format!("cannot make {} traversable for service users", directory.display()),
+                        &error,
+                    )
                 })?;
             }
         }

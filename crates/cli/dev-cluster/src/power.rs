@@ -1,18 +1,11 @@
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
-use std::time::Instant;
-use icefield_command::CommandError;
-use icefield_command::Reporter;
-use rustix::process::Pid;
-use rustix::process::PidfdFlags;
-use rustix::process::Signal;
-use rustix::process::pidfd_open;
-use rustix::process::pidfd_send_signal;
-use crate::Layout;
-use crate::Registry;
+use std::time::{Duration, Instant};
 
+use icefield_command::{CommandError, Reporter};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
+use crate::{Layout, Registry};
 
 /// The timeout for the supervisor to notice that the agent is gone.
 const TIMEOUT: Duration = Duration::from_secs(5);

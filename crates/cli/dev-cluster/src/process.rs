@@ -3,18 +3,13 @@ use std::fs;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::time::Duration;
-use std::time::Instant;
-use icefield_command::environment::own_binary;
-use rustix::process::Pid;
-use rustix::process::Signal;
-use rustix::process::kill_process;
-use tokio::process::Child;
-use tokio::process::Command;
-use tokio::sync::mpsc;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use std::time::{Duration, Instant};
 
+use icefield_command::environment::own_binary;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::{Child, Command};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 
 /// A dev cluster process that is restarted whenever it exits.
 #[derive(Debug)]

@@ -1,21 +1,16 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_command::private_files::existing_directory;
-use icefield_command::private_files::private_directory;
-use icefield_command::private_files::read_private;
-use icefield_command::environment::home;
+use std::path::{Path, PathBuf};
+
 use icefield_command::CommandError;
+use icefield_command::environment::home;
+use icefield_command::private_files::{existing_directory, private_directory, read_private};
 use icefield_spec::Revision;
 use rustix::process::geteuid;
-use serde::Deserialize;
-use serde::Serialize;
-use crate::Layout;
-use crate::Running;
+use serde::{Deserialize, Serialize};
+
 use super::layout::write_json;
-
-
+use crate::{Layout, Running};
 
 /// The list of this user's dev clusters, which lets commands find them automatically.
 #[derive(Debug)]

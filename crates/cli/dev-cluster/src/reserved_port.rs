@@ -1,21 +1,10 @@
 use std::io;
-use std::net::Ipv4Addr;
-use std::net::SocketAddr;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::OwnedFd;
-use rustix::net::sockopt::set_socket_reuseaddr;
-use rustix::net::sockopt::set_socket_reuseport;
-use rustix::net::AddressFamily;
-use rustix::net::Shutdown;
-use rustix::net::SocketFlags;
-use rustix::net::SocketType;
-use rustix::net::bind;
-use rustix::net::listen as listen_to;
-use rustix::net::shutdown;
-use rustix::net::socket_with;
-use tokio::net::TcpListener;
-use tokio::net::TcpSocket;
 
+use rustix::net::sockopt::{set_socket_reuseaddr, set_socket_reuseport};
+use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, bind, listen as listen_to, shutdown, socket_with};
+use tokio::net::{TcpListener, TcpSocket};
 
 /// A port of 127.0.0.1 on which no other user of this machine can listen, not even while the server is down.
 ///

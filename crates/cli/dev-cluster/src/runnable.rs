@@ -1,8 +1,5 @@
 use icefield_command::CommandError;
-use icefield_spec::Run;
-use icefield_spec::Spec;
-use icefield_spec::Unit;
-
+use icefield_spec::{Run, Spec, Unit};
 
 /// Removes the services and jobs whose runtime is not installed from `spec`. Returns a message for each.
 ///

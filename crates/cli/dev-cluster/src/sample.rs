@@ -1,9 +1,7 @@
 use std::collections::BTreeMap;
+
 use icefield_command::CommandError;
-use icefield_spec::Name;
-use icefield_spec::Spec;
-
-
+use icefield_spec::{Name, Spec};
 
 /// The maximum number of agents. More would be a load test, not development.
 pub const MAX_AGENTS: u64 = 64;

@@ -1,17 +1,12 @@
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::io::Read;
+
+use icefield_api::{SecretRequest, SecretValue};
+use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
-use icefield_api::SecretRequest;
-use icefield_api::SecretValue;
-use icefield_client::Client;
-use icefield_client::ClientError;
-use icefield_spec::Name;
-use icefield_spec::Spec;
-
-
+use icefield_spec::{Name, Spec};
 
 /// The start of the line about secrets that got random values. `dev --detach` looks for it in the log.
 pub const UNSET: &str = "no value set for ";

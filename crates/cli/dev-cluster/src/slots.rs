@@ -1,20 +1,16 @@
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::ErrorKind;
-use std::net::Ipv4Addr;
-use std::net::UdpSocket;
+use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
+
 use icefield_command::CommandError;
-use icefield_spec::PortRange;
-use icefield_spec::Revision;
-use serde::Deserialize;
-use serde::Serialize;
-use crate::Layout;
+use icefield_spec::{PortRange, Revision};
+use serde::{Deserialize, Serialize};
+
 use super::layout::write_json;
 use super::reserved_port::ReservedPort;
-
-
+use crate::Layout;
 
 /// The ports and addresses of a dev cluster. All nodes share this machine, so each gets a loopback address and a range of ports
 /// of its own. They are saved with the data, so that replicas keep them after a restart.

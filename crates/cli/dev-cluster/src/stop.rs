@@ -1,20 +1,11 @@
 use std::path::PathBuf;
+
 use icefield_command::private_files::existing_directory;
-use icefield_command::CommandError;
-use icefield_command::Reporter;
-use rustix::event::PollFd;
-use rustix::event::PollFlags;
-use rustix::event::Timespec;
-use rustix::event::poll;
-use rustix::process::Pid;
-use rustix::process::PidfdFlags;
-use rustix::process::Signal;
-use rustix::process::pidfd_open;
-use rustix::process::pidfd_send_signal;
-use crate::Layout;
-use crate::Registry;
+use icefield_command::{CommandError, Reporter};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-
+use crate::{Layout, Registry};
 
 /// The shutdown timeout of a cluster.
 const TIMEOUT: Timespec = Timespec { tv_sec: 30, tv_nsec: 0 };
@@ -65,7 +56,8 @@ fn end(layout: &Layout) -> Result<(), CommandError> {
     // A pidfd is readable once its process has exited.
     let ended = poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&TIMEOUT)).map_err(|error| fail(&error))?;
     if ended == 0 {
-        return Err(CommandError::new("timed out waiting for the dev cluster to stop").hint(format!("kill -9 {}", pid.as_raw_nonzero())));
+        return Err(CommandError::new("timed out waiting for the dev cluster to stop")
+            .hint(format!("kill -9 {}", pid.as_raw_nonzero())));
     }
     Ok(())
 }

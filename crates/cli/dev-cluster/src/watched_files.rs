@@ -1,12 +1,9 @@
 use std::collections::HashMap;
 use std::fs;
-use std::path::Path;
-use std::path::PathBuf;
-use std::time::Duration;
-use std::time::Instant;
-use std::time::SystemTime;
-use icefield_spec::Revision;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
 
+use icefield_spec::Revision;
 
 /// Files and directories that are polled for changes. A directory changes when an entry is added or removed.
 #[derive(Debug)]

@@ -8,28 +8,20 @@
 //!
 //! An add-on in Rust calls [`main`].
 
-use std::ffi::OsStr;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process;
 use std::process::ExitCode;
-use icefield_command::environment::variable;
-use icefield_command::environment::CORE_BINARY;
+
+use clap::{Args, Command, FromArgMatches as _, Subcommand as _};
 use icefield_command::CommandError;
-use clap::Args;
-use clap::Command;
-use clap::FromArgMatches as _;
-use clap::Subcommand as _;
-use rustix::fs::Access;
-use rustix::fs::access;
+use icefield_command::environment::{CORE_BINARY, variable};
+use rustix::fs::{Access, access};
+
 use crate::args::ClusterArgs;
 use crate::environment::without_empty_variables;
-use crate::cli;
-use crate::render;
-
-
+use crate::{cli, render};
 
 /// The names and summaries of the add-ons in this repository.
 pub(crate) const KNOWN: [(&str, &str); 3] = [
@@ -38,10 +30,8 @@ pub(crate) const KNOWN: [(&str, &str); 3] = [
     ("quantum", "Simulates quantum circuits"),
 ];
 
-
 /// The environment variable with the path of the `icefield` binary.
 const ICEFIELD: &str = "ICEFIELD";
-
 
 /// Runs this process as the add-on `name`: parses the command line as `A` and `--server`, calls `run`, and reports errors and
 /// exit codes as `icefield` does.

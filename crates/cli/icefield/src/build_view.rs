@@ -1,15 +1,14 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
-use icefield_command::paint::style;
-use icefield_build::BuildListener;
+
 use console::Term;
-use icefield_nix::Event;
-use icefield_nix::Target;
+use icefield_build::BuildListener;
+use icefield_command::paint::style;
+use icefield_nix::{Event, Target};
 use parking_lot::Mutex;
+
 use crate::render::LiveText;
-
-
 
 /// A listener that shows the progress of builds on stderr.
 pub(crate) struct BuildView {

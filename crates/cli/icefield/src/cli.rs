@@ -1,17 +1,13 @@
 use std::ffi::OsString;
+
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use icefield_command::CommandError;
-use clap::CommandFactory as _;
-use clap::FromArgMatches as _;
-use clap::Parser;
-use clap::Subcommand;
+
 use crate::args::ClusterArgs;
 use crate::command_groups::with_groups;
 use crate::environment::without_empty_variables;
 use crate::platform::Delegation;
-use crate::addon;
-use crate::commands;
-
-
+use crate::{addon, commands};
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 error, 2 changes pending (`plan` only), 3 rollout failed,\n\
                           4 rollout still in progress (`apply`, `dev --detach`), 130 Ctrl-C";

@@ -1,6 +1,6 @@
 use std::fmt::Write as _;
-use clap::Command;
 
+use clap::Command;
 
 /// The top-level commands by group, most used first.
 pub(crate) const GROUPS: [(&str, &[&str]); 6] = [

@@ -2,35 +2,20 @@
 
 use std::path::Path;
 use std::time::Duration;
-use icefield_command::environment::variable;
+
+use icefield_api::{Stale, is_local_url};
+use icefield_client::{Client, Http, HttpOptions};
 use icefield_command::CommandError;
+pub use icefield_command::client::{Connector, NO_WAIT, checked, is_dev_cluster, public_http};
+use icefield_command::environment::variable;
+pub use icefield_command::environment::{ca_bundle_path, now, runtime};
 use icefield_dev_cluster::Registry;
-use icefield_api::Stale;
-use icefield_api::is_local_url;
-use icefield_client::Client;
-use icefield_client::Http;
-use icefield_client::HttpOptions;
-pub use icefield_command::client::Connector;
-pub use icefield_command::client::NO_WAIT;
-pub use icefield_command::client::checked;
-pub use icefield_command::client::is_dev_cluster;
-pub use icefield_command::client::public_http;
-pub use icefield_command::environment::ca_bundle_path;
-pub use icefield_command::environment::now;
-pub use icefield_command::environment::runtime;
-use icefield_pki::Fingerprint;
-use icefield_pki::LocalToken;
-use icefield_pki::UserToken;
-use icefield_pki::joining_config;
+use icefield_pki::{Fingerprint, LocalToken, UserToken, joining_config};
 use icefield_spec::Timestamp;
-use crate::args::ClusterArgs;
-use crate::args::StaleArgs;
+
+use crate::args::{ClusterArgs, StaleArgs};
 use crate::login_file::LoginFile;
-use crate::output;
-use crate::render;
-
-
-
+use crate::{output, render};
 
 /// The HTTP settings for users. Each request gets its own connection, because `icefield logs` reads several streams in turn: on a shared
 /// connection, the stalled ones would exhaust the flow-control window.
@@ -55,7 +40,9 @@ pub fn find(cluster: &ClusterArgs) -> Result<Option<Client>, CommandError> {
 }
 
 impl Connector for ClusterArgs {
-fn connect(&self) -> Result<Option<Client>, CommandError> { find(self) }
+    fn connect(&self) -> Result<Option<Client>, CommandError> {
+        find(self)
+    }
 }
 
 /// Returns the client that [`find`] returns, or an error if there is none.
@@ -66,14 +53,12 @@ pub fn require(cluster: &ClusterArgs) -> Result<Client, CommandError> {
     })
 }
 
-
 /// Warns on stderr if a response may be out of date.
 pub(crate) fn warn_if_stale(stale: Option<&Stale>) {
     if let Some(stale) = stale {
         output::print_to_stderr(&render::stale(stale, now()));
     }
 }
-
 
 /// Warns on stderr that the user's token expires soon.
 pub(crate) fn warn_token_expiry(ends: Timestamp) {
@@ -101,8 +86,10 @@ fn client_for(urls: &[String]) -> Result<Client, CommandError> {
     }
     match LoginFile::load()? {
         Some(login) if login.has(&urls) => Ok(login.client_of(urls)),
-        _ => Err(CommandError::new("no token for this cluster")
-            .hint("log in (icefield login URL), or set ICEFIELD_TOKEN")),
+        _ => {
+            Err(CommandError::new("no token for this cluster")
+                .hint("log in (icefield login URL), or set ICEFIELD_TOKEN"))
+        }
     }
 }
 
@@ -158,12 +145,9 @@ pub(crate) fn server_urls(urls: &[String]) -> Result<Vec<String>, CommandError> 
             .hint(format!("use {secure}")));
     }
     if !plain.is_empty() && plain.len() < urls.len() {
-        return Err(CommandError::new("the server URLs mix https:// and http://")
-            .hint("use the same scheme for all servers"));
+        return Err(
+            CommandError::new("the server URLs mix https:// and http://").hint("use the same scheme for all servers")
+        );
     }
     Ok(urls)
 }
-
-
-
-

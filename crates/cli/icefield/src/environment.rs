@@ -1,10 +1,8 @@
 //! Environment variables. An empty one counts as unset, because scripts and units pass on variables that nobody has set as
 //! empty ones.
 
-
 use clap::Command;
 pub use icefield_command::environment::variable;
-
 
 /// Makes the options of a command and its subcommands ignore empty environment variables.
 pub(crate) fn without_empty_variables(command: Command) -> Command {

@@ -1,9 +1,9 @@
-use clap::{Args};
+use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use icefield_api::{Event, EventKind};
-use icefield_spec::{ReplicaIndex};
+use icefield_spec::ReplicaIndex;
 
-use crate::args::time::{TimeArgument};
+use crate::args::time::TimeArgument;
 
 /// A filter for events that meet all of these conditions.
 #[derive(Debug, Clone, Default, Args)]

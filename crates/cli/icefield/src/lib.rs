@@ -15,7 +15,6 @@ mod commands;
 pub mod connect;
 pub mod daemon;
 mod dev;
-mod uploaded_files;
 pub mod environment;
 mod event_filter;
 mod hardening;
@@ -30,17 +29,17 @@ mod saved_plan;
 mod selection;
 mod source;
 mod system_changes;
+mod uploaded_files;
 
 use std::process::ExitCode;
-use icefield_command::environment::own_binary;
+
 use clap::error::ErrorKind;
 pub use icefield_build::packages;
-pub use icefield_command::paint;
+use icefield_command::environment::own_binary;
+pub use icefield_command::{CommandError, paint};
 use icefield_worker::TemplateWorker;
+
 use crate::cli::Cli;
-pub use icefield_command::CommandError;
-
-
 
 /// Runs the command line of this process, and returns its exit code.
 pub fn main() -> ExitCode {
@@ -69,7 +68,6 @@ pub fn main() -> ExitCode {
         Err(error) => print_parse_error(&error).into(),
     }
 }
-
 
 /// The hidden subcommand that renders templates.
 const TEMPLATE_WORKER: &str = "template-worker";

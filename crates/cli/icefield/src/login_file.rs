@@ -1,23 +1,15 @@
-use std::fs;
-use std::io;
 use std::path::PathBuf;
-use icefield_command::environment::variable;
+use std::{fs, io};
+
+use icefield_api::{KnownServer, TrustResponse};
+use icefield_client::{Client, Keyring, KeyringContent};
 use icefield_command::CommandError;
-use icefield_api::KnownServer;
-use icefield_api::TrustResponse;
-use icefield_client::Client;
-use icefield_client::Keyring;
-use icefield_client::KeyringContent;
+use icefield_command::environment::variable;
 use icefield_fs::write_private;
-use icefield_pki::Bundle;
-use icefield_pki::ExpectedPeer;
-use icefield_pki::PeerPolicy;
-use icefield_pki::Revocations;
-use serde::Deserialize;
-use serde::Serialize;
+use icefield_pki::{Bundle, ExpectedPeer, PeerPolicy, Revocations};
+use serde::{Deserialize, Serialize};
+
 use crate::connect;
-
-
 
 /// This user's login to a cluster. It is kept in `cluster.json`, which only the user can read.
 #[derive(Clone, Serialize, Deserialize)]

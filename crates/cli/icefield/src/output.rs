@@ -1,17 +1,10 @@
 //! The output of commands. Nothing in it can control a terminal; see the module `paint`.
 
-use std::io::IsTerminal as _;
-use std::io::Write;
-use icefield_command::paint::escaped_json;
-use icefield_command::paint::safe_for_terminal;
-use icefield_command::paint::safe_program_line;
-use icefield_command::paint::style;
-use icefield_command::CommandError;
-use icefield_command::MessageKind;
-use icefield_command::Reporter;
+use std::io::{IsTerminal as _, Write};
+
+use icefield_command::paint::{escaped_json, safe_for_terminal, safe_program_line, style};
+use icefield_command::{CommandError, MessageKind, Reporter};
 use serde::Serialize;
-
-
 
 /// Writes human-readable text to stdout.
 pub fn print(text: &str) -> Result<(), CommandError> {
@@ -67,16 +60,16 @@ pub(crate) fn report(error: &CommandError) {
 pub(crate) struct Terminal;
 
 impl Reporter for Terminal {
-fn report(&self, kind: MessageKind, message: &str) {
-let _ = match kind {
-MessageKind::Info => line(message),
-MessageKind::Progress => line(&format!("{} {message}", style("…").yellow())),
-MessageKind::Success => line(&format!("{} {message}", style("✓").green())),
-MessageKind::Warning => line(&format!("{} {message}", style("!").yellow())),
-MessageKind::RolledBack => line(&format!("{} {message}", style("←").yellow())),
-MessageKind::Error => return print_to_stderr(&format!("{message}\n")),
-};
-}
+    fn report(&self, kind: MessageKind, message: &str) {
+        let _ = match kind {
+            MessageKind::Info => line(message),
+            MessageKind::Progress => line(&format!("{} {message}", style("…").yellow())),
+            MessageKind::Success => line(&format!("{} {message}", style("✓").green())),
+            MessageKind::Warning => line(&format!("{} {message}", style("!").yellow())),
+            MessageKind::RolledBack => line(&format!("{} {message}", style("←").yellow())),
+            MessageKind::Error => return print_to_stderr(&format!("{message}\n")),
+        };
+    }
 }
 
 fn write(bytes: &[u8]) -> Result<(), CommandError> {

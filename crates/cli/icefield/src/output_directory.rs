@@ -1,11 +1,9 @@
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
 use icefield_command::CommandError;
 use icefield_emit::File;
-
-
 
 /// A directory of generated files, with a list of them so that the next run can remove those that are no longer generated.
 #[derive(Debug)]

@@ -1,14 +1,10 @@
 use std::fs;
 use std::path::Path;
+
+use icefield_api::{ApplyRequest, PlanReport, Stack};
 use icefield_command::CommandError;
 use icefield_spec::Spec;
-use icefield_api::ApplyRequest;
-use icefield_api::Stack;
-use icefield_api::PlanReport;
-use serde::Deserialize;
-use serde::Serialize;
-
-
+use serde::{Deserialize, Serialize};
 
 /// A plan saved to a file, which can be reviewed and then applied unless it has become stale.
 #[derive(Debug, Serialize, Deserialize)]

@@ -1,16 +1,16 @@
 use std::collections::BTreeSet;
-use icefield_build::{packages};
-use icefield_command::{CommandError};
-use icefield_api::{PlanReport};
-use icefield_api::operations::{GetCaller};
+
+use icefield_api::PlanReport;
+use icefield_api::operations::GetCaller;
+use icefield_build::packages;
+use icefield_command::CommandError;
 use icefield_spec::{Revision, ServiceName, Spec, nearest};
-use crate::args::{ClusterArgs, SourceArgs};
-use crate::args::builders::{BuildersArgs};
-use crate::source::{Source};
-use crate::{connect, output};
+
 use crate::args::build::{BuildArgs, build_services};
-
-
+use crate::args::builders::BuildersArgs;
+use crate::args::{ClusterArgs, SourceArgs};
+use crate::source::Source;
+use crate::{connect, output};
 
 /// The applied spec, with the services selected by `--only` taken from a file.
 #[derive(Debug)]

@@ -1,26 +1,18 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
-use icefield_command::paint::mark_colours;
-use icefield_command::paint::style;
-use icefield_command::CommandError;
-use icefield_command::ROOT_FILE;
+
+use icefield_command::paint::{mark_colours, style};
+use icefield_command::{CommandError, ROOT_FILE};
 use icefield_infra::Infrastructure;
-use icefield_lang::Evaluation;
-use icefield_lang::Limits;
-use icefield_lang::Request;
-use icefield_lang::TeamContext;
-use icefield_lang::evaluate_isolated;
-use icefield_spec::Problem;
-use icefield_spec::Spec;
+use icefield_lang::{Evaluation, Limits, Request, TeamContext, evaluate_isolated};
+use icefield_spec::{Problem, Spec};
+
 use crate::args::SourceArgs;
 use crate::commands::find_compose_file;
 use crate::output;
-
-
 
 /// The size limit of a JSON spec in bytes: far beyond the largest fleet that may be declared by name.
 const MAX_JSON: u64 = 256 << 20;

@@ -1,18 +1,18 @@
 //! The differences between the NixOS systems that nodes run and those of a spec.
 
 use std::collections::BTreeMap;
-use icefield_build::packages::{local_manifest};
-use icefield_command::{CommandError};
-use icefield_api::{ClosureManifest};
-use icefield_api::operations::{GetClosure};
-use icefield_client::{Client};
-use icefield_nix::{Nix};
+
+use icefield_api::ClosureManifest;
+use icefield_api::operations::GetClosure;
+use icefield_build::packages::local_manifest;
+use icefield_client::Client;
+use icefield_command::CommandError;
+use icefield_nix::Nix;
 use icefield_spec::{Name, Spec, StorePath};
-use serde::{Serialize};
-use crate::args::build::{BuildArgs};
+use serde::Serialize;
+
+use crate::args::build::BuildArgs;
 use crate::{connect, render};
-
-
 
 /// The change for those nodes of a base that run the same system now.
 #[derive(Debug, Serialize)]

@@ -2,17 +2,12 @@
 
 use std::fs;
 use std::process::Command;
-use icefield_gitops::team_context;
+
+use icefield_api::{EvaluateRequest, EvaluateResponse};
 use icefield_command::CommandError;
-use icefield_api::EvaluateRequest;
-use icefield_api::EvaluateResponse;
-use icefield_lang::Evaluation;
-use icefield_lang::Limits;
-use icefield_lang::Request;
-use icefield_lang::evaluate_isolated;
+use icefield_gitops::team_context;
+use icefield_lang::{Evaluation, Limits, Request, evaluate_isolated};
 use icefield_spec::Spec;
-
-
 
 /// The maximum number of files of one request.
 const MAX_FILES: usize = 100;

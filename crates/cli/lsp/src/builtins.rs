@@ -38,7 +38,8 @@ fn convert(function: &FunctionDoc) -> DocFunction {
 pub(crate) fn describe_argument(module: &AstModule, cursor: Pos) -> Option<String> {
     let (function, argument) = keyword_argument_at(module, cursor)?;
     let function = docs().into_iter().find(|doc| doc.name == function)?;
-    let ParameterDoc { name, kind, default, summary, .. } = function.parameters.iter().find(|doc| doc.name == argument)?;
+    let ParameterDoc { name, kind, default, summary, .. } =
+        function.parameters.iter().find(|doc| doc.name == argument)?;
     let default = default.map_or_else(|| "Required.".to_owned(), |default| format!("Default: `{default}`"));
     Some(format!("```python\n{name} = {kind}\n```\n\n{summary}\n\n{default}"))
 }

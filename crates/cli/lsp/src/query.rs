@@ -105,7 +105,8 @@ mod tests {
     /// Runs a query at the `|` in `marked`.
     fn query(method: &str, marked: &str) -> Value {
         let uri = |path: &str| format!("file://{path}").parse::<Uri>().unwrap();
-        let document = |path: &str, text: &str| (path.into(), Document { uri: uri(path), version: 1, text: text.into() });
+        let document =
+            |path: &str, text: &str| (path.into(), Document { uri: uri(path), version: 1, text: text.into() });
         let documents = Documents::from([
             document("/project/app/main.star", &marked.replace('|', "")),
             document("/project/lib.star", "\ndef web(size):\n    pass\n"),
@@ -113,7 +114,8 @@ mod tests {
         let (before, _) = marked.split_once('|').unwrap();
         let column = before.rsplit('\n').next().unwrap().encode_utf16().count();
         let position = Position::new(before.matches('\n').count() as u32, column as u32);
-        let cursor = TextDocumentPositionParams::new(TextDocumentIdentifier::new(uri("/project/app/main.star")), position);
+        let cursor =
+            TextDocumentPositionParams::new(TextDocumentIdentifier::new(uri("/project/app/main.star")), position);
         Query { id: 1.into(), method: method.to_owned(), cursor, documents }.run().unwrap().result.unwrap()
     }
 

@@ -114,9 +114,10 @@ impl<R> LimitedReader<R> {
 impl<R: Read> Read for LimitedReader<R> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
         let read = self.from.read(to)?;
-        self.left = self.left.checked_sub(read as u64).ok_or_else(|| {
-            io::Error::other(format!("the archive extracts to more than {} MiB", self.limit >> 20))
-        })?;
+        self.left = self
+            .left
+            .checked_sub(read as u64)
+            .ok_or_else(|| io::Error::other(format!("the archive extracts to more than {} MiB", self.limit >> 20)))?;
         Ok(read)
     }
 }

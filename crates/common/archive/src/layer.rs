@@ -52,8 +52,7 @@ fn append(copy: &mut Builder<impl Write>, item: Item<'_, impl Read>, mut records
     let Item { path, link, mut content } = item;
     let path = records.remove("path").unwrap_or(path);
     let link = records.remove("linkpath").unwrap_or(link);
-    let reject =
-        |what: &str| io::Error::other(format!("layer entry {:?} {what}", String::from_utf8_lossy(&path)));
+    let reject = |what: &str| io::Error::other(format!("layer entry {:?} {what}", String::from_utf8_lossy(&path)));
     let number = |key: &str, plain: io::Result<u64>| match records.get(key) {
         Some(text) => String::from_utf8_lossy(text).parse().map_err(|_| reject("has a corrupt header")),
         // Some programs leave these fields empty.

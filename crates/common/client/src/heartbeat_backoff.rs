@@ -49,7 +49,8 @@ impl HeartbeatBackoff {
     /// In a large fleet it grows with each failure, because then the servers are more likely slow than gone.
     pub fn timeout(&self) -> Duration {
         let first = self.lease.map_or(Self::INITIAL_TIMEOUT, |lease| lease / 4);
-        (first * if self.is_small { 1 } else { self.busy + 1 }).clamp(Self::RESPONSE_TIMEOUT.0, Self::RESPONSE_TIMEOUT.1)
+        (first * if self.is_small { 1 } else { self.busy + 1 })
+            .clamp(Self::RESPONSE_TIMEOUT.0, Self::RESPONSE_TIMEOUT.1)
     }
 
     /// Returns true if the agent should fail over after the current attempt times out. If the lease allows it, each server gets two
@@ -141,7 +142,8 @@ mod tests {
 
     #[test]
     fn failover_happens_before_the_lease_expires() {
-        for (interval, lease, attempts) in [(500, 2_000, 1), (10_000, 21_000, 1), (20_000, 41_000, 2), (30_000, 61_000, 2)]
+        for (interval, lease, attempts) in
+            [(500, 2_000, 1), (10_000, 21_000, 1), (20_000, 41_000, 2), (30_000, 61_000, 2)]
         {
             for _ in 0..100 {
                 let (spent, made) = until_it_leaves(answered(interval, lease));
@@ -154,7 +156,8 @@ mod tests {
 
     #[test]
     fn only_a_large_fleet_puts_off_its_first_requests() {
-        let longest = |delay: fn(Duration) -> Duration, interval| (0..100).map(|_| delay(interval)).max().unwrap().as_secs();
+        let longest =
+            |delay: fn(Duration) -> Duration, interval| (0..100).map(|_| delay(interval)).max().unwrap().as_secs();
         assert_eq!(longest(HeartbeatBackoff::certificate_delay, Duration::from_millis(500)), 0);
         assert!((60..120).contains(&longest(HeartbeatBackoff::sample_delay, Duration::from_secs(30))));
         assert!((150..=300).contains(&longest(HeartbeatBackoff::long_poll, Duration::from_secs(30))));

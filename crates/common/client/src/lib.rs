@@ -24,8 +24,8 @@ pub use client::{
 pub use heartbeat_backoff::{HeartbeatBackoff, jitter};
 pub use http::{Http, HttpOptions};
 pub use keyring::{
-    CertRenewer, IdentityDirectory, IdentityError, JoinError, JoiningMachine, Keyring, KeyringContent, ServerDiscovery,
-    ServerList, DiscoveryResult, join,
+    CertRenewer, DiscoveryResult, IdentityDirectory, IdentityError, JoinError, JoiningMachine, Keyring, KeyringContent,
+    ServerDiscovery, ServerList, join,
 };
 pub use reach::reach;
 pub use untrusted::send_untrusted;

@@ -10,7 +10,8 @@ use tokio::time::{sleep, timeout};
 ///
 /// The kernel responds even for a process that is stalled or has exited. So a timeout means that the machine is down or partitioned.
 pub async fn reach(address: &str, time_limit: Duration) -> Reach {
-    let Ok(Ok(Some(address))) = timeout(time_limit, async { lookup_host(address).await.map(|mut all| all.next()) }).await
+    let Ok(Ok(Some(address))) =
+        timeout(time_limit, async { lookup_host(address).await.map(|mut all| all.next()) }).await
     else {
         return Reach::Unknown;
     };

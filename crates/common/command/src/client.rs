@@ -2,19 +2,17 @@
 
 use std::fmt::Debug;
 use std::time::Duration;
-use icefield_client::Client;
-use icefield_client::Http;
-use icefield_client::HttpOptions;
+
+use icefield_client::{Client, Http, HttpOptions};
 use icefield_spec::Spec;
+
 use crate::CommandError;
 use crate::environment::ca_bundle_path;
 
-
-
 /// Connects to the user's cluster on demand, so that work that needs no cluster also needs no login.
 pub trait Connector: Debug + Send + Sync {
-/// Returns a client, or `None` if no cluster is configured.
-fn connect(&self) -> Result<Option<Client>, CommandError>;
+    /// Returns a client, or `None` if no cluster is configured.
+    fn connect(&self) -> Result<Option<Client>, CommandError>;
 }
 
 /// Disables long polling: the server responds immediately with the current state.

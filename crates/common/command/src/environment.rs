@@ -3,12 +3,11 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::OnceLock;
-use std::time::SystemTime;
-use std::time::UNIX_EPOCH;
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use icefield_spec::Timestamp;
+
 use crate::CommandError;
-
-
 
 /// Returns the directory for this user's state that belongs to no project: `$ICEFIELD_HOME`, else `$XDG_STATE_HOME/icefield`, else
 /// `~/.local/state/icefield`.
@@ -64,4 +63,6 @@ pub fn ca_bundle_path() -> PathBuf {
 }
 
 /// Returns `NIX_PATH`, even if it is empty: Nix then searches nowhere, instead of in its default path.
-pub fn nix_path() -> Option<String> { std::env::var("NIX_PATH").ok() }
+pub fn nix_path() -> Option<String> {
+    std::env::var("NIX_PATH").ok()
+}

@@ -1,10 +1,10 @@
 use std::error::Error;
 use std::fmt::Write as _;
+
 use icefield_api::ErrorCode;
 use icefield_client::ClientError;
+
 use crate::paint::style;
-
-
 
 /// The error of a command: what happened, its causes, and what to do next. All other errors are converted to it.
 #[derive(Debug)]
@@ -107,9 +107,9 @@ impl From<ClientError> for CommandError {
                     ErrorCode::Forbidden => {
                         refused.hint("ask a cluster admin to do it, or for a token with the required role")
                     }
-                    ErrorCode::PlanOutdated => {
-                        refused.hint("run `icefield plan` for a new plan, or `icefield cluster history` to see what was applied")
-                    }
+                    ErrorCode::PlanOutdated => refused.hint(
+                        "run `icefield plan` for a new plan, or `icefield cluster history` to see what was applied",
+                    ),
                     ErrorCode::Unavailable => {
                         refused.hint("retry in a moment; with --stale, read-only commands work without a leader")
                     }
@@ -128,7 +128,6 @@ impl From<ClientError> for CommandError {
         }
     }
 }
-
 
 impl From<std::io::Error> for CommandError {
     fn from(error: std::io::Error) -> Self {

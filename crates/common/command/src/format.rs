@@ -1,14 +1,13 @@
 //! Numbers, sizes and times in messages.
 
-use jiff::tz::TimeZone;
 use icefield_spec::Timestamp;
+use jiff::tz::TimeZone;
 
 /// Returns a number with its noun: `"1 node"`, `"2 nodes"`.
 pub fn count(number: u64, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")
 }
-
 
 /// Returns a size in bytes with a unit and one decimal place: `1.5 GiB`.
 pub fn size(bytes: u64) -> String {

@@ -1,12 +1,12 @@
 //! Secrets that a command reads from the environment, for clouds and other platforms.
 
 use std::os::unix::ffi::OsStringExt as _;
+
 use icefield_spec::Name;
+
 use crate::CommandError;
 use crate::environment::variable;
 use crate::token_argument::token_or_file;
-
-
 
 /// The largest value, which is also that of Kubernetes.
 const MAX_SIZE: u64 = 1 << 20;

@@ -6,12 +6,10 @@
 
 use std::fmt;
 use std::fmt::Display;
-use std::hash::BuildHasher as _;
-use std::hash::RandomState;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
-use console::Color;
-use console::Style;
 
+use console::{Color, Style};
 
 /// The mark at the end of this process's colour codes: random parameters, which are removed before a terminal sees them.
 static MARK: LazyLock<String> = LazyLock::new(|| {

@@ -5,10 +5,10 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{OFlags};
-use rustix::process::{geteuid};
+use rustix::fs::OFlags;
+use rustix::process::geteuid;
 
-use crate::{CommandError};
+use crate::CommandError;
 
 /// Creates a directory that only this user can read. If the directory exists, others lose the permission to write into it. Returns its path
 /// without symlinks.

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use crate::exchange::exchange;
 use crate::handshake::{Secured, Security, secure};
+use crate::handshake_limiter::HandshakeLimiter;
 use crate::limits::SlotLimits;
 use crate::pool::Pool;
-use crate::handshake_limiter::HandshakeLimiter;
 use crate::{ConnectionSlot, Host, Limits, NewClient};
 
 /// The delay after a connection could not be accepted.

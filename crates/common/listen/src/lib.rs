@@ -17,10 +17,10 @@ mod accept;
 mod connection_groups;
 mod exchange;
 mod handshake;
+mod handshake_limiter;
 mod host;
 mod limits;
 mod pool;
-mod handshake_limiter;
 mod write_timeout;
 
 pub use accept::serve;

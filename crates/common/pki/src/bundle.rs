@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-use crate::{CertificateAuthority, CaCertificate, Fingerprint, PkiError};
+use crate::{CaCertificate, CertificateAuthority, Fingerprint, PkiError};
 
 /// The certificates of the trusted CAs: one, or two while one replaces the other. They are serialised as PEM text.
 ///

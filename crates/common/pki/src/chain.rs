@@ -52,10 +52,7 @@ impl Chain {
     pub(crate) fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Self, PkiError> {
         let unreadable = |reason: String| PkiError::unreadable("the certificate chain", reason);
         let [leaf, _authority] = certificates.as_slice() else {
-            return Err(unreadable(format!(
-                "expected two certificates (leaf and CA), found {}",
-                certificates.len()
-            )));
+            return Err(unreadable(format!("expected two certificates (leaf and CA), found {}", certificates.len())));
         };
         let identity = Identity::of(leaf).map_err(|error| unreadable(error.to_string()))?;
         let (_, parsed) = X509Certificate::from_der(leaf).map_err(|error| unreadable(error.to_string()))?;

@@ -68,8 +68,8 @@
 //! ```
 
 mod authority;
-mod ca_certificate;
 mod bundle;
+mod ca_certificate;
 mod chain;
 mod credential;
 mod error;
@@ -88,8 +88,8 @@ mod tls;
 mod token;
 
 pub use authority::CertificateAuthority;
-pub use ca_certificate::CaCertificate;
 pub use bundle::Bundle;
+pub use ca_certificate::CaCertificate;
 pub use chain::Chain;
 pub use credential::Credential;
 pub use error::PkiError;
@@ -104,7 +104,7 @@ pub use rustls;
 pub use service::{ServiceCredential, parse_port_name, port_name, service_of};
 pub use site::{SiteCertificate, SiteCertificateError};
 pub use tls::{
-    ExpectedPeer, client_config, client_config_with, clockless_config, explain, joining_config, server_config,
-    no_roots_config,
+    ExpectedPeer, client_config, client_config_with, clockless_config, explain, joining_config, no_roots_config,
+    server_config,
 };
 pub use token::{InvalidToken, Join, JoinToken, LocalToken, Token, TokenHash, TokenId, TokenKind, User, UserToken};

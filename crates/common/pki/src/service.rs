@@ -14,7 +14,7 @@ use rustls::{ClientConfig, ServerConfig};
 use x509_parser::extensions::GeneralName;
 
 use crate::tls::{USABLE, VERSIONS, provider};
-use crate::{CertificateAuthority, Bundle, KeyPair, PkiError, SigningRequest};
+use crate::{Bundle, CertificateAuthority, KeyPair, PkiError, SigningRequest};
 
 /// The domain of the names that TLS verifies. No resolver knows them.
 const DOMAIN: &str = "service.icefield";
@@ -168,7 +168,8 @@ mod tests {
     #[test]
     fn only_current_certificates_of_the_cluster_count_and_only_for_their_own_service() {
         let long_ago = ServiceCredential::VALIDITY * 2;
-        let [own, foreign] = [0; 2].map(|_| CertificateAuthority::create(&Name::new("c").unwrap(), before(long_ago)).unwrap());
+        let [own, foreign] =
+            [0; 2].map(|_| CertificateAuthority::create(&Name::new("c").unwrap(), before(long_ago)).unwrap());
         let [web, api, bank] = ["shop/web", "bank/api", "bank"].map(|name| issue(&own, name, Duration::ZERO));
         let bundle = Bundle::from(&own);
         assert_eq!(call(&bundle, &web, &api, "bank/api"), "shop/web".parse().ok());

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::{WorkerError, Limits, WorkerOutput, run_worker};
+use crate::{Limits, WorkerError, WorkerOutput, run_worker};
 
 /// The limits for rendering the templates of a replica. All results together may have 32 MiB.
 const RENDER: Limits = Limits { memory: 64 << 20, time: Duration::from_secs(5), answer: 32 << 20 };
@@ -109,8 +109,12 @@ fn stopped(result: &Result<(), WorkerError>, limits: &Limits) -> TemplateError {
             (format!("the template needs more than {} MiB of memory", limits.memory >> 20), grows)
         }
         Err(WorkerError::TimedOut) => (format!("the template timed out after {} s", limits.time.as_secs()), grows),
-        Err(WorkerError::TooLong) => (format!("the rendered templates exceed {} MiB in total", limits.answer >> 20), grows),
-        Err(WorkerError::TooDeep) => ("the template nests too deeply".to_owned(), Some("move subexpressions into variables with set")),
+        Err(WorkerError::TooLong) => {
+            (format!("the rendered templates exceed {} MiB in total", limits.answer >> 20), grows)
+        }
+        Err(WorkerError::TooDeep) => {
+            ("the template nests too deeply".to_owned(), Some("move subexpressions into variables with set"))
+        }
         Err(WorkerError::Killed) => {
             ("the process that rendered the template was killed".to_owned(), Some("is the machine out of memory?"))
         }

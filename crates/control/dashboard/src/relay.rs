@@ -63,8 +63,9 @@ async fn relay(
         admit_local(&token, request.headers())?;
         slot.authenticate(None).map_err(|_| ErrorBody::new(ErrorCode::Overloaded, "too many connections"))?;
         let (head, body) = request.into_parts();
-        let body =
-            to_bytes(body, MAX_BODY_BYTES).await.map_err(|error| ErrorBody::new(ErrorCode::TooLarge, error.to_string()))?;
+        let body = to_bytes(body, MAX_BODY_BYTES)
+            .await
+            .map_err(|error| ErrorBody::new(ErrorCode::TooLarge, error.to_string()))?;
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         client
             .forward(head.method.clone(), path, body)

@@ -39,8 +39,8 @@ mod tests {
     fn the_errors_of_the_clocks_widen_what_is_indeterminate() {
         let buckets = vec![(0.007, 50.0), (0.009, 80.0), (0.010, 85.0), (0.011, 90.0), (0.013, 95.0)];
         let sample = ServiceSample { requests: 100.0, errors: 1.0, buckets, ..ServiceSample::default() };
-        let responses =
-            [Some(0.0), Some(0.001), Some(0.002), Some(0.02), None].map(|error| evaluate(&sample, Millis::new(10), error));
+        let responses = [Some(0.0), Some(0.001), Some(0.002), Some(0.02), None]
+            .map(|error| evaluate(&sample, Millis::new(10), error));
         assert_eq!(responses, [[85.0, 0.0], [80.0, 10.0], [50.0, 45.0], [0.0, 99.0], [0.0, 99.0]]);
     }
 }

@@ -62,7 +62,9 @@ pub enum DirectoryError {
         path: PathBuf,
     },
     /// The directory is empty, and the server was not told to form or join a group.
-    #[error("{path} contains no server data; form a new cluster (--new-cluster) or join one (--join URL --token TOKEN)")]
+    #[error(
+        "{path} contains no server data; form a new cluster (--new-cluster) or join one (--join URL --token TOKEN)"
+    )]
     Empty {
         /// The directory.
         path: PathBuf,

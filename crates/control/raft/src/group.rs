@@ -2,37 +2,37 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes};
+use bytes::Bytes;
 use icefield_api::{LogIndex, StateVersion};
-use icefield_cluster::state::{Proposal};
+use icefield_cluster::state::Proposal;
 use icefield_cluster::{Applied, Command, State};
-use icefield_spec::{Nanos};
-use openraft::async_runtime::{WatchReceiver as _};
-use parking_lot::{Mutex};
-use tokio::sync::{watch};
-use tokio::task::{JoinSet};
+use icefield_spec::Nanos;
+use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 
-use crate::read_barrier::{ReadBarrier};
 use super::directory::{Label, is_used};
-use super::directory_error::{DirectoryError};
-use super::disk::{Disk};
+use super::directory_error::DirectoryError;
+use super::disk::Disk;
 use super::leader::{Leader, watch_leader};
-use super::leader_contact::{LeaderContact};
-use super::log::{LogStore};
-use crate::state_machine::{self, Machine};
-use super::members::{Addresses};
-use super::network::{Network};
+use super::leader_contact::LeaderContact;
+use super::log::LogStore;
+use super::members::Addresses;
+use super::network::Network;
 use super::propose::{ProposeError, Proposer};
 use super::rpc::{self, Rpc, RpcError};
-use super::snapshot::{SnapshotFile};
-use crate::disk_space::{self, DiskFull};
+use super::snapshot::SnapshotFile;
 use super::start::{Start, form};
 use super::step_down::{Probes, StepDown, send_probes};
-use super::timings::{Timings};
-use super::transport::{Transport};
+use super::timings::Timings;
+use super::transport::Transport;
 use super::types::{Raft, since_quorum_ack};
-use super::{voters};
-use crate::blocking::{blocking};
+use super::voters;
+use crate::blocking::blocking;
+use crate::disk_space::{self, DiskFull};
+use crate::read_barrier::ReadBarrier;
+use crate::state_machine::{self, Machine};
 
 /// A server's configuration as a member of a Raft group.
 #[derive(Debug, Clone)]

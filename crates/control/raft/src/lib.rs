@@ -26,10 +26,10 @@
 
 mod backup;
 mod blocking;
-mod read_barrier;
 mod directory;
 mod directory_error;
 mod disk;
+mod disk_space;
 #[cfg(test)]
 mod election_tests;
 mod format;
@@ -39,18 +39,18 @@ mod group;
 mod leader;
 mod leader_contact;
 mod log;
-mod state_machine;
 mod members;
 mod membership;
 mod network;
 mod peer_client;
 mod presence;
 mod propose;
+mod read_barrier;
 mod rpc;
 mod runtime;
 mod snapshot;
-mod disk_space;
 mod start;
+mod state_machine;
 mod step_down;
 #[cfg(test)]
 mod suite;
@@ -66,6 +66,7 @@ pub use blocking::blocking;
 pub use directory::{check_format, is_used, mark_removed, was_removed};
 pub use directory_error::DirectoryError;
 pub use disk::{DirectoryDisk, Disk, DiskFile, DiskLock};
+pub use disk_space::DiskFull;
 pub use group::{Group, GroupConfig, GroupError};
 pub use leader::Leader;
 pub use members::{InitialMembers, Member};
@@ -73,7 +74,6 @@ pub use membership::{MemberInfo, MembershipError};
 pub use propose::ProposeError;
 pub use rpc::{GROUP_HEADER, Rpc, RpcError, TO_HEADER};
 pub use runtime::seed_elections;
-pub use disk_space::{DiskFull};
 pub use start::Start;
 pub use timings::Timings;
 pub use transport::{Message, Transport, TransportError};

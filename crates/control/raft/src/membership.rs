@@ -164,7 +164,8 @@ impl Group {
         if !info.votes {
             return Ok(info.clone());
         }
-        let left: Vec<&MemberInfo> = member_infos.iter().filter(|other| other.votes && other.number != info.number).collect();
+        let left: Vec<&MemberInfo> =
+            member_infos.iter().filter(|other| other.votes && other.number != info.number).collect();
         if left.is_empty() {
             return Err(MembershipError::Last(name.into()));
         }
@@ -232,7 +233,8 @@ impl Group {
         /// The timeout for committing the change. Raft itself waits until it learns of another leader, which may never happen.
         const TIMEOUT: Duration = Duration::from_secs(30);
         let changed = tokio::time::timeout(TIMEOUT, self.raft.change_membership(change, false)).await;
-        let silent = |_| MembershipError::Failed("no quorum; the change may still commit once quorum is restored".into());
+        let silent =
+            |_| MembershipError::Failed("no quorum; the change may still commit once quorum is restored".into());
         changed.map_err(silent)?.map(drop).map_err(|error| match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => MembershipError::NotLeader,
             RaftError::APIError(ClientWriteError::ChangeMembershipError(

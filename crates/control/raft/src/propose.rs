@@ -1,19 +1,19 @@
 use std::future::Future;
 use std::time::Duration;
 
-use futures_util::{StreamExt};
-use futures_util::stream::{FuturesUnordered};
-use icefield_cluster::{Applied};
-use icefield_cluster::state::{Proposal};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use icefield_cluster::Applied;
+use icefield_cluster::state::Proposal;
 use openraft::errors::{ClientWriteError, ForwardReason};
-use openraft::impls::{ProgressResponder};
-use tokio::sync::mpsc::error::{TrySendError};
+use openraft::impls::ProgressResponder;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant};
+use tokio::time::Instant;
 
-use crate::state_machine::{Shared};
-use crate::disk_space::{DiskFull};
 use super::types::{Batch, Raft};
+use crate::disk_space::DiskFull;
+use crate::state_machine::Shared;
 
 /// The reason why a command was not applied, or is not known to have been.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

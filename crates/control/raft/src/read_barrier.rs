@@ -1,13 +1,13 @@
 use std::future::Future;
 use std::time::Duration;
 
-use openraft::{LinearizerOption};
+use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::state_machine::{Shared};
-use super::propose::{ProposeError};
-use super::types::{Raft};
+use super::propose::ProposeError;
+use super::types::Raft;
+use crate::state_machine::Shared;
 
 /// Confirms that this server is still the leader and has applied everything that was committed before the call. All callers
 /// that arrive during one confirmation share the next one.

@@ -1,10 +1,10 @@
-use bytes::{Bytes};
+use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use serde::{Deserialize, Serialize};
 
-use super::leader_contact::{LeaderContact};
-use crate::disk_space::{DiskFull};
+use super::leader_contact::LeaderContact;
 use super::types::{Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
+use crate::disk_space::DiskFull;
 
 /// A kind of message from one server to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

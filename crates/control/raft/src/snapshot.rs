@@ -170,7 +170,10 @@ impl SnapshotFile {
             let size = bytes.len();
             match blocking(move || file.write(&position, &bytes)).await.map_err(io::Error::other)? {
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                    tracing::warn!("postponing the write of {}: not enough disk space for {size} bytes", self.path().display());
+                    tracing::warn!(
+                        "postponing the write of {}: not enough disk space for {size} bytes",
+                        self.path().display()
+                    );
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 done => return done,
@@ -183,7 +186,8 @@ impl SnapshotFile {
         let bytes = self.read().map_err(|source| DirectoryError::Io { path: self.path(), source })?;
         match bytes {
             Some(bytes) => {
-                let damaged = |error: DecodeError| DirectoryError::Damaged { path: self.path(), reason: error.to_string() };
+                let damaged =
+                    |error: DecodeError| DirectoryError::Damaged { path: self.path(), reason: error.to_string() };
                 let (position, state) = decode(&bytes).map_err(damaged)?;
                 state.check_supported()?;
                 *self.applied.lock() = position.applied;

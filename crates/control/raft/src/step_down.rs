@@ -8,19 +8,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::{Bytes};
-use openraft::{ServerState};
-use openraft::async_runtime::{WatchReceiver as _};
-use parking_lot::{Mutex};
-use tokio::sync::{watch};
+use bytes::Bytes;
+use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::leader::{Leader};
-use super::network::{Network};
-use super::rpc::{Rpc};
-use crate::disk_space::{DiskFull};
+use super::leader::Leader;
+use super::network::Network;
+use super::rpc::Rpc;
 use super::types::{Raft, since_quorum_ack};
-use super::voters::{voters};
+use super::voters::voters;
+use crate::disk_space::DiskFull;
 
 /// The time without a completed write, or without probes from a quorum, after which a leader steps down.
 const TIMEOUT: Duration = Duration::from_secs(8);

@@ -1,17 +1,17 @@
 //! Tests of the storage, among them those that the Raft library provides.
 
-use openraft::storage::{RaftLogStorage};
+use openraft::storage::RaftLogStorage;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{RaftLogReader as _, StorageError};
 use std::sync::Arc;
 
-use tempfile::{TempDir};
+use tempfile::TempDir;
 
 use super::disk::{DirectoryDisk, Disk};
-use super::log::{LogStore};
-use crate::state_machine::{Machine};
-use super::snapshot::{SnapshotFile};
+use super::log::LogStore;
+use super::snapshot::SnapshotFile;
 use super::types::{TypeConfig, Vote};
+use crate::state_machine::Machine;
 
 struct InTemporaryDirectory;
 

@@ -2,18 +2,18 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes};
-use icefield_cluster::{Applied};
-use icefield_cluster::state::{Proposal};
-use openraft::async_runtime::{WatchReceiver as _};
-use openraft::vote::{RaftLeaderId as _};
+use bytes::Bytes;
+use icefield_cluster::Applied;
+use icefield_cluster::state::Proposal;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::vote::RaftLeaderId as _;
 use openraft::{Instant as _, alias};
 use serde::{Deserialize, Serialize};
-use serde_json::value::{RawValue};
+use serde_json::value::RawValue;
 
-use crate::state_machine::{Machine};
-use super::members::{Member};
-use super::runtime::{Runtime};
+use super::members::Member;
+use super::runtime::Runtime;
+use crate::state_machine::Machine;
 
 openraft::declare_raft_types!(
     /// The types that Raft is instantiated with.

@@ -2,12 +2,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::async_runtime::{WatchReceiver as _};
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::{ChangeMembers, ServerState};
 
-use crate::state_machine::{Shared};
-use super::members::{Member};
+use super::members::Member;
 use super::types::{Raft, TypeConfig};
+use crate::state_machine::Shared;
 
 /// The maximum number of entries by which a learner may be behind when it gets its vote.
 const MAX_LAG: u64 = 64;

@@ -71,7 +71,9 @@ impl CatalogUpdater {
         let mut observation_changes = self.leader_state.observation_changes();
         self.await_reports().await;
         loop {
-            let is_wanted = |last_requested: &Option<Instant>| last_requested.is_some_and(|last_requested| last_requested.elapsed() < Self::IDLE_TIMEOUT);
+            let is_wanted = |last_requested: &Option<Instant>| {
+                last_requested.is_some_and(|last_requested| last_requested.elapsed() < Self::IDLE_TIMEOUT)
+            };
             if !is_wanted(&last_requested.borrow_and_update()) {
                 self.catalog.send_replace(None);
                 if last_requested.wait_for(is_wanted).await.is_err() {
@@ -88,7 +90,8 @@ impl CatalogUpdater {
             }
             let watching = u32::try_from(self.catalog.receiver_count()).unwrap_or(u32::MAX);
             let responses = Duration::from_secs(1).saturating_mul(watching) / Self::MAX_RESPONSES_PER_SECOND;
-            tokio::time::sleep((started.elapsed() * Self::DUTY_CYCLE_DIVISOR).max(responses).max(Self::MIN_INTERVAL)).await;
+            tokio::time::sleep((started.elapsed() * Self::DUTY_CYCLE_DIVISOR).max(responses).max(Self::MIN_INTERVAL))
+                .await;
             tokio::select! {
                 _ = changes.changed() => {}
                 _ = observation_changes.changed() => {}

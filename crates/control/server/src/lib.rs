@@ -21,24 +21,23 @@
 //! - **delegated node**: a node whose keepalives a server handles itself, reporting its liveness to the leader in bulk.
 
 mod acme;
-mod start_mode;
 mod catalog_updater;
 mod clock;
 mod extras;
 mod http;
 mod leader_state;
+pub mod members;
 mod monitoring;
 mod oidc;
 mod packages;
 mod relay;
 mod restore;
-pub mod members;
 mod runtimes;
 mod secrets;
 mod security;
 mod server;
+mod start_mode;
 
-pub use start_mode::StartMode;
 pub use clock::Clock;
 pub use extras::{Evaluator, Extras};
 pub use leader_state::LeaderState;
@@ -46,3 +45,4 @@ pub use monitoring::{HardwareReports, RiskWatch};
 pub use restore::{RestoreSecrets, restore};
 pub use security::{AuditSink, Security, SecurityError};
 pub use server::{Server, ServerConfig, ServerError, StartError};
+pub use start_mode::StartMode;

@@ -20,22 +20,22 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{Instrument, info_span};
 
-use crate::start_mode::StartMode;
 use crate::catalog_updater::CatalogUpdater;
 use crate::clock::Clock;
 use crate::extras::Extras;
 use crate::http::{self, Admission, App, ComputeLimit, HttpTransport, ParseMemory};
 use crate::leader_state::LeaderState;
+use crate::members::{self, PeerReports, Search, announce_address};
 use crate::monitoring::{self, Monitoring};
 use crate::packages::PackageReplicator;
 use crate::relay::Relay;
-use crate::members::{self, PeerReports, Search, announce_address};
 use crate::runtimes::Runtimes;
 use crate::secrets::{self, SecretStore};
 use crate::security::{
-    AuditFeed, AuditSink, Bootstrap, PendingIdentity, PreparedIdentity, Security, SecurityError, sync_trust, prepare,
-    pin_key, write_audit, commit_identity,
+    AuditFeed, AuditSink, Bootstrap, PendingIdentity, PreparedIdentity, Security, SecurityError, commit_identity,
+    pin_key, prepare, sync_trust, write_audit,
 };
+use crate::start_mode::StartMode;
 
 /// The configuration of a server.
 #[derive(Debug, Clone)]
@@ -150,10 +150,7 @@ impl Server {
     }
 
     /// Starts a server with an existing listener; [`ServerConfig::listen`] is ignored.
-    #[expect(
-        clippy::too_many_lines,
-        reason = "it only wires up the server's components, in dependency order"
-    )]
+    #[expect(clippy::too_many_lines, reason = "it only wires up the server's components, in dependency order")]
     pub async fn start_on(listener: TcpListener, config: ServerConfig) -> Result<Self, StartError> {
         let address = listener.local_addr().map_err(|source| StartError::Listen { address: config.listen, source })?;
         check(&config.security, address)?;
@@ -200,7 +197,8 @@ impl Server {
         let leader_state = Arc::new(LeaderState::new(Arc::clone(&group), cluster, clock));
         let (shutting_down, shutdown_signal) = watch::channel(false);
         let mut tasks = JoinSet::new();
-        let catalog_updater = Arc::new(CatalogUpdater::new(Arc::clone(&group), Arc::clone(&leader_state), cluster, clock));
+        let catalog_updater =
+            Arc::new(CatalogUpdater::new(Arc::clone(&group), Arc::clone(&leader_state), cluster, clock));
         let catalogs = Arc::clone(&catalog_updater);
         let search_lock = Arc::default();
         let leads = Arc::clone(&leader_state);
@@ -255,7 +253,8 @@ impl Server {
         let runtimes = runtimes.map_err(|source| StartError::Listen { address, source })?;
         Relay::start(&app, own_http(), &mut tasks, &runtimes);
         let served = (http::router(Arc::clone(&app)), runtimes.separate());
-        let listener = tasks.spawn(http::serve(listener, keyring, app.local.clone(), served, shutting_down.subscribe())).id();
+        let listener =
+            tasks.spawn(http::serve(listener, keyring, app.local.clone(), served, shutting_down.subscribe())).id();
         tasks.spawn_on(async move { leader_state.run().await }, &runtimes.control);
         tasks.spawn_on(async move { catalog_updater.run().await }, &runtimes.control);
         tasks.spawn_on(async move { packages.run().await }, &runtimes.control);
@@ -292,7 +291,9 @@ impl Server {
             if let Some(credential) = keyring.content().credential {
                 tasks.spawn(pin_key(Arc::clone(&group), credential.identity().clone(), client.clone()));
             }
-            tasks.spawn(CertRenewer { keyring, directory, client, mark }.run().instrument(info_span!("certificate_renewal")));
+            tasks.spawn(
+                CertRenewer { keyring, directory, client, mark }.run().instrument(info_span!("certificate_renewal")),
+            );
             if let Some(unwritten) = unwritten {
                 admin_token = matches!(unwritten, PendingIdentity::Bootstrap(_)).then(|| Bootstrap::admin_token(&data));
                 tasks.spawn(commit_identity(Arc::clone(&group), vault, clock, data, unwritten));
@@ -336,7 +337,13 @@ impl Server {
     pub async fn end(mut self) {
         self.shutting_down.send_replace(true);
         // Some startup tasks have finished long ago, so the first result need not be the listener's.
-let drained = async { while let Some(result) = self.tasks.join_next_with_id().await { if result.map_or_else(|error| error.id(), |(id, ())| id) == self.listener { break; } } };
+        let drained = async {
+            while let Some(result) = self.tasks.join_next_with_id().await {
+                if result.map_or_else(|error| error.id(), |(id, ())| id) == self.listener {
+                    break;
+                }
+            }
+        };
         let served = tokio::time::timeout(Self::SHUTDOWN_GRACE, drained).await;
         if served.is_err() {
             tracing::debug!("shutting down with requests still in flight");
@@ -376,7 +383,13 @@ fn url(api: &str, scheme: &str) -> String {
 }
 
 /// Returns the way in which the server gets into its group. If it is to join one, this asks the group.
-async fn start(start_mode: StartMode, name: &str, api: &str, disk: &dyn Disk, http: &Http) -> Result<Start, StartError> {
+async fn start(
+    start_mode: StartMode,
+    name: &str,
+    api: &str,
+    disk: &dyn Disk,
+    http: &Http,
+) -> Result<Start, StartError> {
     match start_mode {
         StartMode::Form(peers) => initial_members(peers, name, api).map(Start::Form),
         StartMode::Resume => Ok(Start::Resume),

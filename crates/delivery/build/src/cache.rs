@@ -1,14 +1,11 @@
 //! Opens binary caches and their signing keys.
 
 use std::path::Path;
-use icefield_command::client::public_http;
-use icefield_cache::Directory;
-use icefield_cache::SecretKey;
-use icefield_cache::StoreDir;
-use icefield_client::Http;
-use icefield_client::HttpOptions;
-use icefield_command::CommandError;
 
+use icefield_cache::{Directory, SecretKey, StoreDir};
+use icefield_client::{Http, HttpOptions};
+use icefield_command::CommandError;
+use icefield_command::client::public_http;
 
 /// Opens the cache in a directory. With `store`, it is created if missing.
 pub fn open(path: &Path, store: Option<&StoreDir>) -> Result<Directory, CommandError> {

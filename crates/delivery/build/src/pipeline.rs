@@ -1,80 +1,65 @@
-use std::sync::Arc;
 use std::ffi::OsString;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use icefield_command::environment::home;
-use icefield_command::environment::variable;
-use icefield_command::environment::own_binary;
-use icefield_command::environment::nix_path;
+
+use icefield_api::{RegistryLogin, RegistryLoginRequest};
 use icefield_command::CommandError;
 use icefield_command::client::Connector;
-use icefield_api::RegistryLogin;
-use icefield_api::RegistryLoginRequest;
-use icefield_nix::Build;
-use icefield_nix::BuildCache;
-use icefield_nix::Builder;
-use icefield_nix::Built;
-use icefield_nix::Event;
-use icefield_nix::LockFile;
-use icefield_nix::Nix;
-use icefield_nix::NixConfig;
-use icefield_nix::NixError;
-use icefield_nix::Target;
-use icefield_nix::Targets;
-use icefield_nix::fill_in;
-use icefield_nix::is_needed;
-use icefield_nix::targets;
-use icefield_spec::Millis;
-use icefield_spec::Spec;
-use crate::images;
+use icefield_command::environment::{home, nix_path, own_binary, variable};
+use icefield_nix::{
+    Build, BuildCache, Builder, Built, Event, LockFile, Nix, NixConfig, NixError, Target, Targets, fill_in, is_needed,
+    targets,
+};
+use icefield_spec::{Millis, Spec};
+
 use crate::images::ImageSources;
-use crate::packages;
-
-
+use crate::{images, packages};
 
 /// The settings of a build.
 #[derive(Debug, Clone)]
 pub struct BuildOptions {
-/// The Nix executable and store.
-pub nix: NixConfig,
-/// The nixpkgs to use if the spec names none: a path or a flake reference.
-pub nixpkgs: Option<String>,
-/// The `icefield` binary to put into systems and images; by default the running one.
-pub program: Option<PathBuf>,
-/// Remote builders, in the format of `nix --builders`.
-pub builder: Vec<String>,
-/// The URL of the store that gets the results, instead of the cluster's cache.
-pub cache: Option<String>,
-/// The secret key file that signs the results.
-pub key: Option<PathBuf>,
-/// Lifts the restrictions on what Nix expressions can read.
-pub impure: bool,
-/// The timeout of each build.
-pub build_timeout: Millis,
-/// True if the user asked for full build logs.
-pub logs: bool,
-/// The URL of a mirror for public images.
-pub registry_mirror: Option<String>,
-/// The cluster that has the registry credentials.
-pub cluster: Option<Arc<dyn Connector>>,
-/// Registry credentials fetched in advance, for a build that cannot reach the cluster.
-pub logins: Vec<(RegistryLoginRequest, RegistryLogin)>,
-/// The NixOS options that a flake's virtual machine may not set.
-pub reserved: Vec<String>,
-/// Files that Nix expressions must not be able to read, such as the user's login.
-pub private_files: Vec<PathBuf>,
-/// True in the sandbox of a push.
-pub sandboxed: bool,
-/// True to evaluate without building.
-pub evaluate_only: bool,
+    /// The Nix executable and store.
+    pub nix: NixConfig,
+    /// The nixpkgs to use if the spec names none: a path or a flake reference.
+    pub nixpkgs: Option<String>,
+    /// The `icefield` binary to put into systems and images; by default the running one.
+    pub program: Option<PathBuf>,
+    /// Remote builders, in the format of `nix --builders`.
+    pub builder: Vec<String>,
+    /// The URL of the store that gets the results, instead of the cluster's cache.
+    pub cache: Option<String>,
+    /// The secret key file that signs the results.
+    pub key: Option<PathBuf>,
+    /// Lifts the restrictions on what Nix expressions can read.
+    pub impure: bool,
+    /// The timeout of each build.
+    pub build_timeout: Millis,
+    /// True if the user asked for full build logs.
+    pub logs: bool,
+    /// The URL of a mirror for public images.
+    pub registry_mirror: Option<String>,
+    /// The cluster that has the registry credentials.
+    pub cluster: Option<Arc<dyn Connector>>,
+    /// Registry credentials fetched in advance, for a build that cannot reach the cluster.
+    pub logins: Vec<(RegistryLoginRequest, RegistryLogin)>,
+    /// The NixOS options that a flake's virtual machine may not set.
+    pub reserved: Vec<String>,
+    /// Files that Nix expressions must not be able to read, such as the user's login.
+    pub private_files: Vec<PathBuf>,
+    /// True in the sandbox of a push.
+    pub sandboxed: bool,
+    /// True to evaluate without building.
+    pub evaluate_only: bool,
 }
 
 /// Returns the arguments that pass `nix` on to another `icefield` process.
 pub fn nix_arguments(nix: &NixConfig) -> Vec<OsString> {
-let mut arguments = vec!["--nix".into(), nix.program.clone()];
-if let Some(store) = &nix.store { arguments.extend(["--nix-store".into(), store.into()]); }
-arguments
+    let mut arguments = vec!["--nix".into(), nix.program.clone()];
+    if let Some(store) = &nix.store {
+        arguments.extend(["--nix-store".into(), store.into()]);
+    }
+    arguments
 }
 
 /// The part of a spec to build, and its source directory.
@@ -90,7 +75,7 @@ pub struct Scope<'a> {
 #[derive(Debug, Default)]
 pub struct Builds {
     /// The build results.
-pub built: Vec<Built>,
+    pub built: Vec<Built>,
     /// The number of cached results.
     pub known: usize,
     /// The source files that the results depend on.
@@ -101,7 +86,7 @@ pub built: Vec<Built>,
 #[derive(Debug)]
 pub struct BuildFailure {
     /// The reason.
-pub error: CommandError,
+    pub error: CommandError,
     /// The source files that the build depends on: after a change to one of them it may succeed.
     pub watched: Vec<PathBuf>,
 }
@@ -139,13 +124,28 @@ pub trait BuildListener: Sync {
 /// The maximum number of parallel builds: more would only wait for the same disk.
 const MAX_PARALLEL: usize = 8;
 
-
 impl BuildOptions {
-/// Creates the options of a local build that is neither signed nor copied anywhere.
-pub const fn new(nix: NixConfig, build_timeout: Millis) -> Self {
-Self { nix, nixpkgs: None, program: None, builder: Vec::new(), cache: None, key: None, impure: false, build_timeout, logs: false, registry_mirror: None, cluster: None, logins: Vec::new(), reserved: Vec::new(), private_files: Vec::new(), sandboxed: false, evaluate_only: false }
-}
-
+    /// Creates the options of a local build that is neither signed nor copied anywhere.
+    pub const fn new(nix: NixConfig, build_timeout: Millis) -> Self {
+        Self {
+            nix,
+            nixpkgs: None,
+            program: None,
+            builder: Vec::new(),
+            cache: None,
+            key: None,
+            impure: false,
+            build_timeout,
+            logs: false,
+            registry_mirror: None,
+            cluster: None,
+            logins: Vec::new(),
+            reserved: Vec::new(),
+            private_files: Vec::new(),
+            sandboxed: false,
+            evaluate_only: false,
+        }
+    }
 
     /// Returns these options as arguments for another process.
     pub fn arguments(&self) -> Vec<OsString> {
@@ -258,7 +258,7 @@ Self { nix, nixpkgs: None, program: None, builder: Vec::new(), cache: None, key:
         listener: &dyn BuildListener,
     ) -> Result<(), NixError> {
         let lock = extended_lock(&scope.lock, used, self.sandboxed, |note| listener.note(note));
-if lock == scope.lock { Ok(()) } else { lock.write(&scope.directory) }
+        if lock == scope.lock { Ok(()) } else { lock.write(&scope.directory) }
     }
 
     /// Builds the targets that `choose` returns, signs the results, and copies them to the cache.
@@ -308,24 +308,22 @@ if lock == scope.lock { Ok(()) } else { lock.write(&scope.directory) }
 
 /// Returns `current` plus the flakes of `used` that it lacks. Existing pins never move, and a sandbox, whose files are discarded, only warns.
 fn extended_lock(current: &LockFile, used: &LockFile, sandboxed: bool, mut note: impl FnMut(&str)) -> LockFile {
-let mut lock = current.clone();
-        for (flake, locked) in used.flakes.iter().filter(|(flake, _)| !current.flakes.contains_key(*flake)) {
-            if sandboxed {
-                note(&format!("{flake} is not pinned: run `icefield lock`, and commit {}", LockFile::NAME));
-            } else {
-                note(&format!("{}: pinned {flake} to {locked}", LockFile::NAME));
-                lock.flakes.insert(flake.clone(), locked.clone());
-            }
+    let mut lock = current.clone();
+    for (flake, locked) in used.flakes.iter().filter(|(flake, _)| !current.flakes.contains_key(*flake)) {
+        if sandboxed {
+            note(&format!("{flake} is not pinned: run `icefield lock`, and commit {}", LockFile::NAME));
+        } else {
+            note(&format!("{}: pinned {flake} to {locked}", LockFile::NAME));
+            lock.flakes.insert(flake.clone(), locked.clone());
         }
-        lock
+    }
+    lock
 }
 
 /// Returns what a user can do about a failed build, if its cause is a known one.
 pub fn hint_for(failure: &NixError) -> Option<&'static str> {
     if failure.needs_daemon() {
-        Some(
-            "import from derivation requires the Nix daemon, or --impure for files that you trust",
-        )
+        Some("import from derivation requires the Nix daemon, or --impure for files that you trust")
     } else if failure.is_forbidden() {
         Some("--impure lets Nix read anything that you can read; use it only for files that you trust")
     } else if matches!(failure, NixError::OutOfMemory { .. }) {
@@ -362,47 +360,52 @@ fn reject_private_directory(directory: &Path, private_files: &[PathBuf]) -> Resu
     }
 }
 
-
 #[cfg(test)]
 mod tests {
-use super::*;
+    use super::*;
 
-fn lock(pins: &[(&str, &str)]) -> LockFile {
-let mut lock = LockFile::default();
-lock.flakes.extend(pins.iter().map(|(flake, pin)| ((*flake).into(), (*pin).into())));
-lock
-}
+    fn lock(pins: &[(&str, &str)]) -> LockFile {
+        let mut lock = LockFile::default();
+        lock.flakes.extend(pins.iter().map(|(flake, pin)| ((*flake).into(), (*pin).into())));
+        lock
+    }
 
-#[test]
-fn new_flakes_are_pinned_and_existing_pins_stay() {
-let current = lock(&[("a", "old")]);
-let used = lock(&[("a", "new"), ("b", "new")]);
-assert_eq!(extended_lock(&current, &used, false, |_| {}), lock(&[("a", "old"), ("b", "new")]));
+    #[test]
+    fn new_flakes_are_pinned_and_existing_pins_stay() {
+        let current = lock(&[("a", "old")]);
+        let used = lock(&[("a", "new"), ("b", "new")]);
+        assert_eq!(extended_lock(&current, &used, false, |_| {}), lock(&[("a", "old"), ("b", "new")]));
 
-let mut warnings = 0;
-assert_eq!(extended_lock(&current, &used, true, |_| warnings += 1), current);
-assert_eq!(warnings, 1);
-}
+        let mut warnings = 0;
+        assert_eq!(extended_lock(&current, &used, true, |_| warnings += 1), current);
+        assert_eq!(warnings, 1);
+    }
 
-#[test]
-fn a_sandbox_gets_no_key_cache_or_remote_builder() {
-let options = BuildOptions { key: Some("/secret.key".into()), cache: Some("https://cache".into()), builder: vec!["ssh-ng://builder".into()], impure: true, ..BuildOptions::new(NixConfig { program: "nix".into(), store: None }, Millis::new(1_000)) };
-let (sandboxed, readable) = options.in_sandbox();
-for flag in ["--key", "--cache", "--builder", "--impure"] {
-assert!(options.arguments().contains(&flag.into()));
-assert!(!sandboxed.arguments().contains(&flag.into()), "{flag}");
-}
-assert!(readable.is_empty());
-}
+    #[test]
+    fn a_sandbox_gets_no_key_cache_or_remote_builder() {
+        let options = BuildOptions {
+            key: Some("/secret.key".into()),
+            cache: Some("https://cache".into()),
+            builder: vec!["ssh-ng://builder".into()],
+            impure: true,
+            ..BuildOptions::new(NixConfig { program: "nix".into(), store: None }, Millis::new(1_000))
+        };
+        let (sandboxed, readable) = options.in_sandbox();
+        for flag in ["--key", "--cache", "--builder", "--impure"] {
+            assert!(options.arguments().contains(&flag.into()));
+            assert!(!sandboxed.arguments().contains(&flag.into()), "{flag}");
+        }
+        assert!(readable.is_empty());
+    }
 
-#[test]
-fn a_source_directory_that_contains_the_login_is_rejected() {
-let directory = tempfile::tempdir().unwrap();
-let login = [directory.path().join("login")];
-let project = directory.path().join("project");
-std::fs::write(&login[0], "").unwrap();
-std::fs::create_dir(&project).unwrap();
-assert!(reject_private_directory(directory.path(), &login).is_err());
-assert!(reject_private_directory(&project, &login).is_ok());
-}
+    #[test]
+    fn a_source_directory_that_contains_the_login_is_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let login = [directory.path().join("login")];
+        let project = directory.path().join("project");
+        std::fs::write(&login[0], "").unwrap();
+        std::fs::create_dir(&project).unwrap();
+        assert!(reject_private_directory(directory.path(), &login).is_err());
+        assert!(reject_private_directory(&project, &login).is_ok());
+    }
 }

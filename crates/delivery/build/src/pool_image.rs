@@ -1,50 +1,31 @@
 //! The image of a pool: built by Nix or from a root file system, or taken from an earlier build or a cache.
 
 use std::fs;
-use std::fs::File;
-use std::fs::Permissions;
+use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use icefield_command::token_argument::token_or_file;
-use icefield_command::environment::home;
-use icefield_command::environment::variable;
-use icefield_command::environment::runtime;
+
+use icefield_cache::{Destination, Hash, PublicKey, StoreDir, StorePath};
 use icefield_command::CommandError;
 use icefield_command::client::checked;
-use icefield_cache::Destination;
-use icefield_cache::Hash;
-use icefield_cache::PublicKey;
-use icefield_cache::StoreDir;
-use icefield_cache::StorePath;
-use icefield_nix::ImageRequest;
-use icefield_nix::image_target;
-use icefield_provision::image::Format;
-use icefield_provision::image::RootImage;
-use icefield_spec::Base;
-use icefield_spec::Machine;
-use icefield_spec::Name;
-use icefield_spec::Pool;
-use icefield_spec::ServiceName;
-use icefield_spec::Spec;
+use icefield_command::environment::{home, runtime, variable};
+use icefield_command::token_argument::token_or_file;
+use icefield_nix::{ImageRequest, image_target};
+use icefield_provision::image::{Format, RootImage};
+use icefield_spec::{Base, Machine, Name, Pool, ServiceName, Spec};
 use serde::Serialize;
-use crate::BuildOptions;
-use crate::BuildListener;
-use crate::Scope;
-use crate::cache::http;
-use crate::cache::open;
-use crate::cache::secret_key;
 
-
+use crate::cache::{http, open, secret_key};
+use crate::{BuildListener, BuildOptions, Scope};
 
 /// The settings for building or fetching an image.
 #[derive(Debug, Clone)]
 pub struct ImageOptions {
-/// The settings of the build.
-pub build: BuildOptions,
-/// Further keys whose signatures are accepted on cached images.
-pub trusted_key: Vec<PublicKey>,
+    /// The settings of the build.
+    pub build: BuildOptions,
+    /// Further keys whose signatures are accepted on cached images.
+    pub trusted_key: Vec<PublicKey>,
 }
 
 /// An image on this computer.
@@ -55,7 +36,7 @@ pub struct PoolImage {
     /// The directory with its files.
     pub directory: PathBuf,
     /// Its origin.
-pub origin: ImageOrigin,
+    pub origin: ImageOrigin,
 }
 
 /// The origin of a local image.
@@ -103,7 +84,7 @@ impl ImageOptions {
         directory: &Path,
         pool: &Name,
         format: Format,
-listener: &dyn BuildListener,
+        listener: &dyn BuildListener,
     ) -> Result<PoolImage, CommandError> {
         let machine = &find_pool(spec, pool)?.machine;
         let base = machine.base.as_ref().and_then(|name| spec.bases.get_key_value(name)).ok_or_else(|| {
@@ -140,7 +121,8 @@ listener: &dyn BuildListener,
         spec: &Spec,
         directory: &Path,
         (name, format): (&str, Format),
-        (base, system): ((&Name, &Base), &str), listener: &dyn BuildListener,
+        (base, system): ((&Name, &Base), &str),
+        listener: &dyn BuildListener,
     ) -> Result<PoolImage, CommandError> {
         if let Some(declared) = base.1.image.as_deref().filter(|declared| *declared != format.name) {
             return Err(CommandError::new(format!(
@@ -152,15 +134,20 @@ listener: &dyn BuildListener,
         let name: ServiceName =
             name.parse().map_err(|error| CommandError::caused_by("the pool's name is too long", &error))?;
         let order = ImageRequest { name: &name, base, system, format: format.name, disk: format.disk };
-        let builds = self
-            .build
-            .with_nix(&Scope { directory, bases: true }, listener, |scope, nix| image_target(spec, &order, scope, nix))?;
+        let builds = self.build.with_nix(&Scope { directory, bases: true }, listener, |scope, nix| {
+            image_target(spec, &order, scope, nix)
+        })?;
         let path = &builds.built.first().expect("a build without failures has a result").path;
         let origin = if builds.known == 0 { ImageOrigin::Built } else { ImageOrigin::Unchanged };
         Ok(PoolImage { name: path.base_name().to_owned(), directory: path.as_str().into(), origin })
     }
 
-    fn of_root(&self, name: &str, image: RootImage<'_>, listener: &dyn BuildListener) -> Result<PoolImage, CommandError> {
+    fn of_root(
+        &self,
+        name: &str,
+        image: RootImage<'_>,
+        listener: &dyn BuildListener,
+    ) -> Result<PoolImage, CommandError> {
         let failed =
             |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot build image {name}"), error);
         let derivation = image
@@ -227,7 +214,9 @@ listener: &dyn BuildListener,
         }
         if let Some((cache, key)) = cache.zip(key) {
             let stored = runtime.block_on(cache.put_directory(&path, &directory, &key));
-            stored.map_err(|error| CommandError::caused_by("the image was built, but could not be uploaded to the cache", &error))?;
+            stored.map_err(|error| {
+                CommandError::caused_by("the image was built, but could not be uploaded to the cache", &error)
+            })?;
         }
         Ok(PoolImage { name: path.to_string(), directory, origin })
     }

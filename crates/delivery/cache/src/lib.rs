@@ -11,7 +11,6 @@
 
 mod blocking_permit;
 mod cache_info;
-mod verifier;
 mod compression;
 mod directory;
 mod fetch;
@@ -26,6 +25,7 @@ mod signature;
 mod store;
 mod store_path;
 mod tls;
+mod verifier;
 
 pub use cache_info::CacheInfo;
 pub use compression::Compression;

@@ -161,8 +161,8 @@ impl FromStr for SecretKey {
         let mut public = [0; 32];
         seed.copy_from_slice(&bytes[..32]);
         public.copy_from_slice(&bytes[32..]);
-        let pair =
-            Ed25519KeyPair::from_seed_and_public_key(&seed, &public).map_err(|_| InvalidKey::KeyMismatch(name.clone()))?;
+        let pair = Ed25519KeyPair::from_seed_and_public_key(&seed, &public)
+            .map_err(|_| InvalidKey::KeyMismatch(name.clone()))?;
         Ok(Self { name, seed, pair })
     }
 }

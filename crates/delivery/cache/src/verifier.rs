@@ -43,7 +43,9 @@ impl FileHashes {
         if (self.file_hash, self.file_size) != (file_hash, file_size) {
             let size = self.file_size;
             let hash = self.file_hash;
-            return Some(format!("file mismatch: got {size} bytes with hash {hash}, expected {file_size} bytes with hash {file_hash}"));
+            return Some(format!(
+                "file mismatch: got {size} bytes with hash {hash}, expected {file_size} bytes with hash {file_hash}"
+            ));
         }
         None
     }

@@ -9,9 +9,7 @@ use crate::Target;
 #[non_exhaustive]
 pub enum EmitError {
     /// The target does not support this kind of service.
-    #[error(
-        "service {service}: target {target} does not support kind {kind}; use target {instead}"
-    )]
+    #[error("service {service}: target {target} does not support kind {kind}; use target {instead}")]
     Unsupported {
         /// The service.
         service: ServiceName,
@@ -96,9 +94,7 @@ pub enum EmitError {
         source: TemplateError,
     },
     /// The target cannot pass secrets to this kind of service.
-    #[error(
-        "service {service} of kind {kind} has secrets in env, which only processes and containers support"
-    )]
+    #[error("service {service} of kind {kind} has secrets in env, which only processes and containers support")]
     Secrets {
         /// The service.
         service: ServiceName,

@@ -25,8 +25,8 @@ pub const fn kill_mode(stop: Stop) -> &'static str {
 pub(crate) fn restart_interval(policy: &RestartPolicy, attempts: u32) -> Millis {
     /// The assumed runtime of a process before it fails.
     const ASSUMED_RUNTIME: Millis = Millis::new(10_000);
-    let pauses =
-        (1..=attempts).fold(Millis::default(), |sum, failures| sum + policy.backoff_after(failures, false) + ASSUMED_RUNTIME);
+    let pauses = (1..=attempts)
+        .fold(Millis::default(), |sum, failures| sum + policy.backoff_after(failures, false) + ASSUMED_RUNTIME);
     pauses.min(Millis::MAX)
 }
 

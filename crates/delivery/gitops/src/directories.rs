@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use data_encoding::HEXLOWER;
-use icefield_spec::{StackName, Name, RepositoryName};
+use icefield_spec::{Name, RepositoryName, StackName};
 
 use crate::PushError;
 

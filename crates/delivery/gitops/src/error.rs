@@ -1,7 +1,7 @@
 use std::io;
 
-use icefield_command::CommandError;
 use icefield_client::ClientError;
+use icefield_command::CommandError;
 
 /// The reason why a push, a fetch or a build has failed.
 #[derive(Debug, thiserror::Error)]

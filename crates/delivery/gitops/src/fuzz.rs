@@ -4,7 +4,7 @@ use std::io::{BufReader, sink};
 
 use icefield_spec::Bytes;
 
-use crate::wire::{FLUSH, UpdateRequest, RefStatus, copy_pack};
+use crate::wire::{FLUSH, RefStatus, UpdateRequest, copy_pack};
 
 /// Checks that the report on any accepted request consists of well-formed packets.
 pub fn request(mut data: &[u8]) {

@@ -39,12 +39,12 @@ mod error;
 #[doc(hidden)]
 pub mod fuzz;
 mod git;
-mod repository;
 mod objects;
 mod pipeline;
 mod propose;
 mod receive;
 mod remote;
+mod repository;
 mod sandbox;
 mod session;
 mod tree;
@@ -54,11 +54,13 @@ pub use directories::{Directories, random_hex, remove_tree};
 pub use endpoint::{Developer, Endpoint, HostKey, call_socket, serve_https, serve_rounds, serve_socket, serve_ssh};
 pub use error::PushError;
 pub use git::Git;
-pub use pipeline::{BuildJob, BuildSettings, Evaluator, addresses, check_tools, push, rollback, run_build, sync, team_context};
-pub use repository::{LockedRepository, stack_of};
+pub use pipeline::{
+    BuildJob, BuildSettings, Evaluator, addresses, check_tools, push, rollback, run_build, sync, team_context,
+};
 pub use propose::{Proposal, flake_machine, propose};
 pub use receive::{Deploy, Deployer, PushOptions, serve_git};
 pub use remote::Remote;
+pub use repository::{LockedRepository, stack_of};
 pub use sandbox::{Network, Sandbox, SandboxSettings, enter_sandbox};
-pub use session::{Connections, GitPhase, GitRequest, GitService, Lease, Session, Task, SessionRequest};
+pub use session::{Connections, GitPhase, GitRequest, GitService, Lease, Session, SessionRequest, Task};
 pub use wire::Progress;

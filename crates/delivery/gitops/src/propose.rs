@@ -44,8 +44,9 @@ pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<
     let name = &repository.team;
     let setup = Setup::of(repository, files);
     let has = |path: &str| matches!(files.kind(path), ProjectEntry::File | ProjectEntry::Program);
-    let read =
-        |path: &str| files.read(path).ok_or_else(|| PushError::refused(format!("{path} must be a text file of at most 1 MiB")));
+    let read = |path: &str| {
+        files.read(path).ok_or_else(|| PushError::refused(format!("{path} must be a text file of at most 1 MiB")))
+    };
     let application = |found, services: String| {
         Ok(Proposal::Application { found, starlark: format!("cluster({})\n\n{services}", quote(name.as_str())) })
     };

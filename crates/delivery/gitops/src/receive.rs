@@ -11,14 +11,14 @@ use std::sync::atomic::Ordering;
 use flate2::read::GzDecoder;
 use icefield_api::{BranchName, CommitId, Line, Repository};
 use icefield_cache::MAX_PACKAGE_SIZE;
-use icefield_spec::{Bytes, StackName, RepositoryName, StorePath};
+use icefield_spec::{Bytes, RepositoryName, StackName, StorePath};
 
 use crate::directories::remove_tree;
-use crate::repository::read_record;
 use crate::objects::Objects;
-use crate::wire::{FLUSH, RefUpdate, UpdateRequest, RefStatus, advertisement, copy_pack, packet};
+use crate::repository::read_record;
+use crate::wire::{FLUSH, RefStatus, RefUpdate, UpdateRequest, advertisement, copy_pack, packet};
 use crate::{
-    Git, GitPhase, GitRequest, GitService, LockedRepository, Lease, Progress, PushError, Session, stack_of, tree,
+    Git, GitPhase, GitRequest, GitService, Lease, LockedRepository, Progress, PushError, Session, stack_of, tree,
 };
 
 /// The options of `git push -o`.
@@ -43,7 +43,9 @@ impl PushOptions {
                 ["no-wait"] => options.no_wait = true,
                 ["confirm"] => options.confirm = true,
                 ["set", name @ ("environment" | "namespace"), _] => {
-                    return Err(PushError::refused(format!("cannot set variable {name}: it is derived from the branch")));
+                    return Err(PushError::refused(format!(
+                        "cannot set variable {name}: it is derived from the branch"
+                    )));
                 }
                 ["set", name, value] => drop(options.variables.insert(name.into(), Some(value.into()))),
                 ["unset", name] => drop(options.variables.insert(name.into(), None)),
@@ -250,7 +252,12 @@ impl Push<'_> {
     }
 
     /// Validates a ref update without running any pushed code. Returns its branch.
-    fn check(&self, locked: &LockedRepository<'_>, objects: &Objects, update: &RefUpdate) -> Result<BranchName, PushError> {
+    fn check(
+        &self,
+        locked: &LockedRepository<'_>,
+        objects: &Objects,
+        update: &RefUpdate,
+    ) -> Result<BranchName, PushError> {
         let branch = update.branch()?;
         let current = locked.record.branches.get(&branch);
         let is_lost = objects.lost_branches.contains(&branch);
@@ -288,7 +295,8 @@ impl Push<'_> {
     ) -> Result<RefStatus, PushError> {
         let stack = stack_of(self.name, branch)?;
         let is_below = |a: &BranchName, b: &BranchName| a.as_str().starts_with(&format!("{b}/"));
-        let directory_of = locked.record.branches.keys().find(|other| is_below(other, branch) || is_below(branch, other));
+        let directory_of =
+            locked.record.branches.keys().find(|other| is_below(other, branch) || is_below(branch, other));
         let same = locked.branch_of(&stack).map(|(other, _)| other).filter(|other| *other != branch);
         if let Some(other) = same.or(directory_of) {
             return Err(PushError::refused(format!("the branch name is too similar to the existing branch {other}")));
@@ -305,14 +313,8 @@ impl Push<'_> {
         let directory = self.session.new_path("source");
         to.map_or(Ok(()), |commit| git.write_files(commit, &directory))?;
         let source = to.map(|commit| (commit, directory.as_path()));
-        let deploy = Deploy {
-            branch,
-            stack,
-            source,
-            options: &self.options,
-            lease: locked.lease(),
-            progress: self.progress,
-        };
+        let deploy =
+            Deploy { branch, stack, source, options: &self.options, lease: locked.lease(), progress: self.progress };
         let deployed = self.deployer.deploy(&deploy);
         remove_tree(&directory);
         deployed?;
@@ -320,7 +322,9 @@ impl Push<'_> {
             return Ok(RefStatus::DryRun);
         }
         let failed = |error| {
-            PushError::refused(format!("cannot update the branch, so the deploy is being rolled back; push again\n{error}"))
+            PushError::refused(format!(
+                "cannot update the branch, so the deploy is being rolled back; push again\n{error}"
+            ))
         };
         locked.move_branch(branch, to).map(|()| RefStatus::Moved).map_err(failed)
     }

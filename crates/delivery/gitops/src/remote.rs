@@ -7,7 +7,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use icefield_api::{BranchName, CommitId, GitopsSource, SecretValue};
-use icefield_spec::{StackName, PushPolicy};
+use icefield_spec::{PushPolicy, StackName};
 use parking_lot::Mutex;
 
 use crate::git::{IGNORED_FSCK_CHECKS, run};
@@ -82,7 +82,8 @@ impl<'a> Remote<'a> {
     /// # Errors
     /// Git fails, or exceeds the limits of a build.
     pub fn fetch(&self) -> Result<CommitId, PushError> {
-        let ignored: String = IGNORED_FSCK_CHECKS.iter().map(|check| format!(" -c fetch.fsck.{check}=ignore")).collect();
+        let ignored: String =
+            IGNORED_FSCK_CHECKS.iter().map(|check| format!(" -c fetch.fsck.{check}=ignore")).collect();
         let script = format!(
             "remote{ignored} fetch --quiet --no-tags --no-recurse-submodules -- \"$1\" \"+refs/heads/$2:refs/heads/followed\"\n\
              git rev-parse --verify 'refs/heads/followed^{{commit}}'"
@@ -90,10 +91,10 @@ impl<'a> Remote<'a> {
         let output = self.run(&script, self.source.branch.as_str(), "fetch the branch")?;
         let objects = self.fetched.join("repository/objects");
         fs::write(self.git.directory().join("objects/info/alternates"), objects.as_os_str().as_encoded_bytes())?;
-        output
-            .trim()
-            .parse()
-            .map_err(|_| PushError::Git { what: "fetch the branch", output: "the branch does not point to a SHA-1 commit".into() })
+        output.trim().parse().map_err(|_| PushError::Git {
+            what: "fetch the branch",
+            output: "the branch does not point to a SHA-1 commit".into(),
+        })
     }
 
     /// Runs a script that talks to the repository.

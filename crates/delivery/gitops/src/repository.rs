@@ -11,7 +11,7 @@ use icefield_api::operations::{ChangeRepository, GetReleases, GetRepository};
 use icefield_api::{BranchName, CommitId, ErrorCode, Repository, RepositoryChange, RepositoryStep};
 use icefield_cache::{Packages, StoreDir};
 use icefield_client::ClientError;
-use icefield_spec::{StackName, Name, RepositoryName, StorePath};
+use icefield_spec::{Name, RepositoryName, StackName, StorePath};
 
 use crate::directories::{random, remove_tree};
 use crate::git::run;
@@ -146,7 +146,8 @@ impl<'a> LockedRepository<'a> {
         new: &[&CommitId],
         send: SendPackage<'_>,
     ) -> Result<(), PushError> {
-        if !objects.has_lost_packs && self.record.packs.len() < REPACK_THRESHOLD && shallow.len() < MAX_SHALLOW_COMMITS {
+        if !objects.has_lost_packs && self.record.packs.len() < REPACK_THRESHOLD && shallow.len() < MAX_SHALLOW_COMMITS
+        {
             match self.store_pack(staged, shallow.clone(), false, send) {
                 Err(PushError::Cluster(ClientError::Rejected(body))) if body.code == ErrorCode::TooLarge => {}
                 stored => return stored,

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use icefield_api::{GitUser, GitLease};
+use icefield_api::{GitLease, GitUser};
 use icefield_client::{Client, ClientError, Http};
-use icefield_spec::{StackName, Name, RepositoryName};
+use icefield_spec::{Name, RepositoryName, StackName};
 use rustix::event::{PollFd, PollFlags, poll};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
@@ -115,7 +115,9 @@ impl GitRequest {
     pub(crate) fn repository(&self) -> Result<RepositoryName, PushError> {
         let path = self.path.trim_matches('/');
         let name = path.strip_suffix(".git").unwrap_or(path).parse();
-        name.map_err(|error| PushError::refused(format!("invalid repository name: expected NAMESPACE or NAMESPACE/NAME; {error}")))
+        name.map_err(|error| {
+            PushError::refused(format!("invalid repository name: expected NAMESPACE or NAMESPACE/NAME; {error}"))
+        })
     }
 }
 

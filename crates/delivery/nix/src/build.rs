@@ -161,8 +161,8 @@ impl Builder<'_> {
             command.args(["--builders", &self.builders.join(" ; "), "--max-jobs", "0"]);
         }
         let response = run(command, None)?;
-        built.path =
-            output(&response).ok_or_else(|| NixError::Unreadable { what, response: response.chars().take(200).collect() })?;
+        built.path = output(&response)
+            .ok_or_else(|| NixError::Unreadable { what, response: response.chars().take(200).collect() })?;
         built.closure = self.nix.closure(&built.path)?;
         if target.uncacheable.is_none() {
             self.cache.store(target, &built)?;

@@ -18,7 +18,6 @@ mod error;
 mod evaluation;
 mod expression;
 mod fetchers;
-mod transfer;
 mod inputs;
 mod lock_file;
 mod nix;
@@ -28,6 +27,7 @@ mod settings;
 mod source;
 mod store;
 mod target;
+mod transfer;
 mod version;
 mod warnings;
 

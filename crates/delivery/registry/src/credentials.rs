@@ -63,7 +63,8 @@ fn find_in(auth_file: &[u8], registry: &str) -> Result<Option<RegistryLogin>, Cr
             Ok(DockerCredential::IdentityToken(_)) => return Err(CredentialError::IdentityToken),
             // Helpers report an unknown registry by empty credentials, or by failing with this text.
             Ok(DockerCredential::UsernamePassword(..)) | Err(CredentialRetrievalError::NoCredentialConfigured) => {}
-            Err(CredentialRetrievalError::HelperFailure { stdout, .. }) if stdout.contains("credentials not found") => {}
+            Err(CredentialRetrievalError::HelperFailure { stdout, .. }) if stdout.contains("credentials not found") => {
+            }
             Err(error) => return Err(error.into()),
         }
     }

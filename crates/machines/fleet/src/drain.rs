@@ -1,12 +1,8 @@
 //! Explains the progress of a drain.
 
-use icefield_placement::Exclusion;
-use icefield_api::DrainOutcome;
-use icefield_api::DrainReport;
-use icefield_api::DrainWait;
-use icefield_api::DrainedReplica;
-use icefield_api::PinReason;
+use icefield_api::{DrainOutcome, DrainReport, DrainWait, DrainedReplica, PinReason};
 use icefield_command::format::count;
+use icefield_placement::Exclusion;
 use icefield_spec::Name;
 
 /// The maximum number of remaining replicas that are named while a drain is followed.
@@ -48,10 +44,10 @@ pub fn outcome(node: &Name, row: &DrainedReplica) -> String {
         DrainOutcome::Stops { reason: PinReason::Volumes } => {
             format!("will be down until `icefield node uncordon {node}`: its volumes are on {node}")
         }
-        DrainOutcome::Stops { reason: PinReason::Daemon } => {
-            "stops: it is this node's daemon replica".to_owned()
+        DrainOutcome::Stops { reason: PinReason::Daemon } => "stops: it is this node's daemon replica".to_owned(),
+        DrainOutcome::Stays { obstacles } if obstacles.is_empty() => {
+            "cannot be evicted: there is no other node".to_owned()
         }
-        DrainOutcome::Stays { obstacles } if obstacles.is_empty() => "cannot be evicted: there is no other node".to_owned(),
         DrainOutcome::Stays { obstacles } => {
             let obstacles: Vec<String> = obstacles.iter().map(obstacle).collect();
             format!("cannot be evicted: {}", obstacles.join("; "))

@@ -1,15 +1,11 @@
 //! Join tokens, node names and server URLs for new machines.
 
-use icefield_api::JoinRole;
-use icefield_api::JoinTokenRequest;
-use icefield_api::NodeStatus;
-use icefield_api::PoolLimit;
+use icefield_api::{JoinRole, JoinTokenRequest, NodeStatus, PoolLimit};
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::format::count;
 use icefield_pki::JoinToken;
-use icefield_spec::Millis;
-use icefield_spec::Name;
+use icefield_spec::{Millis, Name};
 
 /// The machines that a join token is for.
 #[derive(Debug, Clone)]

@@ -2,17 +2,15 @@
 //!
 //! Checked against any other cluster, they would appear never to have joined, and be destroyed without a drain.
 
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_command::CommandError;
+use std::path::{Path, PathBuf};
+
 use icefield_client::Client;
+use icefield_command::CommandError;
 use icefield_fs::write_private;
 use icefield_pki::Fingerprint;
-use serde::Deserialize;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+
 use crate::join::server_urls;
-
-
 
 /// Identifies a cluster. Its CA or its server URLs may change between two commands, but not both.
 #[derive(Debug, Serialize, Deserialize)]

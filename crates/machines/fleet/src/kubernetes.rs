@@ -1,22 +1,14 @@
 //! The seeds of Kubernetes machines, and the state on this computer that goes with a file's infrastructure.
 
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_command::local_secret::local_secret;
+use std::path::{Path, PathBuf};
+
 use icefield_command::environment::home;
-use icefield_command::CommandError;
-use icefield_command::Reporter;
-use icefield_infra::KubernetesPool;
-use icefield_infra::KubernetesRole;
-use icefield_provision::kubernetes::BootstrapToken;
-use icefield_provision::kubernetes::Kubectl;
-use icefield_provision::kubernetes::KubernetesCa;
-use icefield_provision::seed::ControlPlaneSeed;
-use icefield_provision::seed::KubernetesSeed;
-use icefield_provision::seed::Seed;
+use icefield_command::local_secret::local_secret;
+use icefield_command::{CommandError, Reporter};
+use icefield_infra::{KubernetesPool, KubernetesRole};
+use icefield_provision::kubernetes::{BootstrapToken, Kubectl, KubernetesCa};
+use icefield_provision::seed::{ControlPlaneSeed, KubernetesSeed, Seed};
 use icefield_spec::Name;
-
-
 
 /// Returns the directory with Terraform's states and the CA of Kubernetes. It is not beside the file, where a commit, a package or
 /// `git clean` would take it.
@@ -33,7 +25,12 @@ pub struct KubernetesSeeder {
 
 impl KubernetesSeeder {
     /// Gets the token and the CA. The first seed of a control plane makes both, in `directory`.
-    pub fn new(directory: &Path, name: &Name, pool: &KubernetesPool, reporter: &dyn Reporter) -> Result<Self, CommandError> {
+    pub fn new(
+        directory: &Path,
+        name: &Name,
+        pool: &KubernetesPool,
+        reporter: &dyn Reporter,
+    ) -> Result<Self, CommandError> {
         let directory = directory.join("kubernetes");
         let (token, ca_hash, control_plane) = match &pool.role {
             KubernetesRole::Worker { credentials: Some(given), .. } => {

@@ -1,13 +1,11 @@
 //! Reads public SSH keys.
 
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_command::CommandError;
+use std::path::{Path, PathBuf};
+
 use icefield_api::SshKey;
+use icefield_command::CommandError;
 use icefield_provision::seed::authorized_keys;
-
-
 
 /// Reads the public keys in files like `~/.ssh/id_ed25519.pub`, without their comments.
 pub fn read_ssh_keys(files: &[PathBuf]) -> Result<BTreeSet<SshKey>, CommandError> {
@@ -18,8 +16,7 @@ pub fn read_ssh_keys(files: &[PathBuf]) -> Result<BTreeSet<SshKey>, CommandError
         let found = authorized_keys(&read_text(file)?)
             .and_then(|lines| lines.iter().map(without_comment).collect::<Option<Vec<_>>>());
         keys.extend(found.ok_or_else(|| {
-            CommandError::new(format!("{} has no public SSH key", file.display()))
-                .hint("pass the .pub file")
+            CommandError::new(format!("{} has no public SSH key", file.display())).hint("pass the .pub file")
         })?);
     }
     Ok(keys)

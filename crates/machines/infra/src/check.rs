@@ -114,9 +114,9 @@ impl Checker<'_> {
         for (key, reference) in block.references() {
             let is_own = block.is_part && matches!(reference.target, Target::EachMachine(_));
             let found = match reference.is_user_data() && !is_own {
-                true => {
-                    Some(error("user data contains the join token, so only the machine's own resource may use it".into()))
-                }
+                true => Some(error(
+                    "user data contains the join token, so only the machine's own resource may use it".into(),
+                )),
                 false => self.reference(&block.subject, &reference),
             };
             self.errors.extend(found.map(|found| found.at(Some(key))));
@@ -143,8 +143,7 @@ impl Checker<'_> {
                     Some(near) => format!("did you mean {near}{}?", &kind[name.len()..]),
                     None => format!("declare it: provider(\"{name}\", source = \"OWNER/{name}\")"),
                 };
-                self.errors
-                    .push(error(format!("{kind} belongs to provider {name}, which is not declared")).help(help));
+                self.errors.push(error(format!("{kind} belongs to provider {name}, which is not declared")).help(help));
             }
             return;
         };
@@ -179,7 +178,9 @@ impl Checker<'_> {
             Target::Resource(address) if !self.graph.blocks.contains_key(address) => {
                 let all: Vec<String> = self.graph.blocks.keys().map(Address::to_string).collect();
                 let help = nearest(&address.to_string(), all.iter().map(String::as_str))
-                    .map_or("declare it by passing settings to the call".into(), |near| format!("did you mean {near}?"));
+                    .map_or("declare it by passing settings to the call".into(), |near| {
+                        format!("did you mean {near}?")
+                    });
                 Some(error(format!("{address} not found")).help(help))
             }
             Target::EachMachine(pool) | Target::AllMachines(pool) if !self.graph.machines.contains_key(pool) => {
@@ -202,8 +203,7 @@ impl Checker<'_> {
         for (at, provider) in self.infrastructure.providers.iter().enumerate() {
             let subject = Subject::Provider(at);
             if !seen.insert((&provider.name, provider.settings.get("alias").and_then(Value::as_str))) {
-                let error =
-                    InfraError::new(subject.clone(), format!("duplicate provider {}", provider.name));
+                let error = InfraError::new(subject.clone(), format!("duplicate provider {}", provider.name));
                 self.errors.push(error.help("set \"alias\" on the second one"));
             }
             self.credentials(&subject, &provider.settings);
@@ -227,10 +227,9 @@ impl Checker<'_> {
             self.errors.extend(has_damaged_reference(&output.value).then(|| malformed_reference(&subject)));
             for reference in references_in(&output.value) {
                 let found = match self.graph.pool_of(&reference).is_some() || reference.is_user_data() {
-                    true => Some(InfraError::new(
-                        subject.clone(),
-                        "an output must be a single value, not one per machine",
-                    )),
+                    true => {
+                        Some(InfraError::new(subject.clone(), "an output must be a single value, not one per machine"))
+                    }
                     false => self.reference(&subject, &reference),
                 };
                 self.errors.extend(found);
@@ -241,8 +240,7 @@ impl Checker<'_> {
     fn backend(&mut self, backend: &Backend) {
         self.credentials(&Subject::Backend, &backend.settings);
         if let Some((key, _)) = backend.settings.iter().find(|(_, value)| !references(value).is_empty()) {
-            let error =
-                InfraError::new(Subject::Backend, "a backend cannot have references or secrets").at(Some(key));
+            let error = InfraError::new(Subject::Backend, "a backend cannot have references or secrets").at(Some(key));
             self.errors.push(error.help("it reads credentials from its own environment variables"));
         }
         // The settings that identify a state in the known backends.
@@ -253,7 +251,10 @@ impl Checker<'_> {
             .flat_map(texts)
             .any(|text| text.contains(Backend::STATE))
         {
-            let error = InfraError::new(Subject::Backend, "large pools use several Terraform states, which each need their own backend location");
+            let error = InfraError::new(
+                Subject::Backend,
+                "large pools use several Terraform states, which each need their own backend location",
+            );
             self.errors.push(error.help("use {state} as a placeholder for the state name: \"key\": \"shop/{state}\""));
         }
     }
@@ -262,9 +263,7 @@ impl Checker<'_> {
         let is_login = matches!(subject, Subject::Provider(_) | Subject::Backend);
         for (key, _) in settings.iter().filter(|(key, value)| has_credential(key, value, is_login)) {
             let help = match subject {
-                Subject::Backend => {
-                    "remove it: a backend reads credentials from its own environment variables".into()
-                }
+                Subject::Backend => "remove it: a backend reads credentials from its own environment variables".into(),
                 _ => format!(
                     "use secret(\"{}\") instead, and rotate the credential if others have seen the file",
                     key.replace('_', "-")
@@ -277,8 +276,11 @@ impl Checker<'_> {
 }
 
 fn malformed_reference(subject: &Subject) -> InfraError {
-    InfraError::new(subject.clone(), "this string contains a partial reference, or one of the reference delimiters ⟦ and ⟧")
-        .help("a reference is unknown until apply, so it can only be concatenated with other strings")
+    InfraError::new(
+        subject.clone(),
+        "this string contains a partial reference, or one of the reference delimiters ⟦ and ⟧",
+    )
+    .help("a reference is unknown until apply, so it can only be concatenated with other strings")
 }
 
 /// Returns true if a setting holds a credential, judging by its name or its text. `is_login` is for the settings of providers and

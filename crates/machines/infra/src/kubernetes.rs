@@ -188,7 +188,11 @@ impl Infrastructure {
                 KubernetesRole::ControlPlane(_)
                     if base.is_some_and(|(_, base)| base.is_some_and(|base| base.root.is_some())) =>
                 {
-                    report("base", "a control plane must run NixOS, but this base has a custom root file system".into(), "");
+                    report(
+                        "base",
+                        "a control plane must run NixOS, but this base has a custom root file system".into(),
+                        "",
+                    );
                 }
                 KubernetesRole::ControlPlane(_) => {}
             }

@@ -123,7 +123,9 @@ impl<'a> Layout<'a> {
     pub fn addresses(&self, pool: &Name, node: &Name) -> Vec<String> {
         let number: u32 = node.as_str().rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(1);
         let parts = self.graph.blocks.iter().filter(|(_, block)| block.is_part && block.pool.as_ref() == Some(pool));
-        parts.map(|(address, _)| format!("{}[\"{node}\"]", self.in_group(address, number.div_ceil(GROUP_SIZE)))).collect()
+        parts
+            .map(|(address, _)| format!("{}[\"{node}\"]", self.in_group(address, number.div_ceil(GROUP_SIZE))))
+            .collect()
     }
 
     /// Returns the files of all states, and a README.

@@ -28,7 +28,9 @@ impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
 pub(crate) fn read_small(path: &Path, max_bytes: usize) -> io::Result<Option<Vec<u8>>> {
     let mut content = Vec::new();
     match File::open(path).and_then(|file| file.take(max_bytes as u64 + 1).read_to_end(&mut content)) {
-        Ok(size) if size > max_bytes => Err(io::Error::other(format!("{} has more than {max_bytes} bytes", path.display()))),
+        Ok(size) if size > max_bytes => {
+            Err(io::Error::other(format!("{} has more than {max_bytes} bytes", path.display())))
+        }
         Ok(_) => Ok(Some(content)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).context(format_args!("read {}", path.display())),

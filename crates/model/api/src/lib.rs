@@ -27,8 +27,9 @@ pub use auth::secret::{
     BackupKeyRequest, BackupKeyResponse, Done, NodeSecrets, SecretList, SecretRequest, SecretResponse, SecretStatus,
     SecretValue, ServerKeyRequest,
 };
-pub use auth::sso::{InvalidSsoConfig,
-    CiProvider, GrantedRole, RoleBinding, SSO_USER_PREFIX, SsoConfig, TrustedIssuer, UserProvider, is_secure_url,
+pub use auth::sso::{
+    CiProvider, GrantedRole, InvalidSsoConfig, RoleBinding, SSO_USER_PREFIX, SsoConfig, TrustedIssuer, UserProvider,
+    is_secure_url,
 };
 pub use auth::trust::{CaCertificateStatus, CaStatus, RotateRequest, RotationPhase, TrustResponse, TrustRevisions};
 pub use auth::user_token::{
@@ -38,12 +39,12 @@ pub use auth::validity::Validity;
 pub use delivery::closure_manifest::{ClosureManifest, ClosureProgress, ManifestPath};
 pub use delivery::closure_peers::{ClosurePeer, ClosurePeers};
 pub use delivery::gitops::{
-    GitopsSource, SyncOutcome, SyncReport, GitopsSourceRequest, GitopsStatus, GitopsSources, SyncResponse, SyncStep,
+    GitopsSource, GitopsSourceRequest, GitopsSources, GitopsStatus, SyncOutcome, SyncReport, SyncResponse, SyncStep,
 };
 pub use delivery::package::{FilePart, PackageProgress};
 pub use delivery::repository::{
-    BranchTrial, GitCredential, GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep,
-    StoredPack, GitLease,
+    BranchTrial, GitCredential, GitLease, GitUser, HostKeySeed, Repositories, Repository, RepositoryChange,
+    RepositoryStep, StoredPack,
 };
 pub use fleet::agent_url::{AgentUrl, InvalidAgentUrl};
 pub use fleet::base::{
@@ -71,11 +72,11 @@ pub use observability::dashboard::{
     CallerStatus, EvaluateRequest, EvaluateResponse, LiveNode, LiveService, LiveUpdate, NodeReplicas, ServiceDetail,
 };
 pub use observability::event::{Event, EventKind, Events, NoteRequest, NoteResponse};
-pub use observability::slo::{SloReport, ObjectiveStatus, ServiceSlos, Severity};
 pub use observability::log_entry::{LogEntry, TIMED_LOG};
 pub use observability::log_sink::LogSinkFailure;
 pub use observability::sample::{NodeSample, RoundTrips, SampleResponse, ServiceSample};
 pub use observability::series::{BlockPage, HistoryBlocks, SeriesSource, TimeSeries};
+pub use observability::slo::{ObjectiveStatus, ServiceSlos, Severity, SloReport};
 pub use observability::status::{
     HoldStatus, NodeStatus, ReplicaState, ReplicaStatus, RolloutState, RolloutStatus, ServerStatus, ServiceStatus,
     Status,
@@ -111,9 +112,8 @@ pub use storage::volume::{
 pub use storage::volume_copy::{CopyFailure, CopyProgress, CopyState, VolumeCopy};
 pub use storage::volume_inventory::{StatefulReplica, StoredVolume, VolumeFault, VolumeInventory, VolumeMetadata};
 pub use workloads::apply::{ApplyRequest, ApplyResponse, History, HistoryEntry, PlanBasis};
-pub use workloads::stack::{Stack, Release, Releases};
 pub use workloads::endpoints::{
-    EndpointChanges, EndpointDifference, EndpointCursor, EndpointUpdate, EndpointWatch, NameChanges, ServiceEndpoints,
+    EndpointChanges, EndpointCursor, EndpointDifference, EndpointUpdate, EndpointWatch, NameChanges, ServiceEndpoints,
 };
 pub use workloads::job::{
     AttemptOutcome, JobAttempt, JobHistory, JobRun, JobRunRequest, JobRunResponse, JobStatus, Jobs, RunCause,
@@ -123,6 +123,7 @@ pub use workloads::report::{FieldChange, PlanReport, PlannedChange, UnplacedReas
 pub use workloads::rollout::{RolloutAction, RolloutEntry, RolloutHistory, RolloutPhase, RolloutResponse};
 pub use workloads::scale::{PlannedScale, Scale, ScaleRequest, ScaleResponse};
 pub use workloads::session::{SessionEnd, SessionRequest, TerminalRequest, WindowSize};
+pub use workloads::stack::{Release, Releases, Stack};
 
 /// The version of the responses' format.
 pub const SCHEMA: u32 = 1;

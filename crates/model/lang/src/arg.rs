@@ -215,8 +215,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         if self.value.unpack_str().is_none() || self.without_quotes().is_some() {
             return self.mismatch(expected, self.without_quotes());
         }
-        let parse =
-            |text: &str| text.parse().map_err(|error: InvalidQuantity| error.with_kind("a resource quantity"));
+        let parse = |text: &str| text.parse().map_err(|error: InvalidQuantity| error.with_kind("a resource quantity"));
         self.quantity(parse, Bytes::from_number, expected).map(Amount::Bytes)
     }
 

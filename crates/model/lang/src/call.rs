@@ -128,7 +128,9 @@ impl<'c, 'v> Call<'c, 'v> {
             _ if name == "image" && known.clone().any(|name| name == "run") => {
                 "write run = container(\"IMAGE\")".to_owned()
             }
-            _ if name == "time" && ["node", "pool"].contains(&self.doc.name) => "time is an argument of base()".to_owned(),
+            _ if name == "time" && ["node", "pool"].contains(&self.doc.name) => {
+                "time is an argument of base()".to_owned()
+            }
             _ if is_of_service && ["container", "microvm"].contains(&self.doc.name) => {
                 format!("{name} is an argument of service()")
             }

@@ -81,8 +81,9 @@ pub(crate) fn check_infrastructure(session: &Session<'_>) {
     if session.has_references.get()
         && let Some(reference) = find_reference(&declarations.spec.canonical_json())
     {
-        let error =
-            Diagnostic::error(format!("{reference} is only known after Terraform runs, so services and bases cannot use it"));
+        let error = Diagnostic::error(format!(
+            "{reference} is only known after Terraform runs, so services and bases cannot use it"
+        ));
         session.diagnose(error.with_help("pass it as a secret: env = {\"URL\": terraform_output(\"url\", …)}"));
     }
 }

@@ -36,7 +36,8 @@ const MAX_RESPONSE_BYTES: usize = 256 << 20;
 /// one.
 pub fn evaluate_isolated(worker: Command, request: &Request) -> Evaluation {
     let Limits { memory, time, .. } = request.limits;
-    let limits = icefield_worker::Limits { memory: memory.saturating_add(STACK as u64), time, answer: MAX_RESPONSE_BYTES };
+    let limits =
+        icefield_worker::Limits { memory: memory.saturating_add(STACK as u64), time, answer: MAX_RESPONSE_BYTES };
     let WorkerOutput { output, result } = run_worker(worker, iter::once(request), &limits);
     let unreadable = || WorkerError::Crashed { status: "exit status: 0".into(), stderr: String::new() };
     let evaluation = result.and_then(|()| serde_json::from_slice(&output).map_err(|_| unreadable()));
@@ -58,10 +59,13 @@ fn explain(failure: &WorkerError, limits: &Limits) -> Diagnostic {
             "the file nests too deeply to be evaluated".into(),
             "split expressions with thousands of operators or brackets into variables",
         ),
-        WorkerError::TooLong => {
-            (format!("the spec is larger than {} MiB", MAX_RESPONSE_BYTES >> 20), "declare identical machines as one pool")
+        WorkerError::TooLong => (
+            format!("the spec is larger than {} MiB", MAX_RESPONSE_BYTES >> 20),
+            "declare identical machines as one pool",
+        ),
+        WorkerError::Killed => {
+            ("the evaluation was killed".into(), "check whether a user or the OOM killer sent the signal")
         }
-        WorkerError::Killed => ("the evaluation was killed".into(), "check whether a user or the OOM killer sent the signal"),
         WorkerError::Crashed { .. } => {
             (format!("the evaluation failed: {failure}"), "this is a bug in Icefield; please report it with the file")
         }

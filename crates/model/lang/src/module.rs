@@ -114,8 +114,7 @@ impl<'a> Modules<'a> {
         let brackets = brackets(&source.text);
         if let Some(bracket) = brackets.too_deep {
             let message = format!("brackets nest deeper than {MAX_BRACKETS}");
-            self.session
-                .diagnose(source.error(bracket, message).with_help("extract inner expressions into variables"));
+            self.session.diagnose(source.error(bracket, message).with_help("extract inner expressions into variables"));
             return None;
         }
         let ast = match AstModule::parse(&source.path, source.text.clone(), &dialect()) {
@@ -286,8 +285,9 @@ impl<'a> Modules<'a> {
 }
 
 fn unclosed(source: &Source, bracket: Range<usize>) -> Diagnostic {
-    let error =
-        source.error(bracket, "a bracket is never closed").with_help("is a closing bracket missing, here or in a nested expression?");
+    let error = source
+        .error(bracket, "a bracket is never closed")
+        .with_help("is a closing bracket missing, here or in a nested expression?");
     Diagnostic { label: Some("opened here".into()), ..error }
 }
 

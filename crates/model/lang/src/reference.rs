@@ -57,8 +57,7 @@ impl<'v> StarlarkValue<'v> for ReferenceValue {
     }
 
     fn iterate_collect(&self, _heap: Heap<'v>) -> starlark::Result<Vec<Value<'v>>> {
-        let advice =
-            "cannot iterate over a Terraform reference; use each_machine() to create one resource per machine";
+        let advice = "cannot iterate over a Terraform reference; use each_machine() to create one resource per machine";
         Err(starlark::Error::new_other(std::io::Error::other(advice)))
     }
 

@@ -1,5 +1,5 @@
 use icefield_infra::Infrastructure;
-use icefield_spec::{StackName, Name, Spec};
+use icefield_spec::{Name, Spec, StackName};
 use serde::{Deserialize, Serialize};
 
 /// The context for evaluating a team's stack, which covers only part of a cluster.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use icefield_placement::{Assignment, Placement, ReplicaId};
 use icefield_spec::{FleetNode, LogSink, Name, ResolvedSpec, Revision, Run, ServiceName, Spec, TimeSync, Unit};
 
-use crate::{Endpoint, NodeConfig, NODE_CONFIG_SCHEMA, PlannedGateway, PlannedMesh, PlannedReplica, PlannedUnit};
+use crate::{Endpoint, NODE_CONFIG_SCHEMA, NodeConfig, PlannedGateway, PlannedMesh, PlannedReplica, PlannedUnit};
 
 /// The inputs of node configs, besides the placement.
 #[derive(Debug, Clone)]

@@ -21,5 +21,5 @@ pub use generation::Generation;
 pub use generation_number::GenerationNumber;
 pub use icefield_placement::ReplicaId;
 pub use mesh::PlannedMesh;
-pub use node_config::{NodeConfig, NODE_CONFIG_SCHEMA, PlannedGateway, PlannedReplica, PlannedSystem, PlannedUnit};
+pub use node_config::{NODE_CONFIG_SCHEMA, NodeConfig, PlannedGateway, PlannedReplica, PlannedSystem, PlannedUnit};
 pub use volume::{Epoch, InvalidVolumeId, PlannedVolume, Preparation, VolumeFetch, VolumeId, VolumeSend};

@@ -30,7 +30,8 @@ impl PlannedMesh {
         let mut mesh =
             Self { permissive: settings.permissive, report_only: settings.report_only, members, callers, targets };
         let mut seen = BTreeSet::new();
-        for (id, replica) in config.replicas.iter().filter(|(id, replica)| seen.insert((&id.service, replica.revision))) {
+        for (id, replica) in config.replicas.iter().filter(|(id, replica)| seen.insert((&id.service, replica.revision)))
+        {
             mesh.members.extend(spec.mesh_member(&id.service).map(|own| (id.service.clone(), own.allow.clone())));
             let peers = config.unit(id).map(|planned| planned.unit.peers()).unwrap_or_default();
             let used = peers.iter().map(|used| replica.uses.get(used).unwrap_or(used.literal()));

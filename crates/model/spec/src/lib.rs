@@ -36,7 +36,6 @@ pub use fleet::quota::Quota;
 pub use fleet::time_sync::{
     CLOCK_LABEL, Gps, GpsReceiver, MAX_DRIFT_PPM, Ptp, Pulse, TimeSync, clock_grade, is_interface,
 };
-pub use names::stack_name::{StackName, RepositoryName};
 pub use names::name::{InvalidName, Name};
 pub use names::qualified::SameName;
 pub use names::replica_index::ReplicaIndex;
@@ -45,6 +44,7 @@ pub use names::secret_version::SecretVersion;
 pub use names::service_name::ServiceName;
 pub use names::service_pattern::ServicePattern;
 pub use names::service_ref::{NotFound, ServiceIndex, ServiceRef};
+pub use names::stack_name::{RepositoryName, StackName};
 pub use names::system_group::{InvalidSystemGroup, SystemGroup};
 pub use names::system_user::{InvalidSystemUser, SystemUser};
 pub use network::discovery::{DOMAIN, FixedPorts};

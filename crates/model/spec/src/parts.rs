@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{StackName, Name, Quota, Run, ServiceName, Spec};
+use crate::{Name, Quota, Run, ServiceName, Spec, StackName};
 
 impl Spec {
     /// Returns the names of all services, jobs and log sinks.

@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Base, StackName, FleetNode, Job, LogSink, Machine, Mesh, Millis, Name, Node, Policy, Pool, PushPolicy, Quota,
-    Service, ServiceName, Telemetry,
+    Base, FleetNode, Job, LogSink, Machine, Mesh, Millis, Name, Node, Policy, Pool, PushPolicy, Quota, Service,
+    ServiceName, StackName, Telemetry,
 };
 
 /// The version of the spec's format that this code reads and writes.

@@ -39,7 +39,7 @@ mod volumes;
 pub(crate) use self::syntax::is_label;
 use declared::Declared;
 
-use crate::{StackName, Problem, Problems, SCHEMA_VERSION, ServiceIndex, ServiceName, Spec};
+use crate::{Problem, Problems, SCHEMA_VERSION, ServiceIndex, ServiceName, Spec, StackName};
 
 impl Spec {
     /// Returns all errors in the spec itself, in the order of its declarations. The fleet's current state does not matter.

@@ -35,8 +35,7 @@ pub fn render(template: &str, data: &TemplateData) -> Result<String, TemplateErr
 const NAME: &str = "template";
 
 /// Advice for files whose own language has the same braces.
-const RAW_ADVICE: &str =
-    "for literal braces, wrap them in {% raw %} and {% endraw %}, or remove template()";
+const RAW_ADVICE: &str = "for literal braces, wrap them in {% raw %} and {% endraw %}, or remove template()";
 
 fn environment() -> Environment<'static> {
     let mut environment = Environment::new();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use icefield_spec::template::TemplateData;
 use icefield_spec::{Name, ReplicaIndex, Spec};
-use icefield_worker::{WorkerError, Limits, TemplateWorker, run_worker};
+use icefield_worker::{Limits, TemplateWorker, WorkerError, run_worker};
 use libtest_mimic::{Arguments, Trial};
 use serde_json::json;
 

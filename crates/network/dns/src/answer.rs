@@ -5,10 +5,10 @@ use domain::base::message_builder::{AdditionalBuilder, AnswerBuilder, MessageBui
 use domain::base::name::{Name, ParsedName, ToLabelIter};
 use domain::base::{Header, HeaderSection, Message, Serial, Ttl};
 use domain::rdata::{A, Aaaa, Soa, Srv};
-use icefield_spec::{DOMAIN};
+use icefield_spec::DOMAIN;
 
-use crate::client::{Client};
-use crate::lookup::{Lookup};
+use crate::client::Client;
+use crate::lookup::Lookup;
 use crate::zone::{Replica, Service, TTL, Zone};
 
 /// The largest answer over UDP, in bytes. It passes all common networks without fragmentation.

@@ -19,7 +19,9 @@ use crate::zone::Zone;
 #[derive(Debug, thiserror::Error)]
 pub enum DnsError {
     /// The address is a wildcard, so the server would answer everyone who can reach the machine.
-    #[error("invalid DNS listen address {0}: must not be a wildcard, because DNS is for this node only; use its own address or 127.0.0.1")]
+    #[error(
+        "invalid DNS listen address {0}: must not be a wildcard, because DNS is for this node only; use its own address or 127.0.0.1"
+    )]
     Unspecified(SocketAddr),
     /// The server cannot listen on the address.
     #[error("cannot serve DNS on {address}: {source}")]

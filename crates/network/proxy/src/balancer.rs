@@ -127,8 +127,8 @@ impl Group {
         let Some(near) = best_of_two(&self.near, random, now, admits) else {
             return best_of_two(&self.far, random, now, admits);
         };
-        let spills =
-            !self.far.is_empty() && (near.load() >= BUSY_LOAD || random.gen_range(0.0..1.0) < near.stats.lock().spillover_ratio());
+        let spills = !self.far.is_empty()
+            && (near.load() >= BUSY_LOAD || random.gen_range(0.0..1.0) < near.stats.lock().spillover_ratio());
         let far = spills.then(|| best_of_two(&self.far, random, now, admits)).flatten();
         Some(far.map_or(near, |far| cheaper(near, far, random, now)))
     }

@@ -36,8 +36,7 @@ impl FileStamp {
 /// Reads the configuration. Errors omit its content, which holds secrets.
 pub(crate) fn read_config(path: &Path) -> io::Result<ProxyConfig> {
     let failed = |cause: &dyn std::fmt::Display| io::Error::other(format!("cannot read {}: {cause}", path.display()));
-    serde_json::from_slice(&fs::read(path).map_err(|error| failed(&error))?)
-        .map_err(|_| failed(&"unknown format"))
+    serde_json::from_slice(&fs::read(path).map_err(|error| failed(&error))?).map_err(|_| failed(&"unknown format"))
 }
 
 pub(crate) struct ConfigWatcher {

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::{Duration, Instant};
 
 use icefield_spec::{Mesh, ServiceName};
-use parking_lot::{Mutex};
-use tokio::net::{TcpStream};
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SetOnce};
 
-use crate::http::{Pool};
-use crate::{listener};
-use crate::stats::{ReplicaStats};
+use crate::http::Pool;
+use crate::listener;
+use crate::stats::ReplicaStats;
 
 /// The connect timeout. It allows for one SYN retransmission.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use icefield_spec::{Gateway, ProxyConfig};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::task::{JoinSet};
+use tokio::task::JoinSet;
 
 use crate::config_watcher::{FileStamp, read_config};
 use crate::listener::{Listener, ListeningPort};

@@ -10,15 +10,15 @@ use icefield_spec::{Bytes, Gateway, Mesh};
 use rustix::net::{SocketType, sockopt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{watch};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio_rustls::{TlsAcceptor};
+use tokio_rustls::TlsAcceptor;
 
-use crate::access_log::{AccessLog};
-use crate::config_watcher::{ConfigWatcher};
-use crate::http::{Role};
-use crate::limits::{Slots};
-use crate::listener::{Listener};
+use crate::access_log::AccessLog;
+use crate::config_watcher::ConfigWatcher;
+use crate::http::Role;
+use crate::limits::Slots;
+use crate::listener::Listener;
 use crate::overload::{self, ClientTasks};
 use crate::table::{CurrentTable, Table};
 use crate::{ProxyFiles, certificates, handover, http, mesh, request_counts, stream};
@@ -200,7 +200,9 @@ pub(crate) fn spawn_connection(
         return Some(tokio::spawn(mesh::serve_outbound(proxy, socket, target, slot)));
     }
     let slot = match &**port {
-        Mesh::NAME => proxy.unauthenticated.take(peer, &Gateway { connections: MAX_UNAUTHENTICATED, ..Gateway::default() }),
+        Mesh::NAME => {
+            proxy.unauthenticated.take(peer, &Gateway { connections: MAX_UNAUTHENTICATED, ..Gateway::default() })
+        }
         _ => proxy.connections.take(peer, &table.gateway),
     }?;
     let own = Arc::clone(&proxy);

@@ -53,9 +53,7 @@ pub enum Reason {
     NoRoute { from: Name, to: Name },
     #[error("there are no VLANs or addresses left for flow {0}")]
     TooManyFlows(Name),
-    #[error(
-        "the period of flow {0} makes the cycle too long: the limit is 1s, or 10,000 times the shortest period"
-    )]
+    #[error("the period of flow {0} makes the cycle too long: the limit is 1s, or 10,000 times the shortest period")]
     CycleTooLong(Name),
     #[error("flow {flow} needs {} on its fastest route, more than its deadline; the link {} → {} takes longest", needs.rounded(), link[0], link[1])]
     TooSlow { flow: Name, needs: Nanos, link: [PortName; 2] },
@@ -84,7 +82,9 @@ impl Reason {
             Self::UnknownOwner(_) => "declare it with node(), device() or switch()",
             Self::UnknownPort(_) => "name one of the switch's ports, or a network interface like eth1",
             Self::NoQueue { .. } => "give link() more queues, or shaper = \"launch-time\", with which flows share one",
-            Self::GateListTooLong { .. } => "equal periods need the fewest entries; a node with shaper = \"launch-time\" needs none",
+            Self::GateListTooLong { .. } => {
+                "equal periods need the fewest entries; a node with shaper = \"launch-time\" needs none"
+            }
             Self::Blocked { .. } => "set at least that jitter in tsn(), or shaper = \"gates\" on the link",
             Self::TooManyFlows(_) => "adjust first_vlan or subnet in tsn()",
             Self::CycleTooLong(_) | Self::Incompatible { .. } | Self::TooLarge(_) => {

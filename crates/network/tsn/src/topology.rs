@@ -200,7 +200,9 @@ impl<'a> Topology<'a> {
     /// Returns the nanoseconds from a frame's first bit on a port until the other end can use it or send it on.
     pub(crate) fn hop_time(&self, port: Egress, bytes: u32) -> u64 {
         let link = self.link(port);
-        link.transmission_time(bytes) + link.delay.get() + self.switch(port ^ 1).map_or(0, |switch| switch.latency.get())
+        link.transmission_time(bytes)
+            + link.delay.get()
+            + self.switch(port ^ 1).map_or(0, |switch| switch.latency.get())
     }
 
     /// Returns the ports of a flow's cheapest route, by Dijkstra's algorithm. `cost` is `None` for ports that may not be used.

@@ -5,16 +5,16 @@
 
 mod group;
 mod hierarchy;
-mod orphans;
 mod oom;
+mod orphans;
 mod runtime;
 mod setting;
 mod tasks;
 
 pub use group::Cgroups;
 pub use hierarchy::groups_of;
-pub use orphans::{OrphanProcesses};
-pub use oom::{without_group_oom, last_killed, oom_kills};
+pub use oom::{last_killed, oom_kills, without_group_oom};
+pub use orphans::OrphanProcesses;
 pub use runtime::{
     delegate_to_container, group_for_monitor, groups_of_container, has_cgroup_v1, path_for_runtime,
     prepare_for_runtime, with_subgroups,

@@ -3,8 +3,8 @@ use std::path::PathBuf;
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::with_subgroups;
 use crate::oom_kills;
-use super::{with_subgroups};
 
 /// The processes that remain in a replica's cgroups after its main process has exited.
 #[derive(Debug)]

@@ -16,6 +16,9 @@ pub(crate) fn task_limit(memory: Bytes) -> Option<u64> {
 /// Returns how many processes and threads a replica may have, if the machine's own limit is known.
 pub fn max_tasks() -> Option<u64> {
     let read_limit = |path: &str| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
-    let all = [read_limit("/proc/sys/kernel/threads-max"), read_limit("/proc/sys/kernel/pid_max")].into_iter().flatten().min()?;
+    let all = [read_limit("/proc/sys/kernel/threads-max"), read_limit("/proc/sys/kernel/pid_max")]
+        .into_iter()
+        .flatten()
+        .min()?;
     Some((all * TASKS_MAX_PERCENT / 100).max(1))
 }

@@ -25,10 +25,10 @@
 mod chrony;
 mod estimator;
 mod monitor;
+mod nmea;
 mod rate;
 mod receiver;
 mod segment;
-mod nmea;
 
 pub use chrony::CHRONY_ADDRESS;
 pub use monitor::{ClockConfig, ClockMeter, ClockMonitor};

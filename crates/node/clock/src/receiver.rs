@@ -6,16 +6,16 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
 
-use icefield_spec::{GpsReceiver};
+use icefield_spec::GpsReceiver;
 use rustix::fs::{Mode, OFlags};
 use rustix::termios::{ControlModes, OptionalActions, QueueSelector, tcflush, tcgetattr, tcsetattr};
-use tokio::io::{Interest};
-use tokio::io::unix::{AsyncFd};
-use tokio::net::{UnixDatagram};
-use tokio::sync::{watch};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::net::UnixDatagram;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::monitor::{wall};
+use crate::monitor::wall;
 use crate::nmea::{Sentence, SentenceReader};
 
 /// The read timeout after which the serial line is reopened, and the delay before reopening it.

@@ -103,7 +103,9 @@ impl<W: Write> Console<W> {
 
     fn may_be_message(&self) -> bool {
         let mark = Console::MESSAGE.as_bytes();
-        self.is_serial && self.line.len() < MAX_LINE_LENGTH && (self.line.starts_with(mark) || mark.starts_with(&self.line))
+        self.is_serial
+            && self.line.len() < MAX_LINE_LENGTH
+            && (self.line.starts_with(mark) || mark.starts_with(&self.line))
     }
 
     fn scan_for_marker(&mut self) {
@@ -172,6 +174,9 @@ mod tests {
         for _ in 0..1_000 {
             console.write(&[b'x'; 1_000]);
         }
-        assert_eq!((console.messages.len(), console.line.len(), console.held.len()), (MAX_MESSAGES, MAX_LINE_LENGTH, 0));
+        assert_eq!(
+            (console.messages.len(), console.line.len(), console.held.len()),
+            (MAX_MESSAGES, MAX_LINE_LENGTH, 0)
+        );
     }
 }

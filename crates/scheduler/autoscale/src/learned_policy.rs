@@ -27,7 +27,8 @@ impl LearnedPolicy {
         let day = past.between(past.end().saturating_sub(seconds(auto.day)), u32::MAX);
         let is_known = day.measured().count() as u64 * u64::from(day.step) * 2 >= u64::from(seconds(auto.day));
         let replayer = Replayer { trace: &day, auto, start, fixed: auto.min };
-        let [usual, brisk] = [false, true].map(|follows_trend| replayer.with_policy(&Self { follows_trend, ..reactive.clone() }));
+        let [usual, brisk] =
+            [false, true].map(|follows_trend| replayer.with_policy(&Self { follows_trend, ..reactive.clone() }));
         let follows_trend = is_known && brisk.lost <= usual.lost && brisk.replicas < usual.replicas;
         Self { start, follows_trend, profile: Profile::fit(past, auto) }
     }
@@ -39,7 +40,11 @@ impl LearnedPolicy {
 
     /// Returns the scale-down stabilization window, in seconds.
     pub fn scale_down_delay(&self, auto: &Autoscale) -> u32 {
-        if self.follows_trend { (seconds(auto.scale_down_delay) * 3).div_ceil(5) } else { seconds(auto.scale_down_delay) }
+        if self.follows_trend {
+            (seconds(auto.scale_down_delay) * 3).div_ceil(5)
+        } else {
+            seconds(auto.scale_down_delay)
+        }
     }
 
     /// Returns the lead time from a load increase until a new replica serves: one sampling step plus startup, in seconds.

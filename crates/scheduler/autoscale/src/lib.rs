@@ -24,6 +24,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 
+mod forecast_accuracy;
 mod learned_policy;
 mod meter;
 pub mod overload;
@@ -33,9 +34,9 @@ mod risk;
 mod scaler;
 pub mod size;
 mod trace;
-mod forecast_accuracy;
 mod vertical;
 
+pub use forecast_accuracy::ForecastAccuracy;
 pub use learned_policy::LearnedPolicy;
 pub use meter::{Meter, Need, Reading, Signal};
 pub use profile::Profile;
@@ -43,7 +44,6 @@ pub use replay::{Replayer, propose};
 pub use risk::{Member, Risks};
 pub use scaler::{Cause, Observation, Scaler};
 pub use trace::Trace;
-pub use forecast_accuracy::ForecastAccuracy;
 pub use vertical::vertical_proposal;
 
 use icefield_spec::Millis;

@@ -142,7 +142,8 @@ impl Risks {
         let mut risks = BTreeMap::new();
         let mut high = fleet.len().div_ceil(10);
         for (score, sign, member) in scored {
-            let reaches = |level, from: f32| score >= if level_of(member) >= Some(level) { from * HYSTERESIS } else { from };
+            let reaches =
+                |level, from: f32| score >= if level_of(member) >= Some(level) { from * HYSTERESIS } else { from };
             let level = if high > 0 && reaches(RiskLevel::High, HIGH) { RiskLevel::High } else { RiskLevel::Raised };
             if reaches(RiskLevel::Raised, RAISED) && risks.len() < fleet.len().div_ceil(3) {
                 high -= usize::from(level == RiskLevel::High);

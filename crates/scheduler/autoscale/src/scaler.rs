@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use icefield_api::ForecastUse;
 use icefield_spec::Autoscale;
 
-use crate::{LearnedPolicy, ForecastAccuracy};
+use crate::{ForecastAccuracy, LearnedPolicy};
 
 /// The relative deviation from the target that triggers no scaling.
 const TOLERANCE: f32 = 0.1;

@@ -58,7 +58,9 @@ impl Problem {
             length(node.capacity.len(), self.resources.len(), "capacities", place)?;
             length(node.soft_capacity.len(), self.resources.len(), "soft capacities", place)?;
             node.capacity.iter().try_for_each(|capacity| not_negative(*capacity, "capacity", place))?;
-            node.soft_capacity.iter().try_for_each(|soft_capacity| not_negative(*soft_capacity, "soft capacity", place))?;
+            node.soft_capacity
+                .iter()
+                .try_for_each(|soft_capacity| not_negative(*soft_capacity, "soft capacity", place))?;
             if !(0..=1_000_000).contains(&node.size) {
                 return reject(format!("{} has size {}; it must be from 0 to 1000000", place(), node.size));
             }

@@ -50,7 +50,11 @@ impl<'p> Model<'p> {
         let transient = problem.resources.iter().map(|resource| resource.transient).cycle();
         let steady = need.iter().zip(transient).map(|(need, transient)| if transient { 0 } else { *need }).collect();
         let margin = |node: &crate::Node| -> Vec<i64> {
-            node.capacity.iter().zip(&node.soft_capacity).map(|(capacity, soft_capacity)| capacity - soft_capacity).collect()
+            node.capacity
+                .iter()
+                .zip(&node.soft_capacity)
+                .map(|(capacity, soft_capacity)| capacity - soft_capacity)
+                .collect()
         };
         let kind_of: Vec<u32> = problem.replicas.iter().map(|replica| replica.kind).collect();
         let service_of: Vec<u32> = problem.kinds.iter().map(|kind| kind.service).collect();

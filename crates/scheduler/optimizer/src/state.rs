@@ -98,7 +98,11 @@ impl<'p> State<'p> {
             place: vec![NO_NODE; replicas],
             members: vec![Vec::new(); nodes],
             rank: vec![0; replicas],
-            over: problem.nodes.iter().flat_map(|node| node.soft_capacity.iter().map(|soft_capacity| -soft_capacity)).collect(),
+            over: problem
+                .nodes
+                .iter()
+                .flat_map(|node| node.soft_capacity.iter().map(|soft_capacity| -soft_capacity))
+                .collect(),
             excess: free.iter().map(|free| (-free).max(0)).sum(),
             free,
             node_cost: vec![0; nodes],

@@ -18,7 +18,6 @@ use icefield_spec::{Amount, Bytes, Cpu, Name, Quota, ReplicaIndex, ServiceName, 
 
 use crate::{Assignment, Change, ChangeKind, Demand, Explanation, Host, Objective, Placement, ReplicaId, Solution};
 
-mod work_queue;
 mod backtrack;
 mod branch;
 mod change_log;
@@ -26,23 +25,24 @@ mod column;
 mod compile;
 mod daemon;
 mod eviction_reason;
+mod exclusions;
 mod explain;
-mod update;
-mod min_count;
 mod fit;
+mod fit_index;
 mod gang;
 mod group;
 mod id;
 mod id_map;
 mod improve;
-mod fit_index;
 mod lower;
+mod min_count;
 mod node;
-mod exclusions;
 mod place;
+mod placement_order;
 mod port_set;
 mod preempt;
 mod queue;
+mod quota_usage;
 mod report;
 mod resource;
 mod service;
@@ -50,8 +50,8 @@ mod settle;
 mod side;
 mod state;
 mod tally;
-mod placement_order;
-mod quota_usage;
+mod update;
+mod work_queue;
 mod world;
 
 pub(crate) use column::LabelColumn;

@@ -103,7 +103,7 @@ mod fleet;
 pub use demand::{Demand, driver_of};
 pub use engine::{Cost, Effort, Engine, Improvement, Progress, SolverResult};
 pub use explanation::{Alternative, Exclusion, Explanation, ScorePart};
-pub use host::{Schedulability, Host};
+pub use host::{Host, Schedulability};
 pub use icefield_optimizer::{Annealing, Solver};
 pub use objective::{Balance, Distances, Moves, Objective, Weight};
 pub use outcome::{Change, ChangeKind, Solution, Unplaced};

@@ -3,7 +3,6 @@
 //! Each rule is compiled once per group of identical replicas, then evaluated for many nodes. Hard rules filter nodes; soft rules score
 //! them.
 
-mod schedulability;
 mod affinity;
 mod anti_affinity;
 mod balance;
@@ -22,6 +21,7 @@ mod privilege;
 mod quota;
 mod require;
 mod reserve;
+mod schedulability;
 mod service;
 mod spread_max;
 mod taint;

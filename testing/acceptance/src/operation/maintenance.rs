@@ -41,9 +41,12 @@ pub(super) fn restore_drill(fleet: &Fleet) -> Expected {
     fs::copy(fleet.operator().host_path(PROGRAM), shell.host_path(PROGRAM)).unwrap();
     let address = format!("{}:7700", spare.address());
     let server = format!("--name spare --listen {address} --data /root/restored");
-    shell.run(&format!("icefield cluster restore backup --key backup.key {server}; systemd-run icefield server {server}"));
-    let login =
-        format!("icefield auth token recover --server https://{address} --data restored | icefield login https://{address}");
+    shell.run(&format!(
+        "icefield cluster restore backup --key backup.key {server}; systemd-run icefield server {server}"
+    ));
+    let login = format!(
+        "icefield auth token recover --server https://{address} --data restored | icefield login https://{address}"
+    );
     wait_for("the restored server", || shell.try_run(&login));
 
     let revisions = |status: Status| -> Vec<_> {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use icefield_client::{Http, HttpOptions};
-use icefield_pki::{CertificateAuthority, Bundle, Credential, ExpectedPeer, Identity, KeyPair, client_config};
+use icefield_pki::{Bundle, CertificateAuthority, Credential, ExpectedPeer, Identity, KeyPair, client_config};
 use icefield_spec::{Millis, Name, Timestamp};
 use serde::Serialize;
 use tokio::io::AsyncWriteExt;

@@ -183,7 +183,10 @@ fn start_clients(
 }
 
 /// Keeps a connection open, and opens another one whenever it is closed.
-async fn keep_connected<F: Future<Output = Result<(), ConnectionError>>>(closed: Arc<AtomicUsize>, connection: impl Fn() -> F) {
+async fn keep_connected<F: Future<Output = Result<(), ConnectionError>>>(
+    closed: Arc<AtomicUsize>,
+    connection: impl Fn() -> F,
+) {
     loop {
         // The attacker reconnects, whatever the reason was.
         let _ = connection().await;

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::usage::{Usage, UsageRate};
 use crate::dev_cluster::{DevCluster, binary};
-use crate::statistics::median;
 use crate::machine::Machine;
+use crate::statistics::median;
 use crate::{Common, Failure};
 
 /// Each probing node has two replicas. The others are too small for any.

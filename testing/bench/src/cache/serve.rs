@@ -10,8 +10,8 @@ use serde::Serialize;
 use super::client::Client;
 use super::process::ServerProcess;
 use super::sample_path::contents;
-use crate::statistics::median;
 use crate::machine::Machine;
+use crate::statistics::median;
 use crate::{Common, Failure};
 
 /// The number of small paths in the store. It also has `LARGE` paths of `LARGE_SIZE` bytes each, whose NARs are

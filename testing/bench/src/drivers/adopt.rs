@@ -10,8 +10,8 @@ use serde::Serialize;
 use super::microvm::{Guests, sleeping_guest};
 use super::node::{CONTAINER, Node, Workload, wait_for, workspace};
 use crate::dev_cluster::kill;
-use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
+use crate::statistics::TimeStatistics;
 use crate::{Common, Failure};
 
 /// The time after a takeover in which a wrong restart would show.

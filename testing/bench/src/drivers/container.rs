@@ -7,8 +7,8 @@ use serde::Serialize;
 use super::node::{CONTAINER, Node, ReplicaFiles, Workload, median_ms, now, wait_for, workspace};
 use super::podman::Podman;
 use crate::dev_cluster::kill;
-use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
+use crate::statistics::TimeStatistics;
 use crate::{Common, Failure};
 
 const GOAL_OVERHEAD_MS: f64 = 20.0;

@@ -13,8 +13,8 @@ use serde::Serialize;
 use self::fleet::Fleet;
 pub(crate) use self::program::serve;
 use crate::dev_cluster::binary;
-use crate::statistics::Times;
 use crate::random::Random;
+use crate::statistics::Times;
 use crate::{Common, Failure};
 
 const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];

@@ -16,9 +16,9 @@ use serde::Serialize;
 use self::clouds::CloudReport;
 use self::seeds::Throughput;
 use crate::dev_cluster::binary;
-use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
 use crate::secured::SecureCluster;
+use crate::statistics::TimeStatistics;
 use crate::{Common, Failure};
 
 #[derive(Debug, Args)]

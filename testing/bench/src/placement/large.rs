@@ -1,6 +1,6 @@
 use std::time::{Duration, Instant};
 
-use icefield_placement::{Schedulability, Demand};
+use icefield_placement::{Demand, Schedulability};
 use icefield_spec::{Name, ReplicaIndex, ServiceName};
 use serde::Serialize;
 
@@ -8,9 +8,9 @@ use super::checker::Violations;
 use super::mix;
 use super::sizes::Sizes;
 use super::timed_engine::{TimedEngine, Timings};
-use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
 use crate::random::Random;
+use crate::statistics::TimeStatistics;
 
 const GOAL: Duration = Duration::from_secs(10);
 const GOAL_MEMORY: u64 = 2 << 30;

@@ -3,13 +3,13 @@
 pub(crate) mod checker;
 mod fleet;
 mod large;
+mod locality;
 mod memory;
 mod mix;
 mod run;
 mod shape;
 mod shape_report;
 mod sizes;
-mod locality;
 mod timed_engine;
 
 use clap::Args;
@@ -17,10 +17,10 @@ use clap::builder::RangedU64ValueParser;
 
 use crate::Failure;
 use large::Large;
+pub(crate) use locality::{LocalityArguments, measure_locality};
 use shape::Shape;
 use shape_report::ShapeReport;
 use sizes::Sizes;
-pub(crate) use locality::{LocalityArguments, measure_locality};
 
 /// The workload to place.
 #[derive(Debug, Clone, Args)]

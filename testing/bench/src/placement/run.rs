@@ -38,7 +38,8 @@ impl ShapeRun {
         engine.check(cold);
         let checking = began.elapsed();
         Self {
-            nodes: engine.fleet.hosts.values().filter(|host| host.schedulability != Schedulability::Lost).count() as u64,
+            nodes: engine.fleet.hosts.values().filter(|host| host.schedulability != Schedulability::Lost).count()
+                as u64,
             replicas: engine.fleet.wanted(),
             services: engine.fleet.services.len() as u64,
             placed,

@@ -16,10 +16,10 @@ use serde::Serialize;
 
 use self::large::LargePush;
 use self::user::GitUser;
-use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
 use crate::secured::SecureCluster;
 use crate::server_group::reserve_addresses;
+use crate::statistics::TimeStatistics;
 use crate::{Common, Failure};
 
 /// The time that a new replica must be healthy, which is the default of rollouts.
@@ -102,7 +102,16 @@ pub(crate) async fn measure(common: &Common, arguments: &PushArguments) -> Resul
     let (bomb_bytes, bomb) = bombs(&users[0], &addresses[0], arguments.runs)?;
     let large = large::measure(&users[0], &format!("{endpoint}/user0"), processes, arguments.megabytes)?;
     let concurrent = concurrent(&cluster, &users[1..], &endpoint).await?;
-    Ok(Pushes { name: "push", deploy_and_bare_ms, beyond, concurrent, large, bomb_bytes, bomb, machine: Machine::this() })
+    Ok(Pushes {
+        name: "push",
+        deploy_and_bare_ms,
+        beyond,
+        concurrent,
+        large,
+        bomb_bytes,
+        bomb,
+        machine: Machine::this(),
+    })
 }
 
 /// Pushes a one-line change to both remotes alternately.

@@ -5,8 +5,8 @@ use std::time::Instant;
 use serde::Serialize;
 use serde_json::json;
 
-use super::run_peers;
 use super::circuits::{KINDS, SHOTS, task};
+use super::run_peers;
 use crate::Failure;
 
 const OWN: &str = "icefield";

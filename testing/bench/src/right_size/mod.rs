@@ -86,7 +86,12 @@ fn speed_of_sizes() -> f64 {
         LoadedNode::new(Cpu::from_millis(if at % 2 == 0 { 32_000 } else { 64_000 }), services.clone())
     };
     let loaded: Vec<LoadedNode> = nodes.iter().enumerate().map(loaded).collect();
-    black_box(rebalance_moves(&loads, &loaded, |_, _| Some(0), |from, _| (0..nodes.len()).filter(|to| *to != from).collect()));
+    black_box(rebalance_moves(
+        &loads,
+        &loaded,
+        |_, _| Some(0),
+        |from, _| (0..nodes.len()).filter(|to| *to != from).collect(),
+    ));
     for (share, recent) in day.shares(&nodes).into_iter().zip(day.recent()) {
         black_box(share.map(|share| size::proposed_cpu(share, margin, recent)));
     }

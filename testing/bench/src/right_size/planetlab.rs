@@ -6,7 +6,7 @@ use std::io::read_to_string;
 use std::path::Path;
 
 use flate2::read::GzDecoder;
-use icefield_autoscale::overload::{Load, LoadedNode, max_daily_moves, rebalance_moves, growth_capacity};
+use icefield_autoscale::overload::{Load, LoadedNode, growth_capacity, max_daily_moves, rebalance_moves};
 use icefield_autoscale::size::{self, FleetDay};
 use icefield_autoscale::vertical_proposal;
 use icefield_spec::{Bytes, Cpu, Size};
@@ -254,7 +254,9 @@ impl SizedFleet {
         let with_room = |from: usize, at: usize| {
             (0..nodes.len()).filter(|to| *to != from && rooms[*to] >= self.granted[self.nodes[from][at]]).collect()
         };
-        let Some(best) = rebalance_moves(loads, &nodes, |_, _| Some(0), with_room).first().copied() else { return false };
+        let Some(best) = rebalance_moves(loads, &nodes, |_, _| Some(0), with_room).first().copied() else {
+            return false;
+        };
         let machine = self.nodes[best.from].remove(best.replica);
         self.nodes[best.to].push(machine);
         self.grow();

@@ -19,8 +19,8 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::fleet::SimulatedFleet;
 use super::connection::{AgentConnection, address_of};
+use super::fleet::SimulatedFleet;
 use crate::random::Random;
 
 /// A simulated agent. On one connection it sends heartbeats at the real agent's interval, reports its certificate, long-polls for node

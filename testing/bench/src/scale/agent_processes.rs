@@ -77,7 +77,9 @@ impl AgentProcesses {
     async fn answers(&mut self) -> Result<FleetCounts, Failure> {
         let mut sum = FleetCounts::default();
         for (_, _, output) in &mut self.0 {
-            sum = sum.with(serde_json::from_str(&output.next_line().await?.ok_or("a process with simulated agents exited")?)?);
+            sum = sum.with(serde_json::from_str(
+                &output.next_line().await?.ok_or("a process with simulated agents exited")?,
+            )?);
         }
         Ok(sum)
     }

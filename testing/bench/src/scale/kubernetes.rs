@@ -52,7 +52,9 @@ pub(crate) async fn measure(common: &Common, arguments: KubernetesArguments) -> 
         let pods = as_containers(declared.clone())?.resolve();
         // Its client blocks, so it must not run on a runtime thread.
         let schedule = move || kubernetes_scheduler::schedule(&pods, None, qps).map_err(|failure| failure.to_string());
-        reports.kubernetes.push(std::thread::spawn(schedule).join().map_err(|_| "the benchmark thread panicked")??.seconds);
+        reports
+            .kubernetes
+            .push(std::thread::spawn(schedule).join().map_err(|_| "the benchmark thread panicked")??.seconds);
     }
     Ok(reports)
 }

@@ -2,9 +2,9 @@
 
 mod agent;
 mod agent_processes;
+mod connection;
 mod fleet;
 pub(crate) mod kubernetes;
-mod connection;
 pub(crate) mod observe;
 mod servers;
 
@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use self::agent_processes::{AgentProcesses, AgentCommand};
+use self::agent_processes::{AgentCommand, AgentProcesses};
 use self::fleet::FleetCounts;
 use self::servers::SecureGroup;
 use crate::machine::Machine;

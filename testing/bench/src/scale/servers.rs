@@ -55,14 +55,7 @@ impl SecureGroup {
             let hash = join.hash();
             let ttl = Millis::new(60_000);
             client
-                .create_join_token(&JoinTokenRequest {
-                    id,
-                    hash,
-                    role: JoinRole::Server,
-                    name: None,
-                    pool: None,
-                    ttl,
-                })
+                .create_join_token(&JoinTokenRequest { id, hash, role: JoinRole::Server, name: None, pool: None, ttl })
                 .await?;
             servers.push(server(at).args(["--join", &urls[0]]).env("ICEFIELD_JOIN_TOKEN", &*join.reveal()).spawn()?);
         }
@@ -87,8 +80,11 @@ impl SecureGroup {
         let client = self.client.clone().retry_for(super::WAIT_TIMEOUT);
         let leader =
             client.members().await?.servers.into_iter().find(|server| server.leader).ok_or("no leader was elected")?;
-        let at =
-            self.addresses.iter().position(|address| leader.api.ends_with(address)).ok_or("the leader is an unknown server")?;
+        let at = self
+            .addresses
+            .iter()
+            .position(|address| leader.api.ends_with(address))
+            .ok_or("the leader is an unknown server")?;
         // The metrics of a follower are short.
         let text = client.starting_with(at + 1).metrics(MetricsOf::Server).await?;
         let text = String::from_utf8_lossy(&text);

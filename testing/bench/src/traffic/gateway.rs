@@ -48,7 +48,8 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
         })?;
         let slowest = full.values().map(|[requests, _]| *requests).fold(f64::INFINITY, f64::min);
         let rate = (0.8 * slowest / each.as_secs_f64()).round();
-        let paced = interleaved(&peers, rounds, |(_, _, port)| Ok([p99_ms(&testbed, &options(*port), clients, rate)?]))?;
+        let paced =
+            interleaved(&peers, rounds, |(_, _, port)| Ok([p99_ms(&testbed, &options(*port), clients, rate)?]))?;
         let p99_ms: BTreeMap<_, _> = paced.into_iter().map(|(name, [p99])| (name, p99)).collect();
         let comparison = Comparison::new(load, full);
         let is_quick = meets_goal(["envoy", "haproxy"].map(|peer| p99_ms[peer] / p99_ms["icefield"]));

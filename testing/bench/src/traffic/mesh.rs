@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use icefield_lab::Hosts;
-use icefield_pki::{CertificateAuthority, Bundle, KeyPair};
+use icefield_pki::{Bundle, CertificateAuthority, KeyPair};
 use icefield_spec::{
     Gateway, LocalService, Mesh, MeshAddresses, MeshConfig, Name, ProxyConfig, ServiceName, Timestamp,
 };

@@ -85,10 +85,7 @@ impl Acknowledged {
         for (version, applied) in self.specs.range_mut(oldest..=&state.version) {
             if !history.get(version).is_some_and(|revision| applied.has_revision(*revision, state.secrets.last.get())) {
                 let found = history.get(version).map_or("nothing".to_owned(), Revision::short);
-                return Err(format!(
-                    "spec {} of version {version} was lost: found {found}",
-                    applied.revision.short()
-                ));
+                return Err(format!("spec {} of version {version} was lost: found {found}", applied.revision.short()));
             }
         }
         let (Some(spec), Some((_, revision))) = (&state.spec, history.last_key_value()) else { return Ok(()) };

@@ -87,11 +87,14 @@ impl Availability {
             let serving = serving.collect::<BTreeSet<_>>().len();
             // The spec may have changed before or after the rollout's step, so the smaller number counts.
             let declared = before.spec.as_ref().and_then(|spec| spec.services.get(name));
-            let min_available = declared.map_or(min_available(service), |declared| min_available(declared).min(min_available(service)));
+            let min_available =
+                declared.map_or(min_available(service), |declared| min_available(declared).min(min_available(service)));
             if let Some(replica) = taken
                 && serving < min_available
             {
-                return Err(format!("{replica} was taken down, leaving {serving} of {min_available} required replicas"));
+                return Err(format!(
+                    "{replica} was taken down, leaving {serving} of {min_available} required replicas"
+                ));
             }
         }
         Ok(())
@@ -236,7 +239,9 @@ mod tests {
         let mut after = state.clone();
         let seen = after.version;
         apply(&mut after, Command::Place { at: Timestamp::EPOCH, seen, changes: vec![remove] });
-        for (well, verdict) in [(true, Err("web/1 was taken down, leaving 1 of 2 required replicas".to_owned())), (false, Ok(()))] {
+        for (well, verdict) in
+            [(true, Err("web/1 was taken down, leaving 1 of 2 required replicas".to_owned())), (false, Ok(()))]
+        {
             let mut availability = Availability::default();
             for now in 0..100 {
                 availability.note(&running(well), now * 50);

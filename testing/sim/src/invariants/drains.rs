@@ -19,11 +19,14 @@ pub(crate) fn check(availability: &Availability, state: &State) -> Result<(), St
     for (name, service) in &spec.services {
         let Some(replica) = left(availability, before, state, name) else { continue };
         let declared = before.spec.as_ref().and_then(|spec| spec.services.get(name));
-        let min_available = declared.map_or(min_available(service), |declared| min_available(declared).min(min_available(service)));
+        let min_available =
+            declared.map_or(min_available(service), |declared| min_available(declared).min(min_available(service)));
         let serving = availability.serving(state, name).count();
         if serving < min_available {
             let reason = state.placed.decision(&replica).map_or("", |decision| &decision.reason);
-            return Err(format!("{replica} was evicted ({reason}), leaving {serving} of {min_available} required replicas"));
+            return Err(format!(
+                "{replica} was evicted ({reason}), leaving {serving} of {min_available} required replicas"
+            ));
         }
     }
     Ok(())

@@ -16,7 +16,10 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         }
         let done = record.past.iter().rev().find(|entry| entry.state == RolloutState::Done);
         if done.is_some_and(|done| done.to != record.target) {
-            return Err(format!("{name} rolls back to {:?}, but its last completed rollout was {done:?}", record.target));
+            return Err(format!(
+                "{name} rolls back to {:?}, but its last completed rollout was {done:?}",
+                record.target
+            ));
         }
         let Some(service) = spec.services.get(name) else { continue };
         let own = |index: ReplicaIndex| {

@@ -128,9 +128,7 @@ mod tests {
         spec.jobs
             .values_mut()
             .for_each(|job| job.unit.secrets.values_mut().for_each(|number| *number = SecretVersion::new(3)));
-        assert!(
-            versions.check(&Arc::new(fleet.state.clone())).unwrap_err().starts_with("job move would rerun")
-        );
+        assert!(versions.check(&Arc::new(fleet.state.clone())).unwrap_err().starts_with("job move would rerun"));
     }
 
     #[test]

@@ -7,7 +7,11 @@ use icefield_raft::MemberInfo;
 pub(crate) const NAME: &str = "every joined server eventually becomes a voter";
 
 /// Compares the membership that `server` knows with the expected `members`, which maps names to URLs.
-pub(crate) fn check(server: &str, member_infos: &[MemberInfo], members: &BTreeMap<String, String>) -> Result<(), String> {
+pub(crate) fn check(
+    server: &str,
+    member_infos: &[MemberInfo],
+    members: &BTreeMap<String, String>,
+) -> Result<(), String> {
     for (name, url) in members {
         let seat = member_infos.iter().find(|seat| seat.member.name == *name);
         match seat {
@@ -15,7 +19,9 @@ pub(crate) fn check(server: &str, member_infos: &[MemberInfo], members: &BTreeMa
             Some(seat) if seat.member.api != *url => {
                 return Err(format!("{server} knows {name} at {}, and it is at {url}", seat.member.api));
             }
-            Some(seat) if !seat.votes => return Err(format!("{name} has joined, but {server} does not list it as a voter")),
+            Some(seat) if !seat.votes => {
+                return Err(format!("{name} has joined, but {server} does not list it as a voter"));
+            }
             Some(_) => {}
         }
     }

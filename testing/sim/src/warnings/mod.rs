@@ -100,7 +100,11 @@ pub fn run(scenario: &Scenario, reaction: Reaction) -> Result<Impact, RunError> 
         let script = script::draw(scenario, reaction);
         let mut fleet = FailingFleet::start(scenario.seed, reaction).await?;
         for step in 0..script.keys().next_back().map_or(0, |last| last + 1) {
-            script.get(&step).into_iter().flatten().for_each(|(node, incident)| fleet.inject_incident(*node, *incident));
+            script
+                .get(&step)
+                .into_iter()
+                .flatten()
+                .for_each(|(node, incident)| fleet.inject_incident(*node, *incident));
             fleet.judge((step * STEP) as u32).await?;
         }
         Ok(fleet.impact)

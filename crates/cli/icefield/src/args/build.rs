@@ -1,21 +1,20 @@
-use std::sync::Arc;
 use std::ffi::OsString;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::Args;
+use icefield_build::pool_image::ImageOptions;
 use icefield_build::{BuildOptions, Scope};
-use icefield_command::{CommandError};
-use icefield_cache::{PublicKey};
-use icefield_build::pool_image::{ImageOptions};
-use clap::{Args};
+use icefield_cache::PublicKey;
+use icefield_command::CommandError;
 use icefield_nix::{NixConfig, fill_in, is_needed, targets};
 use icefield_spec::{Millis, Spec};
-use crate::commands::cache::source::{public_key};
-use crate::args::{ClusterArgs};
-use crate::build_view::{BuildView};
-use super::builders::{BuildersArgs};
-use crate::login_file::{LoginFile};
 
-
+use super::builders::BuildersArgs;
+use crate::args::ClusterArgs;
+use crate::build_view::BuildView;
+use crate::commands::cache::source::public_key;
+use crate::login_file::LoginFile;
 
 /// The options for Nix builds and container images.
 #[derive(Debug, Clone, Args)]
@@ -67,16 +66,30 @@ pub(crate) struct NixArgs {
 }
 
 impl NixArgs {
-/// Returns the configuration for `icefield_nix`.
-pub(crate) fn config(&self) -> NixConfig { NixConfig { program: self.nix.clone(), store: self.nix_store.clone() } }
+    /// Returns the configuration for `icefield_nix`.
+    pub(crate) fn config(&self) -> NixConfig {
+        NixConfig { program: self.nix.clone(), store: self.nix_store.clone() }
+    }
 }
 
 impl BuildArgs {
-/// Returns the options for a build that needs no cluster.
-pub(crate) fn options(&self) -> BuildOptions {
-let Self { nix, nixpkgs, program, builder, cache, key, impure, build_timeout, logs, registry_mirror } = self.clone();
-BuildOptions { nixpkgs, program, builder, cache, key, impure, logs, registry_mirror, private_files: LoginFile::path().into_iter().collect(), ..BuildOptions::new(nix.config(), build_timeout) }
-}
+    /// Returns the options for a build that needs no cluster.
+    pub(crate) fn options(&self) -> BuildOptions {
+        let Self { nix, nixpkgs, program, builder, cache, key, impure, build_timeout, logs, registry_mirror } =
+            self.clone();
+        BuildOptions {
+            nixpkgs,
+            program,
+            builder,
+            cache,
+            key,
+            impure,
+            logs,
+            registry_mirror,
+            private_files: LoginFile::path().into_iter().collect(),
+            ..BuildOptions::new(nix.config(), build_timeout)
+        }
+    }
 
     /// Returns these options with the selected nodes of the cluster as further builders.
     pub(crate) fn on(&self, builders: &BuildersArgs, cluster: &ClusterArgs) -> Result<BuildOptions, CommandError> {
@@ -115,5 +128,7 @@ pub(crate) struct ImageBuildArgs {
 }
 
 impl ImageBuildArgs {
-pub(crate) fn options(&self) -> ImageOptions { ImageOptions { build: self.build.options(), trusted_key: self.trusted_key.clone() } }
+    pub(crate) fn options(&self) -> ImageOptions {
+        ImageOptions { build: self.build.options(), trusted_key: self.trusted_key.clone() }
+    }
 }

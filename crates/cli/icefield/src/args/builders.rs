@@ -1,12 +1,11 @@
-use icefield_command::CommandError;
 use clap::Args;
-use icefield_api::NodeState;
-use icefield_api::NodeStatus;
+use icefield_api::{NodeState, NodeStatus};
+use icefield_command::CommandError;
 use icefield_nix::NixConfig;
 use icefield_spec::Spec;
+
 use crate::args::ClusterArgs;
 use crate::connect;
-
 
 /// The option that selects nodes of the cluster to build on.
 #[derive(Debug, Clone, Args)]

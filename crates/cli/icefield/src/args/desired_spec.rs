@@ -1,24 +1,24 @@
 //! Builds the request for `apply` and `plan` from their options.
 
-use icefield_command::{CommandError};
-use icefield_build::{Scope};
-use icefield_gitops::{team_context};
-use icefield_command::client::{applied_spec};
-use clap::{Args};
-use icefield_api::operations::{GetReleases};
-use icefield_client::{Client};
-use icefield_infra::{Infrastructure};
-use icefield_spec::{Base, ServiceName, Spec};
+use clap::Args;
+use icefield_api::operations::GetReleases;
 use icefield_api::{ApplyRequest, Stack, StateVersion};
-use crate::build_view::{BuildView};
-use super::builders::{BuildersArgs};
-use super::build::{BuildArgs};
-use crate::args::{ClusterArgs, StackArgs, SourceArgs};
-use crate::{platform, connect, output};
-use crate::platform::{Delegation, DeployTask, Intent, KubernetesArgs, OnArgs, SpecSource, Task};
-use crate::selection::{Selection};
-use crate::source::{Evaluated, Source, variables};
+use icefield_build::Scope;
+use icefield_client::Client;
+use icefield_command::CommandError;
+use icefield_command::client::applied_spec;
+use icefield_gitops::team_context;
+use icefield_infra::Infrastructure;
+use icefield_spec::{Base, ServiceName, Spec};
 
+use super::build::BuildArgs;
+use super::builders::BuildersArgs;
+use crate::args::{ClusterArgs, SourceArgs, StackArgs};
+use crate::build_view::BuildView;
+use crate::platform::{Delegation, DeployTask, Intent, KubernetesArgs, OnArgs, SpecSource, Task};
+use crate::selection::Selection;
+use crate::source::{Evaluated, Source, variables};
+use crate::{connect, output, platform};
 
 /// The options that select the desired spec.
 #[derive(Debug, Args)]
@@ -92,9 +92,7 @@ impl DesiredSpecArgs {
             infrastructure = own;
             let mut bases = name.is_none() && spec.bases.values().any(Base::needs_build);
             if bases && connect::is_dev_cluster(&connect::require(cluster)?) {
-                output::print_to_stderr(
-                    "Bases are skipped: a dev cluster does not change this machine's system.\n",
-                );
+                output::print_to_stderr("Bases are skipped: a dev cluster does not change this machine's system.\n");
                 bases = false;
             }
             build.on(builders, cluster)?.build(
@@ -118,14 +116,8 @@ pub(crate) struct DesiredSpec {
     pub(crate) infrastructure: Infrastructure,
 }
 
-
-
 /// Fetches the spec that was applied at `version`. `stack` gets the commit and the variables that it had.
-async fn past_spec(
-    client: &Client,
-    stack: Option<&mut Stack>,
-    version: StateVersion,
-) -> Result<Spec, CommandError> {
+async fn past_spec(client: &Client, stack: Option<&mut Stack>, version: StateVersion) -> Result<Spec, CommandError> {
     let Some(stack) = stack else { return Ok(client.past_spec(version).await?) };
     let releases = client.call(GetReleases, [&stack.name], &()).await?.releases;
     let release = releases.into_iter().find(|release| release.entry.version == version).ok_or_else(|| {

@@ -1,10 +1,9 @@
 use std::path::PathBuf;
-use icefield_command::environment::variable;
+
 use clap::Args;
 use clap::builder::FalseyValueParser;
 use icefield_agent::GuestConfig;
-
-
+use icefield_command::environment::variable;
 
 /// The options of a node for virtual machines.
 #[derive(Debug, Clone, Args)]

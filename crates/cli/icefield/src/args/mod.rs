@@ -1,11 +1,11 @@
 //! Options that several commands share.
 
-pub(crate) mod desired_spec;
-pub(crate) mod time;
-pub(crate) mod guest;
-pub(crate) mod clock;
-pub(crate) mod builders;
 pub(crate) mod build;
+pub(crate) mod builders;
+pub(crate) mod clock;
+pub(crate) mod desired_spec;
+pub(crate) mod guest;
+pub(crate) mod time;
 
 use std::path::PathBuf;
 

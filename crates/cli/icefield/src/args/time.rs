@@ -18,7 +18,8 @@ impl FromStr for TimeArgument {
 
 /// Parses a duration ago, a time of day, a date, or a date with a time.
 fn moment(text: &str, now: &Zoned) -> Result<TimeArgument, String> {
-    let unknown = || format!("invalid time {text:?}: expected a value like 2h, 18:30, 2026-12-24 or \"2026-12-24 18:30\"");
+    let unknown =
+        || format!("invalid time {text:?}: expected a value like 2h, 18:30, 2026-12-24 or \"2026-12-24 18:30\"");
     let local = |time: DateTime| time.to_zoned(now.time_zone().clone()).map_err(|_| unknown());
     let found = if let Ok(ago) = text.parse::<Millis>() {
         let ago = i64::try_from(ago.get()).map_err(|_| unknown())?;

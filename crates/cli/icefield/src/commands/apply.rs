@@ -1,30 +1,28 @@
-use std::io::IsTerminal;
-use std::io::Write;
-use std::time::Duration;
-use std::time::Instant;
-use icefield_build::{packages};
-use icefield_command::rollout::{StatusFollower, Progress, progress, RolloutScope};
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
-use icefield_command::format::{shortened};
+use std::io::{IsTerminal, Write};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use console::Term;
+use icefield_api::PlannedScale;
+use icefield_build::packages;
+use icefield_client::Client;
+use icefield_command::CommandError;
 use icefield_command::exit_code::{FAILED, INTERRUPTED, UNFINISHED};
-use clap::{Args};
-use console::{Term};
-use icefield_api::{PlannedScale};
-use icefield_client::{Client};
-use icefield_nix::{Nix};
+use icefield_command::format::shortened;
+use icefield_command::paint::style;
+use icefield_command::rollout::{Progress, RolloutScope, StatusFollower, progress};
+use icefield_nix::Nix;
 use icefield_spec::{Millis, Revision, Spec};
-use crate::args::{ClusterArgs};
-use crate::args::builders::{BuildersArgs};
-use crate::args::build::{BuildArgs};
+
+use crate::args::ClusterArgs;
+use crate::args::build::BuildArgs;
+use crate::args::builders::BuildersArgs;
+use crate::args::desired_spec::DesiredSpecArgs;
 use crate::platform::{Delegation, Intent, Platform};
-use crate::render::{LiveText};
-use crate::saved_plan::{SavedPlan};
-use crate::system_changes::{system_changes};
-use crate::args::desired_spec::{DesiredSpecArgs};
+use crate::render::LiveText;
+use crate::saved_plan::SavedPlan;
+use crate::system_changes::system_changes;
 use crate::{connect, output, render};
-
-
 
 /// Applies a file to the cluster, and waits for the rollout
 ///
@@ -210,18 +208,19 @@ fn failed(message: &str, reasons: Vec<String>, on: Option<Platform>) -> CommandE
         Some(("job", job)) => {
             format!("see `icefield logs {job}/N` for an attempt's output; rerun with `icefield job run {job}`")
         }
-        _ => format!(
-            "see `icefield logs {first}/N` for a replica's output; retry with `icefield rollout retry {first}`"
-        ),
+        _ => {
+            format!("see `icefield logs {first}/N` for a replica's output; retry with `icefield rollout retry {first}`")
+        }
     };
     shortened(reasons).into_iter().fold(CommandError::new(message).code(FAILED), CommandError::cause).hint(hint)
 }
 
-
 /// Prompts for confirmation; fails if stdin is not a terminal.
 pub(crate) fn confirmed(question: &str) -> Result<bool, CommandError> {
     if !std::io::stdin().is_terminal() {
-        return Err(CommandError::new("cannot prompt for confirmation without a terminal").hint("use --yes to skip the prompt"));
+        return Err(
+            CommandError::new("cannot prompt for confirmation without a terminal").hint("use --yes to skip the prompt")
+        );
     }
     output::print(&format!("{question} [y/N] "))?;
     std::io::stdout().flush()?;
@@ -291,8 +290,11 @@ pub(crate) async fn follow_progress(
             Progress::Done { unplaceable } => {
                 live.show(&table)?;
                 let took = start.elapsed().as_secs_f64();
-                let but =
-                    if unplaceable > 0 { format!(", but {unplaceable} replicas are unschedulable") } else { String::new() };
+                let but = if unplaceable > 0 {
+                    format!(", but {unplaceable} replicas are unschedulable")
+                } else {
+                    String::new()
+                };
                 live.note(&format!("{} {goal}{but}, after {took:.1} s", style("✓").green()))?;
                 return Ok(0);
             }
@@ -324,4 +326,3 @@ pub(crate) async fn follow_progress(
         }
     }
 }
-

@@ -1,20 +1,20 @@
 use std::path::PathBuf;
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
+
+use clap::Args;
 use icefield_build::{Builds, Scope};
-use clap::{Args};
-use icefield_nix::{Built};
-use icefield_spec::{Spec};
-use serde::{Serialize};
+use icefield_command::CommandError;
+use icefield_command::paint::style;
+use icefield_nix::Built;
+use icefield_spec::Spec;
+use serde::Serialize;
+
+use crate::args::build::BuildArgs;
+use crate::args::builders::BuildersArgs;
 use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
-use crate::build_view::{BuildView};
-use crate::args::builders::{BuildersArgs};
-use crate::args::build::{BuildArgs};
-use crate::{output};
+use crate::build_view::BuildView;
+use crate::output;
 use crate::render::{count, size};
-use crate::source::{Source};
-
-
+use crate::source::Source;
 
 /// Builds a file's Nix outputs, once for all nodes
 ///

@@ -1,13 +1,11 @@
-use icefield_command::paint::style;
-use icefield_command::CommandError;
 use clap::Args;
-use crate::args::JsonArgs;
-use crate::args::SourceArgs;
+use icefield_command::CommandError;
+use icefield_command::paint::style;
+
+use crate::args::{JsonArgs, SourceArgs};
 use crate::output;
 use crate::render::count;
-use crate::source::Evaluated;
-use crate::source::Source;
-
+use crate::source::{Evaluated, Source};
 
 /// Validates a file, and summarizes what it declares
 ///

@@ -1,30 +1,29 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
-use clap::{Args};
+
+use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use icefield_cluster::reconcile::{place_offline};
+use icefield_cluster::reconcile::place_offline;
+use icefield_command::CommandError;
+use icefield_command::paint::style;
 use icefield_emit::{Emitter, EnvoyGateway, File, Target, nix_string};
 use icefield_infra::{Infrastructure, Layout};
 use icefield_metrics::files::{NamedText, grafana_dashboards, openslo, prometheus_rules};
 use icefield_nix::{LockFile, referenced_files};
 use icefield_placement::{Placement, Solution, Unplaced};
-use icefield_provision::install::{AGENT_PORT};
 use icefield_plan::{Fleet, NodeConfig, compile, endpoints_in, units_of};
+use icefield_provision::install::AGENT_PORT;
 use icefield_spec::{Mesh, Name, NixModule, ResolvedSpec, Run, ServiceName, Spec};
-use crate::args::{SourceArgs};
-use crate::args::build::{BuildArgs};
-use crate::{output};
-use crate::output_directory::{OutputDirectory};
+
+use crate::args::SourceArgs;
+use crate::args::build::BuildArgs;
+use crate::output;
+use crate::output_directory::OutputDirectory;
 use crate::platform::{CompileTask, Delegation, KubernetesArgs, Platform, SpecSource, Task};
-use crate::render::{count};
+use crate::render::count;
 use crate::source::{Evaluated, Source};
-
-
 
 /// Writes files for nodes, clouds, Kubernetes, Nomad or monitoring
 ///
@@ -213,9 +212,9 @@ fn write_nodes(
                 })
             })
             .collect();
-        let joined = workers.into_iter().map(|worker| {
-            worker.join().unwrap_or_else(|_| Err(CommandError::new("a compile thread panicked")))
-        });
+        let joined = workers
+            .into_iter()
+            .map(|worker| worker.join().unwrap_or_else(|_| Err(CommandError::new("a compile thread panicked"))));
         joined.collect::<Result<Vec<_>, _>>()
     })?;
     written.into_iter().for_each(|paths| artefacts.add(paths));

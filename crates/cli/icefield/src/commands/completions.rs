@@ -1,9 +1,8 @@
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Command;
+use clap::{Args, Command};
 use clap_complete::Shell;
-use crate::output;
+use icefield_command::CommandError;
 
+use crate::output;
 
 /// Prints a shell completion script
 ///

@@ -1,14 +1,13 @@
 use std::net::Ipv4Addr;
-use icefield_command::CommandError;
+
 use clap::Args;
 use icefield_api::operations::GetCaller;
+use icefield_command::CommandError;
 use icefield_pki::LocalToken;
 use tokio::net::TcpListener;
+
 use crate::args::ClusterArgs;
-use crate::connect;
-use crate::output;
-
-
+use crate::{connect, output};
 
 /// Prints a login URL for the web dashboard
 ///
@@ -39,7 +38,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &DashboardArgs) -> Result<u8
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, arguments.port)).await;
         let listener = listener
             .map_err(|error| CommandError::caused_by(format!("cannot listen on port {}", arguments.port), &error))?;
-        let token = LocalToken::generate().map_err(|error| CommandError::caused_by("cannot generate a token", &error))?;
+        let token =
+            LocalToken::generate().map_err(|error| CommandError::caused_by("cannot generate a token", &error))?;
         output::line(&address(&format!("http://{}", listener.local_addr()?), &token))?;
         output::print_to_stderr("Open this in a browser on this machine. It works until Ctrl-C.\n");
         icefield_dashboard::serve_relay(listener, client, token).await;

@@ -1,17 +1,17 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
-use icefield_dev_cluster::{DevGit, DevSecrets, Registry};
-use icefield_command::{CommandError};
+
 use clap::{Args, Subcommand};
-use icefield_spec::{Millis};
-use crate::output::{Terminal};
-use crate::args::{SourceArgs};
-use crate::args::build::{BuildArgs};
-use crate::{dev};
-use crate::dev::{Options};
-use crate::source::{Source};
+use icefield_command::CommandError;
+use icefield_dev_cluster::{DevGit, DevSecrets, Registry};
+use icefield_spec::Millis;
 
-
+use crate::args::SourceArgs;
+use crate::args::build::BuildArgs;
+use crate::dev;
+use crate::dev::Options;
+use crate::output::Terminal;
+use crate::source::Source;
 
 /// Runs a local development cluster
 ///
@@ -91,8 +91,12 @@ struct DevNodeArgs {
 
 pub(crate) fn run(mut arguments: DevArgs) -> Result<u8, CommandError> {
     match &arguments.command {
-        Some(DevCommand::KillNode(node)) => return icefield_dev_cluster::cut_power(&node.name, node.data.as_deref(), &Terminal).map(|()| 0),
-        Some(DevCommand::StartNode(node)) => return icefield_dev_cluster::restore_power(&node.name, node.data.as_deref(), &Terminal).map(|()| 0),
+        Some(DevCommand::KillNode(node)) => {
+            return icefield_dev_cluster::cut_power(&node.name, node.data.as_deref(), &Terminal).map(|()| 0);
+        }
+        Some(DevCommand::StartNode(node)) => {
+            return icefield_dev_cluster::restore_power(&node.name, node.data.as_deref(), &Terminal).map(|()| 0);
+        }
         Some(DevCommand::Token { data }) => return dev::print_token(data.as_deref()),
         None => {}
     }
@@ -101,7 +105,8 @@ pub(crate) fn run(mut arguments: DevArgs) -> Result<u8, CommandError> {
     }
     if arguments.background {
         // A separate session keeps the cluster running when the terminal is closed.
-        rustix::process::setsid().map_err(|error| CommandError::caused_by("cannot detach from the terminal", &error))?;
+        rustix::process::setsid()
+            .map_err(|error| CommandError::caused_by("cannot detach from the terminal", &error))?;
     }
     let git = arguments.push.then(|| DevGit::new(&arguments.ssh_key)).transpose()?;
     // The file in this directory is the one that will be pushed.

@@ -1,12 +1,10 @@
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Command;
+use clap::{Args, Command};
 use icefield_api::SCHEMA;
+use icefield_command::CommandError;
 use serde_json::json;
-use crate::args::JsonArgs;
-use crate::output;
-use crate::render;
 
+use crate::args::JsonArgs;
+use crate::{output, render};
 
 /// Shows the reference for the functions of a .star file
 ///

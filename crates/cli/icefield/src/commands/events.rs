@@ -1,17 +1,12 @@
 use std::time::Duration;
+
+use clap::{Args, Subcommand};
 use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::args::StaleArgs;
+
+use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::event_filter::EventFilter;
 use crate::outage::Outage;
-use crate::connect;
-use crate::output;
-use crate::render;
-
-
+use crate::{connect, output, render};
 
 /// Lists cluster events: changes, failures, moved replicas
 ///

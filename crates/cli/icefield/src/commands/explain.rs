@@ -1,22 +1,14 @@
-use icefield_command::CommandError;
 use clap::Args;
-use icefield_api::ErrorCode;
-use icefield_api::ServiceExplanation;
-use icefield_client::Client;
-use icefield_client::ClientError;
+use icefield_api::{ErrorCode, ServiceExplanation};
+use icefield_client::{Client, ClientError};
+use icefield_command::CommandError;
 use icefield_spec::ServiceName;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::args::StaleArgs;
+
+use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::commands::naming::service_or_replica;
 use crate::commands::status::unknown_service;
-use crate::platform::Delegation;
-use crate::platform::OnArgs;
-use crate::platform::Task;
-use crate::connect;
-use crate::output;
-use crate::render;
-
+use crate::platform::{Delegation, OnArgs, Task};
+use crate::{connect, output, render};
 
 /// Explains scheduling decisions and unschedulable replicas
 ///

@@ -1,36 +1,18 @@
 use std::path::PathBuf;
-use std::time::Duration;
-use std::time::Instant;
-use icefield_fleet::ssh_keys::read_ssh_keys;
-use icefield_fleet::ssh_keys::read_text;
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+use icefield_api::operations::{ListGitopsSources, SetGitopsSource};
+use icefield_api::{BranchName, ErrorCode, GitUrl, GitopsSource, GitopsSourceRequest, SyncOutcome};
+use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
-use icefield_command::exit_code::FAILED;
-use icefield_command::exit_code::UNFINISHED;
-use clap::Args;
-use clap::ValueEnum;
-use icefield_api::operations::ListGitopsSources;
-use icefield_api::operations::SetGitopsSource;
-use icefield_api::BranchName;
-use icefield_api::ErrorCode;
-use icefield_api::GitopsSource;
-use icefield_api::SyncOutcome;
-use icefield_api::GitopsSourceRequest;
-use icefield_api::GitUrl;
-use icefield_client::Client;
-use icefield_client::ClientError;
-use icefield_spec::StackName;
-use icefield_spec::Millis;
-use icefield_spec::Name;
-use icefield_spec::Revision;
+use icefield_command::exit_code::{FAILED, UNFINISHED};
+use icefield_fleet::ssh_keys::{read_ssh_keys, read_text};
+use icefield_spec::{Millis, Name, Revision, StackName};
+
+use crate::args::{ClusterArgs, JsonArgs, StackArgs};
 use crate::source::variables;
-use crate::args::ClusterArgs;
-use crate::args::StackArgs;
-use crate::args::JsonArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
-
-
+use crate::{connect, output, render};
 
 /// Syncs a stack from a branch of a remote git repository
 ///

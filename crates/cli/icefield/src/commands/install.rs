@@ -1,35 +1,23 @@
-use std::net::IpAddr;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use icefield_command::token_argument::token_or_file;
-use icefield_command::paint::style;
-use icefield_command::CommandError;
-use icefield_fleet::join::server_urls;
-use icefield_fleet::join::create_token;
-use icefield_fleet::join::TokenHolder;
+
 use clap::Args;
 use icefield_agent::is_public;
-use icefield_pki::Bundle;
-use icefield_pki::JoinToken;
-use icefield_provision::install::FirstStart;
-use icefield_provision::install::Installation;
-use icefield_provision::install::Program;
-use icefield_provision::install::SERVER_DATA;
-use icefield_provision::install::SERVER_PORT;
-use icefield_provision::install::Shell;
-use icefield_provision::install::SshTarget;
-use icefield_provision::install::Step;
-use icefield_provision::install::HostFacts;
-use icefield_spec::Millis;
-use icefield_spec::Name;
+use icefield_command::CommandError;
+use icefield_command::paint::style;
+use icefield_command::token_argument::token_or_file;
+use icefield_fleet::join::{TokenHolder, create_token, server_urls};
+use icefield_pki::{Bundle, JoinToken};
+use icefield_provision::install::{
+    FirstStart, HostFacts, Installation, Program, SERVER_DATA, SERVER_PORT, Shell, SshTarget, Step,
+};
+use icefield_spec::{Millis, Name};
+
 use super::apply::confirmed;
 use super::login::log_in;
 use crate::args::ClusterArgs;
 use crate::login_file::LoginFile;
-use crate::connect;
-use crate::output;
-
-
+use crate::{connect, output};
 
 /// The lifetime of a join token, which is used immediately.
 const TOKEN_TTL: Millis = Millis::new(600_000);
@@ -91,19 +79,23 @@ pub(super) struct SshArgs {
 }
 
 impl SshArgs {
-/// Returns the SSH command and its options.
-pub(crate) fn command(&self) -> Vec<String> { self.ssh.split_whitespace().map(str::to_owned).collect() }
+    /// Returns the SSH command and its options.
+    pub(crate) fn command(&self) -> Vec<String> {
+        self.ssh.split_whitespace().map(str::to_owned).collect()
+    }
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, CommandError> {
     // The file may be a pipe, which can be read only once.
     let token = arguments.token.as_deref().map(token_or_file).transpose()?;
     let arguments = &InstallArgs { token, ..arguments.clone() };
-    let shell = arguments.on.clone().map_or(Shell::Local, |target| Shell::Ssh { command: arguments.ssh.command(), target });
+    let shell =
+        arguments.on.clone().map_or(Shell::Local, |target| Shell::Ssh { command: arguments.ssh.command(), target });
     let place = arguments.on.as_ref().map_or("this machine", |target| &target.host);
     let survey = HostFacts::of(&shell).map_err(|error| {
-        CommandError::caused_by(format!("cannot run commands as root on {place}"), &error)
-            .hint("this requires root or passwordless sudo, and SSH access for a remote machine; pass SSH options with --ssh")
+        CommandError::caused_by(format!("cannot run commands as root on {place}"), &error).hint(
+            "this requires root or passwordless sudo, and SSH access for a remote machine; pass SSH options with --ssh",
+        )
     })?;
     let installation = arguments.installation(cluster, &survey, place)?;
     let steps = installation.steps(&survey);
@@ -133,10 +125,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
         output::line(&format!("{} rejoin{reason}", style("+").green()))?;
     }
     if installation.agent && is_public(*address) {
-        output::line(&format!(
-            "{} firewall the replicas' ports, because the address is public",
-            style("+").green()
-        ))?;
+        output::line(&format!("{} firewall the replicas' ports, because the address is public", style("+").green()))?;
     }
     for step in &steps {
         output::line(&format!("{} {step}", style("+").green()))?;
@@ -193,7 +182,12 @@ impl InstallArgs {
     }
 
     /// Decides what to install, and rejects unsafe changes.
-    fn installation(&self, cluster: &ClusterArgs, survey: &HostFacts, place: &str) -> Result<Installation, CommandError> {
+    fn installation(
+        &self,
+        cluster: &ClusterArgs,
+        survey: &HostFacts,
+        place: &str,
+    ) -> Result<Installation, CommandError> {
         if !survey.has_systemd {
             return Err(CommandError::new(format!("{place} does not run systemd")));
         }
@@ -207,7 +201,8 @@ impl InstallArgs {
         let name = match (&self.name, known.first()) {
             (Some(name), _) => name.clone(),
             (None, known) => Name::new(known.map_or(&survey.host_name, |name| name)).map_err(|error| {
-                CommandError::caused_by("the hostname is not a valid node name", &error).hint("choose a name with --name")
+                CommandError::caused_by("the hostname is not a valid node name", &error)
+                    .hint("choose a name with --name")
             })?,
         };
         if let Some(other) = known.iter().find(|known| **known != name.as_str()) {
@@ -234,7 +229,8 @@ impl InstallArgs {
             return Err(CommandError::new(format!("{name} has already used this join token"))
                 .hint(format!("create a new one with `icefield auth join-token create --node {name}`")));
         }
-        let program = Program::read(&self.program.clone().unwrap_or_else(|| icefield_command::environment::own_binary().into()))?;
+        let program =
+            Program::read(&self.program.clone().unwrap_or_else(|| icefield_command::environment::own_binary().into()))?;
         Ok(Installation {
             name,
             address,
@@ -261,9 +257,8 @@ impl InstallArgs {
             );
         }
         if self.git && !server {
-            return Err(
-                CommandError::new("a git endpoint requires a server on the same machine").hint("add --as-server or --new-cluster")
-            );
+            return Err(CommandError::new("a git endpoint requires a server on the same machine")
+                .hint("add --as-server or --new-cluster"));
         }
         if self.token.is_some() && server && !has_server && !self.no_agent {
             return Err(CommandError::new("one join token cannot join a machine as both a server and a node")
@@ -343,8 +338,7 @@ impl InstallArgs {
         match !urls.is_empty() && urls.iter().all(is_word) {
             true => Ok(urls),
             false => {
-                Err(CommandError::new("no server specified")
-                    .hint("pass one, such as --server https://10.0.0.1:7700"))
+                Err(CommandError::new("no server specified").hint("pass one, such as --server https://10.0.0.1:7700"))
             }
         }
     }
@@ -357,9 +351,7 @@ impl InstallArgs {
     fn join_token(&self, cluster: &ClusterArgs, holder: TokenHolder) -> Result<JoinToken, CommandError> {
         match self.token()? {
             Some(token) => Ok(token),
-            None => {
-                connect::runtime()?.block_on(create_token(&connect::require(cluster)?, holder, TOKEN_TTL))
-            }
+            None => connect::runtime()?.block_on(create_token(&connect::require(cluster)?, holder, TOKEN_TTL)),
         }
     }
 }

@@ -1,24 +1,16 @@
 use std::time::Duration;
-use icefield_command::rollout::StatusFollower;
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
+
+use clap::{Args, Subcommand};
 use icefield_api::operations::CancelJob;
-use icefield_api::ErrorCode;
-use icefield_api::RunOutcome;
-use icefield_client::Client;
-use icefield_client::ClientError;
-use icefield_spec::Millis;
-use icefield_spec::ServiceName;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::args::StaleArgs;
+use icefield_api::{ErrorCode, RunOutcome};
+use icefield_client::{Client, ClientError};
+use icefield_command::CommandError;
+use icefield_command::rollout::StatusFollower;
+use icefield_spec::{Millis, ServiceName};
+
+use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::commands::naming::full_name;
-use crate::connect;
-use crate::output;
-use crate::render;
-
-
+use crate::{connect, output, render};
 
 /// Lists, runs and cancels jobs, and shows their history
 #[derive(Debug, Args)]

@@ -1,12 +1,12 @@
-use icefield_command::{CommandError};
-use icefield_build::{Scope};
-use clap::{Args};
+use clap::Args;
+use icefield_build::Scope;
+use icefield_command::CommandError;
 use icefield_nix::{LockFile, Nix, targets};
-use crate::args::{SourceArgs};
-use crate::args::build::{BuildArgs};
-use crate::{output};
-use crate::source::{Source};
 
+use crate::args::SourceArgs;
+use crate::args::build::BuildArgs;
+use crate::output;
+use crate::source::Source;
 
 /// Pins nixpkgs and other remote flakes in icefield.lock
 ///

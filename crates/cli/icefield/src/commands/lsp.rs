@@ -1,10 +1,10 @@
 use std::io;
 use std::process::Command;
+
 use clap::Args;
 use icefield_command::CommandError;
 use icefield_command::environment::own_binary;
 use icefield_lsp::Workers;
-
 
 /// Runs the language server for your editor
 ///

@@ -1,15 +1,10 @@
 //! The services, jobs and replicas that arguments name: `web`, `shop/web`, `web/3`, `shop/web/3`.
 
-use icefield_command::CommandError;
 use icefield_api::ErrorCode;
-use icefield_client::Client;
-use icefield_client::ClientError;
-use icefield_placement::InvalidReplica;
-use icefield_placement::ReplicaId;
-use icefield_spec::InvalidName;
-use icefield_spec::ReplicaIndex;
-use icefield_spec::ServiceName;
-
+use icefield_client::{Client, ClientError};
+use icefield_command::CommandError;
+use icefield_placement::{InvalidReplica, ReplicaId};
+use icefield_spec::{InvalidName, ReplicaIndex, ServiceName};
 
 /// Splits an argument into a service or job name and a replica index. A numeric last component is always an index, since namespaced
 /// services cannot have such names.

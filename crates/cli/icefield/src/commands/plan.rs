@@ -1,24 +1,24 @@
 use std::path::PathBuf;
-use icefield_command::rollout::{RolloutScope};
-use icefield_command::{CommandError};
-use clap::{Args};
-use icefield_api::{PlanReport};
-use icefield_infra::{Infrastructure};
-use icefield_spec::{Spec};
-use icefield_tsn::{Schedule};
-use serde::{Serialize};
+
+use clap::Args;
+use icefield_api::PlanReport;
+use icefield_command::CommandError;
+use icefield_command::rollout::RolloutScope;
+use icefield_infra::Infrastructure;
+use icefield_spec::Spec;
+use icefield_tsn::Schedule;
+use serde::Serialize;
+
+use crate::args::build::BuildArgs;
+use crate::args::builders::BuildersArgs;
+use crate::args::desired_spec::{DesiredSpec, DesiredSpecArgs};
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::args::builders::{BuildersArgs};
-use crate::args::build::{BuildArgs};
-use crate::commands::apply::{send_packages, existing_failure};
+use crate::commands::apply::{existing_failure, send_packages};
 use crate::platform::{Delegation, Intent};
-use crate::saved_plan::{SavedPlan};
+use crate::saved_plan::SavedPlan;
 use crate::source::{Evaluated, Source};
 use crate::system_changes::{SystemChange, system_changes};
-use crate::args::desired_spec::{DesiredSpec, DesiredSpecArgs};
 use crate::{connect, output, render};
-
-
 
 /// Shows what `apply` would change, without changing anything
 ///
@@ -99,10 +99,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
             (report, schedule)
         }
         None if arguments.out.is_some() => {
-            return Err(CommandError::new(
-                "no cluster is running, and these options require one to plan against",
-            )
-            .hint("start one with `icefield dev FILE`, or select one with --server URL"));
+            return Err(CommandError::new("no cluster is running, and these options require one to plan against")
+                .hint("start one with `icefield dev FILE`, or select one with --server URL"));
         }
         // Without a cluster there is nothing to compare store paths with, so nothing needs to be built.
         None => {

@@ -1,13 +1,11 @@
 use std::path::PathBuf;
-use icefield_command::CommandError;
+
 use clap::Args;
-use icefield_proxy::ListeningPort;
-use icefield_proxy::ProxyFiles;
+use icefield_command::CommandError;
+use icefield_proxy::{ListeningPort, ProxyFiles};
 use icefield_spec::Bytes;
-use crate::daemon;
-use crate::open_files;
 
-
+use crate::{daemon, open_files};
 
 /// Runs the proxy of a gateway or of the mesh for an agent
 #[derive(Debug, Args)]

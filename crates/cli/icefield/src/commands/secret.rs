@@ -1,22 +1,15 @@
-use std::io::IsTerminal;
-use std::io::Read;
+use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
+
+use clap::{Args, Subcommand};
 use icefield_api::operations::GetCaller;
-use icefield_api::SecretRequest;
-use icefield_api::SecretValue;
+use icefield_api::{SecretRequest, SecretValue};
 use icefield_client::Client;
-use icefield_spec::Name;
-use icefield_spec::ServiceName;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
+use icefield_command::CommandError;
+use icefield_spec::{Name, ServiceName};
 
-
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::{connect, output, render};
 
 /// Sets, lists or removes passwords and other secrets
 ///
@@ -121,9 +114,8 @@ fn value(file: Option<&PathBuf>) -> Result<SecretValue, CommandError> {
         Some(path) => std::fs::read(path)
             .map_err(|error| CommandError::caused_by(format!("cannot read {}", path.display()), &error))?,
         None if std::io::stdin().is_terminal() => {
-            return Err(CommandError::new("refusing to read a secret from the terminal, where it would be visible").hint(
-                "pipe it in, as in `pass show db | icefield secret set NAME`, or use --file FILE",
-            ));
+            return Err(CommandError::new("refusing to read a secret from the terminal, where it would be visible")
+                .hint("pipe it in, as in `pass show db | icefield secret set NAME`, or use --file FILE"));
         }
         None => {
             let mut bytes = Vec::new();

@@ -1,22 +1,21 @@
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_command::token_argument::{join_token, token_or_file};
-use icefield_command::{CommandError};
-use clap::{Args};
-use icefield_api::{is_local_url};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use icefield_api::is_local_url;
 use icefield_client::{Http, HttpOptions, IdentityDirectory};
-use icefield_cluster::reconcile::{Config};
+use icefield_cluster::reconcile::Config;
+use icefield_command::CommandError;
+use icefield_command::token_argument::{join_token, token_or_file};
 use icefield_raft::{DirectoryDisk, Timings};
-use icefield_spec::{Millis};
-use icefield_server::{AuditSink, StartMode, Clock, Security, Server, ServerConfig, ServerError, StartError};
-use crate::args::clock::{ChronyArgs};
+use icefield_server::{AuditSink, Clock, Security, Server, ServerConfig, ServerError, StartError, StartMode};
+use icefield_spec::Millis;
+
+use crate::args::clock::ChronyArgs;
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
+use crate::open_files::{keep_open_files, raise_file_limit};
 use crate::{connect, output};
-use crate::open_files::{raise_file_limit, keep_open_files};
-
-
 
 /// Runs a control plane server
 ///
@@ -239,9 +238,7 @@ fn audit_sink(text: &str) -> Result<AuditSink, CommandError> {
         Some(("http", _)) if is_local_url(&text) => {
             Ok(AuditSink::Http { http: Http::new(HttpOptions::default(), None), url: text })
         }
-        Some(("http", _)) => {
-            Err(CommandError::new("a remote audit sink must use https://").hint(hint))
-        }
+        Some(("http", _)) => Err(CommandError::new("a remote audit sink must use https://").hint(hint)),
         // The text is not shown, because it may be a URL with a password.
         _ => Err(CommandError::new("invalid --audit-to sink").hint(hint)),
     }

@@ -1,18 +1,12 @@
-use icefield_command::client::applied_spec;
+use clap::{Args, Subcommand};
+use icefield_api::{ApplyRequest, Stack};
 use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
-use icefield_api::ApplyRequest;
-use icefield_api::Stack;
-use icefield_spec::StackName;
-use icefield_spec::Spec;
-use super::apply::confirmed;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
+use icefield_command::client::applied_spec;
+use icefield_spec::{Spec, StackName};
 
+use super::apply::confirmed;
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::{connect, output, render};
 
 /// Lists or removes stacks, which teams apply separately
 ///
@@ -52,12 +46,12 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StacksArgs) -> Result<u8, C
             StackCommand::List { .. } => output::print(&render::stacks(&spec.declared_by))?,
             StackCommand::Remove { name, yes } => {
                 if !spec.declared_by.values().any(|owner| owner == name) {
-                    return Err(CommandError::new(format!("stack {name} not found"))
-                        .hint("`icefield stack list` shows them"));
+                    return Err(
+                        CommandError::new(format!("stack {name} not found")).hint("`icefield stack list` shows them")
+                    );
                 }
                 let stack = Some(Stack::new(name.clone()));
-                let mut request =
-                    ApplyRequest { stack, ..ApplyRequest::unconditional(Spec::empty(spec.cluster)) };
+                let mut request = ApplyRequest { stack, ..ApplyRequest::unconditional(Spec::empty(spec.cluster)) };
                 let report = client.plan(&request).await?;
                 output::print(&render::plan(&report))?;
                 if !yes && !confirmed(&format!("Remove {name}?"))? {

@@ -1,20 +1,13 @@
 use std::collections::BTreeSet;
-use icefield_command::CommandError;
+
 use clap::Args;
+use icefield_command::CommandError;
 use icefield_spec::Name;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::args::StaleArgs;
-use crate::commands::naming::full_name;
-use crate::commands::naming::service_or_replica;
-use crate::platform::Delegation;
-use crate::platform::OnArgs;
-use crate::platform::Task;
-use crate::connect;
-use crate::output;
-use crate::render;
 
-
+use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
+use crate::commands::naming::{full_name, service_or_replica};
+use crate::platform::{Delegation, OnArgs, Task};
+use crate::{connect, output, render};
 
 /// Shows the status of services, replicas and nodes
 #[derive(Debug, Args)]

@@ -1,24 +1,17 @@
-use std::time::Duration;
-use std::time::Instant;
-use icefield_command::rollout::StatusFollower;
-use icefield_command::rollout::service_progress;
-use icefield_command::paint::style;
-use icefield_command::exit_code::FAILED;
-use icefield_command::exit_code::INTERRUPTED;
-use icefield_command::exit_code::UNFINISHED;
-use icefield_command::CommandError;
+use std::time::{Duration, Instant};
+
 use clap::Args;
 use console::Term;
-use icefield_api::ReplicaState;
-use icefield_api::ServiceStatus;
+use icefield_api::{ReplicaState, ServiceStatus};
 use icefield_client::Client;
-use icefield_spec::Millis;
-use icefield_spec::ServiceName;
+use icefield_command::CommandError;
+use icefield_command::exit_code::{FAILED, INTERRUPTED, UNFINISHED};
+use icefield_command::paint::style;
+use icefield_command::rollout::{StatusFollower, service_progress};
+use icefield_spec::{Millis, ServiceName};
+
 use crate::render::LiveText;
-use crate::connect;
-use crate::output;
-
-
+use crate::{connect, output};
 
 /// The options that control waiting for a change to complete.
 #[derive(Debug, Clone, Copy, Args)]
@@ -92,7 +85,8 @@ async fn poll(
     loop {
         let left = limit.saturating_sub(start.elapsed());
         if left.is_zero() {
-            let message = format!("timed out waiting for {service} after {:.1} s; the rollout continues", limit.as_secs_f64());
+            let message =
+                format!("timed out waiting for {service} after {:.1} s; the rollout continues", limit.as_secs_f64());
             let hint = format!("check progress with `icefield rollout status {service}`");
             return Err(CommandError::new(message).code(UNFINISHED).cause(last).hint(hint));
         }
@@ -113,7 +107,9 @@ async fn poll(
                 let hint = format!("see `icefield logs {service}/{which}` for its output");
                 return Err(error("the rollout failed", why, FAILED).hint(hint));
             }
-            WaitState::NeedsApproval(how) => return Err(error("the rollout is waiting for manual approval", how, UNFINISHED)),
+            WaitState::NeedsApproval(how) => {
+                return Err(error("the rollout is waiting for manual approval", how, UNFINISHED));
+            }
             WaitState::Waiting(line) => {
                 live.show(&format!("{} {line}\n", style("…").yellow()))?;
                 last = line;

@@ -1,20 +1,15 @@
 //! `icefield status --watch`.
 
 use std::time::Duration;
-use icefield_command::paint::style;
-use icefield_command::CommandError;
+
 use console::Term;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::args::StaleArgs;
+use icefield_command::CommandError;
+use icefield_command::paint::style;
+
+use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::outage::Outage;
 use crate::render::LiveText;
-use crate::connect;
-use crate::output;
-use crate::render;
-
-
-
+use crate::{connect, output, render};
 
 /// The long-poll timeout.
 const MAX_WAIT: Duration = Duration::from_secs(30);

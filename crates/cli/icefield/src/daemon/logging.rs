@@ -3,21 +3,16 @@
 use std::collections::HashMap;
 use std::io;
 use std::io::IsTerminal as _;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
 use icefield_command::environment::variable;
 use parking_lot::Mutex;
 use tracing::callsite::Identifier;
-use tracing::Event;
-use tracing::Subscriber;
-use tracing_subscriber::fmt;
+use tracing::{Event, Subscriber};
 use tracing_subscriber::fmt::MakeWriter;
-use tracing_subscriber::layer::Context;
-use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::Layer;
-
+use tracing_subscriber::{EnvFilter, Layer, fmt};
 
 /// Omits openraft's warnings, which it repeats for every failed request to a peer that is down.
 const DEFAULT_FILTER: &str = "info,openraft=error";

@@ -3,17 +3,13 @@
 mod logging;
 
 use std::num::NonZero;
-use icefield_command::CommandError;
+
 use icefield_agent::Shutdown;
-use rustix::process::Pid;
-use rustix::process::Signal;
-use rustix::process::set_parent_process_death_signal;
-use tokio::signal::unix::SignalKind;
-use tokio::signal::unix::signal;
+use icefield_command::CommandError;
+use rustix::process::{Pid, Signal, set_parent_process_death_signal};
+use tokio::signal::unix::{SignalKind, signal};
+
 pub use self::logging::log_to_stderr;
-
-
-
 
 /// Waits for SIGTERM (leave replicas running) or SIGINT (stop them).
 pub async fn shutdown_signal() -> Shutdown {

@@ -1,30 +1,25 @@
 use std::ffi::OsString;
 use std::fs;
 use std::fs::File;
-use std::io::Read;
-use std::io::Seek;
-use std::io::SeekFrom;
-use std::process::Child;
-use std::process::Command;
-use std::process::Stdio;
-use std::time::Duration;
-use std::time::Instant;
+use std::io::{Read, Seek, SeekFrom};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use console::Term;
+use icefield_client::Client;
+use icefield_command::CommandError;
 use icefield_command::rollout::{RolloutScope, websites};
-use icefield_command::{CommandError};
-use icefield_dev_cluster::{UNSET, nodes_to_start, skip_unrunnable, Layout};
-use console::{Term};
-use icefield_client::{Client};
+use icefield_dev_cluster::{Layout, UNSET, nodes_to_start, skip_unrunnable};
 use icefield_spec::{Revision, Spec};
-use super::{local_drivers};
-use crate::args::build::{build_services};
-use crate::commands::apply::{follow};
-use crate::commands::{dashboard};
-use crate::open_files::{keep_open_files};
-use crate::render::{LiveText};
+
+use super::local_drivers;
 use super::session::{Options, already_running, reject_second_cluster};
+use crate::args::build::build_services;
+use crate::commands::apply::follow;
+use crate::commands::dashboard;
+use crate::open_files::keep_open_files;
+use crate::render::LiveText;
 use crate::{connect, output};
-
-
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -80,7 +75,9 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
             }
             ensure_running(&mut child, &mut written)?;
             if start.elapsed() > limit {
-                return Err(CommandError::new("the file has not been applied yet").hint(format!("see {}", log.display())));
+                return Err(
+                    CommandError::new("the file has not been applied yet").hint(format!("see {}", log.display()))
+                );
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };

@@ -1,31 +1,32 @@
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
-use std::time::Instant;
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
-use icefield_build::{BuildOptions, BuildFailure, BuildListener, Builds, Scope};
-use icefield_dev_cluster::{WatchedFiles, remove_leftovers, sweep, DevSecrets, UNSET, MAX_AGENTS, nodes_to_start, skip_unrunnable, Registry, Layout, Running, DevGit, DevCluster, apply, set_given, wait_for_agents};
-use console::{Term};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use console::Term;
 use icefield_api::{NodeState, Status};
-use icefield_client::{Client};
+use icefield_build::{BuildFailure, BuildListener, BuildOptions, Builds, Scope};
+use icefield_client::Client;
+use icefield_command::CommandError;
+use icefield_command::paint::style;
+use icefield_dev_cluster::{
+    DevCluster, DevGit, DevSecrets, Layout, MAX_AGENTS, Registry, Running, UNSET, WatchedFiles, apply, nodes_to_start,
+    remove_leftovers, set_given, skip_unrunnable, sweep, wait_for_agents,
+};
 use icefield_nix::{Event, Target};
-use icefield_spec::{Name};
+use icefield_spec::Name;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
-use tokio::task::{JoinHandle};
-use crate::commands::{dashboard};
-use crate::output::{Terminal};
-use super::{local_drivers};
-use super::tracked_apply::{TrackedApply};
+use tokio::task::JoinHandle;
+
+use super::local_drivers;
+use super::tracked_apply::TrackedApply;
 use crate::build_view::{BuildView, end_line};
-use crate::{render};
-use crate::render::{LiveText};
+use crate::commands::dashboard;
+use crate::output::Terminal;
+use crate::render;
+use crate::render::LiveText;
 use crate::source::{Evaluated, Source, SourceErrors};
-
-
 
 /// The options of a dev cluster.
 #[derive(Debug, Clone)]
@@ -178,8 +179,7 @@ impl Session<'_> {
         }
         let without_power = nodes.iter().filter(|name| self.layout.power_off_marker(name.as_str()).exists());
         for name in without_power {
-            self.live
-                .note(&format!("! node {name} is powered off; start it with `icefield dev start-node {name}`"))?;
+            self.live.note(&format!("! node {name} is powered off; start it with `icefield dev start-node {name}`"))?;
         }
         let client = self.cluster.client();
         let files = WatchedFiles::new(evaluated.files.iter().cloned());
@@ -253,12 +253,12 @@ impl Session<'_> {
             };
             let scope = Scope { directory: source.directory(), bases: false };
             let listener = BuildLines { lines, stop };
-            let built = skip_unrunnable(&mut evaluated.spec, &local_drivers(&build.nix)).map_err(BuildFailure::from).and_then(
-                |left_out| {
+            let built = skip_unrunnable(&mut evaluated.spec, &local_drivers(&build.nix))
+                .map_err(BuildFailure::from)
+                .and_then(|left_out| {
                     left_out.iter().for_each(|line| listener.note(line));
                     build.build(&mut evaluated.spec, &scope, &listener)
-                },
-            );
+                });
             match built {
                 Ok(Builds { watched, .. }) => evaluated.files.extend(watched),
                 Err(BuildFailure { error, watched }) => {

@@ -1,9 +1,9 @@
 use std::path::Path;
+
 use icefield_command::CommandError;
 use icefield_dev_cluster::Registry;
+
 use crate::output;
-
-
 
 /// Prints the token of the cluster with its data in `data`; without `data`, of the only one that is running.
 pub(crate) fn print_token(data: Option<&Path>) -> Result<u8, CommandError> {

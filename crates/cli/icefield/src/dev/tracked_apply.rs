@@ -1,14 +1,10 @@
-use std::time::Duration;
-use std::time::Instant;
-use icefield_command::rollout::Progress;
-use icefield_command::rollout::progress;
-use icefield_command::paint::one_line;
-use icefield_command::paint::style;
-use icefield_command::format::shortened;
+use std::time::{Duration, Instant};
+
 use icefield_api::Status;
+use icefield_command::format::shortened;
+use icefield_command::paint::{one_line, style};
+use icefield_command::rollout::{Progress, progress};
 use icefield_spec::Revision;
-
-
 
 /// The delay before an unfinished apply is reported as in progress.
 const PROGRESS_NOTICE_DELAY: Duration = Duration::from_secs(30);
@@ -68,7 +64,10 @@ fn text(now: &Progress, took: Duration) -> Option<String> {
     let took = took.as_secs_f64();
     let (head, lines) = match now {
         Progress::Done { unplaceable: 0 } => {
-            return Some(format!("{} rollout complete, after {took:.1} s; Ctrl-C stops the cluster", style("✓").green()));
+            return Some(format!(
+                "{} rollout complete, after {took:.1} s; Ctrl-C stops the cluster",
+                style("✓").green()
+            ));
         }
         Progress::Done { unplaceable } => {
             let sign = style("!").yellow();
@@ -76,7 +75,9 @@ fn text(now: &Progress, took: Duration) -> Option<String> {
         }
         Progress::Failed(reasons) => (format!("{} the rollout failed:", style("✗").red()), reasons),
         Progress::NeedsApproval(waiting) => (format!("{} waiting for manual approval:", style("!").yellow()), waiting),
-        Progress::Waiting(waiting) => (format!("{} still in progress after {took:.0} s:", style("…").yellow()), waiting),
+        Progress::Waiting(waiting) => {
+            (format!("{} still in progress after {took:.0} s:", style("…").yellow()), waiting)
+        }
         Progress::Superseded => return None,
     };
     let lines = shortened(lines.clone()).into_iter().map(|line| format!("\n  {}", one_line(line)));
@@ -86,9 +87,9 @@ fn text(now: &Progress, took: Duration) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use icefield_api::RolloutState;
+    use icefield_lab::status::{HEALTHY, status};
 
     use super::*;
-    use icefield_lab::status::{HEALTHY, status};
 
     fn followed(since: Duration) -> TrackedApply {
         TrackedApply::new(Revision::of("spec"), Instant::now().checked_sub(since).unwrap())

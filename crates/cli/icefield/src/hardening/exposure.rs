@@ -10,7 +10,7 @@ use procfs::net::TcpState;
 use serde_json::Value;
 
 use super::program::Role;
-use super::{Finding, Outcome, Daemon};
+use super::{Daemon, Finding, Outcome};
 
 /// The ports of SSH and of the cluster, whose clients must authenticate.
 const AUTHENTICATED: [u16; 6] = [22, SERVER_PORT, AGENT_PORT, AGENT_PORT + 1, GIT_PORT, GIT_PORT + 1];

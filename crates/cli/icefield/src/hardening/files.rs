@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use super::program::Role;
-use super::{Finding, Outcome, Daemon};
+use super::{Daemon, Finding, Outcome};
 
 /// The permissions of everybody except the owner.
 const NON_OWNER_BITS: u32 = 0o077;
@@ -18,8 +18,7 @@ pub(crate) fn check(programs: &[Daemon], also: &[PathBuf], login: Option<&Path>)
     directories.sort();
     directories.dedup();
     if directories.is_empty() {
-        let reason =
-            "no Icefield server, agent or cache found; run this as root, or pass its directory with --data";
+        let reason = "no Icefield server, agent or cache found; run this as root, or pass its directory with --data";
         return vec![Finding::skipped("1", "Key files are private", reason), login_file(login)];
     }
     vec![
@@ -82,7 +81,11 @@ fn tokens_on_command_lines(programs: &[Daemon]) -> Finding {
         "1.4",
         "No token is exposed on a command line",
         Outcome::Fail,
-        programs.iter().filter(given).map(|program| format!("{} has a token in its arguments", program.name())).collect(),
+        programs
+            .iter()
+            .filter(given)
+            .map(|program| format!("{} has a token in its arguments", program.name()))
+            .collect(),
         "use @FILE instead; no token is needed after joining",
     )
 }
@@ -92,7 +95,8 @@ fn token_files(programs: &[Daemon]) -> Finding {
     for program in programs {
         let option = if program.role == Role::Server { "--token" } else { "--join" };
         let named = program.option(option).filter_map(|value| value.strip_prefix('@')).map(PathBuf::from);
-        let exposed = |path: &PathBuf| fs::metadata(path).is_ok_and(|data| data.permissions().mode() & NON_OWNER_BITS != 0);
+        let exposed =
+            |path: &PathBuf| fs::metadata(path).is_ok_and(|data| data.permissions().mode() & NON_OWNER_BITS != 0);
         let line = |path: PathBuf| format!("{} is readable by others ({})", path.display(), mode(&path));
         open.extend(named.filter(exposed).map(line));
     }
@@ -111,7 +115,8 @@ fn login_file(login: Option<&Path>) -> Finding {
         return Finding::skipped("1.6", TITLE, "this user is not logged in");
     };
     let own = rustix::process::geteuid().as_raw();
-    let wrong = fs::metadata(path).is_ok_and(|data| data.permissions().mode() & NON_OWNER_BITS != 0 || data.uid() != own);
+    let wrong =
+        fs::metadata(path).is_ok_and(|data| data.permissions().mode() & NON_OWNER_BITS != 0 || data.uid() != own);
     let details = wrong.then(|| format!("{} is readable by others ({})", path.display(), mode(path)));
     Finding::new("1.6", TITLE, Outcome::Fail, details.into_iter().collect(), "chmod 600 FILE")
 }

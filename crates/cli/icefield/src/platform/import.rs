@@ -1,17 +1,14 @@
 //! The part of `icefield import` that recognises Kubernetes manifests. The add-on converts them.
 
-use std::fs;
-use std::io;
 use std::io::Read;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
 use icefield_command::CommandError;
 use icefield_spec::Name;
-use super::OnArgs;
-use super::Platform;
+
+use super::{OnArgs, Platform};
 use crate::commands::find_compose_file;
-
-
 
 /// The limit on the total size of imported manifests, in bytes.
 pub const MAX_INPUT_SIZE: usize = 32 << 20;
@@ -75,7 +72,11 @@ fn is_manifest(text: &str) -> bool {
 
 fn read(from: impl Read, most: usize) -> io::Result<String> {
     let text = io::read_to_string(from.take(most as u64 + 1))?;
-    if text.len() > most { Err(io::Error::other(format!("the input exceeds {MAX_INPUT_SIZE} bytes"))) } else { Ok(text) }
+    if text.len() > most {
+        Err(io::Error::other(format!("the input exceeds {MAX_INPUT_SIZE} bytes")))
+    } else {
+        Ok(text)
+    }
 }
 
 /// Reads the manifests in a file, or below a directory in the order of their paths.

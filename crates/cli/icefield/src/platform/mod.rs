@@ -8,35 +8,29 @@ mod import;
 mod task;
 
 use std::time::Duration;
-use icefield_build::{packages};
-use icefield_command::exit_code::{INTERRUPTED};
-use icefield_command::{CommandError};
+
 use clap::{Args, ValueEnum};
-use console::{Term};
-use icefield_lang::{PLATFORM_VARIABLE};
-use icefield_spec::{Bytes, Cpu, Machine, Name, Node, Spec};
-pub use self::import::MAX_INPUT_SIZE;
-pub use self::import::ManifestImport;
-pub(crate) use self::task::Delegation;
-pub use self::task::CompileTask;
-pub use self::task::DeployTask;
-pub use self::task::Task;
-pub use self::task::run_forwarded;
-use crate::args::{SourceArgs};
-use crate::commands::apply::{ROLLOUT_COMPLETE, confirmed, follow_progress};
-pub use crate::commands::apply::ProgressView;
+use console::Term;
+use icefield_build::packages;
+use icefield_command::CommandError;
+use icefield_command::exit_code::INTERRUPTED;
 pub use icefield_command::exit_code::UNFINISHED;
+pub use icefield_command::local_secret::{local_secret_bytes, secret_variable};
+pub use icefield_command::rollout::{Progress, Tally};
+use icefield_lang::PLATFORM_VARIABLE;
+use icefield_spec::{Bytes, Cpu, Machine, Name, Node, Spec};
+
+pub use self::import::{MAX_INPUT_SIZE, ManifestImport};
+pub(crate) use self::task::Delegation;
+pub use self::task::{CompileTask, DeployTask, Task, run_forwarded};
+use crate::args::SourceArgs;
 use crate::args::build::{BuildArgs, build_closures};
-pub use crate::args::clock::{ChronyArgs};
+pub use crate::args::clock::ChronyArgs;
+pub use crate::commands::apply::ProgressView;
+use crate::commands::apply::{ROLLOUT_COMPLETE, confirmed, follow_progress};
 pub use crate::commands::status::unknown_service;
-pub use icefield_command::local_secret::local_secret_bytes;
-pub use icefield_command::local_secret::secret_variable;
-pub use icefield_command::rollout::Progress;
-pub use icefield_command::rollout::Tally;
-use crate::render::{LiveText};
-use crate::source::{Source};
-
-
+use crate::render::LiveText;
+use crate::source::Source;
 
 /// The heading of the options in the help.
 const HEADING: &str = "Other platforms";

@@ -1,20 +1,12 @@
 use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
+
 use icefield_command::CommandError;
-use icefield_spec::Name;
-use icefield_spec::ReplicaIndex;
-use icefield_spec::ServiceName;
-use super::Intent;
-use super::KubernetesArgs;
-use super::ManifestImport;
-use super::OnArgs;
-use super::Platform;
-use super::RolloutRequest;
-use super::SpecSource;
+use icefield_spec::{Name, ReplicaIndex, ServiceName};
+
+use super::{Intent, KubernetesArgs, ManifestImport, OnArgs, Platform, RolloutRequest, SpecSource};
 use crate::cli::Cli;
-
-
 
 /// A built-in command that the add-on of a platform runs.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
-use icefield_command::paint::style;
 use icefield_api::AuditEntry;
-use super::time;
+use icefield_command::paint::style;
 
+use super::time;
 
 /// Returns an entry of the audit log as a line.
 pub(crate) fn audit_entry(entry: &AuditEntry) -> String {

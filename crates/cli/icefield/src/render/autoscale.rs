@@ -1,14 +1,10 @@
+use icefield_api::{Forecast, ForecastUse, Replay, ScalingRule};
 use icefield_command::paint::style;
-use icefield_api::Forecast;
-use icefield_api::ForecastUse;
-use icefield_api::Replay;
-use icefield_api::ScalingRule;
 use icefield_spec::Autoscale;
+
 use super::slo::seconds;
 use super::table::Table;
-use super::count;
-use super::time;
-
+use super::{count, time};
 
 /// The lines of the chart.
 const CHART_HEIGHT: u32 = 10;
@@ -29,8 +25,11 @@ pub(crate) fn forecast(forecast: &Forecast) -> String {
     let proposed = forecast.proposed.map(|proposed| format!("; proposed: {proposed}")).unwrap_or_default();
     let mut text = format!("{service} has {} ({min} to {max}){need}{proposed}\n", count((*replicas).into(), "replica"));
     text.extend(forecast.blocker.map(|blocker| format!("{} {blocker}\n", style("!").yellow())));
-    let rule =
-        if forecast.follows_trend { "trend-following: adds replicas while the load rises, and keeps" } else { "reactive: keeps" };
+    let rule = if forecast.follows_trend {
+        "trend-following: adds replicas while the load rises, and keeps"
+    } else {
+        "reactive: keeps"
+    };
     let forecasts = match forecast.forecasts {
         ForecastUse::Used => format!("scale up early, for a startup time of {start}"),
         ForecastUse::Off => "disabled by learn = False".into(),

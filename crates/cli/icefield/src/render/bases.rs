@@ -1,19 +1,11 @@
+use icefield_api::{BaseHistory, BaseStatus, NodeHistory, SystemState};
 use icefield_command::paint::style;
-use icefield_api::BaseHistory;
-use icefield_api::BaseStatus;
-use icefield_api::NodeHistory;
-use icefield_api::SystemState;
-use icefield_spec::Revision;
-use icefield_spec::StorePath;
-use icefield_spec::Timestamp;
-use crate::render::time;
-use crate::render::rollout::phase;
-use crate::render::rollout::took;
-use crate::render::rollout_state::rollout_state;
-use crate::render::Table;
-use crate::render::count;
-use crate::system_changes::SystemChange;
+use icefield_spec::{Revision, StorePath, Timestamp};
 
+use crate::render::rollout::{phase, took};
+use crate::render::rollout_state::rollout_state;
+use crate::render::{Table, count, time};
+use crate::system_changes::SystemChange;
 
 /// Returns a line for each base whose nodes are to run a NixOS system.
 pub(crate) fn bases(bases: &[BaseStatus]) -> String {

@@ -1,20 +1,11 @@
 use std::collections::BTreeSet;
+
+use icefield_api::{ClockState, Condition, ConditionKind, NodeState, NodeStatus};
 use icefield_command::paint::style;
-use icefield_api::ClockState;
-use icefield_api::Condition;
-use icefield_api::ConditionKind;
-use icefield_api::NodeState;
-use icefield_api::NodeStatus;
-use icefield_spec::Name;
-use icefield_spec::Nanos;
-use icefield_spec::Spec;
-use icefield_tsn::Schedule;
-use icefield_tsn::ScheduledFlow;
-use super::Table;
-use super::conditions;
-use super::count;
+use icefield_spec::{Name, Nanos, Spec};
+use icefield_tsn::{Schedule, ScheduledFlow};
 
-
+use super::{Table, conditions, count};
 
 /// Returns a line for the clock of each node.
 pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Condition]) -> String {
@@ -89,7 +80,8 @@ pub(crate) fn clock_warnings(spec: &Spec, schedule: &Schedule, is_measured: bool
     let mut warnings = Vec::new();
     if !is_measured && spec.required_clocks().next().is_some() {
         warnings.push(
-            "clocks are not measured offline: every node with a time source is assumed to be accurate enough".to_owned(),
+            "clocks are not measured offline: every node with a time source is assumed to be accurate enough"
+                .to_owned(),
         );
     }
     let senders = schedule.flows.iter().filter_map(|flow| spec.fleet_node(flow.declared.source.as_str()));

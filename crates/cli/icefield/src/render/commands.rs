@@ -1,9 +1,7 @@
-use clap::Arg;
-use clap::Command;
-use clap_markdown::MarkdownOptions;
-use clap_markdown::help_markdown_command_custom;
-use crate::addon;
+use clap::{Arg, Command};
+use clap_markdown::{MarkdownOptions, help_markdown_command_custom};
 
+use crate::addon;
 
 /// Returns the reference of all commands as a Markdown page. `program` is the definition of the whole command line.
 pub(crate) fn commands_markdown(program: &Command) -> String {

@@ -1,9 +1,7 @@
+use icefield_api::{Condition, ConditionKind, Severity};
 use icefield_command::paint::style;
-use icefield_api::Condition;
-use icefield_api::ConditionKind;
-use icefield_api::Severity;
-use crate::render::time;
 
+use crate::render::time;
 
 /// The maximum number of conditions that are listed. `--json` has all.
 const MAX_LINES: usize = 20;

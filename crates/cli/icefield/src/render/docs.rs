@@ -1,9 +1,9 @@
 use std::fmt::Write as _;
+
 use icefield_command::paint::style;
 use icefield_lang::FunctionDoc;
+
 use crate::render::Table;
-
-
 
 /// Returns a line for each function.
 pub(crate) fn docs_overview(docs: &[FunctionDoc]) -> String {

@@ -1,9 +1,8 @@
+use icefield_api::{DrainOutcome, DrainReport};
 use icefield_command::paint::style;
 use icefield_fleet::drain::outcome;
-use icefield_api::DrainOutcome;
-use icefield_api::DrainReport;
-use crate::render::Table;
 
+use crate::render::Table;
 
 /// The maximum number of replicas that are listed one by one.
 const MAX_LISTED: usize = 40;
@@ -34,20 +33,18 @@ pub(crate) fn drain(report: &DrainReport) -> String {
     }
     if report.replicas.iter().any(|row| matches!(row.outcome, DrainOutcome::Stays { .. })) {
         let node = &report.node;
-        text.push_str(&format!("{node} will not be empty until all replicas can be evicted; those to be stopped keep running until then.\n"));
+        text.push_str(&format!(
+            "{node} will not be empty until all replicas can be evicted; those to be stopped keep running until then.\n"
+        ));
     }
     text
 }
 
-
-
-
 #[cfg(test)]
 mod tests {
-    use icefield_api::{DrainWait, DrainedReplica, PinReason};
+    use icefield_api::{DrainWait, DrainedReplica, NodeState, PinReason, ReplicaMove};
     use icefield_fleet::drain::{MAX_NAMED, drain_remaining};
     use icefield_placement::Exclusion;
-    use icefield_api::{NodeState, ReplicaMove};
     use insta::assert_snapshot;
 
     use super::*;
@@ -57,7 +54,8 @@ mod tests {
     }
 
     fn report(replicas: Vec<(&str, DrainOutcome)>) -> DrainReport {
-        let row = |(replica, outcome): (&str, DrainOutcome)| DrainedReplica { replica: replica.parse().unwrap(), outcome };
+        let row =
+            |(replica, outcome): (&str, DrainOutcome)| DrainedReplica { replica: replica.parse().unwrap(), outcome };
         DrainReport {
             schema: 1,
             node: name("n1"),
@@ -101,7 +99,8 @@ mod tests {
         assert_snapshot!(drain_remaining(&report(Vec::new())).join("\n"), @"all replicas evicted; waiting for them to stop");
         let many = (0..50).map(|index| (format!("web/{index}"), DrainOutcome::Stays { obstacles: Vec::new() }));
         let many: Vec<_> = many.collect();
-        let lines = drain_remaining(&report(many.iter().map(|(name, outcome)| (name.as_str(), outcome.clone())).collect()));
+        let lines =
+            drain_remaining(&report(many.iter().map(|(name, outcome)| (name.as_str(), outcome.clone())).collect()));
         assert_eq!(lines.len(), 1 + MAX_NAMED);
         assert!(lines[0].starts_with("50 replicas left: web/0, ") && lines[0].ends_with(", … 38 more"), "{}", lines[0]);
     }

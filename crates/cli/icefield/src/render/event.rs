@@ -1,14 +1,9 @@
-use icefield_command::paint::one_line;
-use icefield_command::paint::style;
-use icefield_api::Event;
-use icefield_api::EventKind;
-use icefield_api::History;
-use icefield_api::HistoryEntry;
-use icefield_api::Release;
+use icefield_api::{Event, EventKind, History, HistoryEntry, Release};
+use icefield_command::paint::{one_line, style};
 use icefield_spec::Timestamp;
+
 use super::time;
 use crate::render::Table;
-
 
 /// Returns an event as a line, with the user who asked for it. `width` is that of the subject's column; `dated` adds the date to the time.
 pub(crate) fn event(event: &Event, width: usize, dated: bool) -> String {
@@ -68,4 +63,3 @@ fn changed_services(entry: &HistoryEntry) -> String {
 pub(crate) fn is_of_day(one: Timestamp, other: Timestamp) -> bool {
     time(one, "%F") == time(other, "%F")
 }
-

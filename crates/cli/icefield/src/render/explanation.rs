@@ -1,14 +1,10 @@
 use std::fmt::Write as _;
+
+use icefield_api::{ExplainedReplica, ServiceExplanation};
 use icefield_command::paint::style;
-use icefield_api::ExplainedReplica;
-use icefield_api::ServiceExplanation;
-use icefield_placement::Exclusion;
-use icefield_placement::Explanation;
-use icefield_placement::ScorePart;
-use crate::render::Table;
-use crate::render::count;
+use icefield_placement::{Exclusion, Explanation, ScorePart};
 
-
+use crate::render::{Table, count};
 
 /// The maximum number of replicas that are explained in full. If there are more, they get an overview.
 const MAX_DETAILED: usize = 3;
@@ -69,8 +65,7 @@ fn placed_block(explained: &ExplainedReplica) -> String {
         let _ = write!(text, "\n{}\n{}", indented(&comparison(node, explanation)), verdict(node, explanation));
     }
     if !explanation.excluded.is_empty() {
-        let _ =
-            write!(text, "\n  Ineligible nodes:\n\n{}", indented(&exclusions(&explanation.excluded, false)));
+        let _ = write!(text, "\n  Ineligible nodes:\n\n{}", indented(&exclusions(&explanation.excluded, false)));
     }
     text
 }

@@ -1,16 +1,10 @@
 use std::collections::BTreeMap;
+
+use icefield_api::{GitopsStatus, Repository, SyncOutcome};
 use icefield_command::paint::style;
-use icefield_api::SyncOutcome;
-use icefield_api::GitopsStatus;
-use icefield_api::Repository;
-use icefield_spec::StackName;
-use icefield_spec::RepositoryName;
-use icefield_spec::ServiceName;
-use crate::render::Table;
-use crate::render::size;
-use crate::render::time;
+use icefield_spec::{RepositoryName, ServiceName, StackName};
 
-
+use crate::render::{Table, size, time};
 
 /// Returns a line for each stack of a team.
 pub(crate) fn stacks(declared_by: &BTreeMap<ServiceName, StackName>) -> String {

@@ -1,11 +1,9 @@
 use std::fmt::Write as _;
-use icefield_command::paint::one_line;
-use icefield_command::paint::style;
+
+use icefield_command::paint::{one_line, style};
+
 use super::count;
-use crate::hardening::Finding;
-use crate::hardening::Outcome;
-
-
+use crate::hardening::{Finding, Outcome};
 
 /// Returns the findings of the hardening list, with their counts at the end.
 pub(crate) fn hardening(findings: &[Finding]) -> String {

@@ -1,13 +1,9 @@
+use icefield_api::{JobAttempt, JobRun, JobStatus, RunOutcome};
 use icefield_command::paint::style;
-use icefield_api::JobAttempt;
-use icefield_api::JobRun;
-use icefield_api::JobStatus;
-use icefield_api::RunOutcome;
 use icefield_spec::Timestamp;
-use crate::render::Table;
-use crate::render::time;
-use crate::render::namespace::own_namespace;
 
+use crate::render::namespace::own_namespace;
+use crate::render::{Table, time};
 
 /// Returns a line for each job.
 pub(crate) fn jobs(jobs: &[JobStatus]) -> String {

@@ -1,8 +1,6 @@
-use icefield_command::paint::safe_for_terminal;
+use console::{Term, truncate_str};
 use icefield_command::CommandError;
-use console::Term;
-use console::truncate_str;
-
+use icefield_command::paint::safe_for_terminal;
 
 /// Text that is redrawn in place on a terminal. Elsewhere, it is written again after each change.
 #[derive(Debug)]

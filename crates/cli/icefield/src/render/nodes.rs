@@ -1,15 +1,7 @@
+use icefield_api::{Condition, ConditionKind, LogSinkFailure, NodeState, NodeStatus, SystemState};
 use icefield_command::paint::style;
-use icefield_api::Condition;
-use icefield_api::ConditionKind;
-use icefield_api::LogSinkFailure;
-use icefield_api::NodeState;
-use icefield_api::NodeStatus;
-use icefield_api::SystemState;
-use crate::render::Table;
-use crate::render::amount;
-use crate::render::conditions;
-use crate::render::count;
 
+use crate::render::{Table, amount, conditions, count};
 
 /// Returns the messages of a node's agent.
 fn messages(node: &NodeStatus) -> impl Iterator<Item = &str> {

@@ -1,16 +1,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use icefield_command::paint::one_line;
-use icefield_command::paint::style;
-use icefield_api::FieldChange;
-use icefield_api::PlanReport;
-use icefield_api::PlannedChange;
-use icefield_api::UnplacedReplica;
+
+use icefield_api::{FieldChange, PlanReport, PlannedChange, UnplacedReplica};
+use icefield_command::paint::{one_line, style};
 use icefield_spec::ServiceName;
+
 use crate::render::count;
 use crate::render::scale::planned_scale;
-
-
 
 /// The maximum number of a service's replicas that are listed one by one.
 const MAX_LISTED: usize = 12;

@@ -1,17 +1,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+
+use icefield_api::{MeasuredInputs, RebalanceProposal, Reservation, SolverOutcome};
 use icefield_command::paint::style;
-use icefield_api::MeasuredInputs;
-use icefield_api::RebalanceProposal;
-use icefield_api::Reservation;
-use icefield_api::SolverOutcome;
-use icefield_placement::Change;
-use icefield_placement::ChangeKind;
-use crate::render::Table;
-use crate::render::count;
-use crate::render::time;
+use icefield_placement::{Change, ChangeKind};
 
-
+use crate::render::{Table, count, time};
 
 /// The maximum number of changes that are listed one by one.
 const MAX_LISTED: usize = 40;

@@ -1,14 +1,8 @@
-use icefield_api::RolloutEntry;
-use icefield_api::RolloutHistory;
-use icefield_api::RolloutPhase;
-use icefield_api::RolloutStatus;
-use icefield_api::ServiceStatus;
-use icefield_spec::Revision;
-use icefield_spec::Timestamp;
-use crate::render::Table;
-use crate::render::time;
-use crate::render::rollout_state::rollout_state;
+use icefield_api::{RolloutEntry, RolloutHistory, RolloutPhase, RolloutStatus, ServiceStatus};
+use icefield_spec::{Revision, Timestamp};
 
+use crate::render::rollout_state::rollout_state;
+use crate::render::{Table, time};
 
 /// Returns a line for the rollout of each service.
 pub(crate) fn rollouts(services: &[ServiceStatus]) -> String {

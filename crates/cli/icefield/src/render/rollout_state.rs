@@ -1,7 +1,5 @@
-use icefield_command::paint::Painted;
-use icefield_command::paint::style;
 use icefield_api::RolloutState;
-
+use icefield_command::paint::{Painted, style};
 
 /// Returns the state of a rollout, in one or two words.
 pub fn rollout_state(state: RolloutState) -> Painted {

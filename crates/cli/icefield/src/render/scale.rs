@@ -1,9 +1,7 @@
-use icefield_api::PlannedScale;
-use icefield_api::Scale;
+use icefield_api::{PlannedScale, Scale};
 use icefield_spec::ServiceName;
-use crate::render::count;
-use crate::render::time;
 
+use crate::render::{count, time};
 
 /// Returns the number that a service was scaled to and by whom, and the number in the file.
 pub(crate) fn scaled(service: &ServiceName, scale: &Scale) -> String {

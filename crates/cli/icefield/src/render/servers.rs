@@ -1,11 +1,7 @@
+use icefield_api::{ConditionKind, ServerEntry, Servers};
 use icefield_command::paint::style;
-use icefield_api::ConditionKind;
-use icefield_api::ServerEntry;
-use icefield_api::Servers;
-use crate::render::time;
-use crate::render::Table;
-use crate::render::conditions;
 
+use crate::render::{Table, conditions, time};
 
 /// Returns a line for each server.
 pub(crate) fn servers(response: &Servers) -> String {

@@ -1,6 +1,6 @@
-use super::size;
 use icefield_spec::Bytes;
 
+use super::size;
 
 /// Returns an amount as it is declared, `512MiB`. A long number, as machines and packages have, is rounded to a tenth:
 /// `23.5GiB`.

@@ -1,11 +1,8 @@
+use icefield_api::{ObjectiveStatus, ServiceSlos, Severity, SloReport};
 use icefield_command::paint::style;
 use icefield_spec::Millis;
-use icefield_api::SloReport;
-use icefield_api::ObjectiveStatus;
-use icefield_api::ServiceSlos;
-use icefield_api::Severity;
-use super::table::Table;
 
+use super::table::Table;
 
 /// Renders the services' SLIs and SLOs, and any scrape errors.
 pub(crate) fn slos(slos: &SloReport) -> String {
@@ -53,7 +50,9 @@ fn in_time(met: f64, indeterminate: Option<f64>, deadline: Millis) -> String {
 fn objective_row(service: &ServiceSlos, status: &ObjectiveStatus) -> [String; 7] {
     let ObjectiveStatus { name, declared, good, budget_left, burn_rate, exhausted_in, alert } = status;
     let within = declared.latency.map(|latency| format!(" within {latency}")).unwrap_or_default();
-    let exhausted_in = exhausted_in.map(|exhausted_in| format!(", lasts {}", seconds(exhausted_in.duration().as_secs_f64()))).unwrap_or_default();
+    let exhausted_in = exhausted_in
+        .map(|exhausted_in| format!(", lasts {}", seconds(exhausted_in.duration().as_secs_f64())))
+        .unwrap_or_default();
     [
         name.to_string(),
         service.service.to_string(),

@@ -15,8 +15,9 @@ pub(crate) fn stale(stale: &Stale, now: Timestamp) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use icefield_api::StateVersion;
+
+    use super::*;
 
     #[test]
     fn shows_the_age() {

@@ -1,23 +1,10 @@
-use icefield_command::paint::Painted;
-use icefield_command::paint::style;
-use icefield_api::ConditionKind;
-use icefield_api::NodeState;
-use icefield_api::NodeStatus;
-use icefield_api::ReplicaState;
-use icefield_api::ServiceStatus;
-use icefield_api::Status;
-use crate::render::conditions::conditions;
-use crate::render::conditions::find;
-use crate::render::time;
+use icefield_api::{ConditionKind, NodeState, NodeStatus, ReplicaState, ServiceStatus, Status};
+use icefield_command::paint::{Painted, style};
+
+use crate::render::conditions::{conditions, find};
 use crate::render::namespace::own_namespace;
 use crate::render::rollout_state::rollout_state;
-use crate::render::Table;
-use crate::render::bases;
-use crate::render::jobs;
-use crate::render::nodes;
-use crate::render::scaled;
-use crate::render::sizes;
-
+use crate::render::{Table, bases, jobs, nodes, scaled, sizes, time};
 
 /// Returns the whole status of a cluster in at most `rows` lines. If it does not fit, replicas are omitted first.
 pub(crate) fn status(status: &Status, rows: usize) -> String {

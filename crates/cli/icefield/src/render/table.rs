@@ -1,7 +1,5 @@
-use icefield_command::paint::one_line;
-use icefield_command::paint::style;
 use console::measure_text_width;
-
+use icefield_command::paint::{one_line, style};
 
 /// Rows in aligned columns, two spaces apart. Cells may be coloured.
 #[derive(Debug, Default)]

@@ -1,14 +1,9 @@
+use icefield_api::{CaStatus, JoinTokenStatus, RotationPhase, UserTokenStatus};
 use icefield_command::paint::style;
-use icefield_api::CaStatus;
-use icefield_api::JoinTokenStatus;
-use icefield_api::RotationPhase;
-use icefield_api::UserTokenStatus;
 use icefield_pki::TokenId;
 use icefield_spec::Timestamp;
-use super::Table;
-use super::count;
-use super::time;
 
+use super::{Table, count, time};
 
 const TIME: &str = "%Y-%m-%d %H:%M:%S";
 

@@ -12,7 +12,7 @@ use rustix::process::geteuid;
 use tar::{Archive, Entry, EntryType};
 
 use super::attributes;
-use super::checksum::{ReadState, ChecksumReader, read_checksum};
+use super::checksum::{ChecksumReader, ReadState, read_checksum};
 use super::records::Records;
 
 /// The maximum number of bytes that the paths of all directories may have together. Their modes and times are set at the end.

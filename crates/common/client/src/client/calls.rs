@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use icefield_api::StateVersion;
 use icefield_api::operations::{
-    AddNote, AddServer, Apply, CancelVolumeMove, SendKeepalive, ExplainService, GetAllEndpoints, GetBackup,
-    GetDrainReport, GetEndpoints, GetHistory, GetJob, GetNodeGeneration, GetNodeHistory, GetNodeConfig, GetPastSpec,
-    GetSpec, GetStatus, GetUsage, ListBaseRollouts, ListEvents, ListJobs, ListRollouts, ListServers, ListVolumes,
-    MoveServer, MoveVolumes, Plan, PreviewVolumeMove, ProposeRebalance, ReleaseVolumes, RemoveServer, RemoveVolumes,
-    RunJob, ScaleService, SendHeartbeat, StartRebalance, ControlBaseRollout, ControlNode, ControlRollout, StopRebalance,
+    AddNote, AddServer, Apply, CancelVolumeMove, ControlBaseRollout, ControlNode, ControlRollout, ExplainService,
+    GetAllEndpoints, GetBackup, GetDrainReport, GetEndpoints, GetHistory, GetJob, GetNodeConfig, GetNodeGeneration,
+    GetNodeHistory, GetPastSpec, GetSpec, GetStatus, GetUsage, ListBaseRollouts, ListEvents, ListJobs, ListRollouts,
+    ListServers, ListVolumes, MoveServer, MoveVolumes, Plan, PreviewVolumeMove, ProposeRebalance, ReleaseVolumes,
+    RemoveServer, RemoveVolumes, RunJob, ScaleService, SendHeartbeat, SendKeepalive, StartRebalance, StopRebalance,
     UseVolumes,
 };
 use icefield_api::{

@@ -52,7 +52,8 @@ impl Client {
         O: TypedOperation<Response: DeserializeOwned>,
     {
         let (body, server) = self.repeat(&call.request, Self::whole).await?;
-        serde_json::from_slice(&body).map_err(|error| ClientError::InvalidResponse { server, reason: error.to_string() })
+        serde_json::from_slice(&body)
+            .map_err(|error| ClientError::InvalidResponse { server, reason: error.to_string() })
     }
 
     /// Sends a request with retries. Returns the response as parsed by `read`, and the server that sent it.
@@ -86,7 +87,8 @@ impl Client {
         self.discover().await.map_err(|attempt| attempt.error)?;
         let servers = self.servers();
         let first = self.preferred.load(Ordering::Relaxed);
-        let mut last = ClientError::InvalidResponse { server: String::new(), reason: "no server address is configured".into() };
+        let mut last =
+            ClientError::InvalidResponse { server: String::new(), reason: "no server address is configured".into() };
         for at in (0..servers.len()).map(|turn| (first + turn) % servers.len()) {
             let request =
                 self.http.client().request(method.clone(), format!("{}{path}", servers[at])).body(body.clone());
@@ -94,8 +96,10 @@ impl Client {
             match self.token.iter().fold(request, |request, token| request.bearer_auth(token)).send().await {
                 Ok(response) => {
                     // A server without a leader is not asked first again.
-                    self.preferred
-                        .store(at + usize::from(response.status() == StatusCode::SERVICE_UNAVAILABLE), Ordering::Relaxed);
+                    self.preferred.store(
+                        at + usize::from(response.status() == StatusCode::SERVICE_UNAVAILABLE),
+                        Ordering::Relaxed,
+                    );
                     return Ok(response);
                 }
                 Err(source) => {
@@ -191,7 +195,8 @@ impl Client {
                 }
             }
         }
-        let nobody = || ClientError::InvalidResponse { server: String::new(), reason: "no server address is configured".into() };
+        let nobody =
+            || ClientError::InvalidResponse { server: String::new(), reason: "no server address is configured".into() };
         Err(FailedAttempt {
             error: last.unwrap_or_else(nobody),
             policy: if request.may_retry() { policy } else { RetryPolicy::Never },

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use icefield_api::operations::{
-    Apply, GetBlock, GetForecast, GetSlos, GetMetrics, GetNodeMetrics, GetNodeConfig, GetReplay, GetReplicaMetrics,
-    GetSeries, ListBlocks,
+    Apply, GetBlock, GetForecast, GetMetrics, GetNodeConfig, GetNodeMetrics, GetReplay, GetReplicaMetrics, GetSeries,
+    GetSlos, ListBlocks,
 };
 use icefield_api::{
-    ApplyRequest, ApplyResponse, BlockPage, Forecast, HistoryBlocks, SloReport, Replay, TimeSeries, TraceParent,
+    ApplyRequest, ApplyResponse, BlockPage, Forecast, HistoryBlocks, Replay, SloReport, TimeSeries, TraceParent,
 };
 use icefield_plan::{Generation, GenerationNumber, ReplicaId};
 use icefield_spec::{Millis, Name, ServiceName};

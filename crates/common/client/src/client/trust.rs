@@ -113,8 +113,13 @@ impl Client {
     /// Fetches the cluster's current trust settings from `server`, and stores them in the keyring.
     pub(super) async fn follow(&self, server: &str) {
         let Some(keyring) = &self.trust_keyring else { return };
-        let response =
-            self.http.client().get(format!("{server}{}", GetTrust::OPERATION.path)).timeout(Self::RESPONSE_TIMEOUT).send().await;
+        let response = self
+            .http
+            .client()
+            .get(format!("{server}{}", GetTrust::OPERATION.path))
+            .timeout(Self::RESPONSE_TIMEOUT)
+            .send()
+            .await;
         let body = match response {
             Ok(response) => read_body(response, MAX_TRUST_BYTES).await,
             Err(error) => Err(error),

@@ -10,7 +10,7 @@ use reqwest::Response;
 use reqwest::tls::TlsInfo;
 
 use super::Keyring;
-use super::discovery_result::{ServerDiscovery, ServerList, DiscoveryResult, member_urls};
+use super::discovery_result::{DiscoveryResult, ServerDiscovery, ServerList, member_urls};
 use crate::body::{MAX_TRUST_BYTES, read_body};
 use crate::{Http, HttpOptions};
 

@@ -28,8 +28,11 @@ pub trait ServerDiscovery: Sync {
 
     /// Returns the responses of all `servers` (URLs) that response in time, the fastest first. Once `quorum` have responded, it need not
     /// wait for the others if the responses contain nothing new.
-    fn ask(&self, servers: &[String], quorum: usize)
-    -> impl Future<Output = Result<Vec<ServerList>, Self::Error>> + Send;
+    fn ask(
+        &self,
+        servers: &[String],
+        quorum: usize,
+    ) -> impl Future<Output = Result<Vec<ServerList>, Self::Error>> + Send;
 }
 
 /// The membership of a cluster, combined from its servers' responses.

@@ -46,7 +46,7 @@ pub(super) fn due(
 
 #[cfg(test)]
 mod tests {
-    use icefield_pki::{CertificateAuthority, Bundle, Credential, Identity, KeyPair};
+    use icefield_pki::{Bundle, CertificateAuthority, Credential, Identity, KeyPair};
     use icefield_spec::{Millis, Name};
 
     use super::*;

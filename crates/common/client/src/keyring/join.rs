@@ -39,9 +39,7 @@ pub enum JoinError {
         source: Box<ClientError>,
     },
     /// The cluster that answered is not the one that the token names.
-    #[error(
-        "the cluster's trust bundle does not contain the CA pinned by the token; nothing was saved"
-    )]
+    #[error("the cluster's trust bundle does not contain the CA pinned by the token; nothing was saved")]
     Unpinned,
 }
 

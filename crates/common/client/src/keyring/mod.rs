@@ -1,11 +1,11 @@
 //! A process's certificate and the CAs that it trusts, in memory and on disk.
 
 mod directory;
+mod discovery;
+mod discovery_result;
 mod due;
 mod join;
 mod renewer;
-mod discovery;
-mod discovery_result;
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use icefield_pki::{
 use parking_lot::{Mutex, RwLock};
 
 pub use self::directory::{IdentityDirectory, IdentityError};
+pub(crate) use self::discovery::without_removed;
+pub use self::discovery_result::{DiscoveryResult, ServerDiscovery, ServerList};
 pub use self::join::{JoinError, JoiningMachine, join};
 pub use self::renewer::CertRenewer;
-pub(crate) use self::discovery::without_removed;
-pub use self::discovery_result::{ServerDiscovery, ServerList, DiscoveryResult};
 use crate::{Http, HttpOptions};
 
 /// The trust settings and the certificate of this process. Both can be replaced while it runs. Clones share them.

@@ -1,16 +1,9 @@
-use crate::format::time;
-use icefield_api::BaseStatus;
-use icefield_api::JobStatus;
-use icefield_api::ReplicaState;
-use icefield_api::RolloutPhase;
-use icefield_api::RolloutState;
-use icefield_api::RolloutStatus;
-use icefield_api::RunOutcome;
-use icefield_api::ServiceStatus;
-use icefield_api::Status;
-use icefield_spec::Revision;
-use icefield_spec::Timestamp;
+use icefield_api::{
+    BaseStatus, JobStatus, ReplicaState, RolloutPhase, RolloutState, RolloutStatus, RunOutcome, ServiceStatus, Status,
+};
+use icefield_spec::{Revision, Timestamp};
 
+use crate::format::time;
 
 /// The progress of a cluster towards a spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -221,12 +214,8 @@ fn job_progress(job: &JobStatus) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use icefield_lab::status::{HEALTHY, status};
-    
-    
 
     use super::*;
-
-
 
     #[test]
     fn is_done_when_all_are_healthy() {

@@ -1,12 +1,8 @@
-use icefield_api::HistoryEntry;
-use icefield_api::Status;
+use icefield_api::{HistoryEntry, Status};
 use icefield_client::Client;
-use icefield_spec::StackName;
-use icefield_spec::Revision;
-use icefield_spec::ServiceName;
-use super::Progress;
-use super::progress;
+use icefield_spec::{Revision, ServiceName, StackName};
 
+use super::{Progress, progress};
 
 /// The part of a cluster that a command waits for after it has applied a spec.
 #[derive(Debug, Clone, Copy, Default)]

@@ -1,12 +1,11 @@
 //! Long polling of a cluster's status.
 
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
 use icefield_api::Status;
 use icefield_client::Client;
+
 use crate::CommandError;
-
-
 
 /// The maximum outage to tolerate. An election or a server restart takes less.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,12 +1,7 @@
 use std::collections::BTreeSet;
-use icefield_api::ReplicaState;
-use icefield_api::ServiceStatus;
-use icefield_api::Status;
-use icefield_spec::Gateway;
-use icefield_spec::ServiceName;
-use icefield_spec::ServiceRef;
-use icefield_spec::Spec;
 
+use icefield_api::{ReplicaState, ServiceStatus, Status};
+use icefield_spec::{Gateway, ServiceName, ServiceRef, Spec};
 
 /// Returns a line with the address of each website: of a service that has a port named `http` and that no other one uses, and of
 /// each host name of a gateway.

@@ -18,8 +18,10 @@ pub fn is_down(service: &ServiceStatus) -> bool {
 
 /// Writes the metrics of placement, rollouts, discovery and nodes.
 pub fn expose_cluster(out: &mut Exposition<'_>, status: &Status) -> fmt::Result {
-    let mut family = out
-        .gauge("icefield_service_replicas", "Number of replicas of a service: desired, healthy, updated and unplaced.")?;
+    let mut family = out.gauge(
+        "icefield_service_replicas",
+        "Number of replicas of a service: desired, healthy, updated and unplaced.",
+    )?;
     for service in &status.services {
         let unplaced = service.replicas.iter().filter(|replica| replica.node.is_none()).count() as u32;
         let counts = [
@@ -32,7 +34,8 @@ pub fn expose_cluster(out: &mut Exposition<'_>, status: &Status) -> fmt::Result 
             family.add_service(("service", &service.name), &[("state", state)], count)
         })?;
     }
-    let mut family = out.gauge("icefield_service_down", "1 if a service should be serving but has no healthy replica.")?;
+    let mut family =
+        out.gauge("icefield_service_down", "1 if a service should be serving but has no healthy replica.")?;
     status
         .services
         .iter()
@@ -58,7 +61,8 @@ pub fn expose_cluster(out: &mut Exposition<'_>, status: &Status) -> fmt::Result 
     status.nodes.iter().for_each(|node| *states.entry(word!(node.state)).or_default() += 1);
     let mut family = out.gauge("icefield_nodes", "Number of nodes by state.")?;
     states.iter().try_for_each(|(state, count)| family.add(&[("state", state)], *count))?;
-    let mut family = out.gauge("icefield_node_reserved", "CPU cores and memory bytes reserved by replicas on a node.")?;
+    let mut family =
+        out.gauge("icefield_node_reserved", "CPU cores and memory bytes reserved by replicas on a node.")?;
     for node in &status.nodes {
         family.add(&[("node", node.name.as_str()), ("resource", "cpu")], node.cpu_used.millis() as f64 / 1e3)?;
         family.add(&[("node", node.name.as_str()), ("resource", "memory")], node.memory_used.get() as f64)?;

@@ -88,9 +88,10 @@ pub fn expose_kubernetes(
             .add(&[("namespace", namespace.as_ref().map_or("default", Name::as_str)), ("secret", name.as_str())], 1)?;
     }
     let namespaces: BTreeSet<&str> = spec.namespaces.keys().map(Name::as_str).chain(["default"]).collect();
-    for (name, help) in
-        [("kube_namespace_labels", "Information about a namespace."), ("kube_namespace_created", "Present for each namespace; the creation time is not tracked.")]
-    {
+    for (name, help) in [
+        ("kube_namespace_labels", "Information about a namespace."),
+        ("kube_namespace_created", "Present for each namespace; the creation time is not tracked."),
+    ] {
         let mut family = out.gauge(name, help)?;
         namespaces.iter().try_for_each(|namespace| family.add(&[("namespace", namespace)], 1))?;
     }
@@ -98,12 +99,8 @@ pub fn expose_kubernetes(
         status.nodes.iter().try_for_each(|node| family.add(&[("node", node.name.as_str())], value(node)))
     };
     each(out.gauge("kube_node_info", "Information about a node.")?, |_| 1.0)?;
-    each(out.gauge("machine_cpu_cores", "Allocatable CPU cores of a node.")?, |node| {
-        node.cpu.millis() as f64 / 1e3
-    })?;
-    each(out.gauge("machine_memory_bytes", "Allocatable memory of a node.")?, |node| {
-        node.memory.get() as f64
-    })
+    each(out.gauge("machine_cpu_cores", "Allocatable CPU cores of a node.")?, |node| node.cpu.millis() as f64 / 1e3)?;
+    each(out.gauge("machine_memory_bytes", "Allocatable memory of a node.")?, |node| node.memory.get() as f64)
 }
 
 fn pod_facts(out: &mut Exposition<'_>, pods: &[Pod<'_>]) -> fmt::Result {
@@ -120,7 +117,8 @@ fn pod_facts(out: &mut Exposition<'_>, pods: &[Pod<'_>]) -> fmt::Result {
     }
     let mut family = out.gauge("kube_pod_container_info", "The image or executable of a replica.")?;
     pods.iter().try_for_each(|pod| pod.add(&mut family, &[("image", &image_of(&pod.declared.unit.run))], 1))?;
-    let mut family = out.gauge("kube_pod_status_qos_class", "QoS class of a replica; all may burst above their CPU request.")?;
+    let mut family =
+        out.gauge("kube_pod_status_qos_class", "QoS class of a replica; all may burst above their CPU request.")?;
     pods.iter().try_for_each(|pod| pod.add(&mut family, &[("qos_class", "Burstable")], 1))?;
     let mut family =
         out.gauge("kube_pod_container_resource_requests", "CPU cores and memory bytes requested by a replica.")?;
@@ -172,7 +170,8 @@ fn workloads(out: &mut Exposition<'_>, services: &[(&ServiceStatus, &Service)]) 
     for kind in ["Deployment", "StatefulSet", "DaemonSet"] {
         let label = kind.to_lowercase();
         let name = format!("kube_{label}_labels");
-        let mut family = out.gauge(&name, "Information about a service. Singletons and services with volumes count as StatefulSets.")?;
+        let mut family = out
+            .gauge(&name, "Information about a service. Singletons and services with volumes count as StatefulSets.")?;
         let mut own = services.iter().filter(|(_, declared)| kind_of(declared) == kind);
         own.try_for_each(|(service, _)| family.add_service((&label, &service.name), &[], 1))?;
     }
@@ -181,7 +180,8 @@ fn workloads(out: &mut Exposition<'_>, services: &[(&ServiceStatus, &Service)]) 
             value(service, declared).map_or(Ok(()), |value| family.add_service((label, &service.name), &[], value))
         })
     };
-    let available = out.gauge("kube_deployment_status_replicas_available", "Number of healthy replicas of a service.")?;
+    let available =
+        out.gauge("kube_deployment_status_replicas_available", "Number of healthy replicas of a service.")?;
     each(available, "deployment", |service, _| Some(service.healthy))?;
     let unavailable =
         out.gauge("kube_deployment_status_replicas_unavailable", "Number of unavailable replicas of a service.")?;

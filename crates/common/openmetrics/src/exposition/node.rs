@@ -29,9 +29,10 @@ pub fn expose_node(out: &mut Exposition<'_>, node: &str, counters: &NodeCounters
             value(replica).map_or(Ok(()), |value| family.add_pod(pod(&replica.replica), &labels, value))
         })
     };
-    each(out.counter("container_cpu_usage_seconds", "CPU time consumed by a replica since it started.")?, &|replica| {
-        Some(replica.process?.cpu_time as f64 / 1e6)
-    })?;
+    each(
+        out.counter("container_cpu_usage_seconds", "CPU time consumed by a replica since it started.")?,
+        &|replica| Some(replica.process?.cpu_time as f64 / 1e6),
+    )?;
     each(
         out.gauge("container_memory_working_set_bytes", "Working set of a replica, excluding reclaimable page cache.")?,
         &|replica| Some(replica.process?.memory as f64),
@@ -40,10 +41,9 @@ pub fn expose_node(out: &mut Exposition<'_>, node: &str, counters: &NodeCounters
         out.counter("container_cpu_cfs_throttled_seconds", "Time for which a replica was CPU-throttled.")?,
         &|replica| replica.process.map(|_| replica.throttled_time as f64 / 1e6),
     )?;
-    each(
-        out.counter("container_oom_events", "Number of OOM kills in a replica.")?,
-        &|replica| Some(replica.oom_kills as f64),
-    )?;
+    each(out.counter("container_oom_events", "Number of OOM kills in a replica.")?, &|replica| {
+        Some(replica.oom_kills as f64)
+    })?;
     each(
         out.gauge("kube_pod_container_status_last_terminated_exitcode", "The exit code of a replica's last run.")?,
         &|replica| Some(replica.last_exit?.code.into()),
@@ -78,8 +78,7 @@ fn networks(out: &mut Exposition<'_>, node: &str, counters: &NodeCounters) -> fm
     for (kind, noun) in ["bytes", "packets", "packets_dropped", "errors"].into_iter().enumerate() {
         for (way, verb) in ["receive", "transmit"].into_iter().enumerate() {
             let name = format!("container_network_{verb}_{noun}");
-            let mut family =
-                out.counter(&name, "Traffic of a replica's network namespace: its own, or the node's.")?;
+            let mut family = out.counter(&name, "Traffic of a replica's network namespace: its own, or the node's.")?;
             for replica in counters.replicas.iter().filter(|replica| replica.process.is_some()) {
                 let interface = if replica.network.is_some() { "own" } else { "node" };
                 let value = values(replica.network.unwrap_or(counters.network))[kind][way];

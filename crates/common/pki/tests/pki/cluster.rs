@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use icefield_pki::{CertificateAuthority, Bundle, Credential, Identity, KeyPair};
+use icefield_pki::{Bundle, CertificateAuthority, Credential, Identity, KeyPair};
 use icefield_spec::{Name, Timestamp};
 
 /// The time at which the certificates of these tests are issued.

@@ -153,7 +153,11 @@ fn a_certificate_is_only_accepted_while_valid() {
     let cluster = Cluster::new();
     let s1 = cluster.credential(server("s1"));
     let at = |now| {
-        handshake_at(now, client_config(&cluster.bundle, None, ExpectedPeer::Server), server_config(&cluster.bundle, &s1))
+        handshake_at(
+            now,
+            client_config(&cluster.bundle, None, ExpectedPeer::Server),
+            server_config(&cluster.bundle, &s1),
+        )
     };
     let day = Millis::from(DAY);
     let end = s1.expires();

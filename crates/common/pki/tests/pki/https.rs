@@ -10,7 +10,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use icefield_pki::rustls::{ClientConfig, ServerConfig};
 use icefield_pki::{
-    CertificateAuthority, Bundle, Credential, ExpectedPeer, Identity, KeyPair, client_config, explain, joining_config,
+    Bundle, CertificateAuthority, Credential, ExpectedPeer, Identity, KeyPair, client_config, explain, joining_config,
     server_config,
 };
 use icefield_spec::Timestamp;

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use icefield_pki::{CertificateAuthority, Bundle, Chain, Credential, Identity, KeyPair, PkiError, SigningRequest};
+use icefield_pki::{Bundle, CertificateAuthority, Chain, Credential, Identity, KeyPair, PkiError, SigningRequest};
 use icefield_spec::{Millis, Timestamp};
 
 use crate::cluster::{Cluster, DAY, NOW, authority, name, node, server};

@@ -21,7 +21,9 @@ pub fn check_admission(state: &State, spec: &Spec, namespaces: &BTreeSet<Name>) 
     if details.is_empty() {
         return Ok(());
     }
-    let message = "permission denied: the spec exceeds what your namespaces allow; a cluster-wide deployer can apply it".to_owned();
+    let message =
+        "permission denied: the spec exceeds what your namespaces allow; a cluster-wide deployer can apply it"
+            .to_owned();
     Err(ErrorBody { code: ErrorCode::Forbidden, message, details })
 }
 
@@ -124,8 +126,7 @@ fn too_many_replicas(before: Option<&Spec>, after: &Spec, namespace: &Name) -> O
     let desired = count(after);
     let max = quota.map_or(MAX_REPLICAS, |quota| u64::from(quota) + MAX_BEYOND_QUOTA);
     let are_too_many = desired > max && desired > before.map_or(0, count);
-    are_too_many
-        .then(|| format!("namespace {namespace} would have {desired} replicas; the limit is {max}"))
+    are_too_many.then(|| format!("namespace {namespace} would have {desired} replicas; the limit is {max}"))
 }
 
 /// True if two units differ only in the fields that the cluster itself writes: the versions of secrets and the used ports.
@@ -250,7 +251,8 @@ mod tests {
             spec
         };
         let shop = BTreeSet::from([name("shop")]);
-        let found = |before, after| violations(&Sample::with(&["n1"], &declared(before)).state, &declared(after), &shop);
+        let found =
+            |before, after| violations(&Sample::with(&["n1"], &declared(before)).state, &declared(after), &shop);
         assert_eq!(found(2, 150), [""; 0]);
         let reported = "namespace shop would have 1000000 replicas; the limit is 150";
         let budget = "your namespaces would have 1000000 replicas; the limit is 20050";

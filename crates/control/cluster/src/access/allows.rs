@@ -40,15 +40,17 @@ pub fn allows(caller: &Caller, access: Access, node: Option<&str>) -> Result<(),
         Caller::User { name, role, namespaces } => {
             let only = match namespaces.is_empty() {
                 true => String::new(),
-                false => format!(
-                    " in namespaces {}",
-                    namespaces.iter().map(|n| n.as_str()).collect::<Vec<_>>().join(", ")
-                ),
+                false => {
+                    format!(" in namespaces {}", namespaces.iter().map(|n| n.as_str()).collect::<Vec<_>>().join(", "))
+                }
             };
             let message = format!("permission denied: restricted to {access}, but {name} has the role {role}{only}");
             Denied { code: ErrorCode::Forbidden, message }
         }
-        other => Denied { code: ErrorCode::Forbidden, message: format!("permission denied: restricted to {access}, but the caller is {other}") },
+        other => Denied {
+            code: ErrorCode::Forbidden,
+            message: format!("permission denied: restricted to {access}, but the caller is {other}"),
+        },
     })
 }
 

@@ -86,7 +86,9 @@ impl Caller {
                     "the CA that issued this machine's certificate was replaced; join again with a new token",
                 ),
                 // A server has the CA's key, so acting for a user gives it no power that it lacks.
-                Identity::Server(name) => match token.and_then(|token| token.strip_prefix(GitUser::IMPERSONATION_PREFIX)) {
+                Identity::Server(name) => match token
+                    .and_then(|token| token.strip_prefix(GitUser::IMPERSONATION_PREFIX))
+                {
                     None => Self::Server(name.clone()),
                     Some(user) => match trust.valid_user(user, now) {
                         Some((name, record)) => {

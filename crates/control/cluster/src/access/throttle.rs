@@ -75,7 +75,8 @@ mod tests {
     #[test]
     fn one_caller_cannot_suppress_the_denials_of_others() {
         let mut throttle = RejectionThrottle::default();
-        let through = (0..1_000).filter(|at| throttle.admit("anonymous", &format!("o{}", at % 50), time(1_000)).is_some());
+        let through =
+            (0..1_000).filter(|at| throttle.admit("anonymous", &format!("o{}", at % 50), time(1_000)).is_some());
         assert_eq!(through.count(), 20);
         let through =
             (0..1_000).filter(|at| throttle.admit("user eve", &format!("o{}", at % 50), time(1_000)).is_some());

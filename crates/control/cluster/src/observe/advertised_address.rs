@@ -31,7 +31,12 @@ pub enum AddressRejection {
 ///
 /// # Errors
 /// A URL is without TLS, or the address is declared for another node.
-pub fn check_advertised_address(state: &State, node: &Name, heartbeat: &mut Heartbeat, from: &str) -> Result<(), AddressRejection> {
+pub fn check_advertised_address(
+    state: &State,
+    node: &Name,
+    heartbeat: &mut Heartbeat,
+    from: &str,
+) -> Result<(), AddressRejection> {
     if state.trust.is_empty() {
         return Ok(());
     }

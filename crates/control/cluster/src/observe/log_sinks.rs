@@ -33,9 +33,7 @@ pub(super) fn events<'o>(
             (None, Some(reason)) if !known(|other| other.failure.is_some()) => {
                 add(format!("delivery from {node} is failing: {reason}"));
             }
-            (Some(_), None) if !known(|other| other.failure.is_some()) => {
-                add("delivery recovered on all nodes".into())
-            }
+            (Some(_), None) if !known(|other| other.failure.is_some()) => add("delivery recovered on all nodes".into()),
             _ => {}
         }
         if was.refused == 0 && is.refused > 0 && !known(|other| other.refused > 0) {

@@ -1,5 +1,6 @@
 //! The leader's observations of the nodes. They are held in memory only: a new leader starts with none.
 
+mod advertised_address;
 #[cfg(test)]
 mod any_heartbeat;
 mod budget;
@@ -11,11 +12,10 @@ mod log_sinks;
 mod node_observation;
 mod observations;
 mod predecessors;
-mod advertised_address;
 mod reachability;
 mod recent_gap;
-mod registration;
 mod reconnect_rate;
+mod registration;
 #[cfg(test)]
 pub(crate) mod sample;
 mod servers;
@@ -23,13 +23,13 @@ mod spread_rounds;
 mod traffic;
 mod transition;
 
+pub use advertised_address::{AddressRejection, check_advertised_address};
 pub use expected_loads::ExpectedLoads;
 pub(crate) use foreign_ports::ForeignPorts;
 pub(crate) use health::Health;
 pub(crate) use node_observation::NodeObservation;
 pub(crate) use observations::is_healthy;
 pub use observations::{FindingSource, Observations};
-pub use advertised_address::{AddressRejection, check_advertised_address};
+pub(crate) use reconnect_rate::ReconnectRate;
 pub use registration::{is_removed, registration};
-pub(crate) use reconnect_rate::{ReconnectRate};
 pub use traffic::TrafficAverages;

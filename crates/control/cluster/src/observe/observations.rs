@@ -1,6 +1,6 @@
 mod findings;
-mod inventories;
 mod heartbeat_age;
+mod inventories;
 mod relayed_liveness;
 
 use std::collections::BTreeMap;
@@ -11,17 +11,17 @@ use icefield_placement::{Exclusion, ReplicaId, Unplaced};
 use icefield_spec::{Millis, Name, Timestamp};
 
 pub use self::findings::FindingSource;
-use self::relayed_liveness::{Session};
-use super::budget::{Budget};
-use super::endpoint_changes::{ChangedServices};
-use super::health::{Health};
-use super::{log_sinks};
-use super::node_observation::{NodeObservation};
-use super::reachability::{Reachability};
-use super::recent_gap::{RecentGap};
-use super::servers::{ServerObservations};
+use self::relayed_liveness::Session;
+use super::budget::Budget;
+use super::endpoint_changes::ChangedServices;
+use super::health::Health;
+use super::log_sinks;
+use super::node_observation::NodeObservation;
+use super::reachability::Reachability;
+use super::recent_gap::RecentGap;
+use super::servers::ServerObservations;
 use super::transition::{EVENTS, describe};
-use crate::rate_limit::{RateLimit};
+use crate::rate_limit::RateLimit;
 use crate::{Command, State};
 
 /// Everything that the leader has observed since its election.

@@ -21,8 +21,12 @@ impl ChangedNodes {
     /// are unusual in a way that the state does not show.
     pub(super) fn take<'a>(&mut self, state: &'a State, observed: impl Iterator<Item = &'a Name>) -> BTreeSet<Name> {
         let with_conditions = state.node_conditions.all().iter().map(|node_condition| node_condition.machine.name());
-        let unusual: BTreeSet<Name> =
-            observed.chain(state.risks.keys()).chain(state.reservations.held.keys()).chain(with_conditions).cloned().collect();
+        let unusual: BTreeSet<Name> = observed
+            .chain(state.risks.keys())
+            .chain(state.reservations.held.keys())
+            .chain(with_conditions)
+            .cloned()
+            .collect();
         let mut due = &self.unusual | &unusual;
         due.extend(changed_keys(&self.nodes, &state.nodes).cloned());
         due.extend(changed_keys(&self.enrolled, &state.trust.enrolled).map(|machine| machine.name().clone()));

@@ -32,11 +32,16 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, now: Timestamp) {
     for (machine, enrollment) in &state.trust.enrolled {
         let ends = enrollment.ends();
         if ends - now < EXPIRY_WARNING && !is_renewed(state, seen, machine, ends, now) {
-            found.push((machine.clone(), ends - EXPIRY_WARNING, NodeConditionKind::CertificateExpiring { expires: ends }));
+            found.push((
+                machine.clone(),
+                ends - EXPIRY_WARNING,
+                NodeConditionKind::CertificateExpiring { expires: ends },
+            ));
         }
     }
     let node_conditions = found.into_iter().map(|(machine, since, kind)| {
-        let known = state.node_conditions.find(&machine, &kind).or_else(|| seen.node_conditions().find(&machine, &kind));
+        let known =
+            state.node_conditions.find(&machine, &kind).or_else(|| seen.node_conditions().find(&machine, &kind));
         NodeCondition { since: known.map_or(since, |known| known.since), machine, kind }
     });
     let node_conditions = NodeConditions::new(node_conditions.collect());
@@ -67,11 +72,19 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Com
         return Vec::new();
     }
     let begun =
-        seen.node_conditions().all().iter().filter(|node_condition| state.node_conditions.find(&node_condition.machine, &node_condition.kind).is_none());
+        seen.node_conditions().all().iter().filter(|node_condition| {
+            state.node_conditions.find(&node_condition.machine, &node_condition.kind).is_none()
+        });
     let begun = begun.map(|node_condition| (node_condition, NodeConditionStep::Begin));
-    let over = state.node_conditions.all().iter().filter_map(|node_condition| Some((node_condition, over(state, seen, node_condition)?)));
+    let over = state
+        .node_conditions
+        .all()
+        .iter()
+        .filter_map(|node_condition| Some((node_condition, over(state, seen, node_condition)?)));
     let steps = begun.chain(over).filter(|(node_condition, _)| seen.may_record_condition(&node_condition.machine, now));
-    steps.map(|(node_condition, step)| Command::Condition { at: now, node_condition: node_condition.clone(), step }).collect()
+    steps
+        .map(|(node_condition, step)| Command::Condition { at: now, node_condition: node_condition.clone(), step })
+        .collect()
 }
 
 /// Returns the step that clears a recorded condition, if it no longer holds.

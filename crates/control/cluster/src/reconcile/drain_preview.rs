@@ -1,17 +1,17 @@
 use std::collections::BTreeMap;
 
 use icefield_api::{DrainOutcome, DrainWait, DrainedReplica, ReplicaMove};
-use icefield_placement::{Schedulability, Change, ChangeKind, Engine, Host, ReplicaId};
+use icefield_placement::{Change, ChangeKind, Engine, Host, ReplicaId, Schedulability};
 use icefield_spec::{Name, ServiceName, Timestamp};
 
-use super::desired_replicas::{DesiredReplicas};
-use super::drain::{bond};
-use super::displaced::{fitting};
+use super::desired_replicas::DesiredReplicas;
+use super::displaced::fitting;
+use super::drain::bond;
 use super::host::{UnjoinedNodes, host};
-use super::placing::{engine};
-use super::safe_moves::{SafeMoves};
-use crate::{State};
-use crate::observe::{Observations};
+use super::placing::engine;
+use super::safe_moves::SafeMoves;
+use crate::State;
+use crate::observe::Observations;
 
 /// Returns the outcome of a drain for each replica on `node`, and the moves on other nodes that free capacity for them.
 ///
@@ -60,7 +60,8 @@ pub(crate) fn preview_drain(
         }
     };
     let on_it = state.placed.on_node(node.as_str()).map(|(replica, _)| replica);
-    let replicas = on_it.map(|replica| DrainedReplica { replica: replica.clone(), outcome: outcome(replica) }).collect();
+    let replicas =
+        on_it.map(|replica| DrainedReplica { replica: replica.clone(), outcome: outcome(replica) }).collect();
     (replicas, others)
 }
 

@@ -166,7 +166,10 @@ fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Con
         for (since, node) in due {
             health.held.remove(&node);
             let held = now - since;
-            health.declare_lost.insert(node, format!("still unreachable after failover was held for {held} for a suspected network partition"));
+            health.declare_lost.insert(
+                node,
+                format!("still unreachable after failover was held for {held} for a suspected network partition"),
+            );
         }
     }
     match health.held.values().min() {
@@ -196,7 +199,10 @@ fn hold_event(before: &Health, after: &Health, nodes: usize, config: &Config) ->
         }
         (false, true) => Some(match after.declare_lost.len() {
             0 => "failover hold lifted: the nodes are reachable again".into(),
-            gone => format!("failover hold lifted: the remaining {} declared lost", if gone == 1 { "node was" } else { "nodes were" }),
+            gone => format!(
+                "failover hold lifted: the remaining {} declared lost",
+                if gone == 1 { "node was" } else { "nodes were" }
+            ),
         }),
         _ => None,
     }

@@ -44,7 +44,8 @@ fn until(seen: &Observations, inherited: Millis, node: &str) -> Timestamp {
 
 /// Returns true if an earlier agent of `node` may still run singletons that the current one does not know of.
 fn may_run_elsewhere(seen: &Observations, config: &Config, node: &Name, now: Timestamp) -> bool {
-    seen.promised_elsewhere(node.as_str()).is_some_and(|until| now < config.guaranteed_expiry(until, config.longest_lease))
+    seen.promised_elsewhere(node.as_str())
+        .is_some_and(|until| now < config.guaranteed_expiry(until, config.longest_lease))
 }
 
 /// Grants a singleton lease to `node`, which has just sent a heartbeat, and returns its duration. Returns `None` if the node lacks its

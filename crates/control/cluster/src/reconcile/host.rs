@@ -1,9 +1,9 @@
-use icefield_placement::{Schedulability, Host};
+use icefield_placement::{Host, Schedulability};
 use icefield_spec::{CLOCK_LABEL, FleetNode, Name, Nanos, Size, Spec};
 
-use crate::{State};
-use crate::state::{NodeRecord};
-use crate::state::placement::reservations::{add};
+use crate::State;
+use crate::state::NodeRecord;
+use crate::state::placement::reservations::add;
 
 /// The treatment of nodes that are declared and have not joined yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use icefield_api::{MeasuredInputs, RebalanceProposal, SCHEMA, SolverOutcome};
 use icefield_placement::{Change, Cost, Effort, Engine, Improvement, Solver, SolverResult};
-use icefield_spec::{ServiceName};
+use icefield_spec::ServiceName;
 
 pub use self::external::{LayoutError, export_problem, propose_layout};
-use super::demands::{Demands};
-use super::desired_replicas::{DesiredReplicas};
+use super::demands::Demands;
+use super::desired_replicas::DesiredReplicas;
 use super::displaced::{Displaced, fitting};
-use super::host::{UnjoinedNodes};
 use super::forecasts::{Forecasts, Placeholders};
-use super::placing::{engine};
-use crate::{State};
-use crate::state::{Reservations};
+use super::host::UnjoinedNodes;
+use super::placing::engine;
+use crate::State;
+use crate::state::Reservations;
 
 /// The inputs and limits of the search for a better layout.
 pub struct Search<'a> {

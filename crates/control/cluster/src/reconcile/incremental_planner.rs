@@ -2,18 +2,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_api::{Capacity, RiskLevel, StateVersion};
-use icefield_placement::{Schedulability, Assignment, Change, ChangeKind, Engine, Host, ReplicaId, Solution};
+use icefield_placement::{Assignment, Change, ChangeKind, Engine, Host, ReplicaId, Schedulability, Solution};
 use icefield_spec::{Bytes, FleetNode, MachineFacts, Name, ReplicaIndex, ServiceName, Size, Spec};
 
-use super::changed_nodes::{ChangedNodes};
-use super::demands::{Demands};
+use super::changed_nodes::ChangedNodes;
+use super::demands::Demands;
 use super::desired_replicas::{DesiredReplicas, nodes_of};
-use super::displaced::{fitting};
-use super::host::{UnjoinedNodes, schedulability, host};
-use super::job_demands::{JobInputs};
-use super::objective::{objective};
-use crate::{State};
-use crate::observe::{ForeignPorts};
+use super::displaced::fitting;
+use super::host::{UnjoinedNodes, host, schedulability};
+use super::job_demands::JobInputs;
+use super::objective::objective;
+use crate::State;
+use crate::observe::ForeignPorts;
 use crate::state::{NodeRecord, ServiceRecord};
 
 /// A placement engine that is kept from one decision to the next, and gets only the changes.

@@ -1,18 +1,21 @@
 use std::collections::BTreeSet;
 
-use icefield_api::{StateVersion};
+use icefield_api::StateVersion;
 use icefield_placement::{ReplicaId, Solution, Unplaced};
 use icefield_spec::{Name, Timestamp};
 
-use super::batches::{PlacementBatches};
-use super::drain::{DrainMoves};
+use super::batches::PlacementBatches;
+use super::drain::DrainMoves;
 use super::evacuations::{self, FailedEvacuations};
-use super::incremental_planner::{IncrementalPlanner};
-use super::safe_moves::{SafeMoves};
+use super::incremental_planner::IncrementalPlanner;
+use super::safe_moves::SafeMoves;
 use super::volumes::{self, VolumeSync};
-use super::{Config, bases, clocks, drain, health, holders, jobs, leases, moves, overload, pushes, rebalance, recovery, reservations, risks, rollouts, sizes, spread, stranded, conditions, trust, upgrade};
+use super::{
+    Config, bases, clocks, conditions, drain, health, holders, jobs, leases, moves, overload, pushes, rebalance,
+    recovery, reservations, risks, rollouts, sizes, spread, stranded, trust, upgrade,
+};
 use crate::observe::{ForeignPorts, Observations};
-use crate::state::{VolumeStep};
+use crate::state::VolumeStep;
 use crate::{Command, State};
 
 /// Returns the commands that are due now, in order; none if everything is as declared.

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_api::{Reservation};
+use icefield_api::Reservation;
 use icefield_placement::{Change, ChangeKind, ReplicaId, Unplaced};
 use icefield_spec::{Name, Size, Timestamp};
 
-use super::incremental_planner::{IncrementalPlanner};
-use crate::state::placement::reservations::{add};
+use super::incremental_planner::IncrementalPlanner;
+use crate::state::placement::reservations::add;
 use crate::state::{RebalanceStep, ReleaseCause};
 use crate::{Command, State};
 
@@ -36,7 +36,12 @@ pub(super) fn due(state: &State, planner: &mut IncrementalPlanner, now: Timestam
 }
 
 /// Returns the command that releases all reservations, if there are any and `changes` would leave a running replica unplaced.
-pub(super) fn blocking_reservations(state: &State, changes: &[Change], unplaced: &[Unplaced], now: Timestamp) -> Option<Command> {
+pub(super) fn blocking_reservations(
+    state: &State,
+    changes: &[Change],
+    unplaced: &[Unplaced],
+    now: Timestamp,
+) -> Option<Command> {
     state.reservations.held().next()?;
     let unplaced: BTreeSet<&ReplicaId> = unplaced.iter().map(|own| &own.replica).collect();
     let is_stopped =

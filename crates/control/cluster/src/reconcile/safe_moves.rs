@@ -42,8 +42,7 @@ pub(super) fn may_go_down(
     let health = |index| {
         ReplicaView::new(state, seen, ReplicaId::new(name.clone(), index), service.update.healthy_for, now).health
     };
-    let unproven =
-        wanted.own(name, service, record).into_iter().filter(|index| health(*index) != ReplicaHealth::Ready);
+    let unproven = wanted.own(name, service, record).into_iter().filter(|index| health(*index) != ReplicaHealth::Ready);
     service.update.max_unavailable.max(1).saturating_sub(u32::try_from(unproven.count()).unwrap_or(u32::MAX))
 }
 

@@ -155,7 +155,10 @@ impl GrantRound<'_> {
 fn free_capacity_on(state: &State, planner: &mut IncrementalPlanner, node: &Name) -> Size {
     let free = planner.free_capacity_on(node);
     let declared = state.spec.as_ref().and_then(|spec| spec.fleet_node(node.as_str()));
-    Size { cpu: declared.map_or(free.cpu, |declared| growth_capacity(state.node_size(&declared).cpu, free.cpu)), ..free }
+    Size {
+        cpu: declared.map_or(free.cpu, |declared| growth_capacity(state.node_size(&declared).cpu, free.cpu)),
+        ..free
+    }
 }
 
 /// Returns `to`, except for the resources whose growth is more than `room`.

@@ -15,7 +15,11 @@ const START_TIMEOUT: Millis = Millis::new(5_000);
 /// Replicas that cannot run elsewhere stay: those with a volume on the node, and those of daemons. So do attempts of
 /// jobs, which would count as failed.
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
-    let full = state.node_conditions.all().iter().filter(|node_condition| matches!(node_condition.kind, NodeConditionKind::FullDisk(_)));
+    let full = state
+        .node_conditions
+        .all()
+        .iter()
+        .filter(|node_condition| matches!(node_condition.kind, NodeConditionKind::FullDisk(_)));
     let full = full.filter_map(|node_condition| match &node_condition.machine {
         Identity::Node(node) => Some(node),
         Identity::Server(_) => None,

@@ -5,66 +5,66 @@
 //! are not stored: `nodes::generation` derives them from the rest of the state, and gives a node a new generation when
 //! its config changes.
 
-mod restore;
+mod bases;
+mod commands;
 mod event;
 mod git;
-pub(crate) mod placement;
 mod jobs;
-mod services;
-mod bases;
 mod nodes;
-mod specs;
-mod commands;
+pub(crate) mod placement;
 mod rejection;
+mod restore;
 #[cfg(test)]
 pub(crate) mod sample;
 mod secrets;
+mod services;
+mod specs;
 mod truncated_list;
 mod trust;
 mod volumes;
 
-pub use commands::audit::{Audit};
-pub use commands::author::{Author};
-pub use services::autoscale::{ReplicaChange};
 pub use bases::record::{BaseNode, BaseRecord, SwitchProgress};
-pub use bases::step::{BaseStep};
-pub use nodes::clocks::{ClockGrade};
-pub use specs::closures::{CachedClosure};
-pub use commands::cluster_version::{UnsupportedVersion};
+pub use bases::step::BaseStep;
+pub use commands::audit::Audit;
+pub use commands::author::Author;
+pub use commands::cluster_version::UnsupportedVersion;
 pub use commands::command::{Applied, Command, RebalanceStep, RolloutStep};
-pub use nodes::evacuation::{Evacuation};
+pub use commands::fingerprint::Fingerprint;
+pub use commands::idempotency::Requests;
+pub use commands::request::{Proposal, Request};
+pub use event::notified::Notified;
 pub use event::{
     EventDetails, EventRecord, JobEvent, NodeConditionEvent, NodeEvent, PlacementEvent, RebalanceEvent, RolloutEvent,
     SecretEvent, SpecEvent, SystemEvent, TrustEvent, VolumeEvent,
 };
-pub use specs::precondition::{ExpectedState, Outdated, ago};
-pub use commands::fingerprint::{Fingerprint};
-pub use placement::holders::{Holders};
-pub use jobs::record::{JobRecord};
-pub use jobs::step::{JobStep};
-pub use nodes::lease::{FormerLease};
+pub use jobs::record::JobRecord;
+pub use jobs::step::JobStep;
+pub use nodes::clocks::ClockGrade;
 pub use nodes::conditions::{NodeConditionStep, NodeConditions};
-pub use nodes::lifecycle::{NodeRecord};
-pub use event::notified::{Notified};
-pub use specs::packages::{package_uses, packages_of};
-pub use specs::history::{RetainedSpecs};
+pub use nodes::evacuation::Evacuation;
+pub use nodes::lease::FormerLease;
+pub use nodes::lifecycle::NodeRecord;
+pub use placement::holders::Holders;
 pub use placement::placed::{Decision, Placed};
-pub use placement::rebalance::{Rebalance};
-pub use rejection::{
-    AccessRejection, GitRejection, JobRejection, NodeRejection, PlaceRejection, Rejection, RestartRejection,
-    RolloutRejection, SecretRejection, SpecRejection, TrustRejection, NotFound, VolumeRejection,
-};
-pub use specs::releases::{RetainedReleases};
-pub use commands::request::{Proposal, Request};
-pub use commands::idempotency::{Requests};
+pub use placement::rebalance::Rebalance;
 pub use placement::reservations::{ReleaseCause, Reservations};
-pub use services::restart::{Restart};
-pub use services::rollout_record::{Rollout, RolloutSubject, RolloutTarget};
-pub use services::scale::{Scales};
+pub use placement::traffic::TrafficTable;
+pub use rejection::{
+    AccessRejection, GitRejection, JobRejection, NodeRejection, NotFound, PlaceRejection, Rejection, RestartRejection,
+    RolloutRejection, SecretRejection, SpecRejection, TrustRejection, VolumeRejection,
+};
 pub use secrets::{Grant, KeyRecord, MissingSecret, SecretId, SecretRecord, SecretStep, Secrets, Version};
-pub use services::record::{ServiceRecord};
+pub use services::autoscale::ReplicaChange;
+pub use services::record::ServiceRecord;
+pub use services::restart::Restart;
+pub use services::rollout_record::{Rollout, RolloutSubject, RolloutTarget};
+pub use services::scale::Scales;
 pub use services::sizes::{ChosenSizes, SizeChange, SizeGrants};
-pub use placement::traffic::{TrafficTable};
+pub use specs::closures::CachedClosure;
+pub use specs::history::RetainedSpecs;
+pub use specs::packages::{package_uses, packages_of};
+pub use specs::precondition::{ExpectedState, Outdated, ago};
+pub use specs::releases::RetainedReleases;
 pub use truncated_list::TruncatedList;
 pub use trust::{
     Enrollment, JoinRecord, JoinTokenUse, PoolGrant, Renewal, Secret, SsoSession, Trust, TrustStep, UserRecord,
@@ -79,9 +79,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use icefield_api::{ClusterVersion, GitopsStatus, HistoryEntry, Repository, StateVersion, SystemEntry};
-use icefield_placement::{ReplicaId};
+use icefield_placement::ReplicaId;
 use icefield_spec::{Name, RepositoryName, ServiceName, Spec};
-use imbl::{OrdMap};
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 /// The replicated state.

@@ -37,7 +37,8 @@ pub(super) fn recorded_conditions(
     now: Timestamp,
     status: &Status,
 ) -> Vec<Condition> {
-    let mut all: Vec<Condition> = node_conditions.iter().map(|node_condition| machine_condition(node_condition, now)).collect();
+    let mut all: Vec<Condition> =
+        node_conditions.iter().map(|node_condition| machine_condition(node_condition, now)).collect();
     all.extend(status.nodes.iter().filter_map(lost));
     all.extend(state.volume_problems().map(|problem| {
         let kind = if problem.is_conflict() { ConditionKind::VolumeConflict } else { ConditionKind::VolumeUnavailable };
@@ -67,8 +68,9 @@ pub(super) fn sorted(mut conditions: Vec<Condition>) -> Vec<Condition> {
 /// Returns the condition of a server that knows of no leader. It may also be cut off from a cluster that works.
 pub fn quorum_lost(server: &str) -> Condition {
     let message = format!("quorum lost: {server} cannot reach a leader, so nothing is deployed or rescheduled");
-    Condition::new(ConditionKind::QuorumLost, Page, "cluster".into(), message)
-        .hint("running replicas are unaffected; bring a majority of the servers back, or repair the network between them")
+    Condition::new(ConditionKind::QuorumLost, Page, "cluster".into(), message).hint(
+        "running replicas are unaffected; bring a majority of the servers back, or repair the network between them",
+    )
 }
 
 /// Returns the condition for a problem that the leader has found with a machine.

@@ -1,23 +1,23 @@
 //! Builds API responses for users and agents from the state and the observations.
 
+mod archived_logs;
 mod base;
 mod closure_distribution;
 mod conditions;
 mod created;
-mod stack;
-mod field_diff;
 mod drain;
-mod archived_logs;
 mod endpoints;
 mod explain;
+mod field_diff;
 mod job_status;
-mod orphan_replicas;
 mod node_status;
+mod orphan_replicas;
 mod plan_report;
 mod rollout;
 mod secrets;
 mod service_status;
 mod sizing;
+mod stack;
 mod stale;
 mod status;
 mod volume_changes;
@@ -25,11 +25,11 @@ mod volume_move;
 mod volumes;
 mod weights;
 
+pub use archived_logs::archived_logs;
 pub use base::{base_history, base_status, base_step, node_history};
 pub use closure_distribution::ClosureDistribution;
 pub use conditions::{expiry, machine_condition, quorum_lost};
 pub use drain::drain_report;
-pub use archived_logs::archived_logs;
 pub use endpoints::{all_endpoints, changed_endpoints, endpoints, has_reported};
 pub use explain::explain;
 pub use job_status::{job_history, job_statuses};

@@ -136,7 +136,8 @@ fn seen_node(state: &State, seen: &Observations, record: Option<&NodeRecord>, mu
         node.message = Some("unreachable: the machine does not respond".into());
     }
     if seen.health().held.contains_key(&node.name) {
-        node.message = Some("suspected network partition: failover is held, so its replicas are not rescheduled yet".into());
+        node.message =
+            Some("suspected network partition: failover is held, so its replicas are not rescheduled yet".into());
     }
     node
 }

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_api::{PlanBasis, PlanReport, PlannedChange, RolloutState, SCHEMA, UnplacedReason, UnplacedReplica};
 use icefield_placement::{Assignment, Change, ChangeKind, Exclusion, Placement, Solution, Unplaced};
-use icefield_spec::{StackName, ReplicaIndex, ResolvedSpec, Spec, Timestamp};
+use icefield_spec::{ReplicaIndex, ResolvedSpec, Spec, StackName, Timestamp};
 
 use super::stack::{change, changes};
 use super::volume_changes::volume_changes;

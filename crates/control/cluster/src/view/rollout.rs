@@ -17,7 +17,13 @@ pub fn rollout_history(state: &State, service: &ServiceName) -> Option<RolloutHi
     let record = state.services.get(service)?;
     let now = std::iter::once(record.rollout.entry(None));
     let rollouts = now.chain(record.past.iter().rev().cloned()).collect();
-    Some(RolloutHistory { schema: SCHEMA, service: service.clone(), rollouts, kept: record.rollback_targets(), stale: None })
+    Some(RolloutHistory {
+        schema: SCHEMA,
+        service: service.clone(),
+        rollouts,
+        kept: record.rollback_targets(),
+        stale: None,
+    })
 }
 
 pub(super) fn status_of(

@@ -154,7 +154,8 @@ fn orphan_row(state: &State, seen: &Observations, node: &Name, report: &ReplicaR
     }
     row.state = ReplicaState::Stopping;
     if state.unreachable.get(node).is_some_and(|evacuation| evacuation.replicas.contains_key(&report.replica)) {
-        row.message = Some(format!("{node} is unreachable; this replica may be kept if {node} returns within its lease"));
+        row.message =
+            Some(format!("{node} is unreachable; this replica may be kept if {node} returns within its lease"));
     }
     row
 }
@@ -165,7 +166,8 @@ fn unplaced_row(
     replica: &ReplicaId,
     record: Option<&ServiceRecord>,
 ) -> ReplicaStatus {
-    let held = state.holders.get(replica).map(|node| format!("waiting for {node} to stop it or for its lease to expire"));
+    let held =
+        state.holders.get(replica).map(|node| format!("waiting for {node} to stop it or for its lease to expire"));
     let message = waits_for_data(state, replica).or_else(|| fits_nowhere(seen, replica)).or(held);
     ReplicaStatus {
         index: replica.index,

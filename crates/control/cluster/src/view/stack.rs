@@ -1,11 +1,11 @@
 use std::collections::BTreeMap;
 
-use icefield_api::{PlannedChange};
-use icefield_spec::{StackName, Spec};
-use serde::{Serialize};
+use icefield_api::PlannedChange;
+use icefield_spec::{Spec, StackName};
+use serde::Serialize;
 
-use super::{created};
-use super::field_diff::{fields};
+use super::created;
+use super::field_diff::fields;
 
 /// Returns the stacks that differ between two specs, in the order of a file: the cluster, bases, nodes, pools,
 /// namespaces, the policy, services, jobs, log sinks.

@@ -1,18 +1,18 @@
 use std::collections::BTreeSet;
 
 use icefield_api::{HoldStatus, SCHEMA, ServerStatus, ServiceStatus, Status};
-use icefield_spec::{ServiceName};
+use icefield_spec::ServiceName;
 
-use super::base::{bases};
-use super::conditions::{conditions};
-use super::job_status::{job_statuses};
-use super::orphan_replicas::{orphan_replicas};
-use super::node_status::{nodes};
-use super::service_status::{service_status};
-use crate::{State};
-use crate::observe::{Observations};
-use crate::reconcile::{DesiredReplicas};
-use crate::state::{Rebalance};
+use super::base::bases;
+use super::conditions::conditions;
+use super::job_status::job_statuses;
+use super::node_status::nodes;
+use super::orphan_replicas::orphan_replicas;
+use super::service_status::service_status;
+use crate::State;
+use crate::observe::Observations;
+use crate::reconcile::DesiredReplicas;
+use crate::state::Rebalance;
 
 /// The servers, as known to the responding server.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -154,7 +154,10 @@ mod tests {
         );
         assert_eq!(web.replicas[1].message.as_deref(), Some("no heartbeat from n2 since the leader election"));
         let rollout = web.rollout.unwrap();
-        assert_eq!((rollout.state, rollout.message.as_str()), (RolloutState::Progressing, "waiting for web/1 (pending)"));
+        assert_eq!(
+            (rollout.state, rollout.message.as_str()),
+            (RolloutState::Progressing, "waiting for web/1 (pending)")
+        );
         sample.apply(&spec(&["n1", "n2"], &[]));
         for text in ["web/0", "web/1"] {
             sample.remove(text);

@@ -28,7 +28,9 @@ fn concurrent_rollouts_share_surge_capacity() {
     let mut world = World::settled(&room_for_one("v1", "v1"));
     world.reset_counts();
     world.apply(&room_for_one("v2", "v2"));
-    world.until(30_000, |world| rollout_message(world, "web").ends_with("the rollout of api to free capacity for a surge replica"));
+    world.until(30_000, |world| {
+        rollout_message(world, "web").ends_with("the rollout of api to free capacity for a surge replica")
+    });
     world.until(30_000, |world| world.is_settled() || world.healthy("api") == 0);
     assert_eq!((world.rollout(), world.revisions(), world.fewest_known), (RolloutState::Done, only("v2"), 1));
 }

@@ -93,7 +93,10 @@ fn full_nodes_swap_at_once_or_not_at_all() {
     let other = on(&world, "web", "n2");
     start(&mut world, &[(&one, "n2"), (&other, "n1")]);
     let reported = end(&mut world);
-    assert_eq!(reported, "aborted with 2 of 2 moves remaining: not enough spare capacity to move the replicas one at a time");
+    assert_eq!(
+        reported,
+        "aborted with 2 of 2 moves remaining: not enough spare capacity to move the replicas one at a time"
+    );
 }
 
 #[test]

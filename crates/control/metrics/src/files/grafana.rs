@@ -64,12 +64,7 @@ fn cluster() -> Vec<Panel> {
             "{{outcome}}",
             "sum by (outcome) (rate(icefield_cache_fetches_total{$C}[$W]))",
         ),
-        one(
-            "Server memory",
-            "bytes",
-            "{{instance}}",
-            r#"process_resident_memory_bytes{$C,job="icefield-servers"}"#,
-        ),
+        one("Server memory", "bytes", "{{instance}}", r#"process_resident_memory_bytes{$C,job="icefield-servers"}"#),
     ];
     [resources(CLUSTER), own].concat()
 }

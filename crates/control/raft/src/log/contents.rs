@@ -52,8 +52,7 @@ impl Contents {
                 } else if index != end {
                     return Err(Corruption::EntryOutOfOrder { index, previous: end - 1 });
                 }
-                let number =
-                    |place: usize| u32::try_from(place).map_err(|_| Corruption::OffsetOverflow(index));
+                let number = |place: usize| u32::try_from(place).map_err(|_| Corruption::OffsetOverflow(index));
                 let at = number(place.start)?;
                 let length = number(place.len())?;
                 self.entries.push_back(Place { file, at, length });
@@ -80,9 +79,7 @@ impl Contents {
         let expected = self.purged.map_or(0, |purged| purged.index + 1);
         match self.entries.is_empty() || self.first <= expected.max(1) {
             true => Ok(()),
-            false => {
-                Err(Corruption::MissingEntries { first: self.first, expected })
-            }
+            false => Err(Corruption::MissingEntries { first: self.first, expected }),
         }
     }
 

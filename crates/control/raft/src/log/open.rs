@@ -20,7 +20,9 @@ impl LogFiles {
             _ => unusable("", source),
         })?;
         let (contents, mut tail) = read(&*disk).map_err(|error| match error {
-            LogError::Damaged { file, reason } => DirectoryError::Damaged { path: disk.path(&file), reason: reason.to_string() },
+            LogError::Damaged { file, reason } => {
+                DirectoryError::Damaged { path: disk.path(&file), reason: reason.to_string() }
+            }
             LogError::Io(source) => unusable("", source),
             LogError::TooLarge => DirectoryError::Damaged { path: disk.path(""), reason: error.to_string() },
         })?;

@@ -201,8 +201,11 @@ impl Round<'_> {
             host.into(),
             Backoff { acme: self.acme.clone(), error: error.to_string(), delay, until: Instant::now() + delay },
         );
-        self.record_event(format!("cannot obtain a certificate for {host}, retrying in {} min: {error}", delay.as_secs() / 60))
-            .await;
+        self.record_event(format!(
+            "cannot obtain a certificate for {host}, retrying in {} min: {error}",
+            delay.as_secs() / 60
+        ))
+        .await;
     }
 
     async fn record_event(&self, message: String) {

@@ -33,7 +33,8 @@ impl HostOrder {
     ) -> Result<Self, AcmeError> {
         let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.into())])).await?;
         let mut authorizations = order.authorizations();
-        let mut authorization = authorizations.next().await.ok_or(AcmeError::Unexpected("returned no authorization"))??;
+        let mut authorization =
+            authorizations.next().await.ok_or(AcmeError::Unexpected("returned no authorization"))??;
         // A CA reuses a recent authorization.
         if authorization.status == AuthorizationStatus::Valid {
             return Ok(Self { order, record: None });

@@ -44,9 +44,8 @@ impl AgentClient {
         };
         let url = record.api.parse::<AgentUrl>().ok().filter(|url| url.is_secure() == app.keyring.is_some());
         let url = url.ok_or_else(|| {
-            let message = format!(
-                "the agent on node {node} has no URL that this server can reach; see `icefield node list`"
-            );
+            let message =
+                format!("the agent on node {node} has no URL that this server can reach; see `icefield node list`");
             ApiError::new(ErrorCode::Conflict, message)
         })?;
         Ok(Self { node: node.clone(), url, http: app.agent(node) })
@@ -95,10 +94,7 @@ impl AgentClient {
     }
 
     fn unreadable(&self) -> ApiError {
-        ApiError::new(
-            ErrorCode::Conflict,
-            format!("invalid response from the agent on node {}", self.node),
-        )
+        ApiError::new(ErrorCode::Conflict, format!("invalid response from the agent on node {}", self.node))
     }
 
     /// Makes the agent remove something. `time_limit` is the timeout.
@@ -156,9 +152,7 @@ impl AgentClient {
                 let code = if code == ErrorCode::NotFound { code } else { ErrorCode::Conflict };
                 ApiError::new(code, format!("agent on node {node}: {}", Line::from(message)))
             }
-            None => {
-                ApiError::new(ErrorCode::Conflict, format!("the agent on node {node} returned status {status}"))
-            }
+            None => ApiError::new(ErrorCode::Conflict, format!("the agent on node {node} returned status {status}")),
         }
     }
 }

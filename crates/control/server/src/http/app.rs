@@ -28,10 +28,10 @@ use crate::Extras;
 use crate::catalog_updater::CatalogUpdater;
 use crate::clock::Clock;
 use crate::leader_state::LeaderState;
+use crate::members::{Members, PeerReports};
 use crate::monitoring::Monitoring;
 use crate::packages::PackageReplicator;
 use crate::relay::Relay;
-use crate::members::{Members, PeerReports};
 use crate::secrets::SecretStore;
 
 /// The data that all request handlers share.
@@ -223,7 +223,10 @@ impl App {
     pub(crate) fn stale(&self, state: &State) -> Stale {
         let leader_state = self.group.since_quorum_ack().map(|ago| self.clock.now() - Millis::from(ago));
         let heard = || Some(self.last_leader_contact.load(Ordering::Relaxed)).filter(|heard| *heard > 0);
-        Stale { version: state.version, last_leader_contact: leader_state.or_else(|| heard().map(Timestamp::from_millis)) }
+        Stale {
+            version: state.version,
+            last_leader_contact: leader_state.or_else(|| heard().map(Timestamp::from_millis)),
+        }
     }
 
     /// Returns the list of the servers for responses.

@@ -36,10 +36,16 @@ pub(crate) async fn read(
             Ok(Some(Err(error))) => return Err(ApiError::invalid(format!("the request body is truncated: {error}"))),
             Ok(None) => return Ok(whole.freeze()),
             Err(_) if delay < end => {
-                return Err(ApiError::invalid(format!("the request body stalled for {} seconds", BODY_IDLE_TIMEOUT.as_secs())));
+                return Err(ApiError::invalid(format!(
+                    "the request body stalled for {} seconds",
+                    BODY_IDLE_TIMEOUT.as_secs()
+                )));
             }
             Err(_) => {
-                return Err(ApiError::invalid(format!("timed out after {} seconds reading the request body", BODY_TIMEOUT.as_secs())));
+                return Err(ApiError::invalid(format!(
+                    "timed out after {} seconds reading the request body",
+                    BODY_TIMEOUT.as_secs()
+                )));
             }
         };
         if whole.len() + chunk.len() > limit {
@@ -108,6 +114,5 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     if body.trim_ascii_start().starts_with(b"[") {
         return Err(ApiError::invalid("invalid request body: must not be a JSON array"));
     }
-    serde_json::from_slice(body)
-        .map_err(|error| ApiError::invalid(format!("invalid request body: {error}")))
+    serde_json::from_slice(body).map_err(|error| ApiError::invalid(format!("invalid request body: {error}")))
 }

@@ -133,7 +133,9 @@ impl From<ProposeError> for ApiError {
                 "cannot serve a consistent read without a quorum; check that the servers are running and can reach each other",
             ),
             ProposeError::Full(full) => Self::new(ErrorCode::ReadOnly, full.to_string()),
-            ProposeError::Stopped(reason) => Self::new(ErrorCode::Unavailable, format!("this server is stopping: {reason}")),
+            ProposeError::Stopped(reason) => {
+                Self::new(ErrorCode::Unavailable, format!("this server is stopping: {reason}"))
+            }
         }
     }
 }

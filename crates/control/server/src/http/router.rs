@@ -13,9 +13,9 @@ use super::auth::guard::front;
 use super::error::ApiError;
 use super::handler::{Route, route};
 use super::handlers::{
-    autoscale, bases, closure_cache, closures, cluster, stacks, endpoints, enroll, git, heartbeats, jobs, live,
-    login, mesh, metrics, nodes, packages, reachability, rebalance, rollouts, scale, secrets, series, servers,
-    services, sessions, specs, trust, usage, volume_moves, volumes,
+    autoscale, bases, closure_cache, closures, cluster, endpoints, enroll, git, heartbeats, jobs, live, login, mesh,
+    metrics, nodes, packages, reachability, rebalance, rollouts, scale, secrets, series, servers, services, sessions,
+    specs, stacks, trust, usage, volume_moves, volumes,
 };
 use super::peer::rpc;
 

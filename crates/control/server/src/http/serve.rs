@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use super::error::ApiError;
-use super::limits::{WRITE_TIMEOUT, CONNECTIONS, HEAD_TIMEOUT, HEAD_BYTES, HEADERS, AUTHENTICATION_TIMEOUT};
+use super::limits::{AUTHENTICATION_TIMEOUT, CONNECTIONS, HEAD_BYTES, HEAD_TIMEOUT, HEADERS, WRITE_TIMEOUT};
 use crate::Extras;
 
 /// The maximum number of addresses of servers that are remembered.
@@ -170,13 +170,18 @@ impl Service<Request<Incoming>> for Requests {
         let span = tracing::info_span!("request", method = %request.method(), path = %uri.path());
         let response = AssertUnwindSafe(self.router.call(request)).catch_unwind();
         let control = if Rpc::ALL.iter().all(|rpc| rpc.path() != uri.path()) { self.control.as_ref() } else { None };
-        let response = response.map(move |response| response.unwrap_or_else(|_| Ok(panicked(uri.path())))).instrument(span);
+        let response =
+            response.map(move |response| response.unwrap_or_else(|_| Ok(panicked(uri.path())))).instrument(span);
         let Some(control) = control else { return Box::pin(response) };
         // Dropping the set ends the handler, as when a client hangs up on any other request.
         let mut handler = JoinSet::new();
         handler.spawn_on(response, control);
         Box::pin(async move {
-            handler.join_next().await.and_then(Result::ok).unwrap_or_else(|| Ok(ApiError::shutting_down().into_response()))
+            handler
+                .join_next()
+                .await
+                .and_then(Result::ok)
+                .unwrap_or_else(|| Ok(ApiError::shutting_down().into_response()))
         })
     }
 }
@@ -193,7 +198,7 @@ mod tests {
     use axum::routing::get;
     use icefield_api::ErrorBody;
     use icefield_client::{HttpOptions, KeyringContent};
-    use icefield_pki::{CertificateAuthority, Bundle, Credential, ExpectedPeer, KeyPair};
+    use icefield_pki::{Bundle, CertificateAuthority, Credential, ExpectedPeer, KeyPair};
     use icefield_spec::Name;
 
     use super::*;

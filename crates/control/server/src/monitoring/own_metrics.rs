@@ -62,7 +62,8 @@ impl ServerMetrics {
         out.gauge("icefield_build_info", "The version of this server.")?
             .add(&[("version", env!("CARGO_PKG_VERSION"))], 1)?;
         out.process(own_process())?;
-        out.gauge("icefield_raft_leader", "1 if this server is the leader.")?.add(&[], u8::from(self.status.is_some()))?;
+        out.gauge("icefield_raft_leader", "1 if this server is the leader.")?
+            .add(&[], u8::from(self.status.is_some()))?;
         out.gauge("icefield_raft_term", "The current Raft term.")?.add(&[], term)?;
         out.gauge("icefield_raft_servers", "Number of servers in the Raft group.")?.add(&[], self.servers as f64)?;
         out.gauge("icefield_raft_last_index", "The index of the last log entry that this server has.")?
@@ -110,10 +111,12 @@ pub(crate) async fn replica_metrics(app: &App, state: &State, replica: &ReplicaI
     let ReplicaId { service, index } = replica;
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service));
     let endpoint = declared.and_then(|service| service.metrics.as_ref());
-    let endpoint =
-        endpoint.ok_or_else(|| ApiError::not_found(format!("service {service} not found, or it declares no metrics")))?;
-    let placed =
-        state.placed.get(replica).ok_or_else(|| ApiError::not_found(format!("replica {replica} is not placed on any node")))?;
+    let endpoint = endpoint
+        .ok_or_else(|| ApiError::not_found(format!("service {service} not found, or it declares no metrics")))?;
+    let placed = state
+        .placed
+        .get(replica)
+        .ok_or_else(|| ApiError::not_found(format!("replica {replica} is not placed on any node")))?;
     let path = format!(
         "/v1/replicas/{}/{index}/metrics?port={}&path={}",
         service.file_name(),

@@ -126,7 +126,11 @@ pub(super) async fn learn(app: &Arc<App>) {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let Some(spec) = app.group.state().await.spec.clone() else { continue };
         let shortest = spec.services.values().map(|service| day_of(&service.unit)).min().unwrap_or(DAY);
-        let delay = if spec.services.keys().eq(&learned) { shortest / PASSES_PER_DAY } else { RESCAN_DELAY_SECONDS.min(shortest / PASSES_PER_DAY) };
+        let delay = if spec.services.keys().eq(&learned) {
+            shortest / PASSES_PER_DAY
+        } else {
+            RESCAN_DELAY_SECONDS.min(shortest / PASSES_PER_DAY)
+        };
         if last.elapsed().as_secs() >= u64::from(delay) {
             learned = spec.services.keys().cloned().collect();
             pass(app).await;
@@ -146,7 +150,8 @@ async fn pass(app: &App) -> Option<()> {
         let started = Instant::now();
         let key = Subject::Service(name).key();
         let day = day_of(&service.unit);
-        let past = app.monitoring.history.with(move |history| UsageHistory::read(history, &key, day, (time, step))).await?;
+        let past =
+            app.monitoring.history.with(move |history| UsageHistory::read(history, &key, day, (time, step))).await?;
         groups.entry(day).or_default().push((name.clone(), past));
         owed += started.elapsed() * 4;
         if owed > Duration::from_millis(50) {

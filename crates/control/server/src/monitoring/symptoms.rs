@@ -28,7 +28,9 @@ impl ErrorRates {
             recent.truncate(steps);
             recent.iter().any(|step| step.errors > 0)
         });
-        let is_bad = |step: &&RoutedRequests| step.errors > 0 && step.errors as f64 >= step.requests as f64 * ERROR_RATIO_THRESHOLD;
+        let is_bad = |step: &&RoutedRequests| {
+            step.errors > 0 && step.errors as f64 >= step.requests as f64 * ERROR_RATIO_THRESHOLD
+        };
         let failing = self.0.iter().filter(|(_, recent)| recent.iter().filter(is_bad).count() >= steps / 2);
         let condition = |(service, recent): (&ServiceName, &VecDeque<RoutedRequests>)| {
             let RoutedRequests { requests, errors } =

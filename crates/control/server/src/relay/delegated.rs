@@ -58,10 +58,17 @@ impl DelegatedNodes {
     }
 
     /// Records a keepalive and returns the cached response, unless `leader` has to issue a new one.
-    pub(super) fn record_keepalive(&mut self, node: &Name, alive: &Alive, leader: &Leader, now: Instant) -> Option<HeartbeatReply> {
+    pub(super) fn record_keepalive(
+        &mut self,
+        node: &Name,
+        alive: &Alive,
+        leader: &Leader,
+        now: Instant,
+    ) -> Option<HeartbeatReply> {
         // The agents of a server that cannot reach the leader must learn that in time to find another one.
         self.accepted.as_ref().filter(|(by, at)| by == leader && now - *at < self.lease.duration() / 8)?;
-        let delegated = self.nodes.get_mut(node).filter(|delegated| delegated.alive == *alive && now < delegated.until)?;
+        let delegated =
+            self.nodes.get_mut(node).filter(|delegated| delegated.alive == *alive && now < delegated.until)?;
         delegated.received = now;
         Some(HeartbeatReply {
             generation: delegated.generation,
@@ -109,7 +116,8 @@ impl DelegatedNodes {
                     self.lease = reply.lease;
                     let until = now + jitter(Self::REFRESH);
                     let watch = reply.watch.clone();
-                    self.nodes.insert(node, DelegatedNode { alive, received, until, generation: reply.generation, watch });
+                    self.nodes
+                        .insert(node, DelegatedNode { alive, received, until, generation: reply.generation, watch });
                 }
                 _ => self.nodes.get_mut(&node).into_iter().for_each(|delegated| delegated.until = now),
             }
@@ -139,7 +147,11 @@ mod tests {
         assert_eq!(delegated.record_keepalive(&node, &alive, &Leader::Me(1), at(1)).unwrap().generation.get(), 4);
         assert_eq!(delegated.record_keepalive(&node, &Alive { number: 4, ..alive }, &Leader::Me(1), at(1)), None);
         assert_eq!(delegated.record_keepalive(&node, &alive, &Leader::Me(2), at(1)), None);
-        assert_eq!(delegated.record_keepalive(&node, &alive, &Leader::Me(1), at(5)), None, "the leader has been silent");
+        assert_eq!(
+            delegated.record_keepalive(&node, &alive, &Leader::Me(1), at(5)),
+            None,
+            "the leader has been silent"
+        );
         assert_eq!(delegated.liveness_report(at(11)).overdue, []);
         assert_eq!(delegated.liveness_report(at(12)).overdue, [(node, Millis::new(11_000))]);
         assert!(delegated.is_empty());

@@ -88,7 +88,10 @@ impl EndpointFeed {
         let started = Instant::now();
         self.table.send_replace(Some(table.clone()));
         let woken = self.waiters.wake(&(), table);
-        tokio::join!(throttle(started.elapsed()), sleep(Duration::from_secs_f64(woken as f64 / MAX_RESPONSES_PER_SECOND)));
+        tokio::join!(
+            throttle(started.elapsed()),
+            sleep(Duration::from_secs_f64(woken as f64 / MAX_RESPONSES_PER_SECOND))
+        );
     }
 }
 
@@ -160,7 +163,8 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
         let is_due = |table: &EndpointTable, service: &ServiceName| {
             table.get(service).is_none() || changed.as_ref().is_none_or(|changed| changed.contains(service))
         };
-        let due: Vec<_> = feed.active_subscriptions(&mut table).into_iter().filter(|service| is_due(&table, service)).collect();
+        let due: Vec<_> =
+            feed.active_subscriptions(&mut table).into_iter().filter(|service| is_due(&table, service)).collect();
         // The observations are locked for a few services at a time, so that heartbeats are not starved.
         for some in due.chunks(16) {
             let some = some.to_vec();

@@ -159,7 +159,8 @@ async fn complete(app: &App, node: &Name, remainder: Remainder) -> Result<NodeRe
         settle(app.group.propose(*command).await?)?;
     }
     if app.group.state().await.has_singletons(node.as_str()) {
-        LeaseTerms { interval: reply.interval, lease: reply.lease, fence: reply.fence } = app.leader_state.promise(node).await?;
+        LeaseTerms { interval: reply.interval, lease: reply.lease, fence: reply.fence } =
+            app.leader_state.promise(node).await?;
     }
     // A fencing lease is valid only with the generation that is newest after it was granted.
     reply.generation =

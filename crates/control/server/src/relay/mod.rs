@@ -5,10 +5,10 @@
 //! (`queue`), which `leader` handles. The leader's own agents take the same path. In a small fleet, followers redirect their agents to the
 //! leader (`http::heartbeats`), which handles keepalives immediately if it can.
 
+mod delegated;
 mod endpoints;
 mod leader;
 mod queue;
-mod delegated;
 mod waiters;
 
 use std::sync::Arc;
@@ -25,10 +25,10 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::delegated::DelegatedNodes;
 pub(crate) use self::endpoints::EndpointFeed;
 pub(crate) use self::leader::{answer, leader_reply};
 use self::queue::{MessageQueue, Pending};
-use self::delegated::DelegatedNodes;
 use self::waiters::Waiters;
 use crate::http::{ApiError, App};
 
@@ -93,7 +93,8 @@ impl Relay {
         if !alive.quiet || state.unreachable.contains_key(node) || state.has_singletons(node.as_str()) {
             return None;
         }
-        let reply = self.delegated.lock().record_keepalive(node, alive, &app.group.leader().borrow(), Instant::now())?;
+        let reply =
+            self.delegated.lock().record_keepalive(node, alive, &app.group.leader().borrow(), Instant::now())?;
         let servers = app.membership.borrow().as_ref().map(|membership| membership.revision);
         Some(HeartbeatReply {
             generation: reply.generation.max(record.generation),

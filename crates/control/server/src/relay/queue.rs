@@ -75,7 +75,8 @@ impl MessageQueue {
         let longest = if matches!(message, NodeMessage::Sample(_)) { Self::MAX_WAIT / 4 } else { Self::MAX_WAIT };
         let is_long = content.messages.len() >= Self::BATCH.0 / 4
             && content.messages.front().is_some_and(|(_, oldest)| oldest.since.elapsed() > longest);
-        if is_long || content.bytes + bytes > Self::MAX_BYTES || content.counts.get(&node) >= Some(&Self::MAX_PER_NODE) {
+        if is_long || content.bytes + bytes > Self::MAX_BYTES || content.counts.get(&node) >= Some(&Self::MAX_PER_NODE)
+        {
             return Err(ApiError::overloaded(format!(
                 "{} agent messages are queued for the leader",
                 content.messages.len()

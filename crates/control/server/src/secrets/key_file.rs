@@ -62,7 +62,8 @@ impl KeyFile {
         // The damage may have hit the line break between the copies.
         let (first, second) = bytes.split_at(bytes.len() / 2);
         let key = bytes.split(|byte| *byte == b'\n').chain([first, second]).find_map(decode);
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{} contains no valid key", self.0.display()));
+        let damaged =
+            || io::Error::new(io::ErrorKind::InvalidData, format!("{} contains no valid key", self.0.display()));
         key.map(Some).ok_or_else(damaged)
     }
 

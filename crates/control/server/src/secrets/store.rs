@@ -51,7 +51,11 @@ impl SecretStore {
     /// Returns the step that gives `state` its first cluster key, granted to this server only; `None` if there is a
     /// usable one. If no server of `member_names` has the current key any more, it returns such a step, too: then all secrets
     /// are lost, and the step removes them.
-    pub(crate) fn first_key(&self, state: &State, member_names: &BTreeSet<String>) -> Result<Option<SecretStep>, VaultError> {
+    pub(crate) fn first_key(
+        &self,
+        state: &State,
+        member_names: &BTreeSet<String>,
+    ) -> Result<Option<SecretStep>, VaultError> {
         let lost = |record: &KeyRecord| !record.granted.keys().any(|server| member_names.contains(server));
         if state.secrets.key.as_ref().is_some_and(|record| !lost(record)) {
             return Ok(None);
@@ -82,7 +86,12 @@ impl SecretStore {
     }
 
     /// Returns the step that does what is `due`.
-    fn step(&self, state: &State, member_names: &BTreeSet<String>, due: KeyTask) -> Result<Option<SecretStep>, VaultError> {
+    fn step(
+        &self,
+        state: &State,
+        member_names: &BTreeSet<String>,
+        due: KeyTask,
+    ) -> Result<Option<SecretStep>, VaultError> {
         let Some(key) = self.cluster_key(state)? else { return Ok(None) };
         let secrets = &state.secrets;
         match due {

@@ -8,8 +8,8 @@ use icefield_spec::Revision;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::audit_sink::AuditExportError;
 use super::AuditSink;
+use super::audit_sink::AuditExportError;
 
 /// Sends the entries of a server's audit file to a sink, in order and at least once.
 ///

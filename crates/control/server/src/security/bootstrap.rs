@@ -65,8 +65,12 @@ impl Bootstrap {
         let token = UserToken::generate(authority.fingerprint())?;
         let proof = TokenVerifier { id: token.id(), hash: token.hash(), authority: token.authority() };
         let admin = Name::new("admin").map_err(|error| SecurityError::Name(error.to_string()))?;
-        let bootstrap =
-            Self { authority, server: chain.clone(), admin, token: Secret::new(proof, Validity::default().expires(now)) };
+        let bootstrap = Self {
+            authority,
+            server: chain.clone(),
+            admin,
+            token: Secret::new(proof, Validity::default().expires(now)),
+        };
         let bundle = (&bootstrap.authority).into();
         let content = KeyringContent::new(bundle, Some(Credential::new(chain, key)?));
         let write = |path: PathBuf, content: &[u8]| {

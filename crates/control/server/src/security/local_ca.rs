@@ -2,7 +2,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use icefield_cluster::state::VALIDITY;
-use icefield_pki::{CertificateAuthority, Bundle, Chain, Identity, SigningRequest};
+use icefield_pki::{Bundle, CertificateAuthority, Chain, Identity, SigningRequest};
 use icefield_raft::{DirectoryContents, DirectoryDisk, Disk};
 use icefield_spec::{Name, Timestamp};
 

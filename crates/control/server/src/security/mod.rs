@@ -5,8 +5,8 @@ mod audit_file;
 mod audit_sink;
 mod bootstrap;
 mod local_ca;
-mod prepare;
 mod pin_key;
+mod prepare;
 
 use std::io;
 use std::path::PathBuf;
@@ -23,8 +23,8 @@ pub(crate) use self::audit_feed::AuditFeed;
 pub(crate) use self::audit_file::write_audit;
 pub use self::audit_sink::AuditSink;
 pub(crate) use self::bootstrap::{Bootstrap, PendingIdentity, commit_identity};
-pub(crate) use self::prepare::{PreparedIdentity, prepare};
 pub(crate) use self::pin_key::pin_key;
+pub(crate) use self::prepare::{PreparedIdentity, prepare};
 use crate::secrets::member_names;
 
 /// A server's kind of transport security.

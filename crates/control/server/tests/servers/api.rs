@@ -287,7 +287,10 @@ fn a_better_layout_is_started_by_its_version_and_stopped() {
         assert_eq!(client.rebalance_stop().await.unwrap().rebalance, None);
         assert_eq!(client.rebalance_stop().await.unwrap().rebalance, None, "also when there is none");
         let events = client.events(None, Duration::ZERO).await.unwrap().events;
-        assert!(events.iter().any(|event| event.message == "aborted with 1 of 1 moves remaining: stopped"), "{events:?}");
+        assert!(
+            events.iter().any(|event| event.message == "aborted with 1 of 1 moves remaining: stopped"),
+            "{events:?}"
+        );
         let mut wrong = start(u64::MAX);
         wrong.changes.push(change);
         assert!(client.rebalance_start(&wrong).await.is_err(), "one replica twice");

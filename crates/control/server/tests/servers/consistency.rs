@@ -139,10 +139,7 @@ fn a_plan_that_has_become_another_one_is_refused_and_a_heartbeat_makes_it_none()
         client.node(&name("n2"), NodeAction::Cordon).await.unwrap();
         let (code, words) = refused(client.apply(&apply(6, plan.basis)).await);
         assert_eq!(code, ErrorCode::PlanOutdated, "{words}");
-        assert!(
-            words.contains("node n2: cordoned: marked unschedulable (") && words.contains(" s ago)"),
-            "{words}"
-        );
+        assert!(words.contains("node n2: cordoned: marked unschedulable (") && words.contains(" s ago)"), "{words}");
         // An apply without a plan's hash is accepted.
         let mut basis = plan.basis.unwrap();
         basis.plan = None;
@@ -181,7 +178,8 @@ fn of_two_plans_against_the_same_state_only_one_is_carried_out() {
 fn an_idle_server_that_is_alone_has_its_quorum() {
     let group = Group::start(1);
     let client = group.client_of(group.leader()).stale(true);
-    let heard = || group.block_on(client.status(None, Duration::ZERO)).unwrap().stale.unwrap().last_leader_contact.unwrap();
+    let heard =
+        || group.block_on(client.status(None, Duration::ZERO)).unwrap().stale.unwrap().last_leader_contact.unwrap();
     let first = heard();
     // Otherwise it would alert that the quorum is lost, 20 s after its last write.
     std::thread::sleep(Duration::from_secs(2));

@@ -12,7 +12,7 @@ use icefield_cluster::reconcile::Config;
 use icefield_lab::reserve_port;
 use icefield_pki::LocalToken;
 use icefield_raft::Timings;
-use icefield_server::{StartMode, Security, Server, ServerConfig, StartError};
+use icefield_server::{Security, Server, ServerConfig, StartError, StartMode};
 use icefield_spec::{Bytes, Cpu, Millis, Spec, Timestamp};
 use icefield_worker::TemplateWorker;
 use tempfile::TempDir;

@@ -1,6 +1,7 @@
 //! Tests with real servers, used as agents and users do.
 
 mod api;
+mod consistency;
 mod corruption;
 mod group;
 mod harness;
@@ -10,4 +11,3 @@ mod membership;
 mod relay;
 mod start;
 mod system;
-mod consistency;

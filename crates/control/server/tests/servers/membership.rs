@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use icefield_server::{StartMode, ServerConfig};
+use icefield_server::{ServerConfig, StartMode};
 
 use crate::harness::{Group, heartbeat, request};
 
@@ -110,7 +110,11 @@ fn a_server_is_removed_only_if_the_others_can_decide_without_it() {
     let error = group.block_on(client.remove_server(&format!("s{leader}"), true)).unwrap_err().to_string();
     assert!(error.contains("only voter"), "{error}");
     let events = group.block_on(client.events(None, std::time::Duration::ZERO)).unwrap().events;
-    assert_eq!(events.iter().filter(|event| event.message.starts_with("removed from the cluster")).count(), 2, "{events:#?}");
+    assert_eq!(
+        events.iter().filter(|event| event.message.starts_with("removed from the cluster")).count(),
+        2,
+        "{events:#?}"
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::fs;
 
 use icefield_raft::Timings;
-use icefield_server::{StartMode, Server, ServerConfig};
+use icefield_server::{Server, ServerConfig, StartMode};
 
 use crate::harness::Group;
 
@@ -52,7 +52,8 @@ fn a_directory_that_another_server_uses() {
 fn a_directory_of_another_server_or_group() {
     let (group, config) = ended();
     let peers = vec![("other".to_owned(), "127.0.0.1:1".to_owned())];
-    let rejected = refusal(&group, ServerConfig { name: "other".into(), start_mode: StartMode::Form(peers), ..config.clone() });
+    let rejected =
+        refusal(&group, ServerConfig { name: "other".into(), start_mode: StartMode::Form(peers), ..config.clone() });
     assert!(rejected.contains("holds the data of server \"s0\""), "{rejected}");
     let peers = ["s0", "s1"].map(|name| (name.to_owned(), "127.0.0.1:1".to_owned())).to_vec();
     let rejected = refusal(&group, ServerConfig { start_mode: StartMode::Form(peers), ..config.clone() });
@@ -100,7 +101,10 @@ fn a_directory_that_a_recovery_left_half_way_is_none_to_begin_with() {
         fs::remove_file(config.data.join(file)).unwrap();
     }
     let refusal = refusal(&group, config);
-    assert!(refusal.contains("a log or snapshot exists") && refusal.contains("`icefield cluster recover`"), "{refusal}");
+    assert!(
+        refusal.contains("a log or snapshot exists") && refusal.contains("`icefield cluster recover`"),
+        "{refusal}"
+    );
 }
 
 #[test]

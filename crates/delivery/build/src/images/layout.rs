@@ -1,27 +1,19 @@
 //! Images in files: the OCI image layout, and the older archives of `docker save`.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::fs::File;
-use std::io;
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Component;
-use std::path::Path;
-use icefield_command::CommandError;
+use std::path::{Component, Path};
+use std::{fs, io};
+
 use icefield_cache::Hash;
-use icefield_spec::ImageFiles;
-use icefield_spec::StoredImage;
+use icefield_command::CommandError;
+use icefield_spec::{ImageFiles, StoredImage};
 use serde::Deserialize;
+
+use super::manifest::{Blobs, Descriptor, MAX_DOCUMENT_SIZE, digest_of, store_image, suits};
 use super::store::ImageStore;
-use super::manifest::Blobs;
-use super::manifest::Descriptor;
-use super::manifest::MAX_DOCUMENT_SIZE;
-use super::manifest::digest_of;
-use super::manifest::store_image;
-use super::manifest::suits;
-
-
 
 /// The maximum number of bytes in an archive when it is decompressed.
 const MAX_ARCHIVE_SIZE: u64 = 16 << 30;
@@ -47,7 +39,9 @@ pub(super) fn read_archive(store: &ImageStore<'_>, archive: &Path) -> Result<Sto
             match (directory.path().join("index.json").exists(), directory.path().join("manifest.json").exists()) {
                 (true, _) => read_layout(store, directory.path()),
                 (false, true) => read_docker(store, directory.path()),
-                (false, false) => Err(io::Error::other("the archive contains no image; create one with `podman save` or `docker save`")),
+                (false, false) => Err(io::Error::other(
+                    "the archive contains no image; create one with `podman save` or `docker save`",
+                )),
             }
         })
     };

@@ -1,11 +1,10 @@
-use icefield_api::RegistryLogin;
-use icefield_api::RegistryLoginRequest;
+use icefield_api::{RegistryLogin, RegistryLoginRequest};
 use icefield_command::CommandError;
 use icefield_command::client::Connector;
 use icefield_command::environment::runtime;
 use icefield_spec::Name;
-use super::ImageSources;
 
+use super::ImageSources;
 
 /// A secret with logins, and its namespace.
 pub(super) type LoginSecret<'a> = (&'a Name, Option<&'a Name>);

@@ -3,15 +3,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use icefield_cache::Hash;
-use icefield_cache::MAX_PACKAGE_SIZE;
-use icefield_spec::ImageFiles;
-use icefield_spec::ImageReference;
-use icefield_spec::StoredImage;
+
+use icefield_cache::{Hash, MAX_PACKAGE_SIZE};
+use icefield_spec::{ImageFiles, ImageReference, StoredImage};
 use serde::Deserialize;
+
 use super::store::ImageStore;
-
-
 
 /// The largest manifest or configuration, in bytes.
 pub(super) const MAX_DOCUMENT_SIZE: u64 = 4 << 20;
@@ -90,10 +87,10 @@ fn store_for(
     depth: u32,
 ) -> io::Result<Option<ImageFiles>> {
     let document = serde_json::from_slice(document);
-    match document
-        .map_err(|_| io::Error::other("unsupported manifest format: expected OCI or Docker schema 2"))?
-    {
-        Document::Index { .. } if depth >= MAX_INDEX_DEPTH => Err(io::Error::other("image indexes are nested too deeply")),
+    match document.map_err(|_| io::Error::other("unsupported manifest format: expected OCI or Docker schema 2"))? {
+        Document::Index { .. } if depth >= MAX_INDEX_DEPTH => {
+            Err(io::Error::other("image indexes are nested too deeply"))
+        }
         Document::Index { manifests } => {
             let suits = |one: &&Descriptor| one.platform.as_ref().is_none_or(|platform| platform.suits(system));
             let Some(chosen) = manifests.iter().find(suits) else { return Ok(None) };

@@ -11,26 +11,17 @@ mod registry;
 mod store;
 
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use icefield_api::{RegistryLogin, RegistryLoginRequest};
 use icefield_command::CommandError;
 use icefield_command::client::Connector;
-use icefield_api::RegistryLogin;
-use icefield_api::RegistryLoginRequest;
-use icefield_spec::Container;
-use icefield_spec::Image;
-use icefield_spec::ImageReference;
-use icefield_spec::Name;
-use icefield_spec::Run;
-use icefield_spec::Spec;
-use icefield_spec::StoredImage;
+use icefield_spec::{Container, Image, ImageReference, Name, Run, Spec, StoredImage};
+
 use self::store::ImageStore;
 pub(crate) use self::store::recently_used;
-use crate::BuildFailure;
-use crate::BuildListener;
-
-
+use crate::{BuildFailure, BuildListener};
 
 /// The settings for getting images.
 pub(crate) struct ImageSources<'a> {

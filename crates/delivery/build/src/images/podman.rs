@@ -1,31 +1,23 @@
 //! Images from this user's own Podman: those that it builds, and those named `localhost/…`.
 
-use std::collections::BTreeMap;
-use std::collections::VecDeque;
-use std::fs;
-use std::io;
-use std::io::BufRead as _;
-use std::io::BufReader;
-use std::io::Read as _;
-use std::path::Path;
-use std::path::PathBuf;
-use std::process::Command;
-use std::process::Stdio;
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{BufRead as _, BufReader, Read as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::sync::atomic::Ordering;
 use std::sync::mpsc;
 use std::sync::mpsc::RecvTimeoutError;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
 use icefield_command::CommandError;
-use icefield_spec::Dockerfile;
-use icefield_spec::StoredImage;
+use icefield_spec::{Dockerfile, StoredImage};
+
 use super::ImageSources;
 use super::layout::read_layout;
 use super::manifest::architecture;
 use super::store::ImageStore;
 use crate::packages::within;
-
-
 
 /// The number of Podman's last lines that an error shows.
 const MAX_ERROR_LINES: usize = 12;

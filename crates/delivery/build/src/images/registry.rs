@@ -2,26 +2,17 @@
 
 use std::io;
 use std::path::Path;
+
 use icefield_cache::Hash;
 use icefield_command::CommandError;
-use icefield_command::environment::ca_bundle_path;
-use icefield_command::environment::own_binary;
-use icefield_registry::Endpoint;
-use icefield_registry::RegistryError;
-use icefield_registry::Repository;
-use icefield_spec::ImageReference;
-use icefield_spec::StoredImage;
-use super::ImageSources;
-use super::login;
+use icefield_command::environment::{ca_bundle_path, own_binary};
+use icefield_registry::{Endpoint, RegistryError, Repository};
+use icefield_spec::{ImageReference, StoredImage};
+
 use super::login::LoginSecret;
-use super::manifest::Blobs;
-use super::manifest::Descriptor;
-use super::manifest::MAX_DOCUMENT_SIZE;
-use super::manifest::store_image;
-use super::manifest::verify;
+use super::manifest::{Blobs, Descriptor, MAX_DOCUMENT_SIZE, store_image, verify};
 use super::store::ImageStore;
-
-
+use super::{ImageSources, login};
 
 /// Pulls an image, unless the store has the digest that its name resolves to.
 pub(super) fn pull(

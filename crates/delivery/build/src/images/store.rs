@@ -1,26 +1,17 @@
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io;
-use std::path::Path;
-use std::path::PathBuf;
-use std::time::Duration;
-use std::time::SystemTime;
-use icefield_command::environment::home;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+use std::{fs, io};
+
+use icefield_cache::{Hash, Packages, StoreDir};
 use icefield_command::CommandError;
-use icefield_cache::Hash;
-use icefield_cache::Packages;
-use icefield_cache::StoreDir;
-use icefield_spec::ImageFiles;
-use icefield_spec::Revision;
-use icefield_spec::StorePath;
-use icefield_spec::StoredImage;
+use icefield_command::environment::home;
+use icefield_spec::{ImageFiles, Revision, StorePath, StoredImage};
 use serde::Serialize;
 use tempfile::TempDir;
+
 use super::manifest::verify;
-
-
 
 /// The time for which an image is kept on this machine after its last use.
 const RETENTION: Duration = Duration::from_secs(14 * 24 * 3600);
@@ -117,7 +108,10 @@ impl<'a> ImageStore<'a> {
     pub(super) fn whole(&self, digest: String, systems: BTreeMap<String, ImageFiles>) -> io::Result<StoredImage> {
         if systems.is_empty() && !self.systems.is_empty() {
             let wanted: Vec<&str> = self.systems.iter().map(String::as_str).collect();
-            return Err(io::Error::other(format!("the image is not available for the nodes' platform: {}", wanted.join(" and "))));
+            return Err(io::Error::other(format!(
+                "the image is not available for the nodes' platform: {}",
+                wanted.join(" and ")
+            )));
         }
         Ok(StoredImage { digest, systems })
     }

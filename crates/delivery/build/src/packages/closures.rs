@@ -2,26 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use icefield_command::CommandError;
-use icefield_command::format::size;
-use icefield_command::format::count;
-use futures_util::TryStreamExt as _;
-use futures_util::stream;
+
+use futures_util::{TryStreamExt as _, stream};
 use icefield_api::operations::PublishClosure;
-use icefield_api::ClosureManifest;
-use icefield_api::ManifestPath;
+use icefield_api::{ClosureManifest, ManifestPath};
+use icefield_cache::{MAX_PACKAGE_SIZE, Packages};
 use icefield_client::Client;
-use icefield_cache::MAX_PACKAGE_SIZE;
-use icefield_cache::Packages;
-use icefield_nix::Nix;
-use icefield_nix::NixError;
-use icefield_nix::boot_settings;
-use icefield_spec::Spec;
-use icefield_spec::StorePath;
-use super::path_in_cluster;
-use super::send_from;
+use icefield_command::CommandError;
+use icefield_command::format::{count, size};
+use icefield_nix::{Nix, NixError, boot_settings};
+use icefield_spec::{Spec, StorePath};
 
-
+use super::{path_in_cluster, send_from};
 
 /// Most store paths are small, so round trips dominate.
 const CONCURRENT_UPLOADS: usize = 4;
@@ -33,11 +25,7 @@ pub fn closures_of(spec: &Spec) -> BTreeSet<&StorePath> {
 }
 
 /// Describes a closure in the store of `nix`; `None` if it is not there.
-pub fn local_manifest(
-    nix: &Nix,
-    root: &StorePath,
-    is_system: bool,
-) -> Result<Option<ClosureManifest>, NixError> {
+pub fn local_manifest(nix: &Nix, root: &StorePath, is_system: bool) -> Result<Option<ClosureManifest>, NixError> {
     let config = nix.config();
     let directory = config.physical_directory().join(root.base_name());
     if !root.as_str().starts_with(config.store_directory()) || directory.symlink_metadata().is_err() {

@@ -1,13 +1,9 @@
 use std::ffi::OsStr;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use glob::{MatchOptions, Pattern};
+use icefield_cache::{Packages, StorePath};
 use icefield_command::CommandError;
-use glob::MatchOptions;
-use glob::Pattern;
-use icefield_cache::Packages;
-use icefield_cache::StorePath;
-
-
 
 /// The names excluded from every package: VCS metadata, Python and macOS clutter, and the config files, so that editing the config alone
 /// does not create a new revision.
@@ -36,9 +32,7 @@ pub(super) fn pack(
         }
         wanted
     };
-    packages
-        .pack(&top, &mut is_wanted)
-        .map_err(|error| failed(&error).hint("skip files with exclude = [\"NAME\"]"))
+    packages.pack(&top, &mut is_wanted).map_err(|error| failed(&error).hint("skip files with exclude = [\"NAME\"]"))
 }
 
 /// Packs the single file `path` below `base`.

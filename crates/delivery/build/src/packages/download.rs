@@ -1,25 +1,17 @@
-use std::fs;
-use std::fs::File;
-use std::fs::Permissions;
-use std::io;
+use std::fs::{File, Permissions};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
-use icefield_command::environment::home;
-use icefield_command::environment::runtime;
+use std::{fs, io};
+
+use icefield_archive::extract;
+use icefield_cache::{Hash, MAX_PACKAGE_SIZE, Packages, StorePath};
+use icefield_client::{Http, HttpOptions};
 use icefield_command::CommandError;
 use icefield_command::client::public_http;
-use icefield_archive::extract;
-use icefield_cache::Hash;
-use icefield_cache::MAX_PACKAGE_SIZE;
-use icefield_cache::Packages;
-use icefield_cache::StorePath;
-use icefield_client::Http;
-use icefield_client::HttpOptions;
+use icefield_command::environment::{home, runtime};
 use tokio::time::timeout;
-
-
 
 /// The idle timeout of a download.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -90,8 +82,10 @@ async fn download(url: &str, to: &Path) -> Result<(), CommandError> {
             response.and_then(|response| response.error_for_status()).map_err(|error| failed(&error.without_url()))?;
         let mut file = io::BufWriter::new(File::create_new(to)?);
         let mut size = 0;
-        while let Some(piece) =
-            timeout(READ_TIMEOUT, response.chunk()).await.map_err(|_| late())?.map_err(|error| failed(&error.without_url()))?
+        while let Some(piece) = timeout(READ_TIMEOUT, response.chunk())
+            .await
+            .map_err(|_| late())?
+            .map_err(|error| failed(&error.without_url()))?
         {
             size += piece.len() as u64;
             if size > MAX_PACKAGE_SIZE {
@@ -103,7 +97,8 @@ async fn download(url: &str, to: &Path) -> Result<(), CommandError> {
         file.flush()?;
         Ok(())
     };
-    let late = || CommandError::new(format!("download of {url} timed out after {} minutes", DOWNLOAD_TIMEOUT.as_secs() / 60));
+    let late =
+        || CommandError::new(format!("download of {url} timed out after {} minutes", DOWNLOAD_TIMEOUT.as_secs() / 60));
     timeout(DOWNLOAD_TIMEOUT, load).await.unwrap_or_else(|_| Err(late()))
 }
 

@@ -5,27 +5,18 @@ mod directory;
 mod download;
 mod send;
 
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
-use icefield_command::environment::home;
+
+use icefield_cache::{Packages, StoreDir};
 use icefield_command::CommandError;
-use icefield_cache::Packages;
-use icefield_cache::StoreDir;
-use icefield_spec::Package;
-use icefield_spec::Spec;
-use icefield_spec::StorePath;
-use icefield_spec::Unit;
-pub use self::closures::closures_of;
-pub use self::closures::local_manifest;
-pub use self::closures::publish;
+use icefield_command::environment::home;
+use icefield_spec::{Package, Spec, StorePath, Unit};
+
+pub use self::closures::{closures_of, local_manifest, publish};
 pub use self::directory::within;
-pub use self::send::send_from;
-pub use self::send::SendError;
-pub use self::send::send;
+pub use self::send::{SendError, send, send_from};
 use crate::BuildFailure;
-
-
 
 /// The time for which packed files are kept after their last use.
 const RETENTION: Duration = Duration::from_secs(3600);

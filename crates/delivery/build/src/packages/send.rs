@@ -1,20 +1,17 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::time::Duration;
-use std::time::Instant;
-use icefield_command::CommandError;
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 use icefield_api::FilePart;
 use icefield_cache::Packages;
-use icefield_client::Client;
-use icefield_client::ClientError;
+use icefield_client::{Client, ClientError};
 use icefield_cluster::state::packages_of;
-use icefield_spec::Spec;
-use icefield_spec::StorePath;
+use icefield_command::CommandError;
+use icefield_spec::{Spec, StorePath};
+
 use super::open;
-
-
 
 /// The timeout for replicating an uploaded package to a quorum of servers.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(300);
@@ -93,7 +90,8 @@ async fn send_one(
         }
         if complete.get_or_insert_with(Instant::now).elapsed() > REPLICATION_TIMEOUT {
             let message = format!("package {} was uploaded, but not replicated to a quorum of servers", path.short());
-            let error = CommandError::new(message).hint("`icefield cluster member list` shows which servers are reachable");
+            let error =
+                CommandError::new(message).hint("`icefield cluster member list` shows which servers are reachable");
             return Err(SendError::Other(error));
         }
         part = Bytes::new();

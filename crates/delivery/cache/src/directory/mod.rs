@@ -10,9 +10,9 @@
 //! | `.quarantine/` | files that were found to be corrupt |
 //! | `.lock` | a lock: shared by all that publish paths, exclusive for removing paths |
 
-mod temp_file;
 mod gc;
 mod stamp;
+mod temp_file;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -30,9 +30,9 @@ use hyper::header::HeaderValue;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FlockOperation, flock};
 
-pub(crate) use self::temp_file::TempFile;
 pub use self::gc::{GcOptions, GcReport};
 pub(crate) use self::stamp::FileStamp;
+pub(crate) use self::temp_file::TempFile;
 pub(crate) use self::verify::check_file;
 pub use self::verify::{CorruptFile, Verification};
 use crate::cache_info::CacheInfo;
@@ -182,17 +182,23 @@ impl Directory {
         let incoming = self.path.join(".incoming");
         let lock = File::options().write(true).create(true).truncate(false).open(incoming.join(".serving"))?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
-            rustix::io::Errno::WOULDBLOCK => {
-                io::Error::new(io::ErrorKind::ResourceBusy, "the cache directory is locked by another process that accepts uploads")
-            }
+            rustix::io::Errno::WOULDBLOCK => io::Error::new(
+                io::ErrorKind::ResourceBusy,
+                "the cache directory is locked by another process that accepts uploads",
+            ),
             error => error.into(),
         })?;
         for entry in fs::read_dir(&incoming)? {
             let entry = entry?;
             let name = entry.file_name();
             let Some(name) = name.to_str() else { continue };
-            let old = || entry.metadata().and_then(|file| file.modified()).is_ok_and(|at| is_older(at, PENDING_UPLOAD_TTL));
-            let left = if name.ends_with(temp_file::SUFFIX) { !is_owned_by_other_process(name) } else { name != ".serving" && old() };
+            let old =
+                || entry.metadata().and_then(|file| file.modified()).is_ok_and(|at| is_older(at, PENDING_UPLOAD_TTL));
+            let left = if name.ends_with(temp_file::SUFFIX) {
+                !is_owned_by_other_process(name)
+            } else {
+                name != ".serving" && old()
+            };
             if left {
                 tracing::info!(name, "removing incomplete upload");
                 fs::remove_file(entry.path())?;

@@ -6,10 +6,10 @@ use rustix::fs::FlockOperation;
 use serde::Serialize;
 
 use super::Directory;
-use crate::verifier::{NarVerifier, FileHashes};
 use crate::compression::Compression;
 use crate::signature::PublicKey;
 use crate::store_path::PathHash;
+use crate::verifier::{FileHashes, NarVerifier};
 
 /// The read buffer size, in bytes.
 const CHUNK_SIZE: usize = 256 << 10;

@@ -10,11 +10,11 @@ use tokio::time::Instant;
 
 use super::source::{NarUnavailable, Source, with_causes};
 use super::{FetchError, Fetcher};
-use crate::verifier::{NarVerifier, FileHashes};
 use crate::compression::Compression;
 use crate::directory::{Directory, TempFile};
 use crate::hash::Hash;
 use crate::narinfo::NarInfo;
+use crate::verifier::{FileHashes, NarVerifier};
 
 /// The maximum number of attempts per source when the connection drops.
 const MAX_ATTEMPTS: usize = 3;
@@ -260,7 +260,9 @@ impl Download {
         let (mut response, begins) = match source.nar(url, via, partial.received).await {
             Ok(response) => response,
             Err(NarUnavailable::Busy(after)) => return Err(Interrupted::Busy(Box::new(partial), after)),
-            Err(NarUnavailable::Other(error)) => return Err(Interrupted::Disconnected(Box::new(partial), error.to_string())),
+            Err(NarUnavailable::Other(error)) => {
+                return Err(Interrupted::Disconnected(Box::new(partial), error.to_string()));
+            }
         };
         // A source that ignores `Range` starts from the beginning, so skip the bytes already received.
         let mut again = partial.received - begins;
@@ -287,9 +289,10 @@ impl Download {
         }
         // If the size is not known, the hash shows whether the connection was closed too early.
         match partial.info.file_size {
-            Some(size) if partial.received < size => {
-                Err(Interrupted::Disconnected(Box::new(partial), "connection closed before the download completed".into()))
-            }
+            Some(size) if partial.received < size => Err(Interrupted::Disconnected(
+                Box::new(partial),
+                "connection closed before the download completed".into(),
+            )),
             _ => Ok(partial),
         }
     }

@@ -6,9 +6,9 @@ use std::path::Path;
 use icefield_api::{ClosureManifest, ManifestPath};
 
 use super::{MAX_PACKAGE_SIZE, NarWriter, Packages};
-use crate::verifier::NarVerifier;
 use crate::compression::Compression;
 use crate::nar::{self, Event, Parser, Sink as _};
+use crate::verifier::NarVerifier;
 use crate::{NarInfo, StoreDir, StorePath};
 
 /// Returns the narinfos of the paths of a closure that are not too large for a package. They have no signatures.

@@ -21,13 +21,13 @@ pub use self::closures::manifest_narinfos;
 pub use self::receive::ReceiveError;
 pub(crate) use self::unpack::unpack;
 pub use self::unpacked::UnpackedPackages;
-use crate::verifier::{NarVerifier, FileHashes};
 use crate::compression::Compression;
-use crate::directory::{Directory, DirectoryError, TempFile, GcOptions};
+use crate::directory::{Directory, DirectoryError, GcOptions, TempFile};
 use crate::fetch::{FetchError, FetchOptions, Fetcher, Source};
 use crate::nar::{self, Sink};
 use crate::narinfo::NarInfo;
 use crate::store_path::{PathHash, StoreDir, StorePath};
+use crate::verifier::{FileHashes, NarVerifier};
 
 /// The maximum size of a package, in bytes.
 pub const MAX_PACKAGE_SIZE: u64 = 1 << 30;
@@ -80,9 +80,7 @@ impl Packages {
                 wanted
             })?;
             if entries > MAX_ENTRIES {
-                return Err(io::Error::other(format!(
-                    "package has {entries} files; the limit is {MAX_ENTRIES}"
-                )));
+                return Err(io::Error::other(format!("package has {entries} files; the limit is {MAX_ENTRIES}")));
             }
             Ok(())
         })

@@ -25,7 +25,9 @@ pub enum ReceiveError {
     #[error("uploaded package is corrupt ({0}); upload it again")]
     Damaged(String),
     /// There is not enough disk space.
-    #[error("not enough disk space for a package of {size} bytes: {free} bytes are free, of which {RESERVE} are reserved")]
+    #[error(
+        "not enough disk space for a package of {size} bytes: {free} bytes are free, of which {RESERVE} are reserved"
+    )]
     Full {
         /// The size of the package.
         size: u64,

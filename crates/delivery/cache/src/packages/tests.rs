@@ -56,7 +56,8 @@ fn duplicate_and_corrupt_chunks_are_harmless() {
     let [from, to] = ["from", "to"].map(|name| Packages::open(temp_dir.path().join(name)).unwrap());
     sample(&temp_dir.path().join("files"));
     let path = from.pack(&temp_dir.path().join("files"), &mut all).unwrap();
-    let nar = fs::read(temp_dir.path().join("from/nar").join(format!("{}.nar", path.as_str().replace('-', "")))).unwrap();
+    let nar =
+        fs::read(temp_dir.path().join("from/nar").join(format!("{}.nar", path.as_str().replace('-', "")))).unwrap();
     let size = nar.len() as u64;
     assert_eq!(to.receive(&path, size, 0, &[]).unwrap(), 0);
     assert_eq!(to.receive(&path, size, 0, &nar[..1000]).unwrap(), 1000);

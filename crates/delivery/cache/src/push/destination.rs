@@ -44,7 +44,9 @@ impl Destination {
                 match self.send(&name, Method::HEAD, |request| request).await? {
                     (status, _) if status.is_success() => Ok(true),
                     (StatusCode::NOT_FOUND | StatusCode::FORBIDDEN, _) => Ok(false),
-                    (status, _) => Err(PushError::Refused { path: name, problem: format!("unexpected status {status}") }),
+                    (status, _) => {
+                        Err(PushError::Refused { path: name, problem: format!("unexpected status {status}") })
+                    }
                 }
             }
         }

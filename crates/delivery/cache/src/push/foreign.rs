@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use super::pack::{Packed, pack};
 use super::{Destination, PushError};
-use crate::verifier::NarVerifier;
 use crate::directory::Directory;
 use crate::fetch::{Fetcher, Source};
 use crate::narinfo::NarInfo;
 use crate::packages::unpack;
 use crate::signature::{PublicKey, SecretKey};
 use crate::store_path::{StoreDir, StorePath};
+use crate::verifier::NarVerifier;
 
 /// The zstd compression level.
 const ZSTD_LEVEL: i32 = 3;

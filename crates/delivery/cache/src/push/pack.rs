@@ -2,10 +2,10 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-use crate::verifier::FileHashes;
 use crate::compression::Compression;
 use crate::hash::Hasher;
 use crate::nar::{self, Sink};
+use crate::verifier::FileHashes;
 
 /// A NAR in an anonymous temporary file.
 pub(super) struct Packed {

@@ -12,7 +12,10 @@ use tokio::net::TcpListener;
 use tracing::Instrument as _;
 
 use super::client_limits::ClientLimitTable;
-use super::limits::{STREAM_WINDOW, READ_BUFFER_SIZE, FIRST_REQUEST_TIMEOUT, HEADER_TIMEOUT, MAX_HEADER_BYTES, MAX_HEADERS, CLIENT_SHARE_DIVISOR, MAX_CONCURRENT_STREAMS};
+use super::limits::{
+    CLIENT_SHARE_DIVISOR, FIRST_REQUEST_TIMEOUT, HEADER_TIMEOUT, MAX_CONCURRENT_STREAMS, MAX_HEADER_BYTES, MAX_HEADERS,
+    READ_BUFFER_SIZE, STREAM_WINDOW,
+};
 use super::response::Rejection;
 use super::route::Service;
 use super::{Body, Cache, Security};
@@ -37,7 +40,12 @@ pub(super) async fn serve(listener: TcpListener, security: Security, cache: Arc<
         headers: MAX_HEADERS,
         buffer: READ_BUFFER_SIZE,
         write_timeout: stall_timeout,
-        http2: Some(Http2 { streams: MAX_CONCURRENT_STREAMS, window: Some(STREAM_WINDOW), ping_interval: stall_timeout, ping_timeout: stall_timeout }),
+        http2: Some(Http2 {
+            streams: MAX_CONCURRENT_STREAMS,
+            window: Some(STREAM_WINDOW),
+            ping_interval: stall_timeout,
+            ping_timeout: stall_timeout,
+        }),
     };
     // With a local token, all nodes are on one machine and count as one client, so that client may use everything.
     let clients = ClientLimitTable::new(&cache.limits, if token.is_some() { 1 } else { CLIENT_SHARE_DIVISOR });

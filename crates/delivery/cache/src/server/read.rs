@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::Body;
 use super::client_limits::ClientLimits;
-use super::etag::{matches_if_range, etag, matches_if_none_match, quoted};
+use super::etag::{etag, matches_if_none_match, matches_if_range, quoted};
 use super::range::{RequestedRange, part};
 use super::response::{HttpResponse, Rejection, build_response, text};
 use super::route::{Service, Target};
@@ -45,9 +45,11 @@ impl Service {
             }
             Target::Health => Ok(text(StatusCode::OK, "ok\n")),
             Target::Metrics => Ok(build_response(StatusCode::OK, OPENMETRICS, Body::Whole(self.counts.text().into()))),
-            Target::CacheInfo => {
-                Ok(build_response(StatusCode::OK, "text/x-nix-cache-info", Body::Whole(self.cache.info.to_string().into())))
-            }
+            Target::CacheInfo => Ok(build_response(
+                StatusCode::OK,
+                "text/x-nix-cache-info",
+                Body::Whole(self.cache.info.to_string().into()),
+            )),
             Target::NarInfo(hash) => {
                 let sent = self.narinfo(hash, headers).await?;
                 let sent = sent.ok_or_else(|| Rejection::not_found("path not found"))?;
@@ -259,7 +261,8 @@ fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) 
         known.headers_mut().insert(ETAG, tag);
         return known;
     }
-    let range = if matches_if_range(headers, &tag) { headers.get(RANGE).and_then(|range| range.to_str().ok()) } else { None };
+    let range =
+        if matches_if_range(headers, &tag) { headers.get(RANGE).and_then(|range| range.to_str().ok()) } else { None };
     let (mut sent, content_range) = match part(range, size) {
         RequestedRange::Whole => (build_response(StatusCode::OK, NAR, body(0, size)), None),
         RequestedRange::Bytes(bytes) => {
@@ -314,10 +317,7 @@ fn compare(name: &str, is: Hash, hash: Hash) -> io::Result<()> {
     if is == hash {
         return Ok(());
     }
-    tracing::error!(
-        name,
-        "corrupt file with hash {is}; run `icefield cache verify --repair` to quarantine it"
-    );
+    tracing::error!(name, "corrupt file with hash {is}; run `icefield cache verify --repair` to quarantine it");
     let message = format!("nar/{name} is corrupt: its hash is {is}");
     // This kind of error becomes status 500, because it is not the client's fault.
     Err(io::Error::other(message))

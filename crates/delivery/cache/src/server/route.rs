@@ -7,8 +7,8 @@ use tokio::sync::{AcquireError, Semaphore};
 use tokio::time::timeout;
 
 use super::client_limits::{ClientLimitTable, ClientLimits};
-use super::metrics::RequestCounts;
 use super::limits::PERMIT_TIMEOUT;
+use super::metrics::RequestCounts;
 use super::response::{HttpResponse, Rejection, text};
 use super::{Body, Cache, Limits};
 use crate::blocking_permit::BlockingPermit;
@@ -123,7 +123,9 @@ impl Service {
         let result = match &target {
             None => Err(Rejection::not_found("not a Nix binary cache URL")),
             // This lets a client that retries an interrupted push skip the NARs that it has already uploaded.
-            Some(Target::Nar(name, _)) if head.method == Method::HEAD && self.is_pending_upload(name, &head.headers) => {
+            Some(Target::Nar(name, _))
+                if head.method == Method::HEAD && self.is_pending_upload(name, &head.headers) =>
+            {
                 Ok(text(StatusCode::OK, ""))
             }
             Some(target) if head.method == Method::GET || head.method == Method::HEAD => {
@@ -131,8 +133,7 @@ impl Service {
             }
             Some(target) if head.method == Method::PUT => self.take(target, &head.headers, body).await,
             Some(_) => {
-                let mut response =
-                    text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET, HEAD or PUT\n");
+                let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET, HEAD or PUT\n");
                 response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, PUT"));
                 Ok(response)
             }

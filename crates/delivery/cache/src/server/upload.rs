@@ -16,12 +16,12 @@ use super::read::{blocking, unavailable};
 use super::republish::republish;
 use super::response::{HttpResponse, Rejection, text};
 use super::route::{Service, Target};
-use crate::verifier::{NarVerifier, FileHashes};
 use crate::compression::Compression;
 use crate::directory::{Directory, check_file};
 use crate::hash::Hash;
 use crate::narinfo::{MAX_NARINFO_SIZE, NarInfo};
 use crate::store_path::PathHash;
+use crate::verifier::{FileHashes, NarVerifier};
 
 /// The number of body chunks buffered ahead of the disk writer.
 const BUFFERED_CHUNKS: usize = 4;
@@ -60,7 +60,8 @@ impl Service {
             }
         };
         if !cache.tokens.admits(headers) {
-            let hint = "uploads need a token: send it as a bearer token, or as this host's password in Nix's netrc-file";
+            let hint =
+                "uploads need a token: send it as a bearer token, or as this host's password in Nix's netrc-file";
             return Err(Rejection::new(StatusCode::UNAUTHORIZED, hint));
         }
         // This is only what the client claims. The real size is checked while the body arrives.
@@ -101,7 +102,9 @@ impl Service {
                 };
                 blocking(write).await??;
             }
-            Target::Home | Target::Health | Target::Metrics => return Err(Rejection::bad("this URL does not accept uploads")),
+            Target::Home | Target::Health | Target::Metrics => {
+                return Err(Rejection::bad("this URL does not accept uploads"));
+            }
         }
         Ok(text(StatusCode::OK, Bytes::new()))
     }

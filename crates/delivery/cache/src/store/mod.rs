@@ -19,13 +19,13 @@ use tokio::sync::mpsc;
 use self::index::Index;
 pub use self::query::{Nix, QueryError};
 use crate::blocking_permit::BlockingPermit;
-use crate::verifier::NarVerifier;
 use crate::compression::Compression;
-use crate::directory::{NarInfoResponse, FileStamp};
+use crate::directory::{FileStamp, NarInfoResponse};
 use crate::hash::{Hash, Hasher};
 use crate::nar::{Sink, pack};
 use crate::narinfo::NarInfo;
 use crate::store_path::{PathHash, StoreDir, StorePath};
+use crate::verifier::NarVerifier;
 
 /// The number of paths whose narinfos are kept in memory.
 const NARINFO_CACHE_SIZE: usize = 20_000;

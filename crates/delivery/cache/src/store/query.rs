@@ -139,7 +139,8 @@ impl Nix {
         }
         command.args(paths.iter().map(|path| dir.join(path)));
         command.stdin(Stdio::null()).kill_on_drop(true);
-        let output = tokio::time::timeout(QUERY_TIMEOUT, command.output()).await.map_err(|_| QueryError::TimedOut)??;
+        let output =
+            tokio::time::timeout(QUERY_TIMEOUT, command.output()).await.map_err(|_| QueryError::TimedOut)??;
         if !output.status.success() {
             let stderr = String::from_utf8_lossy(&output.stderr);
             return Err(QueryError::Failed(stderr.trim().chars().take(2000).collect()));
@@ -156,7 +157,8 @@ fn read(dir: &StoreDir, json: &[u8]) -> Result<HashMap<StorePath, NarInfo>, Quer
         List(Vec<PathInfo>),
         ByPath(HashMap<String, Option<PathInfo>>),
     }
-    let response: PathInfoOutput = serde_json::from_slice(json).map_err(|error| QueryError::InvalidOutput(error.to_string()))?;
+    let response: PathInfoOutput =
+        serde_json::from_slice(json).map_err(|error| QueryError::InvalidOutput(error.to_string()))?;
     let named: Vec<(Option<String>, PathInfo)> = match response {
         PathInfoOutput::List(list) => list.into_iter().map(|info| (info.path.clone(), info)).collect(),
         PathInfoOutput::ByPath(all) => all.into_iter().filter_map(|(path, info)| Some((Some(path), info?))).collect(),

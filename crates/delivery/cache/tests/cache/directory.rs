@@ -76,7 +76,12 @@ async fn gc_by_age_keeps_references_of_recent_paths() {
         path.write(temp_dir.path());
         if path.hash() != young.hash() {
             for name in [path.narinfo_name(), path.info.url.clone()] {
-                std::fs::File::options().write(true).open(temp_dir.path().join(name)).unwrap().set_modified(past).unwrap();
+                std::fs::File::options()
+                    .write(true)
+                    .open(temp_dir.path().join(name))
+                    .unwrap()
+                    .set_modified(past)
+                    .unwrap();
             }
         }
     }

@@ -3,7 +3,7 @@ use icefield_cache::{Security, StoreDir, certificate_config, public_config};
 use icefield_client::{Http, HttpOptions};
 use tempfile::tempdir;
 
-use crate::serving::{SamplePath, TestServer, TOKEN, cache, certificates, directory, noise};
+use crate::serving::{SamplePath, TOKEN, TestServer, cache, certificates, directory, noise};
 
 #[tokio::test]
 async fn http2_multiplexes_concurrent_requests() {

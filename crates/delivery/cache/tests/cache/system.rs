@@ -4,7 +4,7 @@ use std::sync::Arc;
 use icefield_cache::{Cache, Destination, Push, Security};
 
 use crate::nix::RealNix;
-use crate::serving::{TestServer, TOKEN, cache, certificates, client, directory, key};
+use crate::serving::{TOKEN, TestServer, cache, certificates, client, directory, key};
 
 /// Copies from a cache into an empty store that accepts only signed paths.
 async fn copy_back(nix: &RealNix, url: &str, trusted: &str, name: &str) -> (bool, String) {

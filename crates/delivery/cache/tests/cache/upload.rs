@@ -5,7 +5,7 @@ use tempfile::tempdir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::serving::{SamplePath, TestServer, TOKEN, cache, client, directory, key, noise};
+use crate::serving::{SamplePath, TOKEN, TestServer, cache, client, directory, key, noise};
 
 #[tokio::test]
 async fn path_is_published_only_when_complete() {

@@ -91,7 +91,9 @@ impl ServiceReader<'_> {
     fn claim(&mut self, path: &str, table: &mut MountTable) -> Option<String> {
         let target = normalize_absolute(path).filter(|target| table.targets.insert(target.clone()));
         if target.is_none() {
-            self.note(format!("mount at {path:?} is skipped: the path is not absolute and normalized, or is already in use"));
+            self.note(format!(
+                "mount at {path:?} is skipped: the path is not absolute and normalized, or is already in use"
+            ));
         }
         target
     }

@@ -131,7 +131,10 @@ fn resolve_dependencies(drafts: &mut [ServiceDraft], notes: &mut Vec<String>) ->
             draft.declare_ports(references.get(&draft.compose_name));
         }
         if healthy.contains(&draft.name) && draft.service_only.iter().all(|(key, _)| *key != "health") {
-            draft.notes.push("other services wait for it to be healthy, but the image's HEALTHCHECK is not used; add health".to_owned());
+            draft.notes.push(
+                "other services wait for it to be healthy, but the image's HEALTHCHECK is not used; add health"
+                    .to_owned(),
+            );
         }
         let mut after = Vec::new();
         for (dependency, _) in &draft.dependencies {

@@ -246,9 +246,7 @@ impl ServiceReader<'_> {
             self.report_unread(&item, "env_file.");
             let Some(path) = self.text(path, "env_file") else { continue };
             let Some(text) = project_path(&path).and_then(|path| self.files.read(&path)) else {
-                self.note(format!(
-                    "env_file {path} is skipped: cannot read it in the Compose file's directory"
-                ));
+                self.note(format!("env_file {path} is skipped: cannot read it in the Compose file's directory"));
                 continue;
             };
             self.variables.spend(text.len())?;

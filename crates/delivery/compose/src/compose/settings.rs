@@ -131,7 +131,9 @@ impl ServiceReader<'_> {
             (other, None) => self.note(format!("restart: {other} is not converted")),
         }
         if policy == "on-failure" {
-            self.note("services are restarted even after a successful exit; use job() for a process that runs to completion");
+            self.note(
+                "services are restarted even after a successful exit; use job() for a process that runs to completion",
+            );
         }
         let signal = |text: &str| SIGNALS.into_iter().find(|name| *name == text.trim_start_matches("SIG"));
         if let Some(name) = self.setting("stop_signal", signal) {

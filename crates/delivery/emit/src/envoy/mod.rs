@@ -100,9 +100,7 @@ impl EnvoyGateway<'_> {
             if port.number().is_none() {
                 notes.push(format!("port {name} is skipped: Envoy needs a fixed port, not dynamic()"));
             } else if matches!(port, Port::Udp(_)) && self.udp_backend(name).is_none() {
-                notes.push(format!(
-                    "port {name} is skipped: Envoy does not support weights, allow or deny for UDP"
-                ));
+                notes.push(format!("port {name} is skipped: Envoy does not support weights, allow or deny for UDP"));
             }
         }
         let is_strict = spec.mesh.as_ref().is_some_and(|mesh| !mesh.permissive);

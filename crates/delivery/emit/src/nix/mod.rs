@@ -78,11 +78,7 @@ impl TargetWriter for Nix<'_> {
         files.extend(self.fleet.endpoint_files());
         for file in &files {
             if file.text.contains('\0') {
-                return Err(EmitError::Character {
-                    place: file.path.clone(),
-                    character: '\0',
-                    holder: "a Nix file",
-                });
+                return Err(EmitError::Character { place: file.path.clone(), character: '\0', holder: "a Nix file" });
             }
         }
         Ok(files)

@@ -11,7 +11,7 @@ use crate::calendar::calendar;
 use crate::fleet::{ServiceRevision, endpoint_file};
 use crate::limits::{kill_mode, restart_interval, stop_timeout};
 use crate::package::Package;
-use crate::{files, sandbox, secrets, exec_context};
+use crate::{exec_context, files, sandbox, secrets};
 
 pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Inputs<'_>) -> Result<String, EmitError> {
     let unit = service.unit;

@@ -9,7 +9,7 @@ use crate::EmitError;
 use crate::fleet::endpoint_file;
 use crate::package::Package;
 use crate::replica::ENDPOINTS;
-use crate::{files, sandbox, secrets, exec_context, volumes};
+use crate::{exec_context, files, sandbox, secrets, volumes};
 
 /// The search path for programs: first the directory of a Nix that was installed on another Linux distribution, then
 /// systemd's defaults.

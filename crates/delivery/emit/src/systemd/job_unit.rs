@@ -21,7 +21,12 @@ pub(super) fn head(out: &mut String, name: &ServiceName, revision: Revision, job
     let _ = writeln!(out, "StartLimitIntervalSec={}", job.deadline);
     let _ = writeln!(out, "StartLimitBurst={}", job.retries + 1);
     if job.schedule.is_none() {
-        let _ = writeln!(out, "ConditionPathExists=!/var/lib/{COMPLETED_JOBS_DIR}/{}.{}", name.file_name(), revision.short());
+        let _ = writeln!(
+            out,
+            "ConditionPathExists=!/var/lib/{COMPLETED_JOBS_DIR}/{}.{}",
+            name.file_name(),
+            revision.short()
+        );
     }
 }
 

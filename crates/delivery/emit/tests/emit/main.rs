@@ -1,8 +1,8 @@
 //! Tests of the emitted files.
 
 mod common;
-mod nix_files;
 mod errors;
+mod nix_files;
 mod stability;
 mod system;
 mod systemd_files;

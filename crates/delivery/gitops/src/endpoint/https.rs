@@ -80,7 +80,10 @@ async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
         };
     }
     let Some(request) = git_request(&head) else {
-        return text(StatusCode::NOT_FOUND, "not found; this endpoint serves `git push` and `git fetch` for /NAMESPACE or /NAMESPACE/NAME");
+        return text(
+            StatusCode::NOT_FOUND,
+            "not found; this endpoint serves `git push` and `git fetch` for /NAMESPACE or /NAMESPACE/NAME",
+        );
     };
     let identified = match token(&head.headers) {
         Some(token) => endpoint.identify(GitCredential::Token(token.into())).await,
@@ -89,7 +92,8 @@ async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
     let principal = match identified {
         Ok(Some(principal)) => principal,
         Ok(None) => {
-            let mut response = text(StatusCode::UNAUTHORIZED, "authentication required: use your cluster token as the password");
+            let mut response =
+                text(StatusCode::UNAUTHORIZED, "authentication required: use your cluster token as the password");
             response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"icefield\""));
             return response;
         }
@@ -118,7 +122,9 @@ async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
         None
     });
     let response = Response::builder().header(CONTENT_TYPE, kind).header(CACHE_CONTROL, "no-cache");
-    response.body(StreamBody::new(frames).boxed_unsync()).unwrap_or_else(|_| text(StatusCode::INTERNAL_SERVER_ERROR, ""))
+    response
+        .body(StreamBody::new(frames).boxed_unsync())
+        .unwrap_or_else(|_| text(StatusCode::INTERNAL_SERVER_ERROR, ""))
 }
 
 /// Forwards at most `max_size` bytes of a body to a session, and discards what the session no longer reads.

@@ -26,7 +26,7 @@ pub use self::rounds::serve_rounds;
 pub use self::socket::{call_socket, serve_socket};
 pub use self::ssh::{HostKey, serve_ssh};
 use crate::directories::remove_tree;
-use crate::{Directories, Task, SessionRequest, random_hex};
+use crate::{Directories, SessionRequest, Task, random_hex};
 
 /// The maximum number of concurrent sessions, in total and per user.
 const MAX_SESSIONS: usize = 128;
@@ -116,14 +116,22 @@ impl Endpoint {
     }
 
     /// Spawns a session with the given stdin, stdout and stderr.
-    fn start(&self, principal: &Principal, task: Task, [input, output, errors]: [Stdio; 3]) -> io::Result<RunningSession> {
+    fn start(
+        &self,
+        principal: &Principal,
+        task: Task,
+        [input, output, errors]: [Stdio; 3],
+    ) -> io::Result<RunningSession> {
         let busy = || io::Error::other("too many sessions for this user or server; try again in a moment");
         let permit = self.sessions.take(principal.name()).ok_or_else(busy)?;
         let id = random_hex()?;
         let span = session_span(&id, principal, &task);
         let directory = SessionDirectory(self.directories.sessions().join(id));
         std::fs::create_dir(&directory.0)?;
-        std::fs::write(directory.0.join(SessionRequest::FILE), serde_json::to_vec(&SessionRequest { user: principal.0.clone(), task })?)?;
+        std::fs::write(
+            directory.0.join(SessionRequest::FILE),
+            serde_json::to_vec(&SessionRequest { user: principal.0.clone(), task })?,
+        )?;
         let (program, arguments) = self.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let child = Command::new(program)
             .args(arguments)

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use icefield_api::operations::{ListGitopsSources, StepSync};
 use icefield_api::{GitopsSources, SyncStep};
-use icefield_spec::{StackName, Name};
+use icefield_spec::{Name, StackName};
 
-use super::{Endpoint, Principal, ConcurrencyLimit};
+use super::{ConcurrencyLimit, Endpoint, Principal};
 use crate::Task;
 use crate::directories::random;
 
@@ -35,19 +35,18 @@ pub async fn serve_rounds(endpoint: Arc<Endpoint>) {
     }
 }
 
-async fn start_due(endpoint: &Endpoint, rounds: &ConcurrencyLimit<Option<Name>>, GitopsSources { now, mut sources, .. }: GitopsSources) {
+async fn start_due(
+    endpoint: &Endpoint,
+    rounds: &ConcurrencyLimit<Option<Name>>,
+    GitopsSources { now, mut sources, .. }: GitopsSources,
+) {
     sources.retain(|status| status.turn.map_or(status.due, |turn| turn.until) <= now);
     sources.sort_by_key(|status| status.due);
     for stack in sources.into_iter().map(|status| status.stack) {
         let Some(permit) = rounds.take(stack.as_ref().map(StackName::team).cloned()) else { continue };
         let Ok(turn) = random().map(|bytes| u64::from_le_bytes(bytes) >> 11) else { return };
         // Another endpoint may have been faster.
-        if endpoint
-            .client
-            .call(StepSync, [], &SyncStep::Claim { stack: stack.clone(), turn })
-            .await
-            .is_err()
-        {
+        if endpoint.client.call(StepSync, [], &SyncStep::Claim { stack: stack.clone(), turn }).await.is_err() {
             continue;
         }
         match endpoint.start(

@@ -20,7 +20,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::ChildStdin;
 
-use super::{Endpoint, Principal, Permit, ConcurrencyLimit};
+use super::{ConcurrencyLimit, Endpoint, Permit, Principal};
 use crate::Task;
 
 /// The authentication timeout, and the idle timeout of a connection with no running command.
@@ -80,8 +80,12 @@ pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: Host
         let endpoint = Arc::clone(&endpoint);
         let authenticated = authenticated.clone();
         let config = Arc::clone(&config);
-        let connection =
-            Connection { endpoint, authenticated, slot: ConnectionPermit::Unauthenticated { _permit: slot }, activity: Arc::default() };
+        let connection = Connection {
+            endpoint,
+            authenticated,
+            slot: ConnectionPermit::Unauthenticated { _permit: slot },
+            activity: Arc::default(),
+        };
         tokio::spawn(async move {
             if let Err(error) = serve_connection(config, stream, connection).await {
                 tracing::debug!(%from, %error, "SSH connection failed");

@@ -1,44 +1,24 @@
 //! Builds a commit in sandboxes, and imports the untrusted results.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io;
-use std::io::BufRead as _;
-use std::io::BufReader;
-use std::io::Read;
+use std::io::{BufRead as _, BufReader, Read};
 use std::path::Path;
-use icefield_command::client::applied_spec;
-use icefield_command::client::is_dev_cluster;
-use icefield_build::packages::publish;
-use icefield_build::packages::send_from;
-use icefield_command::CommandError;
+
 use icefield_api::operations::GetCaller;
-use icefield_api::BranchName;
-use icefield_api::FilePart;
-use icefield_api::RegistryLoginRequest;
+use icefield_api::{BranchName, FilePart, RegistryLoginRequest};
+use icefield_build::packages::{publish, send_from};
 use icefield_cache::Packages;
 use icefield_cluster::state::packages_of;
-use icefield_nix::Nix;
-use icefield_nix::NixConfig;
-use icefield_spec::StackName;
-use icefield_spec::Image;
-use icefield_spec::ImageReference;
-use icefield_spec::Run;
-use icefield_spec::Spec;
-use icefield_spec::StorePath;
-use crate::Sandbox;
-use super::worker::BuildJob;
-use super::worker::BuildResponse;
-use super::worker::BuildStep;
-use super::worker::CLOSURES;
-use super::worker::VARIABLES;
-use super::worker::units;
-use super::Pipeline;
-use super::open_packages;
-use crate::team_context;
+use icefield_command::CommandError;
+use icefield_command::client::{applied_spec, is_dev_cluster};
+use icefield_nix::{Nix, NixConfig};
+use icefield_spec::{Image, ImageReference, Run, Spec, StackName, StorePath};
 
-
+use super::worker::{BuildJob, BuildResponse, BuildStep, CLOSURES, VARIABLES, units};
+use super::{Pipeline, open_packages};
+use crate::{Sandbox, team_context};
 
 /// The size limit of a spec returned by a sandbox, in bytes of JSON.
 const MAX_SPEC_SIZE: u64 = 32 << 20;

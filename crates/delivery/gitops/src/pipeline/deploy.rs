@@ -1,42 +1,38 @@
 //! Turns pushed branches into deployments.
 
-use icefield_command::client::applied_spec;
-use icefield_command::paint::safe_for_terminal;
+use icefield_api::operations::GetReleases;
+use icefield_api::{ApplyRequest, Stack};
 use icefield_build::packages::send_from;
 use icefield_command::CommandError;
+use icefield_command::client::applied_spec;
 use icefield_command::format::time;
-use icefield_api::operations::GetReleases;
-use icefield_spec::Bytes;
-use icefield_spec::StackName;
-use icefield_spec::Spec;
-use icefield_spec::StorePath;
-use icefield_api::ApplyRequest;
-use icefield_api::Stack;
-use crate::Deploy;
-use crate::Deployer;
-use crate::GitRequest;
-use crate::LockedRepository;
-use crate::PushError;
-use crate::Session;
-use crate::serve_git;
-use super::build::Commit;
-use super::rollout::Waiting;
-use super::rollout::withdrawal;
-use crate::BuildSettings;
-use super::Pipeline;
-use super::open_packages;
+use icefield_command::paint::safe_for_terminal;
+use icefield_spec::{Bytes, Spec, StackName, StorePath};
 
+use super::build::Commit;
+use super::rollout::{Waiting, withdrawal};
+use super::{Pipeline, open_packages};
+use crate::{BuildSettings, Deploy, Deployer, GitRequest, LockedRepository, PushError, Session, serve_git};
 
 /// Serves a git request, deploying the branches that it pushes. Returns the exit code.
-pub fn push(session: &Session, build_settings: &BuildSettings, request: &GitRequest) -> u8 { serve_git(session, request, &Deploys { session, build_settings }) }
+pub fn push(session: &Session, build_settings: &BuildSettings, request: &GitRequest) -> u8 {
+    serve_git(session, request, &Deploys { session, build_settings })
+}
 
 /// Applies the previous release of a stack, and moves its branch back. `say` receives progress messages.
-pub fn rollback(session: &Session, build_settings: &BuildSettings, name: &StackName, say: &(dyn Fn(&str) + Sync)) -> Result<(), CommandError> {
-    let mut kept =
-        LockedRepository::enter(session, &name.repository, |ahead| say(&format!("… waiting for pushes: {ahead} ahead")))?;
+pub fn rollback(
+    session: &Session,
+    build_settings: &BuildSettings,
+    name: &StackName,
+    say: &(dyn Fn(&str) + Sync),
+) -> Result<(), CommandError> {
+    let mut kept = LockedRepository::enter(session, &name.repository, |ahead| {
+        say(&format!("… waiting for pushes: {ahead} ahead"))
+    })?;
     let releases = session.wait(session.client.call(GetReleases, [name], &()))?;
-    let previous =
-        releases.previous().ok_or_else(|| CommandError::new(format!("{name} has no earlier release to roll back to")))?;
+    let previous = releases
+        .previous()
+        .ok_or_else(|| CommandError::new(format!("{name} has no earlier release to roll back to")))?;
     let commit = previous.commit.as_ref().map_or_else(String::new, |commit| format!(", commit {}", commit.short()));
     say(&format!("rolling back to the release of {}{commit}", time(previous.entry.at, "%Y-%m-%d %H:%M:%S")));
     let request = withdrawal(&Stack::new(name.clone()), Some(previous), &previous.spec);
@@ -87,10 +83,7 @@ fn without_hints(error: &CommandError) -> PushError {
 }
 
 impl Pipeline<'_> {
-    fn deploy(
-        &self,
-        Deploy { branch, stack: name, source, options, .. }: &Deploy<'_>,
-    ) -> Result<(), CommandError> {
+    fn deploy(&self, Deploy { branch, stack: name, source, options, .. }: &Deploy<'_>) -> Result<(), CommandError> {
         let releases = self.session.wait(self.client.call(GetReleases, [name], &()))?.releases;
         if branch.as_str() == "master" && releases.is_empty() {
             (self.say)(
@@ -118,13 +111,12 @@ impl Pipeline<'_> {
         let leaves_data = plan.changes.iter().any(|change| change.kind == "volume" && change.action == "orphan");
         let ends = !releases.is_empty() && request.spec.workloads().is_empty();
         let danger = if options.confirm { None } else { needs_promotion(name, ends, leaves_data) };
-match (danger, options.dry_run) {
+        match (danger, options.dry_run) {
             (Some(danger), false) => {
                 Err(CommandError::new(format!("this {danger}; use `git push -o confirm` to proceed")))
             }
             (danger, true) => {
-                let more =
-                    danger.map_or_else(String::new, |danger| format!("; it {danger}, so it needs -o confirm"));
+                let more = danger.map_or_else(String::new, |danger| format!("; it {danger}, so it needs -o confirm"));
                 (self.say)(&format!("✓ dry run: nothing was changed{more}"));
                 Ok(())
             }
@@ -137,19 +129,25 @@ match (danger, options.dry_run) {
 
 /// Returns the destructive effect for which a push needs `-o confirm`. Branch environments are disposable, and never need it.
 fn needs_promotion(stack: &StackName, stops_all: bool, orphans_volumes: bool) -> Option<&'static str> {
-if stack.branch.is_some() { None } else if stops_all { Some("stops all of production") } else { orphans_volumes.then_some("orphans production volumes") }
+    if stack.branch.is_some() {
+        None
+    } else if stops_all {
+        Some("stops all of production")
+    } else {
+        orphans_volumes.then_some("orphans production volumes")
+    }
 }
 
 #[cfg(test)]
 mod tests {
-use super::*;
+    use super::*;
 
-#[test]
-fn only_destructive_pushes_to_production_need_confirmation() {
-let production = "shop".parse().unwrap();
-assert_eq!(needs_promotion(&production, false, false), None);
-assert!(needs_promotion(&production, true, false).unwrap().contains("stops"));
-assert!(needs_promotion(&production, false, true).unwrap().contains("volumes"));
-assert_eq!(needs_promotion(&"shop@staging".parse().unwrap(), true, true), None);
-}
+    #[test]
+    fn only_destructive_pushes_to_production_need_confirmation() {
+        let production = "shop".parse().unwrap();
+        assert_eq!(needs_promotion(&production, false, false), None);
+        assert!(needs_promotion(&production, true, false).unwrap().contains("stops"));
+        assert!(needs_promotion(&production, false, true).unwrap().contains("volumes"));
+        assert_eq!(needs_promotion(&"shop@staging".parse().unwrap(), true, true), None);
+    }
 }

@@ -1,30 +1,27 @@
 //! The pipeline from a commit to a rollout: build in a sandbox, plan, apply, wait, and roll back on failure.
 
-mod sync;
 mod build;
 mod deploy;
 mod recommended;
 mod rollout;
+mod sync;
 mod worker;
 
-use std::process::Command;
 use std::path::Path;
-use crate::{Lease, SandboxSettings, Session};
-use icefield_command::{CommandError};
-use icefield_build::{BuildOptions};
-use icefield_spec::{StackName, Spec};
-use icefield_lang::{TeamContext};
-use icefield_api::{PlanReport};
-use icefield_client::{Client};
-pub use self::deploy::push;
-pub use self::deploy::rollback;
+use std::process::Command;
+
+use icefield_api::PlanReport;
+use icefield_build::BuildOptions;
+use icefield_client::Client;
+use icefield_command::CommandError;
+use icefield_lang::TeamContext;
+use icefield_spec::{Spec, StackName};
+
+pub use self::deploy::{push, rollback};
 pub use self::rollout::addresses;
-pub use self::sync::{sync};
-pub use self::worker::BuildJob;
-pub use self::worker::Evaluator;
-pub use self::worker::run_build;
-
-
+pub use self::sync::sync;
+pub use self::worker::{BuildJob, Evaluator, run_build};
+use crate::{Lease, SandboxSettings, Session};
 
 /// The endpoint's settings for builds.
 #[derive(Debug)]
@@ -33,8 +30,8 @@ pub struct BuildSettings {
     pub sandbox: SandboxSettings,
     /// The store, the cache and the key for results.
     pub build: BuildOptions,
-/// Formats a plan for the user who pushed.
-pub render_plan: fn(&PlanReport) -> String,
+    /// Formats a plan for the user who pushed.
+    pub render_plan: fn(&PlanReport) -> String,
 }
 
 /// The pipeline that builds and deploys one commit.
@@ -52,8 +49,9 @@ struct Pipeline<'a> {
 
 /// Returns the evaluation context for the stack `name`.
 pub fn team_context(name: &StackName, applied: Spec) -> Result<TeamContext, CommandError> {
-    let namespace =
-        name.namespace().map_err(|error| CommandError::caused_by(format!("cannot derive a namespace for stack {name}"), &error))?;
+    let namespace = name
+        .namespace()
+        .map_err(|error| CommandError::caused_by(format!("cannot derive a namespace for stack {name}"), &error))?;
     Ok(TeamContext { stack: name.clone(), namespace, applied })
 }
 

@@ -1,24 +1,16 @@
 //! The changes of a file that `auto(mode = "recommend")` proposes.
 
+use icefield_api::{Forecast, Sizing};
+use icefield_client::{Client, ClientError};
 use icefield_command::client::NO_WAIT;
-use icefield_api::Forecast;
-use icefield_api::Sizing;
-use icefield_client::Client;
-use icefield_client::ClientError;
 use icefield_lang::Edit;
-use icefield_spec::Autosize;
-use icefield_spec::StackName;
-use icefield_spec::ServiceName;
-
+use icefield_spec::{Autosize, ServiceName, StackName};
 
 /// The maximum number of services that get a replica recommendation. Each costs a request.
 const MAX_FORECASTS: usize = 20;
 
 /// Returns the recommendations for a stack's services.
-pub(super) async fn recommended(
-    client: &Client,
-    stack: Option<&StackName>,
-) -> Result<Vec<Edit>, ClientError> {
+pub(super) async fn recommended(client: &Client, stack: Option<&StackName>) -> Result<Vec<Edit>, ClientError> {
     let (Some(spec), mut edits) = (client.spec().await?, Vec::new()) else { return Ok(Vec::new()) };
     let own = || spec.services.iter().filter(|(name, _)| spec.declared_by.get(*name) == stack);
     let sized: Vec<_> = own().filter_map(|(name, service)| Some((name, service.unit.autosize?))).collect();

@@ -1,36 +1,22 @@
 //! Applies a spec, reports the rollout's progress, and rolls back on failure.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
-use std::time::Instant;
-use icefield_command::rollout::StatusFollower;
-use icefield_command::rollout::Progress;
-use icefield_command::rollout::service_progress;
-use icefield_command::rollout::RolloutScope;
-use icefield_command::rollout::websites;
-use icefield_command::format::shortened;
-use icefield_command::exit_code::FAILED;
-use icefield_command::CommandError;
-use icefield_command::client::NO_WAIT;
-use icefield_api::ApplyRequest;
-use icefield_api::Stack;
-use icefield_api::PlanReport;
-use icefield_api::Release;
-use icefield_api::ReplicaState;
-use icefield_api::RolloutAction;
-use icefield_api::RolloutState;
-use icefield_api::RolloutStatus;
-use icefield_api::StateVersion;
-use icefield_api::Status;
+use std::time::{Duration, Instant};
+
+use icefield_api::{
+    ApplyRequest, PlanReport, Release, ReplicaState, RolloutAction, RolloutState, RolloutStatus, Stack, StateVersion,
+    Status,
+};
 use icefield_client::LogRequest;
 use icefield_cluster::state::packages_of;
-use icefield_spec::Revision;
-use icefield_spec::ServiceName;
-use icefield_spec::Spec;
-use icefield_spec::Unit;
+use icefield_command::CommandError;
+use icefield_command::client::NO_WAIT;
+use icefield_command::exit_code::FAILED;
+use icefield_command::format::shortened;
+use icefield_command::rollout::{Progress, RolloutScope, StatusFollower, service_progress, websites};
+use icefield_spec::{Revision, ServiceName, Spec, Unit};
+
 use super::Pipeline;
-
-
 
 /// The overall rollout timeout. Each step has its own deadline, so only a long job reaches it.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -94,7 +80,11 @@ impl Pipeline<'_> {
         if let Some(stack) = request.stack.as_ref()
             && !self.lease.is_lost()
         {
-            (self.say)(if before.is_some() { "rolling back to the previous release" } else { "removing the failed release" });
+            (self.say)(if before.is_some() {
+                "rolling back to the previous release"
+            } else {
+                "removing the failed release"
+            });
             let back = withdrawal(stack, before, &request.spec);
             let not_back = |error: CommandError| {
                 CommandError::new("the rollout failed, and so did the rollback")
@@ -143,7 +133,10 @@ impl Pipeline<'_> {
                 Progress::Waiting(_) if start.elapsed() < ROLLOUT_TIMEOUT => {}
                 Progress::NeedsApproval(_) if waiting.promotes && self.promote(&status).await => {}
                 Progress::Waiting(lines) | Progress::NeedsApproval(lines) => {
-                    (self.say)(&format!("! applied, but the rollout is still pending:\n{}", shortened(lines).join("\n")));
+                    (self.say)(&format!(
+                        "! applied, but the rollout is still pending:\n{}",
+                        shortened(lines).join("\n")
+                    ));
                     return Ok(None);
                 }
                 Progress::Failed(reasons) => {

@@ -2,42 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use icefield_api::operations::{GetReleases, StepSync};
+use icefield_api::{
+    ApplyRequest, CommitId, GitopsSource, PlanReport, Release, ScaleRequest, Stack, StateVersion, SyncOutcome,
+    SyncReport, SyncStep,
+};
 use icefield_command::CommandError;
-use icefield_command::format::count;
 use icefield_command::environment::now;
-use icefield_api::operations::GetReleases;
-use icefield_api::operations::StepSync;
-use icefield_api::ApplyRequest;
-use icefield_api::CommitId;
-use icefield_api::Stack;
-use icefield_api::GitopsSource;
-use icefield_api::SyncOutcome;
-use icefield_api::SyncReport;
-use icefield_api::PlanReport;
-use icefield_api::Release;
-use icefield_api::SyncStep;
-use icefield_api::ScaleRequest;
-use icefield_api::StateVersion;
-use icefield_lang::Edit;
-use icefield_lang::edit;
+use icefield_command::format::count;
+use icefield_lang::{Edit, edit};
+use icefield_spec::{Image, Revision, Run, Spec, StackName};
 use parking_lot::Mutex;
-use icefield_spec::StackName;
-use icefield_spec::Image;
-use icefield_spec::Revision;
-use icefield_spec::Run;
-use icefield_spec::Spec;
-use crate::Remote;
-use crate::Session;
+
+use super::Pipeline;
 use super::build::Commit;
 use super::recommended::recommended;
 use super::rollout::Waiting;
 use super::worker::units;
-use crate::BuildSettings;
-use super::Pipeline;
-
-
+use crate::{BuildSettings, Remote, Session};
 
 /// The value of [`SyncReport::failures`] for a commit whose rollout has failed. Trying it again would harm the service again.
 const FOR_GOOD: u32 = u32::MAX;
@@ -115,8 +99,10 @@ impl Round<'_> {
         let (releases, changed) = self.history()?;
         let (recommended, is_proposed) = self.recommended();
         let report = &mut self.report;
-        if !begin_attempt(report, before, &commit, changed, is_proposed) { return Ok(()); }
-remote.check_signatures(report.applied.as_ref(), &commit)?;
+        if !begin_attempt(report, before, &commit, changed, is_proposed) {
+            return Ok(());
+        }
+        remote.check_signatures(report.applied.as_ref(), &commit)?;
         report.compared = changed;
         self.reconcile(&remote, commit, releases.first(), recommended)
     }
@@ -159,11 +145,10 @@ remote.check_signatures(report.applied.as_ref(), &commit)?;
         remote.git.check_out(&commit, &directory)?;
         let source = (directory.as_path(), config.directory.as_str());
         let variables = &config.variables;
-        let mut spec = pipeline
-            .build(&Commit { stack: self.stack, branch: &config.branch, source, variables }, false)?;
+        let mut spec =
+            pipeline.build(&Commit { stack: self.stack, branch: &config.branch, source, variables }, false)?;
         let stack = self.stack.cloned().map(Stack::new);
-        let stack =
-            stack.map(|new| Stack { commit: Some(commit.clone()), variables: variables.clone(), ..new });
+        let stack = stack.map(|new| Stack { commit: Some(commit.clone()), variables: variables.clone(), ..new });
         let mut edits = pinned_digests(&mut spec);
         let request = ApplyRequest { stack, ..ApplyRequest::unconditional(spec) };
         let mut plan = pipeline.plan(&request)?;
@@ -236,7 +221,9 @@ remote.check_signatures(report.applied.as_ref(), &commit)?;
             changed.extend(edited);
         }
         if changed.is_empty() {
-            return Ok(Some("cannot propose changes for review: the affected values are computed, not literals".into()));
+            return Ok(Some(
+                "cannot propose changes for review: the affected values are computed, not literals".into(),
+            ));
         }
         let commit = remote.propose(
             parent,
@@ -255,23 +242,29 @@ remote.check_signatures(report.applied.as_ref(), &commit)?;
 /// Decides if the fetched `commit` must be built and compared, and updates `report`. An attempt counts as failed until it succeeds.
 ///
 /// `before` is the previous outcome, and `changed` the version at which the stack last changed.
-fn begin_attempt(report: &mut SyncReport, before: SyncOutcome, commit: &CommitId, changed: Option<StateVersion>, is_proposed: bool) -> bool {
-if report.fetched.replace(commit.clone()).as_ref() != Some(commit) {
-            report.failures = 0;
-        }
-        let is_settled = report.applied.as_ref() == Some(commit) && report.compared >= changed && report.failures == 0;
-        if is_settled && is_proposed && before != SyncOutcome::Unreachable {
-            report.outcome = if before == SyncOutcome::Healed { SyncOutcome::InSync } else { before };
-            report.details.retain(|_| before != SyncOutcome::Healed);
-            return false;
-        }
-        report.outcome = SyncOutcome::Failed;
-        report.failures = report.failures.saturating_add(1);
-        // A build failure may be transient, so retry with exponential backoff.
-        if !report.failures.is_power_of_two() && (before == SyncOutcome::Failed || report.failures == FOR_GOOD) {
-            return false;
-        }
-        true
+fn begin_attempt(
+    report: &mut SyncReport,
+    before: SyncOutcome,
+    commit: &CommitId,
+    changed: Option<StateVersion>,
+    is_proposed: bool,
+) -> bool {
+    if report.fetched.replace(commit.clone()).as_ref() != Some(commit) {
+        report.failures = 0;
+    }
+    let is_settled = report.applied.as_ref() == Some(commit) && report.compared >= changed && report.failures == 0;
+    if is_settled && is_proposed && before != SyncOutcome::Unreachable {
+        report.outcome = if before == SyncOutcome::Healed { SyncOutcome::InSync } else { before };
+        report.details.retain(|_| before != SyncOutcome::Healed);
+        return false;
+    }
+    report.outcome = SyncOutcome::Failed;
+    report.failures = report.failures.saturating_add(1);
+    // A build failure may be transient, so retry with exponential backoff.
+    if !report.failures.is_power_of_two() && (before == SyncOutcome::Failed || report.failures == FOR_GOOD) {
+        return false;
+    }
+    true
 }
 
 /// Returns the line about a change in the message of a commit.
@@ -331,7 +324,10 @@ fn config_files(source: &Path, directory: &Path) -> BTreeMap<PathBuf, String> {
             {
                 bytes += found.len();
                 files.extend(
-                    (bytes <= MAX_BYTES).then(|| fs::read_to_string(entry.path()).ok()).flatten().map(|text| (path, text)),
+                    (bytes <= MAX_BYTES)
+                        .then(|| fs::read_to_string(entry.path()).ok())
+                        .flatten()
+                        .map(|text| (path, text)),
                 );
             }
         }
@@ -341,36 +337,58 @@ fn config_files(source: &Path, directory: &Path) -> BTreeMap<PathBuf, String> {
 
 #[cfg(test)]
 mod tests {
-use super::*;
+    use super::*;
 
-fn commit(digit: &str) -> CommitId { digit.repeat(40).parse().unwrap() }
+    fn commit(digit: &str) -> CommitId {
+        digit.repeat(40).parse().unwrap()
+    }
 
-fn in_sync() -> SyncReport {
-SyncReport { recommended: None, at: icefield_spec::Timestamp::EPOCH, outcome: SyncOutcome::InSync, fetched: Some(commit("a")), applied: Some(commit("a")), compared: None, details: Vec::new(), failures: 0 }
-}
+    fn in_sync() -> SyncReport {
+        SyncReport {
+            recommended: None,
+            at: icefield_spec::Timestamp::EPOCH,
+            outcome: SyncOutcome::InSync,
+            fetched: Some(commit("a")),
+            applied: Some(commit("a")),
+            compared: None,
+            details: Vec::new(),
+            failures: 0,
+        }
+    }
 
-fn attempts(report: &mut SyncReport, digit: &str) -> bool { begin_attempt(report, report.outcome, &commit(digit), None, true) }
+    fn attempts(report: &mut SyncReport, digit: &str) -> bool {
+        begin_attempt(report, report.outcome, &commit(digit), None, true)
+    }
 
-#[test]
-fn an_applied_commit_is_built_again_only_after_the_stack_changed() {
-let mut report = in_sync();
-assert!(!attempts(&mut report, "a"));
-assert_eq!(report.outcome, SyncOutcome::InSync);
-assert!(begin_attempt(&mut report, SyncOutcome::InSync, &commit("a"), "7".parse().ok(), true));
-}
+    #[test]
+    fn an_applied_commit_is_built_again_only_after_the_stack_changed() {
+        let mut report = in_sync();
+        assert!(!attempts(&mut report, "a"));
+        assert_eq!(report.outcome, SyncOutcome::InSync);
+        assert!(begin_attempt(&mut report, SyncOutcome::InSync, &commit("a"), "7".parse().ok(), true));
+    }
 
-#[test]
-fn a_failing_build_is_retried_with_exponential_backoff() {
-let mut report = in_sync();
-let mut tried = Vec::new();
-for poll in 1..=20 { if attempts(&mut report, "b") { tried.push(poll); } }
-assert_eq!(tried, [1, 2, 4, 8, 16]);
-}
+    #[test]
+    fn a_failing_build_is_retried_with_exponential_backoff() {
+        let mut report = in_sync();
+        let mut tried = Vec::new();
+        for poll in 1..=20 {
+            if attempts(&mut report, "b") {
+                tried.push(poll);
+            }
+        }
+        assert_eq!(tried, [1, 2, 4, 8, 16]);
+    }
 
-#[test]
-fn a_failed_rollout_waits_for_a_new_commit_even_after_an_outage() {
-let mut report = SyncReport { fetched: Some(commit("b")), failures: FOR_GOOD, outcome: SyncOutcome::Unreachable, ..in_sync() };
-assert!(!attempts(&mut report, "b"));
-assert!(attempts(&mut report, "c"));
-}
+    #[test]
+    fn a_failed_rollout_waits_for_a_new_commit_even_after_an_outage() {
+        let mut report = SyncReport {
+            fetched: Some(commit("b")),
+            failures: FOR_GOOD,
+            outcome: SyncOutcome::Unreachable,
+            ..in_sync()
+        };
+        assert!(!attempts(&mut report, "b"));
+        assert!(attempts(&mut report, "c"));
+    }
 }

@@ -5,37 +5,18 @@ use std::collections::BTreeMap;
 use std::io;
 use std::io::Write;
 use std::path::Path;
-use crate::Proposal;
-use crate::flake_machine;
-use crate::propose;
-use icefield_build::packages;
-use icefield_build::BuildOptions;
-use icefield_build::Scope;
-use icefield_build::BuildListener;
-use icefield_command::ROOT_FILE;
-use icefield_command::CommandError;
-use icefield_compose::compose::ProjectFiles;
-use icefield_api::BranchName;
-use icefield_api::RegistryLogin;
-use icefield_api::RegistryLoginRequest;
+
+use icefield_api::{BranchName, RegistryLogin, RegistryLoginRequest};
+use icefield_build::{BuildListener, BuildOptions, Scope, packages};
 use icefield_cluster::state::packages_of;
+use icefield_command::{CommandError, ROOT_FILE};
+use icefield_compose::compose::ProjectFiles;
 use icefield_lang::TeamContext;
-use icefield_nix::Nix;
-use icefield_nix::is_needed;
-use icefield_spec::Base;
-use icefield_spec::Name;
-use icefield_spec::NixModule;
-use icefield_spec::Package;
-use icefield_spec::PushPolicy;
-use icefield_spec::Run;
-use icefield_spec::Spec;
-use icefield_spec::StorePath;
-use icefield_spec::Unit;
-use icefield_spec::Vmm;
-use serde::Deserialize;
-use serde::Serialize;
+use icefield_nix::{Nix, is_needed};
+use icefield_spec::{Base, Name, NixModule, Package, PushPolicy, Run, Spec, StorePath, Unit, Vmm};
+use serde::{Deserialize, Serialize};
 
-
+use crate::{Proposal, flake_machine, propose};
 
 /// The directory within `/tmp` that gets the closures, as a binary cache.
 pub(super) const CLOSURES: &str = "closures";
@@ -72,24 +53,36 @@ pub(super) fn units(spec: &mut Spec) -> impl Iterator<Item = (Option<&Name>, &mu
     services.chain(spec.jobs.values_mut().map(|job| (job.namespace.as_ref(), &mut job.unit)))
 }
 
-
 /// The language front end of a build, which also shows the user the diagnostics.
 pub trait Evaluator {
-/// Returns the files of the project in `directory`, from which a missing `icefield.star` is generated.
-fn project(&self, directory: &Path) -> impl ProjectFiles;
+    /// Returns the files of the project in `directory`, from which a missing `icefield.star` is generated.
+    fn project(&self, directory: &Path) -> impl ProjectFiles;
 
-/// Evaluates the `icefield.star` in `directory`, or `text` in its place.
-fn evaluate(&self, directory: &Path, text: Option<String>, variables: BTreeMap<String, String>, team: Option<TeamContext>) -> Result<Spec, CommandError>;
+    /// Evaluates the `icefield.star` in `directory`, or `text` in its place.
+    fn evaluate(
+        &self,
+        directory: &Path,
+        text: Option<String>,
+        variables: BTreeMap<String, String>,
+        team: Option<TeamContext>,
+    ) -> Result<Spec, CommandError>;
 }
 
 /// Runs a job inside the sandbox, and writes the response and the packages to `output`.
-pub fn run_build(BuildJob { directory, policy, step }: BuildJob, mut build: BuildOptions, evaluator: &impl Evaluator, listener: &dyn BuildListener, output: &mut dyn Write) -> Result<(), CommandError> {
+pub fn run_build(
+    BuildJob { directory, policy, step }: BuildJob,
+    mut build: BuildOptions,
+    evaluator: &impl Evaluator,
+    listener: &dyn BuildListener,
+    output: &mut dyn Write,
+) -> Result<(), CommandError> {
     let directory = packages::within(Path::new("/source"), &directory)?;
     let mut spec = match step {
         BuildStep::Evaluate { team, branch, variables } => {
             let is_team = team.is_some();
-            let mut spec = evaluate(&directory, team.map(|team| *team), &branch, variables, &policy, evaluator, listener)?;
-customise(&mut spec, if is_team { policy.customise.as_ref() } else { None })?;
+            let mut spec =
+                evaluate(&directory, team.map(|team| *team), &branch, variables, &policy, evaluator, listener)?;
+            customise(&mut spec, if is_team { policy.customise.as_ref() } else { None })?;
             if is_team {
                 // Those of the fleet are there only to check the team's file.
                 spec.bases.values_mut().for_each(|base| *base = Base { unmanaged: true, ..Base::default() });
@@ -117,10 +110,10 @@ customise(&mut spec, if is_team { policy.customise.as_ref() } else { None })?;
         let name = path.base_name().parse().map_err(io::Error::other)?;
         files.extend(packed.open_nar(&name)?.map(|(file, size)| (path.clone(), file, size)));
     }
-    write(output, &BuildResponse {
-        packages: Some(files.iter().map(|(path, _, size)| (path.clone(), *size)).collect()),
-        spec,
-    })?;
+    write(
+        output,
+        &BuildResponse { packages: Some(files.iter().map(|(path, _, size)| (path.clone(), *size)).collect()), spec },
+    )?;
     files.into_iter().try_for_each(|(_, mut file, _)| io::copy(&mut file, output).map(drop))?;
     Ok(output.flush()?)
 }
@@ -135,7 +128,10 @@ fn evaluate(
     team: Option<TeamContext>,
     branch: &BranchName,
     variables: BTreeMap<String, String>,
-    policy: &PushPolicy, evaluator: &impl Evaluator, listener: &dyn BuildListener) -> Result<Spec, CommandError> {
+    policy: &PushPolicy,
+    evaluator: &impl Evaluator,
+    listener: &dyn BuildListener,
+) -> Result<Spec, CommandError> {
     if directory.join(ROOT_FILE).exists() {
         listener.note(&format!("found {ROOT_FILE}"));
         return evaluator.evaluate(directory, None, variables, team);
@@ -143,12 +139,8 @@ fn evaluate(
     let mut team = team.ok_or_else(|| CommandError::new(format!("the branch has no {ROOT_FILE}")))?;
     let text = match propose(&team.stack.repository, &evaluator.project(directory))? {
         Proposal::Flake => {
-            let name = team
-                .stack
-                .branch
-                .clone()
-                .map_or_else(|| Name::new(branch.as_str()), Ok)
-                .map_err(io::Error::other)?;
+            let name =
+                team.stack.branch.clone().map_or_else(|| Name::new(branch.as_str()), Ok).map_err(io::Error::other)?;
             // The machines of a flake belong together.
             team.namespace = team.stack.team().clone();
             listener.note(&format!(
@@ -158,7 +150,9 @@ fn evaluate(
             flake_machine(&name, branch.as_str(), policy)
         }
         Proposal::Application { found, starlark } => {
-            listener.note(&format!("found {found} and no {ROOT_FILE}, so this generated one is used. Commit it to customize it:"));
+            listener.note(&format!(
+                "found {found} and no {ROOT_FILE}, so this generated one is used. Commit it to customize it:"
+            ));
             listener.note(&format!("┈┈┈ {ROOT_FILE}\n{}\n┈┈┈", starlark.trim_end()));
             starlark
         }

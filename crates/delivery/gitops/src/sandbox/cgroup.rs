@@ -1,8 +1,7 @@
 //! The cgroup of a build. It also accounts for unmapped memory, such as tmpfs files and socket buffers.
 
-use std::fs;
-use std::io;
 use std::path::PathBuf;
+use std::{fs, io};
 
 use icefield_cgroup::{Cgroups, oom_kills};
 use icefield_spec::{Bytes, Cpu};

@@ -63,7 +63,9 @@ fn prepare(has_users: bool, is_outside: bool) -> io::Result<()> {
         for addresses in CLOUD_METADATA_NETWORKS.iter() {
             let added = Command::new("ip").args(["route", "add", "unreachable", addresses]).status();
             if !added.is_ok_and(|status| status.success()) {
-                return Err(io::Error::other("cannot block the metadata service with ip (Debian: apt install iproute2)"));
+                return Err(io::Error::other(
+                    "cannot block the metadata service with ip (Debian: apt install iproute2)",
+                ));
             }
         }
     }

@@ -1,10 +1,9 @@
 //! The bubblewrap arguments, which determine what a sandbox sees of the host.
 
 use std::ffi::OsStr;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fs, io};
 
 use rustix::process::geteuid;
 

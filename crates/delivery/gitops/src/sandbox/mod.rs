@@ -11,8 +11,8 @@
 //! It has no Nix daemon socket, Podman socket or certificate. `entry` drops the remaining privileges, and `watchdog` kills a build that
 //! exceeds its limits. It has its own PID namespace, so all processes die with PID 1.
 
-mod entry;
 mod cgroup;
+mod entry;
 mod layout;
 mod watchdog;
 
@@ -27,8 +27,8 @@ use icefield_spec::PushPolicy;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-pub use self::entry::enter_sandbox;
 use self::cgroup::BuildCgroup;
+pub use self::entry::enter_sandbox;
 use self::watchdog::Watchdog;
 use crate::PushError;
 use crate::directories::remove_tree;
@@ -168,7 +168,9 @@ fn connect(process: i32, search_path: &OsString) -> Result<(KillOnDrop, io::Pipe
     let spawned = command.stdin(signals).stdout(ends).stderr(Stdio::null()).spawn();
     drop(command);
     let failed = |error| {
-        PushError::NoSandbox(format!("cannot set up networking with slirp4netns (Debian: apt install slirp4netns): {error}"))
+        PushError::NoSandbox(format!(
+            "cannot set up networking with slirp4netns (Debian: apt install slirp4netns): {error}"
+        ))
     };
     let child = KillOnDrop(spawned.map_err(failed)?);
     ready.read_exact(&mut [0]).map_err(failed)?;

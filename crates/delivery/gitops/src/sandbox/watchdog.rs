@@ -3,13 +3,12 @@
 //! Not every endpoint may create a cgroup, and disk quotas need a file system that not every server has.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::Scope;
 use std::time::Instant;
+use std::{fs, io};
 
 use icefield_spec::Millis;
 use procfs::Current as _;

@@ -75,7 +75,9 @@ impl PackReader<'_> {
         let size = rest << 4 | u64::from(first & 15);
         match kind {
             BLOB => check_size("a file", size, MAX_BLOB_SIZE)?,
-            OFFSET_DELTA => number(|| Ok(self.bytes::<1>()?[0])).and_then(|_| check_size("a delta", size, MAX_DELTA_SIZE))?,
+            OFFSET_DELTA => {
+                number(|| Ok(self.bytes::<1>()?[0])).and_then(|_| check_size("a delta", size, MAX_DELTA_SIZE))?
+            }
             NAMED_DELTA => self.bytes::<20>().and_then(|_| check_size("a delta", size, MAX_DELTA_SIZE))?,
             _ => check_size("a commit or tree", size, MAX_METADATA_SIZE)?,
         }

@@ -151,8 +151,13 @@ mod tests {
     #[test]
     fn a_request_is_read_up_to_its_pack() {
         let one = "1".repeat(40);
-        let lines =
-            [&format!("shallow {one}"), &format!("{ZERO_ID} {one} refs/heads/main\0 push-options"), "", "dry-run\n", ""];
+        let lines = [
+            &format!("shallow {one}"),
+            &format!("{ZERO_ID} {one} refs/heads/main\0 push-options"),
+            "",
+            "dry-run\n",
+            "",
+        ];
         let request = read(&lines.map(str::to_owned)).unwrap();
         assert_eq!((request.options, request.shallow.len()), (vec!["dry-run".to_owned()], 1));
         assert_eq!(request.updates, [RefUpdate { name: "refs/heads/main".into(), from: None, to: one.parse().ok() }]);

@@ -153,7 +153,8 @@ impl Writer<'_> {
                     (nodes, name)
                 }
                 (Reference::Nixpkgs { .. }, _) => {
-                    let reason = format!("{source} is not a flake; use a reference like \".#web\" or \"github:o/r#web\"");
+                    let reason =
+                        format!("{source} is not a flake; use a reference like \".#web\" or \"github:o/r#web\"");
                     return Err(NixError::Declared { what: what.to_owned(), reason });
                 }
                 (_, Some(node)) => (format!("import ./icefield/hive.nix {}", self.flake(source)?), node),

@@ -1,19 +1,10 @@
 //! Computes how many machines a pool needs for current and forecast replicas.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use icefield_api::Forecast;
-use icefield_api::ForecastUse;
-use icefield_api::NodeState;
-use icefield_api::NodeStatus;
-use icefield_api::ScalingBlocker;
-use icefield_api::Status;
-use icefield_cluster::reconcile::place_offline;
-use icefield_spec::Millis;
-use icefield_spec::Name;
-use icefield_spec::Spec;
-use icefield_spec::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
 
+use icefield_api::{Forecast, ForecastUse, NodeState, NodeStatus, ScalingBlocker, Status};
+use icefield_cluster::reconcile::place_offline;
+use icefield_spec::{Millis, Name, Spec, Timestamp};
 
 /// Returns a service's peak replica count from `now` until a new machine (which takes `startup_time`) and a replica on it could start.
 pub(super) fn expected_replicas(forecast: &Forecast, now: Timestamp, startup_time: Millis) -> u32 {
@@ -134,7 +125,9 @@ mod tests {
             expected: Vec::new(),
             changes: vec![(at(50), 2), (at(100), 8), (at(200), 12)],
         };
-        let expected = |forecast: &Forecast, startup_time: u64| expected_replicas(forecast, at(0), Millis::new(startup_time * 1_000));
+        let expected = |forecast: &Forecast, startup_time: u64| {
+            expected_replicas(forecast, at(0), Millis::new(startup_time * 1_000))
+        };
         assert_eq!([60, 90, 300].map(|startup_time| expected(&forecast, startup_time)), [3, 8, 12]);
         assert_eq!(expected(&Forecast { need: Some(1e9), ..forecast.clone() }, 0), 20);
         assert_eq!(expected(&Forecast { blocker: Some(ScalingBlocker::Pinned), ..forecast }, 300), 3);

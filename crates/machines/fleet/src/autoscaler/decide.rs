@@ -17,180 +17,209 @@ const MAX_DRAIN_CANDIDATES: usize = 8;
 /// The operations in flight. Each is saved before it begins, so that the next process can finish it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Pending {
-/// The machines that have not joined yet.
-pub(super) starts: BTreeMap<Name, Start>,
-/// Only this drain is ours; machines that users drain are never stopped.
-pub(super) drain: Option<Drain>,
+    /// The machines that have not joined yet.
+    pub(super) starts: BTreeMap<Name, Start>,
+    /// Only this drain is ours; machines that users drain are never stopped.
+    pub(super) drain: Option<Drain>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Start {
-pub(super) since: Timestamp,
-/// True once the start command has succeeded.
-pub(super) launched: bool,
+    pub(super) since: Timestamp,
+    /// True once the start command has succeeded.
+    pub(super) launched: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Drain {
-pub(super) node: Name,
-pub(super) since: Timestamp,
-/// True if the stop command may have run.
-pub(super) stopping: bool,
+    pub(super) node: Name,
+    pub(super) since: Timestamp,
+    /// True if the stop command may have run.
+    pub(super) stopping: bool,
 }
 
 /// A node of the pool, which may have no machine.
 #[derive(Debug)]
 pub(super) struct PoolNode {
-pub(super) state: NodeState,
-pub(super) joined: bool,
-pub(super) replicas: u32,
-pub(super) at_risk: bool,
-pub(super) has_volumes: bool,
+    pub(super) state: NodeState,
+    pub(super) joined: bool,
+    pub(super) replicas: u32,
+    pub(super) at_risk: bool,
+    pub(super) has_volumes: bool,
 }
 
 /// The pool at one moment.
 #[derive(Debug)]
 pub(super) struct Observation {
-pub(super) now: Timestamp,
-/// In the cluster's order.
-pub(super) nodes: Vec<(Name, PoolNode)>,
-/// The number of machines that the load needs.
-pub(super) needed: usize,
-/// True if nothing runs on the node of the pending drain any more.
-pub(super) drained: bool,
+    pub(super) now: Timestamp,
+    /// In the cluster's order.
+    pub(super) nodes: Vec<(Name, PoolNode)>,
+    /// The number of machines that the load needs.
+    pub(super) needed: usize,
+    /// True if nothing runs on the node of the pending drain any more.
+    pub(super) drained: bool,
 }
 
 impl Observation {
-pub(super) fn node(&self, name: &Name) -> Option<&PoolNode> { self.nodes.iter().find(|(own, _)| own == name).map(|(_, node)| node) }
+    pub(super) fn node(&self, name: &Name) -> Option<&PoolNode> {
+        self.nodes.iter().find(|(own, _)| own == name).map(|(_, node)| node)
+    }
 
-pub(super) fn usable(&self) -> usize { self.nodes.iter().filter(|(_, node)| is_usable(node.state)).count() }
+    pub(super) fn usable(&self) -> usize {
+        self.nodes.iter().filter(|(_, node)| is_usable(node.state)).count()
+    }
 }
 
 /// The earliest times for new operations.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Cooldowns {
-pub(super) scale_up: Timestamp,
-pub(super) scale_down: Timestamp,
+    pub(super) scale_up: Timestamp,
+    pub(super) scale_down: Timestamp,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ScaleAction {
-Start(Vec<Name>),
-/// Stop a machine that did not join in time.
-Abandon(Name),
-/// Drain the first of these whose replicas can move without downtime.
-DrainOneOf(Vec<Name>),
-CancelDrain(Name),
-Stop(Name),
+    Start(Vec<Name>),
+    /// Stop a machine that did not join in time.
+    Abandon(Name),
+    /// Drain the first of these whose replicas can move without downtime.
+    DrainOneOf(Vec<Name>),
+    CancelDrain(Name),
+    Stop(Name),
 }
 
 /// Returns the next action, if any. Machines that have joined must no longer be in `pending`.
 pub(super) fn decide(pool: &Observation, pending: &Pending, cooldowns: Cooldowns) -> Option<ScaleAction> {
-if let Some((name, _)) = pending.starts.iter().find(|(_, start)| pool.now > start.since + TIMEOUT) { return Some(ScaleAction::Abandon(name.clone())); }
+    if let Some((name, _)) = pending.starts.iter().find(|(_, start)| pool.now > start.since + TIMEOUT) {
+        return Some(ScaleAction::Abandon(name.clone()));
+    }
 
-let launched = |name: &Name| pending.starts.get(name).is_some_and(|start| start.launched);
-let missing = pool.needed.saturating_sub(pool.usable() + pending.starts.keys().filter(|name| launched(name)).count());
-if let Some(drain) = &pending.drain { return continue_drain(pool, drain, missing > 0); }
+    let launched = |name: &Name| pending.starts.get(name).is_some_and(|start| start.launched);
+    let missing =
+        pool.needed.saturating_sub(pool.usable() + pending.starts.keys().filter(|name| launched(name)).count());
+    if let Some(drain) = &pending.drain {
+        return continue_drain(pool, drain, missing > 0);
+    }
 
-if missing > 0 && pool.now >= cooldowns.scale_up {
-let mut free: Vec<Name> = pool.nodes.iter().filter(|(name, node)| node.state == NodeState::Joining && !node.joined && !launched(name)).map(|(name, _)| name.clone()).collect();
-// An interrupted start may have created its machine, so it is repeated before another one is paid for.
-free.sort_by_key(|name| !pending.starts.contains_key(name));
-free.truncate(missing.min(MAX_CONCURRENT_STARTS));
-return (!free.is_empty()).then_some(ScaleAction::Start(free));
-}
+    if missing > 0 && pool.now >= cooldowns.scale_up {
+        let mut free: Vec<Name> = pool
+            .nodes
+            .iter()
+            .filter(|(name, node)| node.state == NodeState::Joining && !node.joined && !launched(name))
+            .map(|(name, _)| name.clone())
+            .collect();
+        // An interrupted start may have created its machine, so it is repeated before another one is paid for.
+        free.sort_by_key(|name| !pending.starts.contains_key(name));
+        free.truncate(missing.min(MAX_CONCURRENT_STARTS));
+        return (!free.is_empty()).then_some(ScaleAction::Start(free));
+    }
 
-if pool.needed < pool.usable() && pool.now >= cooldowns.scale_down {
-// Reversed, so that ties go to the highest number.
-let mut candidates: Vec<_> = pool.nodes.iter().rev().filter(|(_, node)| node.state == NodeState::Ready && !node.has_volumes).collect();
-candidates.sort_by_key(|(_, node)| (!node.at_risk, node.replicas));
-return Some(ScaleAction::DrainOneOf(candidates.into_iter().take(MAX_DRAIN_CANDIDATES).map(|(name, _)| name.clone()).collect()));
-}
-None
+    if pool.needed < pool.usable() && pool.now >= cooldowns.scale_down {
+        // Reversed, so that ties go to the highest number.
+        let mut candidates: Vec<_> =
+            pool.nodes.iter().rev().filter(|(_, node)| node.state == NodeState::Ready && !node.has_volumes).collect();
+        candidates.sort_by_key(|(_, node)| (!node.at_risk, node.replicas));
+        return Some(ScaleAction::DrainOneOf(
+            candidates.into_iter().take(MAX_DRAIN_CANDIDATES).map(|(name, _)| name.clone()).collect(),
+        ));
+    }
+    None
 }
 
 fn continue_drain(pool: &Observation, drain: &Drain, needed: bool) -> Option<ScaleAction> {
-let stop = Some(ScaleAction::Stop(drain.node.clone()));
-let cancel = Some(ScaleAction::CancelDrain(drain.node.clone()));
-let Some(node) = pool.node(&drain.node) else { return cancel };
-// The record may be days old. If a user has put the node back to work since, it is no longer ours to stop.
-if node.has_volumes || matches!(node.state, NodeState::Ready | NodeState::Cordoned) { return cancel; }
-if drain.stopping && node.replicas == 0 { return stop; }
-if needed || node.state != NodeState::Draining { return cancel; }
-if pool.drained { return stop; }
-if pool.now > drain.since + TIMEOUT { cancel } else { None }
+    let stop = Some(ScaleAction::Stop(drain.node.clone()));
+    let cancel = Some(ScaleAction::CancelDrain(drain.node.clone()));
+    let Some(node) = pool.node(&drain.node) else { return cancel };
+    // The record may be days old. If a user has put the node back to work since, it is no longer ours to stop.
+    if node.has_volumes || matches!(node.state, NodeState::Ready | NodeState::Cordoned) {
+        return cancel;
+    }
+    if drain.stopping && node.replicas == 0 {
+        return stop;
+    }
+    if needed || node.state != NodeState::Draining {
+        return cancel;
+    }
+    if pool.drained {
+        return stop;
+    }
+    if pool.now > drain.since + TIMEOUT { cancel } else { None }
 }
 
 #[cfg(test)]
 mod tests {
-use NodeState::{Draining, Joining, Lost, Ready, Suspect};
-use ScaleAction::{Abandon, CancelDrain, DrainOneOf, Stop};
+    use NodeState::{Draining, Joining, Lost, Ready, Suspect};
+    use ScaleAction::{Abandon, CancelDrain, DrainOneOf, Stop};
 
-use super::*;
+    use super::*;
 
-const NOW: Timestamp = Timestamp::EPOCH;
-const LATER: Timestamp = Timestamp::from_millis(3_600_000);
-const NO_COOLDOWN: Cooldowns = Cooldowns { scale_up: NOW, scale_down: NOW };
+    const NOW: Timestamp = Timestamp::EPOCH;
+    const LATER: Timestamp = Timestamp::from_millis(3_600_000);
+    const NO_COOLDOWN: Cooldowns = Cooldowns { scale_up: NOW, scale_down: NOW };
 
-fn web(number: usize) -> Name { format!("web-{number}").parse().unwrap() }
+    fn web(number: usize) -> Name {
+        format!("web-{number}").parse().unwrap()
+    }
 
-fn pool(states: &[NodeState], needed: usize) -> Observation {
-let node = |(number, &state)| (web(number), PoolNode { state, joined: state != Joining, replicas: 0, at_risk: false, has_volumes: false });
-Observation { now: NOW, nodes: (1..).zip(states).map(node).collect(), needed, drained: false }
-}
+    fn pool(states: &[NodeState], needed: usize) -> Observation {
+        let node = |(number, &state)| {
+            (web(number), PoolNode { state, joined: state != Joining, replicas: 0, at_risk: false, has_volumes: false })
+        };
+        Observation { now: NOW, nodes: (1..).zip(states).map(node).collect(), needed, drained: false }
+    }
 
-fn while_draining(pool: &Observation, stopping: bool) -> Option<ScaleAction> {
-let drain = Some(Drain { node: web(2), since: NOW, stopping });
-decide(pool, &Pending { drain, ..Pending::default() }, NO_COOLDOWN)
-}
+    fn while_draining(pool: &Observation, stopping: bool) -> Option<ScaleAction> {
+        let drain = Some(Drain { node: web(2), since: NOW, stopping });
+        decide(pool, &Pending { drain, ..Pending::default() }, NO_COOLDOWN)
+    }
 
-#[test]
-fn lost_and_manually_drained_machines_are_replaced_but_suspect_ones_are_not() {
-let pool = pool(&[Suspect, Lost, Draining, Joining, Joining, Joining], 3);
-assert_eq!(decide(&pool, &Pending::default(), NO_COOLDOWN), Some(ScaleAction::Start(vec![web(4), web(5)])));
-assert_eq!(decide(&pool, &Pending::default(), Cooldowns { scale_up: LATER, ..NO_COOLDOWN }), None);
-}
+    #[test]
+    fn lost_and_manually_drained_machines_are_replaced_but_suspect_ones_are_not() {
+        let pool = pool(&[Suspect, Lost, Draining, Joining, Joining, Joining], 3);
+        assert_eq!(decide(&pool, &Pending::default(), NO_COOLDOWN), Some(ScaleAction::Start(vec![web(4), web(5)])));
+        assert_eq!(decide(&pool, &Pending::default(), Cooldowns { scale_up: LATER, ..NO_COOLDOWN }), None);
+    }
 
-#[test]
-fn a_start_is_repeated_if_interrupted_and_abandoned_after_the_timeout() {
-let mut pool = pool(&[Joining, Joining], 1);
-let pending = |launched| Pending { starts: [(web(2), Start { since: NOW, launched })].into(), drain: None };
-assert_eq!(decide(&pool, &pending(true), NO_COOLDOWN), None);
-assert_eq!(decide(&pool, &pending(false), NO_COOLDOWN), Some(ScaleAction::Start(vec![web(2)])));
-pool.now = LATER;
-assert_eq!(decide(&pool, &pending(true), NO_COOLDOWN), Some(Abandon(web(2))));
-}
+    #[test]
+    fn a_start_is_repeated_if_interrupted_and_abandoned_after_the_timeout() {
+        let mut pool = pool(&[Joining, Joining], 1);
+        let pending = |launched| Pending { starts: [(web(2), Start { since: NOW, launched })].into(), drain: None };
+        assert_eq!(decide(&pool, &pending(true), NO_COOLDOWN), None);
+        assert_eq!(decide(&pool, &pending(false), NO_COOLDOWN), Some(ScaleAction::Start(vec![web(2)])));
+        pool.now = LATER;
+        assert_eq!(decide(&pool, &pending(true), NO_COOLDOWN), Some(Abandon(web(2))));
+    }
 
-#[test]
-fn scale_down_prefers_risky_then_empty_machines_and_spares_data() {
-let mut pool = pool(&[Ready; 5], 1);
-pool.nodes[0].1.at_risk = true;
-pool.nodes[3].1.replicas = 2;
-pool.nodes[4].1.has_volumes = true;
-assert_eq!(decide(&pool, &Pending::default(), NO_COOLDOWN), Some(DrainOneOf([1, 3, 2, 4].map(web).into())));
-assert_eq!(decide(&pool, &Pending::default(), Cooldowns { scale_down: LATER, ..NO_COOLDOWN }), None);
-}
+    #[test]
+    fn scale_down_prefers_risky_then_empty_machines_and_spares_data() {
+        let mut pool = pool(&[Ready; 5], 1);
+        pool.nodes[0].1.at_risk = true;
+        pool.nodes[3].1.replicas = 2;
+        pool.nodes[4].1.has_volumes = true;
+        assert_eq!(decide(&pool, &Pending::default(), NO_COOLDOWN), Some(DrainOneOf([1, 3, 2, 4].map(web).into())));
+        assert_eq!(decide(&pool, &Pending::default(), Cooldowns { scale_down: LATER, ..NO_COOLDOWN }), None);
+    }
 
-#[test]
-fn a_machine_is_stopped_only_when_it_is_empty_and_not_needed() {
-let mut pool = pool(&[Ready, Draining], 1);
-assert_eq!(while_draining(&pool, false), None);
-pool.now = LATER;
-assert_eq!(while_draining(&pool, false), Some(CancelDrain(web(2))));
-pool.drained = true;
-assert_eq!(while_draining(&pool, false), Some(Stop(web(2))));
-pool.needed = 2;
-assert_eq!(while_draining(&pool, false), Some(CancelDrain(web(2))));
-}
+    #[test]
+    fn a_machine_is_stopped_only_when_it_is_empty_and_not_needed() {
+        let mut pool = pool(&[Ready, Draining], 1);
+        assert_eq!(while_draining(&pool, false), None);
+        pool.now = LATER;
+        assert_eq!(while_draining(&pool, false), Some(CancelDrain(web(2))));
+        pool.drained = true;
+        assert_eq!(while_draining(&pool, false), Some(Stop(web(2))));
+        pool.needed = 2;
+        assert_eq!(while_draining(&pool, false), Some(CancelDrain(web(2))));
+    }
 
-#[test]
-fn an_interrupted_stop_is_finished_unless_the_node_is_back_in_use() {
-for state in [Draining, Lost, Joining] {
-let mut pool = pool(&[Ready, state], 2);
-assert_eq!(while_draining(&pool, true), Some(Stop(web(2))));
-pool.nodes[1].1.has_volumes = true;
-assert_eq!(while_draining(&pool, true), Some(CancelDrain(web(2))));
-}
-assert_eq!(while_draining(&pool(&[Ready, Ready], 1), true), Some(CancelDrain(web(2))));
-}
+    #[test]
+    fn an_interrupted_stop_is_finished_unless_the_node_is_back_in_use() {
+        for state in [Draining, Lost, Joining] {
+            let mut pool = pool(&[Ready, state], 2);
+            assert_eq!(while_draining(&pool, true), Some(Stop(web(2))));
+            pool.nodes[1].1.has_volumes = true;
+            assert_eq!(while_draining(&pool, true), Some(CancelDrain(web(2))));
+        }
+        assert_eq!(while_draining(&pool(&[Ready, Ready], 1), true), Some(CancelDrain(web(2))));
+    }
 }

@@ -7,302 +7,350 @@ mod capacity;
 mod decide;
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::fs::File;
-use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
+use std::{fs, io};
+
 use futures_util::future::join_all;
 use icefield_api::operations::AddNote;
-use icefield_api::DrainOutcome;
-use icefield_api::NodeAction;
-use icefield_api::NodeState;
-use icefield_api::NodeStatus;
-use icefield_api::NoteRequest;
-use icefield_api::PinReason;
-use icefield_api::Status;
+use icefield_api::{DrainOutcome, NodeAction, NodeState, NodeStatus, NoteRequest, PinReason, Status};
 use icefield_client::Client;
-use icefield_command::client::NO_WAIT;
-use icefield_command::client::applied_spec;
-use icefield_command::environment::home;
-use icefield_command::environment::now;
+use icefield_command::client::{NO_WAIT, applied_spec};
+use icefield_command::environment::{home, now};
 use icefield_command::format::count;
 use icefield_command::private_files::private_directory;
-use icefield_command::CommandError;
-use icefield_command::Reporter;
-use icefield_spec::Millis;
-use icefield_spec::Name;
-use icefield_spec::Spec;
-use icefield_spec::Timestamp;
+use icefield_command::{CommandError, Reporter};
+use icefield_spec::{Millis, Name, Spec, Timestamp};
 use tokio::process::Command;
-use self::capacity::any_is_empty;
-use self::capacity::current_spec;
-use self::capacity::expected_replicas;
-use self::capacity::lacks_capacity;
-use self::capacity::needed_machines;
-use self::decide::Cooldowns;
-use self::decide::Drain;
-use self::decide::Observation;
-use self::decide::Pending;
-use self::decide::PoolNode;
-use self::decide::ScaleAction;
-use self::decide::Start;
-use self::decide::TIMEOUT;
-use self::decide::decide;
-use crate::join::TokenHolder;
-use crate::join::create_token;
+
+use self::capacity::{any_is_empty, current_spec, expected_replicas, lacks_capacity, needed_machines};
+use self::decide::{Cooldowns, Drain, Observation, Pending, PoolNode, ScaleAction, Start, TIMEOUT, decide};
+use crate::join::{TokenHolder, create_token};
 use crate::known_cluster::KnownCluster;
-
-
 
 const START_BACKOFF: Millis = Millis::new(60_000);
 
 /// The settings of an [`Autoscaler`].
 #[derive(Debug)]
 pub struct AutoscalerConfig {
-/// The pool. Its declared count is the maximum number of machines.
-pub pool: Name,
-/// An idempotent shell command that starts `$ICEFIELD_NODE`, which joins with `$ICEFIELD_JOIN_TOKEN`.
-pub start: String,
-/// An idempotent shell command that stops `$ICEFIELD_NODE`.
-pub stop: String,
-/// The minimum number of machines.
-pub min: u32,
-/// The time for which a machine must be unneeded before it is drained.
-pub scale_down_delay: Millis,
-/// The assumed time for a machine to join, until one was measured.
-pub startup_time: Millis,
+    /// The pool. Its declared count is the maximum number of machines.
+    pub pool: Name,
+    /// An idempotent shell command that starts `$ICEFIELD_NODE`, which joins with `$ICEFIELD_JOIN_TOKEN`.
+    pub start: String,
+    /// An idempotent shell command that stops `$ICEFIELD_NODE`.
+    pub stop: String,
+    /// The minimum number of machines.
+    pub min: u32,
+    /// The time for which a machine must be unneeded before it is drained.
+    pub scale_down_delay: Millis,
+    /// The assumed time for a machine to join, until one was measured.
+    pub startup_time: Millis,
 }
 
 impl AutoscalerConfig {
-fn max(&self, spec: &Spec) -> Result<u32, CommandError> {
-spec.pools.get(&self.pool).map(|pool| pool.count).ok_or_else(|| CommandError::new(format!("the cluster has no pool {}", self.pool)))
-}
+    fn max(&self, spec: &Spec) -> Result<u32, CommandError> {
+        spec.pools
+            .get(&self.pool)
+            .map(|pool| pool.count)
+            .ok_or_else(|| CommandError::new(format!("the cluster has no pool {}", self.pool)))
+    }
 }
 
 /// The autoscaler of one pool.
 pub struct Autoscaler<'a> {
-client: Client,
-config: AutoscalerConfig,
-reporter: &'a dyn Reporter,
-state_file: PathBuf,
-_lock: File,
-pending: Pending,
-cooldowns: Cooldowns,
-opened: Timestamp,
-/// The longest time that a machine took to join.
-measured_startup: Option<Millis>,
+    client: Client,
+    config: AutoscalerConfig,
+    reporter: &'a dyn Reporter,
+    state_file: PathBuf,
+    _lock: File,
+    pending: Pending,
+    cooldowns: Cooldowns,
+    opened: Timestamp,
+    /// The longest time that a machine took to join.
+    measured_startup: Option<Millis>,
 }
 
 impl<'a> Autoscaler<'a> {
-/// Locks the pool's state file, and loads the operations that a previous process left unfinished.
-///
-/// # Errors
-/// The settings do not fit the pool, or the state file is locked, corrupt, or from another cluster.
-pub async fn open(client: Client, config: AutoscalerConfig, reporter: &'a dyn Reporter) -> Result<Self, CommandError> {
-let AutoscalerConfig { pool, min, .. } = &config;
-let spec = applied_spec(&client).await?;
-let max = config.max(&spec)?;
-if *min > max { return Err(CommandError::new(format!("--min is {min}, but the pool's count is {max}"))); }
+    /// Locks the pool's state file, and loads the operations that a previous process left unfinished.
+    ///
+    /// # Errors
+    /// The settings do not fit the pool, or the state file is locked, corrupt, or from another cluster.
+    pub async fn open(
+        client: Client,
+        config: AutoscalerConfig,
+        reporter: &'a dyn Reporter,
+    ) -> Result<Self, CommandError> {
+        let AutoscalerConfig { pool, min, .. } = &config;
+        let spec = applied_spec(&client).await?;
+        let max = config.max(&spec)?;
+        if *min > max {
+            return Err(CommandError::new(format!("--min is {min}, but the pool's count is {max}")));
+        }
 
-let directory = private_directory(&home()?.join("autoscaler").join(spec.cluster.as_str()))?;
-KnownCluster::recognise(&client, &directory).await?.remember(&directory)?;
-let state_file = directory.join(format!("pool-{pool}.json"));
-let lock = File::create(state_file.with_extension("lock"))?;
-lock.try_lock().map_err(|error| CommandError::caused_by(format!("another autoscaler is running for pool {pool}"), &error))?;
-let pending = match fs::read(&state_file).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
-Ok(pending) => pending,
-Err(error) if error.kind() == io::ErrorKind::NotFound => Pending::default(),
-Err(error) => return Err(CommandError::caused_by(format!("cannot read {}", state_file.display()), &error).hint("delete it, and uncordon any node that was left draining")),
-};
+        let directory = private_directory(&home()?.join("autoscaler").join(spec.cluster.as_str()))?;
+        KnownCluster::recognise(&client, &directory).await?.remember(&directory)?;
+        let state_file = directory.join(format!("pool-{pool}.json"));
+        let lock = File::create(state_file.with_extension("lock"))?;
+        lock.try_lock().map_err(|error| {
+            CommandError::caused_by(format!("another autoscaler is running for pool {pool}"), &error)
+        })?;
+        let pending = match fs::read(&state_file).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
+            Ok(pending) => pending,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Pending::default(),
+            Err(error) => {
+                return Err(CommandError::caused_by(format!("cannot read {}", state_file.display()), &error)
+                    .hint("delete it, and uncordon any node that was left draining"));
+            }
+        };
 
-reporter.info(&format!("scaling pool {pool} between {min} and {}", count(max.into(), "machine")));
-let opened = now();
-let cooldowns = Cooldowns { scale_up: opened, scale_down: opened + config.scale_down_delay };
-Ok(Self { client, config, reporter, state_file, _lock: lock, pending, cooldowns, opened, measured_startup: None })
-}
+        reporter.info(&format!("scaling pool {pool} between {min} and {}", count(max.into(), "machine")));
+        let opened = now();
+        let cooldowns = Cooldowns { scale_up: opened, scale_down: opened + config.scale_down_delay };
+        Ok(Self {
+            client,
+            config,
+            reporter,
+            state_file,
+            _lock: lock,
+            pending,
+            cooldowns,
+            opened,
+            measured_startup: None,
+        })
+    }
 
-/// Runs until `shutdown` completes, and then cancels an unfinished drain. Errors before that are reported and retried.
-pub async fn run(mut self, shutdown: impl Future) -> Result<(), CommandError> {
-tokio::select! {
+    /// Runs until `shutdown` completes, and then cancels an unfinished drain. Errors before that are reported and retried.
+    pub async fn run(mut self, shutdown: impl Future) -> Result<(), CommandError> {
+        tokio::select! {
             () = self.poll() => {}
             _ = shutdown => {}
         }
-if let Some(Drain { node, stopping: false, .. }) = &self.pending.drain {
-self.client.node(node, NodeAction::Uncordon).await?;
-self.record(|pending| pending.drain = None)?;
-}
-Ok(())
-}
+        if let Some(Drain { node, stopping: false, .. }) = &self.pending.drain {
+            self.client.node(node, NodeAction::Uncordon).await?;
+            self.record(|pending| pending.drain = None)?;
+        }
+        Ok(())
+    }
 
-async fn poll(&mut self) {
-let interval = (self.config.scale_down_delay.duration() / 4).clamp(Duration::from_secs(1), Duration::from_secs(10));
-let mut last_error = None;
-loop {
-match self.cycle().await {
-Ok(()) => last_error = None,
-Err(error) => {
-// The load is unknown meanwhile, so this time does not count as idle.
-self.delay_scale_down();
-if last_error.replace(error.text()) != last_error { self.reporter.error(&error); }
-}
-}
-tokio::time::sleep(interval).await;
-}
-}
+    async fn poll(&mut self) {
+        let interval =
+            (self.config.scale_down_delay.duration() / 4).clamp(Duration::from_secs(1), Duration::from_secs(10));
+        let mut last_error = None;
+        loop {
+            match self.cycle().await {
+                Ok(()) => last_error = None,
+                Err(error) => {
+                    // The load is unknown meanwhile, so this time does not count as idle.
+                    self.delay_scale_down();
+                    if last_error.replace(error.text()) != last_error {
+                        self.reporter.error(&error);
+                    }
+                }
+            }
+            tokio::time::sleep(interval).await;
+        }
+    }
 
-async fn cycle(&mut self) -> Result<(), CommandError> {
-let pool = self.observe().await?;
-if pool.needed >= pool.usable() + self.pending.starts.len() { self.delay_scale_down(); }
-let reason = format!("the pool needs {}", count(pool.needed as u64, "machine"));
-match decide(&pool, &self.pending, self.cooldowns) {
-None => {}
-Some(ScaleAction::Start(nodes)) => self.start(&nodes, &reason).await?,
-Some(ScaleAction::DrainOneOf(nodes)) => self.drain_one(&nodes, &reason).await?,
-Some(ScaleAction::Abandon(node)) => {
-self.stop(&pool, &node).await?;
-self.record(|pending| pending.starts.remove(&node))?;
-self.event(format!("stopped machine {node}: it did not join within {TIMEOUT}")).await;
-}
-Some(ScaleAction::CancelDrain(node)) => {
-if let Some(NodeState::Draining | NodeState::Suspect | NodeState::Lost) = pool.node(&node).map(|node| node.state) { self.client.node(&node, NodeAction::Uncordon).await?; }
-self.record(|pending| pending.drain = None)?;
-self.delay_scale_down();
-self.event(format!("cancelled the drain of {node}")).await;
-}
-Some(ScaleAction::Stop(node)) => {
-self.record(|pending| pending.drain = Some(Drain { node: node.clone(), since: pool.now, stopping: true }))?;
-self.stop(&pool, &node).await?;
-self.record(|pending| pending.drain = None)?;
-self.event(format!("stopped machine {node}")).await;
-}
-}
-Ok(())
-}
+    async fn cycle(&mut self) -> Result<(), CommandError> {
+        let pool = self.observe().await?;
+        if pool.needed >= pool.usable() + self.pending.starts.len() {
+            self.delay_scale_down();
+        }
+        let reason = format!("the pool needs {}", count(pool.needed as u64, "machine"));
+        match decide(&pool, &self.pending, self.cooldowns) {
+            None => {}
+            Some(ScaleAction::Start(nodes)) => self.start(&nodes, &reason).await?,
+            Some(ScaleAction::DrainOneOf(nodes)) => self.drain_one(&nodes, &reason).await?,
+            Some(ScaleAction::Abandon(node)) => {
+                self.stop(&pool, &node).await?;
+                self.record(|pending| pending.starts.remove(&node))?;
+                self.event(format!("stopped machine {node}: it did not join within {TIMEOUT}")).await;
+            }
+            Some(ScaleAction::CancelDrain(node)) => {
+                if let Some(NodeState::Draining | NodeState::Suspect | NodeState::Lost) =
+                    pool.node(&node).map(|node| node.state)
+                {
+                    self.client.node(&node, NodeAction::Uncordon).await?;
+                }
+                self.record(|pending| pending.drain = None)?;
+                self.delay_scale_down();
+                self.event(format!("cancelled the drain of {node}")).await;
+            }
+            Some(ScaleAction::Stop(node)) => {
+                self.record(|pending| {
+                    pending.drain = Some(Drain { node: node.clone(), since: pool.now, stopping: true })
+                })?;
+                self.stop(&pool, &node).await?;
+                self.record(|pending| pending.drain = None)?;
+                self.event(format!("stopped machine {node}")).await;
+            }
+        }
+        Ok(())
+    }
 
-async fn observe(&mut self) -> Result<Observation, CommandError> {
-let spec = applied_spec(&self.client).await?;
-let status = self.client.status(None, NO_WAIT).await?;
-self.finish_starts(&status).await?;
-let in_pool = |name: &Name| spec.fleet_node(name.as_str()).is_some_and(|node| node.pool == Some(&self.config.pool));
-let own: Vec<&NodeStatus> = status.nodes.iter().filter(|node| in_pool(&node.name)).collect();
-let needed = self.needed(spec.clone(), &status).await? as usize;
+    async fn observe(&mut self) -> Result<Observation, CommandError> {
+        let spec = applied_spec(&self.client).await?;
+        let status = self.client.status(None, NO_WAIT).await?;
+        self.finish_starts(&status).await?;
+        let in_pool =
+            |name: &Name| spec.fleet_node(name.as_str()).is_some_and(|node| node.pool == Some(&self.config.pool));
+        let own: Vec<&NodeStatus> = status.nodes.iter().filter(|node| in_pool(&node.name)).collect();
+        let needed = self.needed(spec.clone(), &status).await? as usize;
 
-let drained = match &self.pending.drain {
-Some(drain) if own.iter().any(|node| node.name == drain.node && node.state == NodeState::Draining) => {
-let report = self.client.drain_report(&drain.node).await?;
-report.state == NodeState::Draining && report.is_done()
-}
-_ => false,
-};
-// Read last, so that a volume that arrived during the drain is seen before the machine is stopped.
-let volumes = self.client.volumes().await?.volumes;
-let with_data: BTreeSet<&Name> = volumes.iter().flat_map(|volume| volume.moving.iter().map(|moving| &moving.to).chain([&volume.node])).collect();
-let describe = |node: &NodeStatus| PoolNode { state: node.state, joined: node.enrolled, replicas: node.replicas, at_risk: node.risk.is_some(), has_volumes: with_data.contains(&node.name) };
-let nodes = own.iter().map(|node| (node.name.clone(), describe(node))).collect();
-let mut pool = Observation { now: now(), nodes, needed, drained };
+        let drained = match &self.pending.drain {
+            Some(drain) if own.iter().any(|node| node.name == drain.node && node.state == NodeState::Draining) => {
+                let report = self.client.drain_report(&drain.node).await?;
+                report.state == NodeState::Draining && report.is_done()
+            }
+            _ => false,
+        };
+        // Read last, so that a volume that arrived during the drain is seen before the machine is stopped.
+        let volumes = self.client.volumes().await?.volumes;
+        let with_data: BTreeSet<&Name> = volumes
+            .iter()
+            .flat_map(|volume| volume.moving.iter().map(|moving| &moving.to).chain([&volume.node]))
+            .collect();
+        let describe = |node: &NodeStatus| PoolNode {
+            state: node.state,
+            joined: node.enrolled,
+            replicas: node.replicas,
+            at_risk: node.risk.is_some(),
+            has_volumes: with_data.contains(&node.name),
+        };
+        let nodes = own.iter().map(|node| (node.name.clone(), describe(node))).collect();
+        let mut pool = Observation { now: now(), nodes, needed, drained };
 
-// Free capacity may be more fragmented than in the fresh placement that `needed` assumes.
-if !self.pending.starts.values().any(|start| start.launched) && lacks_capacity(&spec, &status, &self.config.pool) {
-pool.needed = needed.max(pool.usable() + usize::from(!any_is_empty(&own, &status)));
-}
-Ok(pool)
-}
+        // Free capacity may be more fragmented than in the fresh placement that `needed` assumes.
+        if !self.pending.starts.values().any(|start| start.launched)
+            && lacks_capacity(&spec, &status, &self.config.pool)
+        {
+            pool.needed = needed.max(pool.usable() + usize::from(!any_is_empty(&own, &status)));
+        }
+        Ok(pool)
+    }
 
-/// Returns the number of machines for the current replicas, and for those forecast before another machine would be ready.
-async fn needed(&self, mut spec: Spec, status: &Status) -> Result<u32, CommandError> {
-let max = self.config.max(&spec)?;
-// A quarter more allows for the poll interval, and for a slower start.
-let startup_time = self.measured_startup.unwrap_or(self.config.startup_time) * 5 / 4;
-for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.autoscale.is_some()) {
-service.replicas = expected_replicas(&self.client.forecast(name).await?, now(), startup_time);
-}
-current_spec(&mut spec, status);
-Ok(needed_machines(&spec, &self.config.pool, (self.config.min.min(max), max)))
-}
+    /// Returns the number of machines for the current replicas, and for those forecast before another machine would be ready.
+    async fn needed(&self, mut spec: Spec, status: &Status) -> Result<u32, CommandError> {
+        let max = self.config.max(&spec)?;
+        // A quarter more allows for the poll interval, and for a slower start.
+        let startup_time = self.measured_startup.unwrap_or(self.config.startup_time) * 5 / 4;
+        for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.autoscale.is_some()) {
+            service.replicas = expected_replicas(&self.client.forecast(name).await?, now(), startup_time);
+        }
+        current_spec(&mut spec, status);
+        Ok(needed_machines(&spec, &self.config.pool, (self.config.min.min(max), max)))
+    }
 
-async fn finish_starts(&mut self, status: &Status) -> Result<(), CommandError> {
-for node in status.nodes.iter().filter(|node| node.state != NodeState::Joining) {
-let Some(Start { since, .. }) = self.pending.starts.get(&node.name).copied() else { continue };
-self.record(|pending| pending.starts.remove(&node.name))?;
-let elapsed = now() - since;
-// A start from before a restart would include our own downtime.
-if since >= self.opened { self.measured_startup = self.measured_startup.max(Some(elapsed)); }
-self.event(format!("machine {} joined within {} s", node.name, elapsed.duration().as_secs())).await;
-}
-Ok(())
-}
+    async fn finish_starts(&mut self, status: &Status) -> Result<(), CommandError> {
+        for node in status.nodes.iter().filter(|node| node.state != NodeState::Joining) {
+            let Some(Start { since, .. }) = self.pending.starts.get(&node.name).copied() else { continue };
+            self.record(|pending| pending.starts.remove(&node.name))?;
+            let elapsed = now() - since;
+            // A start from before a restart would include our own downtime.
+            if since >= self.opened {
+                self.measured_startup = self.measured_startup.max(Some(elapsed));
+            }
+            self.event(format!("machine {} joined within {} s", node.name, elapsed.duration().as_secs())).await;
+        }
+        Ok(())
+    }
 
-async fn start(&mut self, nodes: &[Name], reason: &str) -> Result<(), CommandError> {
-let since = now();
-// Set first, so that a failure to create tokens backs off too.
-self.cooldowns.scale_up = since + START_BACKOFF;
-let mut tokens = Vec::new();
-for node in nodes {
-tokens.push(create_token(&self.client, TokenHolder::Node(Some(node.clone())), TIMEOUT).await?.reveal());
-self.record(|pending| pending.starts.insert(node.clone(), Start { since, launched: false }))?;
-self.event(format!("starting machine {node}: {reason}")).await;
-}
-self.cooldowns.scale_up = since;
+    async fn start(&mut self, nodes: &[Name], reason: &str) -> Result<(), CommandError> {
+        let since = now();
+        // Set first, so that a failure to create tokens backs off too.
+        self.cooldowns.scale_up = since + START_BACKOFF;
+        let mut tokens = Vec::new();
+        for node in nodes {
+            tokens.push(create_token(&self.client, TokenHolder::Node(Some(node.clone())), TIMEOUT).await?.reveal());
+            self.record(|pending| pending.starts.insert(node.clone(), Start { since, launched: false }))?;
+            self.event(format!("starting machine {node}: {reason}")).await;
+        }
+        self.cooldowns.scale_up = since;
 
-let results = join_all(nodes.iter().zip(tokens).map(|(node, token)| run_hook(&self.config.start, node, Some(token)))).await;
-for (node, result) in nodes.iter().zip(results) {
-match result {
-Ok(()) => self.record(|pending| pending.starts.insert(node.clone(), Start { since, launched: true }))?,
-Err(error) => {
-self.cooldowns.scale_up = now() + START_BACKOFF;
-self.record(|pending| pending.starts.remove(node))?;
-self.event(format!("cannot start {node}: {error}; retrying in {START_BACKOFF}")).await;
-}
-}
-}
-Ok(())
-}
+        let results =
+            join_all(nodes.iter().zip(tokens).map(|(node, token)| run_hook(&self.config.start, node, Some(token))))
+                .await;
+        for (node, result) in nodes.iter().zip(results) {
+            match result {
+                Ok(()) => {
+                    self.record(|pending| pending.starts.insert(node.clone(), Start { since, launched: true }))?
+                }
+                Err(error) => {
+                    self.cooldowns.scale_up = now() + START_BACKOFF;
+                    self.record(|pending| pending.starts.remove(node))?;
+                    self.event(format!("cannot start {node}: {error}; retrying in {START_BACKOFF}")).await;
+                }
+            }
+        }
+        Ok(())
+    }
 
-async fn drain_one(&mut self, candidates: &[Name], reason: &str) -> Result<(), CommandError> {
-let without_downtime = |outcome: &DrainOutcome| matches!(outcome, DrainOutcome::Moves { stops_first: false, .. } | DrainOutcome::Stops { reason: PinReason::Daemon });
-for node in candidates {
-let report = self.client.drain_report(node).await?;
-if report.others.is_empty() && report.replicas.iter().all(|replica| without_downtime(&replica.outcome)) {
-self.record(|pending| pending.drain = Some(Drain { node: node.clone(), since: now(), stopping: false }))?;
-self.client.node(node, NodeAction::Drain).await?;
-self.event(format!("draining {node}: {reason}")).await;
-break;
-}
-}
-Ok(())
-}
+    async fn drain_one(&mut self, candidates: &[Name], reason: &str) -> Result<(), CommandError> {
+        let without_downtime = |outcome: &DrainOutcome| {
+            matches!(
+                outcome,
+                DrainOutcome::Moves { stops_first: false, .. } | DrainOutcome::Stops { reason: PinReason::Daemon }
+            )
+        };
+        for node in candidates {
+            let report = self.client.drain_report(node).await?;
+            if report.others.is_empty() && report.replicas.iter().all(|replica| without_downtime(&replica.outcome)) {
+                self.record(|pending| {
+                    pending.drain = Some(Drain { node: node.clone(), since: now(), stopping: false })
+                })?;
+                self.client.node(node, NodeAction::Drain).await?;
+                self.event(format!("draining {node}: {reason}")).await;
+                break;
+            }
+        }
+        Ok(())
+    }
 
-async fn stop(&self, pool: &Observation, node: &Name) -> Result<(), CommandError> {
-run_hook(&self.config.stop, node, None).await.map_err(|error| CommandError::caused_by(format!("cannot stop {node}"), &error))?;
-if pool.node(node).is_some_and(|node| node.joined) { self.client.node(node, NodeAction::Remove).await?; }
-Ok(())
-}
+    async fn stop(&self, pool: &Observation, node: &Name) -> Result<(), CommandError> {
+        run_hook(&self.config.stop, node, None)
+            .await
+            .map_err(|error| CommandError::caused_by(format!("cannot stop {node}"), &error))?;
+        if pool.node(node).is_some_and(|node| node.joined) {
+            self.client.node(node, NodeAction::Remove).await?;
+        }
+        Ok(())
+    }
 
-fn delay_scale_down(&mut self) { self.cooldowns.scale_down = now() + self.config.scale_down_delay; }
+    fn delay_scale_down(&mut self) {
+        self.cooldowns.scale_down = now() + self.config.scale_down_delay;
+    }
 
-/// Changes the pending operations durably, or not at all.
-fn record<T>(&mut self, change: impl FnOnce(&mut Pending) -> T) -> Result<(), CommandError> {
-let mut pending = self.pending.clone();
-change(&mut pending);
-let json = serde_json::to_vec(&pending).map_err(io::Error::from)?;
-icefield_fs::write_private(&self.state_file, &json).map_err(|error| CommandError::caused_by(format!("cannot write {}", self.state_file.display()), &error))?;
-self.pending = pending;
-Ok(())
-}
+    /// Changes the pending operations durably, or not at all.
+    fn record<T>(&mut self, change: impl FnOnce(&mut Pending) -> T) -> Result<(), CommandError> {
+        let mut pending = self.pending.clone();
+        change(&mut pending);
+        let json = serde_json::to_vec(&pending).map_err(io::Error::from)?;
+        icefield_fs::write_private(&self.state_file, &json)
+            .map_err(|error| CommandError::caused_by(format!("cannot write {}", self.state_file.display()), &error))?;
+        self.pending = pending;
+        Ok(())
+    }
 
-/// Reports a step, and adds it to the cluster's events on a best-effort basis.
-async fn event(&self, text: String) {
-self.reporter.info(&text);
-let _ = self.client.call(AddNote, [], &NoteRequest { text }).await;
-}
+    /// Reports a step, and adds it to the cluster's events on a best-effort basis.
+    async fn event(&self, text: String) {
+        self.reporter.info(&text);
+        let _ = self.client.call(AddNote, [], &NoteRequest { text }).await;
+    }
 }
 
 /// Runs the user's start or stop command.
 async fn run_hook(script: &str, node: &Name, token: Option<String>) -> io::Result<()> {
-let mut command = Command::new("sh");
-command.args(["-c", script]).env("ICEFIELD_NODE", node.as_str()).envs(token.map(|token| ("ICEFIELD_JOIN_TOKEN", token))).stdin(Stdio::null()).kill_on_drop(true);
-let status = tokio::time::timeout(TIMEOUT.duration(), command.status()).await.map_err(|_| io::Error::other(format!("the command timed out after {TIMEOUT}")))??;
-if status.success() { Ok(()) } else { Err(io::Error::other(format!("the command failed ({status})"))) }
+    let mut command = Command::new("sh");
+    command
+        .args(["-c", script])
+        .env("ICEFIELD_NODE", node.as_str())
+        .envs(token.map(|token| ("ICEFIELD_JOIN_TOKEN", token)))
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    let status = tokio::time::timeout(TIMEOUT.duration(), command.status())
+        .await
+        .map_err(|_| io::Error::other(format!("the command timed out after {TIMEOUT}")))??;
+    if status.success() { Ok(()) } else { Err(io::Error::other(format!("the command failed ({status})"))) }
 }

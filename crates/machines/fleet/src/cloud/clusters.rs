@@ -1,39 +1,24 @@
 //! The clusters that cloud machines join: Icefield and Kubernetes.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::time::Duration;
-use std::time::Instant;
-use icefield_command::CommandError;
-use icefield_command::Reporter;
-use icefield_command::environment::runtime;
-use icefield_command::client::NO_WAIT;
-use icefield_command::client::Connector;
-use icefield_api::DrainOutcome;
-use icefield_api::DrainReport;
-use icefield_api::NodeAction;
-use icefield_api::NodeState;
-use icefield_api::NodeStatus;
-use icefield_api::PoolLimit;
-use icefield_api::SecretRequest;
+use std::time::{Duration, Instant};
+
+use icefield_api::{DrainOutcome, DrainReport, NodeAction, NodeState, NodeStatus, PoolLimit, SecretRequest};
 use icefield_client::Client;
-use icefield_infra::MachineAddress;
-use icefield_infra::Role;
-use icefield_provision::kubernetes::Kubectl;
-use icefield_provision::kubernetes::KubernetesCa;
+use icefield_command::client::{Connector, NO_WAIT};
+use icefield_command::environment::runtime;
+use icefield_command::{CommandError, Reporter};
+use icefield_infra::{MachineAddress, Role};
+use icefield_provision::kubernetes::{Kubectl, KubernetesCa};
 use icefield_provision::seed::Seed;
-use icefield_spec::Millis;
-use icefield_spec::Name;
+use icefield_spec::{Millis, Name};
 use tokio::runtime::Runtime;
-use super::Project;
-use super::names;
+
+use super::{Project, names};
+use crate::join::{TokenHolder, create_token};
 use crate::known_cluster::KnownCluster;
-use crate::join::create_token;
-use crate::join::TokenHolder;
 use crate::kubernetes::KubernetesSeeder;
-
-
 
 /// The maximum number of machines that can join before the cluster declares them. Each needs its own token, and tokens are limited.
 const MAX_UNDECLARED: usize = 100;
@@ -49,8 +34,8 @@ pub enum MemberState {
     Absent,
     /// The machine is a member, but unreachable.
     Lost,
-/// It is a reachable member.
-Serving,
+    /// It is a reachable member.
+    Serving,
     /// The machine's cluster is unreachable.
     Unknown,
 }
@@ -63,7 +48,8 @@ pub struct Clusters<'a> {
     project: &'a Project<'a>,
     cluster: &'a dyn Connector,
     runtime: Runtime,
-    kubeconfig: Option<&'a Path>, pub(super) reporter: &'a dyn Reporter,
+    kubeconfig: Option<&'a Path>,
+    pub(super) reporter: &'a dyn Reporter,
 }
 
 impl<'a> Clusters<'a> {
@@ -71,7 +57,8 @@ impl<'a> Clusters<'a> {
     pub fn new(
         cluster: &'a dyn Connector,
         project: &'a Project<'a>,
-        kubeconfig: Option<&'a Path>, reporter: &'a dyn Reporter,
+        kubeconfig: Option<&'a Path>,
+        reporter: &'a dyn Reporter,
     ) -> Result<Self, CommandError> {
         Ok(Self { project, cluster, runtime: runtime()?, kubeconfig, reporter })
     }
@@ -151,9 +138,8 @@ impl<'a> Clusters<'a> {
         let is_undeclared = |node: &&Name| spec.as_ref().is_none_or(|spec| spec.fleet_node(node.as_str()).is_none());
         match own.iter().filter(is_undeclared).collect::<Vec<_>>() {
             many if many.len() > MAX_UNDECLARED => {
-                Err(CommandError::new(format!("the cluster does not declare {} yet", names(many))).hint(format!(
-                    "to add more than {MAX_UNDECLARED} machines, run `icefield apply --no-wait` first"
-                )))
+                Err(CommandError::new(format!("the cluster does not declare {} yet", names(many)))
+                    .hint(format!("to add more than {MAX_UNDECLARED} machines, run `icefield apply --no-wait` first")))
             }
             _ => Ok(()),
         }
@@ -199,9 +185,7 @@ impl<'a> Clusters<'a> {
         }
         self.reporter.progress(&format!("draining {}", names(members.iter().map(|(machine, _)| &machine.node))));
         let kept = |error: CommandError| {
-            error.hint(
-                "they stay in the cluster; add capacity in a separate apply first, or use --force",
-            )
+            error.hint("they stay in the cluster; add capacity in a separate apply first, or use --force")
         };
         let mut workers: BTreeMap<_, (Vec<Name>, Vec<Name>)> = BTreeMap::new();
         for (machine, member_state) in members.iter().filter(|(machine, _)| machine.role == Role::Worker) {
@@ -267,7 +251,11 @@ impl<'a> Clusters<'a> {
             let together = TokenHolder::Pool(PoolLimit { name: pool.clone(), limit: declared.len() as u32 });
             let groups = others.into_iter().map(|node| (TokenHolder::Node(Some(node.clone())), vec![node]));
             for (holder, nodes) in groups.chain((!declared.is_empty()).then_some((together, declared))) {
-                let token = self.runtime.block_on(create_token(&client, holder, CREATE_TIMEOUT + timeout.min(CREATE_TIMEOUT)))?;
+                let token = self.runtime.block_on(create_token(
+                    &client,
+                    holder,
+                    CREATE_TIMEOUT + timeout.min(CREATE_TIMEOUT),
+                ))?;
                 for node in nodes {
                     seeds.push(Seed::new(Some(node), known.servers.clone(), &token)?);
                 }
@@ -303,17 +291,21 @@ impl<'a> Clusters<'a> {
                 break;
             }
             if start.elapsed() > timeout.duration() {
-                return Err(CommandError::new(format!("machines are billed but did not join within {timeout}: {}", which(&waiting)))
-                    .hint("check the machine's console: can it reach the servers, and does it boot the pool's image?")
-                    .hint("recreate a machine with --replace NAME, or lower the count to destroy it")
-                    .code(icefield_command::exit_code::UNFINISHED));
+                return Err(CommandError::new(format!(
+                    "machines are billed but did not join within {timeout}: {}",
+                    which(&waiting)
+                ))
+                .hint("check the machine's console: can it reach the servers, and does it boot the pool's image?")
+                .hint("recreate a machine with --replace NAME, or lower the count to destroy it")
+                .code(icefield_command::exit_code::UNFINISHED));
             }
             std::thread::sleep((asked.elapsed() * 4).clamp(Duration::from_millis(500), Duration::from_secs(5)));
         }
         let own = of_role(machines, Role::Node);
         let nodes = if own.is_empty() { BTreeMap::new() } else { self.nodes(&self.client()?)? };
         if own.iter().filter_map(|node| nodes.get(node)).any(|node| node.state == NodeState::Undeclared) {
-            self.reporter.progress("the cluster does not declare them yet; run `icefield apply` to schedule replicas on them");
+            self.reporter
+                .progress("the cluster does not declare them yet; run `icefield apply` to schedule replicas on them");
         }
         Ok(())
     }

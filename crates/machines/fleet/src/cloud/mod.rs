@@ -8,33 +8,25 @@ mod steps;
 mod survey;
 
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
 use icefield_command::CommandError;
 use icefield_command::environment::variable;
 use icefield_command::local_secret::local_secret;
-use icefield_infra::Infrastructure;
-use icefield_infra::Layout;
-use icefield_infra::secret_variable;
+use icefield_infra::{Infrastructure, Layout, secret_variable};
 use icefield_provision::terraform::Terraform;
-use icefield_spec::Name;
-use icefield_spec::Spec;
-pub use self::clusters::Clusters;
-pub use self::clusters::MemberState;
-pub use self::clusters::MemberStates;
-pub use self::steps::ApplyOptions;
-pub use self::steps::Steps;
-pub use self::survey::Survey;
-pub use self::survey::machine_names;
+use icefield_spec::{Name, Spec};
+
+pub use self::clusters::{Clusters, MemberState, MemberStates};
+pub use self::steps::{ApplyOptions, Steps};
+pub use self::survey::{Survey, machine_names};
 use crate::kubernetes::infrastructure_directory;
-
-
 
 /// An evaluated file, and the Terraform that provisions its resources.
 pub struct Project<'a> {
-spec: &'a Spec,
-/// The declared cloud resources.
-pub infrastructure: &'a Infrastructure,
+    spec: &'a Spec,
+    /// The declared cloud resources.
+    pub infrastructure: &'a Infrastructure,
     layout: Layout<'a>,
     terraform: Terraform,
     /// The directory of the cluster's infrastructure on this computer.
@@ -43,12 +35,14 @@ pub infrastructure: &'a Infrastructure,
 
 impl<'a> Project<'a> {
     /// Locks the Terraform state. Without `executable`, `tofu` and then `terraform` are looked up in `PATH`.
-pub fn open(spec: &'a Spec, infrastructure: &'a Infrastructure, executable: Option<&Path>) -> Result<Self, CommandError> {
+    pub fn open(
+        spec: &'a Spec,
+        infrastructure: &'a Infrastructure,
+        executable: Option<&Path>,
+    ) -> Result<Self, CommandError> {
         let directory = infrastructure_directory(&spec.cluster)?;
         // A file without cloud resources is valid if it destroys earlier ones.
-        if !infrastructure.uses_terraform()
-            && infrastructure.backend.is_none()
-            && !directory.join("terraform").exists()
+        if !infrastructure.uses_terraform() && infrastructure.backend.is_none() && !directory.join("terraform").exists()
         {
             return Err(CommandError::new("the file declares no cloud resources").hint(
                 "docs/clouds.md begins with pool(\"web\", machine = hetzner(type = \"cx32\", location = \"fsn1\"))",
@@ -58,8 +52,7 @@ pub fn open(spec: &'a Spec, infrastructure: &'a Infrastructure, executable: Opti
         let secrets = layout.secrets().into_iter().map(|name| Ok((secret_variable(&name), local_secret(&name)?)));
         let mut variables = secrets.collect::<Result<Vec<_>, CommandError>>()?;
         variables.push(("seeds".into(), directory.join(Self::SEEDS).to_string_lossy().into_owned()));
-        let terraform =
-            Terraform::open(program(executable)?, &directory.join("terraform"), variables)?;
+        let terraform = Terraform::open(program(executable)?, &directory.join("terraform"), variables)?;
         Ok(Self { spec, infrastructure, layout, terraform, directory })
     }
 
@@ -82,8 +75,6 @@ fn program(given: Option<&Path>) -> Result<PathBuf, CommandError> {
             .hint("install one of them, 1.6 or newer: https://opentofu.org")),
     }
 }
-
-
 
 /// Formats machine names, collapsing consecutive ones into ranges: `web-1 to web-40, web-43`.
 pub fn names<'a>(nodes: impl IntoIterator<Item = &'a Name>) -> String {

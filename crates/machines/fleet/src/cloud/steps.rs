@@ -8,47 +8,35 @@
 //!
 //! Progress is recorded only in the Terraform state and in the clusters, so an interrupted run can be resumed.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
-use icefield_command::CommandError;
-use icefield_command::Reporter;
+
 use icefield_command::format::count;
-use icefield_infra::MachineAddress;
-use icefield_infra::Machines;
-use icefield_infra::Role;
+use icefield_command::{CommandError, Reporter};
+use icefield_infra::{MachineAddress, Machines, Role};
 use icefield_provision::seed::Seed;
-use icefield_provision::terraform::Action;
-use icefield_provision::terraform::Completed;
-use icefield_provision::terraform::Plan;
-use icefield_spec::Millis;
-use icefield_spec::Name;
-use super::Clusters;
-use super::MemberState;
-use super::MemberStates;
-use super::Survey;
-use super::names;
-use super::Project;
-use crate::known_cluster::KnownCluster;
+use icefield_provision::terraform::{Action, Completed, Plan};
+use icefield_spec::{Millis, Name};
+
 use super::survey::PlannedState;
-
-
+use super::{Clusters, MemberState, MemberStates, Project, Survey, names};
+use crate::known_cluster::KnownCluster;
 
 /// The settings of an apply.
 #[derive(Debug)]
 pub struct ApplyOptions {
-/// Destroy machines even if they hold data or cannot be drained.
-pub force: bool,
-/// The number of machines to replace concurrently; at least 1.
-pub parallel: u16,
-/// The timeout for a drain, and for machines to join.
-pub timeout: Millis,
-/// Do not wait for added machines to join.
-pub no_wait: bool,
-/// The public SSH keys for new machines.
-pub keys: Vec<String>,
+    /// Destroy machines even if they hold data or cannot be drained.
+    pub force: bool,
+    /// The number of machines to replace concurrently; at least 1.
+    pub parallel: u16,
+    /// The timeout for a drain, and for machines to join.
+    pub timeout: Millis,
+    /// Do not wait for added machines to join.
+    pub no_wait: bool,
+    /// The public SSH keys for new machines.
+    pub keys: Vec<String>,
 }
 
 /// Applies the plans that were shown to the user.
@@ -99,7 +87,8 @@ impl<'a> Steps<'a> {
     /// Preflight check: rejects plans that would lose data or machines.
     pub fn check(&self) -> Result<(), CommandError> {
         let coming = self.machines(&self.survey.states, Turn::Comes);
-        let doubled: Vec<_> = coming.iter().filter(|machine| self.member_state(machine) == MemberState::Serving).collect();
+        let doubled: Vec<_> =
+            coming.iter().filter(|machine| self.member_state(machine) == MemberState::Serving).collect();
         if !doubled.is_empty() {
             let which = names(doubled.iter().map(|machine| &machine.node));
             return Err(CommandError::new(format!("already in the cluster, but not in the Terraform state: {which}"))
@@ -202,8 +191,9 @@ impl<'a> Steps<'a> {
     /// Drains and removes the machines that are cluster members.
     fn retire(&self, machines: &[&MachineAddress]) -> Result<(), CommandError> {
         let members = machines.iter().map(|machine| (*machine, self.member_state(machine)));
-        let members: Vec<_> =
-            members.filter(|(_, member_state)| matches!(member_state, MemberState::Serving | MemberState::Lost)).collect();
+        let members: Vec<_> = members
+            .filter(|(_, member_state)| matches!(member_state, MemberState::Serving | MemberState::Lost))
+            .collect();
         self.clusters.retire(&members, self.options.timeout, self.options.force)
     }
 
@@ -240,7 +230,6 @@ impl<'a> Steps<'a> {
         let _ = fs::remove_dir_all(&seeds);
         outcome
     }
-
 
     /// Writes the user data for Terraform, and notes the host keys.
     fn write_seeds(&self, machines: &[&MachineAddress]) -> Result<(), CommandError> {
@@ -280,57 +269,69 @@ fn announce(completed: Completed, made: &mut Vec<MachineAddress>, reporter: &dyn
     }
 }
 
-    /// Rejects a plan that does more than the one that was shown, destroys a machine that was not drained, or makes one without a seed.
-    fn verify(shown: &Plan, plan: &Plan, new: &[&MachineAddress]) -> Result<(), CommandError> {
-        let shown: BTreeMap<&String, Action> =
-            shown.changes.iter().map(|change| (&change.address, change.action)).collect();
-        let new: BTreeSet<&Name> = new.iter().map(|machine| &machine.node).collect();
-        for change in plan.changes.iter().filter(|change| change.action != Action::Keep) {
-            let before = shown.get(&change.address).copied().unwrap_or(Action::Keep);
-            let is_allowed = match (&change.machine, change.action) {
-                (Some(machine), _) if new.contains(&machine.node) => true,
-                (Some(machine), Action::Create | Action::Replace) if machine.is_machine => false,
-                (Some(machine), Action::Destroy) if machine.is_machine => before == Action::Destroy,
-                // A machine that is replaced for its size looked like an update to the resources that refer to it.
-                (None, _) if new.iter().any(|node| change.address.ends_with(&format!("[\"{node}\"]"))) => true,
-                (_, Action::Update) if !new.is_empty() => true,
-                (_, action) => before != Action::Keep && (before.destroys() || !action.destroys()),
-            };
-            if !is_allowed {
-                return Err(CommandError::new(format!("the plan has changed since it was shown: {}", change.address))
-                    .hint("this step was not applied; run the command again to see the new plan"));
-            }
+/// Rejects a plan that does more than the one that was shown, destroys a machine that was not drained, or makes one without a seed.
+fn verify(shown: &Plan, plan: &Plan, new: &[&MachineAddress]) -> Result<(), CommandError> {
+    let shown: BTreeMap<&String, Action> =
+        shown.changes.iter().map(|change| (&change.address, change.action)).collect();
+    let new: BTreeSet<&Name> = new.iter().map(|machine| &machine.node).collect();
+    for change in plan.changes.iter().filter(|change| change.action != Action::Keep) {
+        let before = shown.get(&change.address).copied().unwrap_or(Action::Keep);
+        let is_allowed = match (&change.machine, change.action) {
+            (Some(machine), _) if new.contains(&machine.node) => true,
+            (Some(machine), Action::Create | Action::Replace) if machine.is_machine => false,
+            (Some(machine), Action::Destroy) if machine.is_machine => before == Action::Destroy,
+            // A machine that is replaced for its size looked like an update to the resources that refer to it.
+            (None, _) if new.iter().any(|node| change.address.ends_with(&format!("[\"{node}\"]"))) => true,
+            (_, Action::Update) if !new.is_empty() => true,
+            (_, action) => before != Action::Keep && (before.destroys() || !action.destroys()),
+        };
+        if !is_allowed {
+            return Err(CommandError::new(format!("the plan has changed since it was shown: {}", change.address))
+                .hint("this step was not applied; run the command again to see the new plan"));
         }
-        Ok(())
     }
+    Ok(())
+}
 
 #[cfg(test)]
 mod tests {
-use super::*;
+    use super::*;
 
-fn machine() -> MachineAddress { MachineAddress { node: "web-1".parse().unwrap(), pool: "web".parse().unwrap(), role: Role::Node, is_machine: true } }
+    fn machine() -> MachineAddress {
+        MachineAddress {
+            node: "web-1".parse().unwrap(),
+            pool: "web".parse().unwrap(),
+            role: Role::Node,
+            is_machine: true,
+        }
+    }
 
-fn plan(action: Action, machine: Option<MachineAddress>) -> Plan {
-let change = icefield_provision::terraform::Change { address: "resource".into(), machine, action, arguments: Vec::new() };
-Plan { changes: vec![change], ..Plan::default() }
-}
+    fn plan(action: Action, machine: Option<MachineAddress>) -> Plan {
+        let change = icefield_provision::terraform::Change {
+            address: "resource".into(),
+            machine,
+            action,
+            arguments: Vec::new(),
+        };
+        Plan { changes: vec![change], ..Plan::default() }
+    }
 
-#[test]
-fn a_machine_is_created_or_replaced_only_in_its_own_batch() {
-for action in [Action::Create, Action::Replace] {
-let plan = plan(action, Some(machine()));
-assert!(verify(&plan, &plan, &[&machine()]).is_ok());
-assert!(verify(&plan, &plan, &[]).is_err(), "{action:?}");
-}
-}
+    #[test]
+    fn a_machine_is_created_or_replaced_only_in_its_own_batch() {
+        for action in [Action::Create, Action::Replace] {
+            let plan = plan(action, Some(machine()));
+            assert!(verify(&plan, &plan, &[&machine()]).is_ok());
+            assert!(verify(&plan, &plan, &[]).is_err(), "{action:?}");
+        }
+    }
 
-#[test]
-fn nothing_is_destroyed_unless_that_was_shown() {
-for machine in [None, Some(machine())] {
-let destroy = plan(Action::Destroy, machine.clone());
-assert!(verify(&destroy, &destroy, &[]).is_ok());
-assert!(verify(&plan(Action::Update, machine), &destroy, &[]).is_err());
-assert!(verify(&Plan::default(), &destroy, &[]).is_err());
-}
-}
+    #[test]
+    fn nothing_is_destroyed_unless_that_was_shown() {
+        for machine in [None, Some(machine())] {
+            let destroy = plan(Action::Destroy, machine.clone());
+            assert!(verify(&destroy, &destroy, &[]).is_ok());
+            assert!(verify(&plan(Action::Update, machine), &destroy, &[]).is_err());
+            assert!(verify(&Plan::default(), &destroy, &[]).is_err());
+        }
+    }
 }

@@ -1,17 +1,13 @@
 //! The plans of all states.
 
 use icefield_command::CommandError;
-use icefield_infra::MachineAddress;
-use icefield_infra::Machines;
-use icefield_infra::State;
-use icefield_provision::terraform::Action;
-use icefield_provision::terraform::Change;
-use icefield_provision::terraform::Plan;
+use icefield_infra::{MachineAddress, Machines, State};
+use icefield_provision::terraform::{Action, Change, Plan};
 use icefield_spec::Name;
 use parking_lot::Mutex;
 use serde_json::Value;
-use super::Project;
 
+use super::Project;
 
 /// A state with its plan.
 pub(super) struct PlannedState {
@@ -61,10 +57,14 @@ impl Survey {
         Ok(Self { states: plan_all(project, wanted, replace)?, deferred: Vec::new() })
     }
 
-/// Deletes the saved plans, which can contain secrets.
-pub fn discard(&self, project: &Project<'_>) { for planned in &self.states { project.terraform.forget_plan(&planned.state.name); } }
+    /// Deletes the saved plans, which can contain secrets.
+    pub fn discard(&self, project: &Project<'_>) {
+        for planned in &self.states {
+            project.terraform.forget_plan(&planned.state.name);
+        }
+    }
 
-/// Iterates over the resources that would change.
+    /// Iterates over the resources that would change.
     pub fn changes(&self) -> impl Iterator<Item = &Change> {
         self.states.iter().flat_map(|one| &one.plan.changes).filter(|change| change.action != Action::Keep)
     }

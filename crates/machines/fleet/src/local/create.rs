@@ -1,37 +1,18 @@
 use std::collections::BTreeMap;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use icefield_api::{ApplyRequest, NodeState, PoolLimit};
 use icefield_build::pool_image::PoolImage;
-use icefield_command::paint::one_line;
-use icefield_command::CommandError;
-use icefield_command::MessageKind;
-use icefield_command::Reporter;
-use icefield_command::client::NO_WAIT;
-use icefield_api::ApplyRequest;
-use icefield_api::NodeState;
-use icefield_api::PoolLimit;
 use icefield_client::Client;
-use icefield_provision::local::Bridge;
-use icefield_provision::local::LocalMachine;
-use icefield_provision::local::MachineSettings;
-use icefield_provision::local::SeedForm;
-use icefield_provision::local::has_kvm;
-use icefield_provision::seed::Network;
-use icefield_provision::seed::Seed;
-use icefield_spec::Bytes;
-use icefield_spec::Millis;
-use icefield_spec::Name;
-use icefield_spec::Pool;
-use icefield_spec::Spec;
-use icefield_spec::Timestamp;
-use crate::join::free_names;
-use crate::join::server_urls;
-use crate::join::create_token;
-use crate::join::TokenHolder;
+use icefield_command::client::NO_WAIT;
+use icefield_command::paint::one_line;
+use icefield_command::{CommandError, MessageKind, Reporter};
+use icefield_provision::local::{Bridge, LocalMachine, MachineSettings, SeedForm, has_kvm};
+use icefield_provision::seed::{Network, Seed};
+use icefield_spec::{Bytes, Millis, Name, Pool, Spec, Timestamp};
+
 use super::Site;
-
-
-
+use crate::join::{TokenHolder, create_token, free_names, server_urls};
 
 /// The memory in bytes that a machine has for its system, besides that for replicas.
 const SYSTEM_MEMORY: u64 = 512 << 20;
@@ -43,16 +24,16 @@ pub const CONSOLE_PREFIX: &str = "icefield: ";
 /// The settings that new VMs share.
 #[derive(Debug)]
 pub struct VmTemplate {
-/// Their pool.
-pub pool: Name,
-/// The seed formats, used round-robin.
-pub seed: Vec<SeedForm>,
-/// The size of each disk.
-pub disk: Bytes,
-/// True to emulate even if KVM is available.
-pub emulate: bool,
-/// Extra arguments for QEMU.
-pub qemu: Vec<String>,
+    /// Their pool.
+    pub pool: Name,
+    /// The seed formats, used round-robin.
+    pub seed: Vec<SeedForm>,
+    /// The size of each disk.
+    pub disk: Bytes,
+    /// True to emulate even if KVM is available.
+    pub emulate: bool,
+    /// Extra arguments for QEMU.
+    pub qemu: Vec<String>,
 }
 
 impl VmTemplate {
@@ -63,7 +44,8 @@ impl VmTemplate {
         client: &Client,
         (pool, image): (&Pool, &PoolImage),
         count: u32,
-        keys: &[String], reporter: &dyn Reporter,
+        keys: &[String],
+        reporter: &dyn Reporter,
     ) -> Result<(), CommandError> {
         let machines = site.machines()?;
         let servers = server_urls(client).await?;
@@ -82,8 +64,11 @@ impl VmTemplate {
         let token = create_token(client, holder, TOKEN_TTL).await?;
         let emulated = self.emulate || !has_kvm();
         if emulated && !self.emulate {
-            reporter.report(MessageKind::Warning, "KVM is unavailable, so the machines are emulated and take minutes to boot; \
-                 check progress with `icefield machine console NAME --log`");
+            reporter.report(
+                MessageKind::Warning,
+                "KVM is unavailable, so the machines are emulated and take minutes to boot; \
+                 check progress with `icefield machine console NAME --log`",
+            );
         }
         let bridge = site.bridge();
         let image = site.keep(image)?;
@@ -145,7 +130,8 @@ pub async fn wait(
     client: &Client,
     mut machines: Vec<LocalMachine>,
     earlier_agents: &BTreeMap<Name, Timestamp>,
-    limit: Millis, reporter: &dyn Reporter,
+    limit: Millis,
+    reporter: &dyn Reporter,
 ) -> Result<(), CommandError> {
     let began = Instant::now();
     let mut said: BTreeMap<Name, String> = BTreeMap::new();
@@ -159,10 +145,10 @@ pub async fn wait(
         };
         for machine in machines.extract_if(.., is_up) {
             let state = state_of(&machine).unwrap_or(NodeState::Ready);
-            reporter.report(MessageKind::Success, &format!("{} is {state}, after {} s", 
-                machine.name,
-                began.elapsed().as_secs()
-            ));
+            reporter.report(
+                MessageKind::Success,
+                &format!("{} is {state}, after {} s", machine.name, began.elapsed().as_secs()),
+            );
         }
         for machine in &machines {
             let name = &machine.name;
@@ -178,7 +164,7 @@ pub async fn wait(
                 .find_map(|line| line.strip_prefix(CONSOLE_PREFIX))
                 .filter(|line| line.starts_with("cannot"));
             if let Some(line) = waits.filter(|line| said.get(name).is_none_or(|known| known != line)) {
-                reporter.report(MessageKind::Progress, &format!("{name}: {}",  one_line(line.to_owned())));
+                reporter.report(MessageKind::Progress, &format!("{name}: {}", one_line(line.to_owned())));
                 said.insert(name.clone(), line.to_owned());
             }
         }

@@ -1,32 +1,22 @@
 //! This user's local VMs and their shared resources.
 
 use std::fs;
-use std::fs::DirBuilder;
-use std::fs::File;
+use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
 use icefield_build::pool_image::PoolImage;
-use icefield_command::environment::home;
-use icefield_command::environment::own_binary;
-use icefield_command::environment::runtime;
-use icefield_command::CommandError;
-use icefield_command::Reporter;
 use icefield_client::Client;
+use icefield_command::environment::{home, own_binary, runtime};
+use icefield_command::{CommandError, Reporter};
 use icefield_fs::write_private;
 use icefield_provision::install::SERVER_PORT;
-use icefield_provision::local::Bridge;
-use icefield_provision::local::Detached;
-use icefield_provision::local::LocalMachine;
+use icefield_provision::local::{Bridge, Detached, LocalMachine};
 use icefield_provision::seed::SeedDirectory;
 use icefield_spec::Name;
-use serde::Deserialize;
-use serde::Serialize;
-
-
+use serde::{Deserialize, Serialize};
 
 /// The port at which machines get their seeds.
 const SEED_PORT: u16 = 7780;
@@ -84,9 +74,11 @@ impl Site {
         })
     }
 
-
     /// Opens or creates the site, and starts its network and its own server.
-    pub fn start(servers: Vec<String>, connect: impl Fn(&Self) -> Result<Client, CommandError>) -> Result<Self, CommandError> {
+    pub fn start(
+        servers: Vec<String>,
+        connect: impl Fn(&Self) -> Result<Client, CommandError>,
+    ) -> Result<Self, CommandError> {
         let no_network = |error: std::io::Error| {
             CommandError::caused_by("cannot create the machines' network", &error)
                 .hint("this requires root and `ip` from iproute2")
@@ -133,9 +125,9 @@ impl Site {
             std::thread::sleep(Duration::from_millis(50));
         }
         Ok(())
-}
+    }
 
-/// Powers a machine on, unless it is running.
+    /// Powers a machine on, unless it is running.
     pub fn power_on(&self, machine: &LocalMachine, reporter: &dyn Reporter) -> Result<(), CommandError> {
         if machine.settings.form.is_fetched() {
             self.serve_seeds()?;
@@ -144,7 +136,7 @@ impl Site {
         let name = &machine.name;
         let address = self.bridge().address(machine.settings.slot).addr();
         reporter.progress(&format!("{name} is booting at {address}"));
-Ok(())
+        Ok(())
     }
 
     /// Starts the server for seeds, unless it runs.
@@ -155,7 +147,6 @@ Ok(())
             .arg(self.seeds().path());
         Ok(Detached::new(&self.directory, "seeds").start(&mut command)?)
     }
-
 
     /// Returns a directory with the files of an image that stays as long as a machine uses it.
     pub fn keep(&self, image: &PoolImage) -> Result<PathBuf, CommandError> {

@@ -1,24 +1,16 @@
 //! Takes inventory of a cluster's machines and their binaries.
 
 use std::collections::BTreeMap;
+
+use icefield_api::{NodeState, NodeStatus, ServerEntry};
+use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::client::NO_WAIT;
-use icefield_api::NodeState;
-use icefield_api::NodeStatus;
-use icefield_api::ServerEntry;
-use icefield_client::Client;
-use icefield_provision::install::PROGRAM;
-use icefield_provision::install::Program;
-use icefield_provision::install::Replacement;
-use icefield_provision::install::Shell;
-use icefield_provision::install::SshTarget;
-use icefield_provision::install::HostFacts;
-use icefield_provision::install::Unit;
+use icefield_provision::install::{HostFacts, PROGRAM, Program, Replacement, Shell, SshTarget, Unit};
 use icefield_spec::Name;
 use tokio::runtime::Runtime;
+
 use super::UpgradeOptions;
-
-
 
 /// The maximum number of machines inspected concurrently.
 const MAX_PARALLEL_SURVEYS: usize = 32;
@@ -109,7 +101,9 @@ impl Fleet {
 
     /// Returns the machines that are up, in the order of their upgrade.
     fn list(
-        &mut self, servers: &[ServerEntry], nodes: &[NodeStatus],
+        &mut self,
+        servers: &[ServerEntry],
+        nodes: &[NodeStatus],
         options: &UpgradeOptions,
     ) -> Result<Vec<Candidate>, CommandError> {
         if let Some(silent) = servers.iter().find(|server| !server.reachable) {
@@ -120,19 +114,17 @@ impl Fleet {
             .hint("start it, or remove it with `icefield cluster member remove`"));
         }
         let is_known = |name: &&Name| {
-            servers.iter().any(|server| server.name == name.as_str())
-                || nodes.iter().any(|node| node.name == **name)
+            servers.iter().any(|server| server.name == name.as_str()) || nodes.iter().any(|node| node.name == **name)
         };
         if let Some(unknown) = options.only.iter().find(|name| !is_known(name)) {
             return Err(CommandError::new(format!("no server or node named {unknown}")));
         }
-        let is_chosen =
-            |name: &str| options.only.is_empty() || options.only.iter().any(|only| only.as_str() == name);
+        let is_chosen = |name: &str| options.only.is_empty() || options.only.iter().any(|only| only.as_str() == name);
         let candidate = |name: &str, host: &str| {
             let target = SshTarget { user: Some(options.ssh_user.clone()), host: host.to_owned(), port: None };
             // SSH must not prompt, because many connections run concurrently.
             let command = [&options.ssh[..], &["-o".into(), "BatchMode=yes".into()]].concat();
-let shell = Shell::Ssh { command, target };
+            let shell = Shell::Ssh { command, target };
             Candidate {
                 name: name.to_owned(),
                 server: None,

@@ -5,47 +5,50 @@ mod trial;
 
 use icefield_client::Client;
 use icefield_command::exit_code::FAILED;
-use icefield_command::CommandError;
-use icefield_command::MessageKind;
-use icefield_command::Reporter;
+use icefield_command::{CommandError, MessageKind, Reporter};
 use icefield_provision::install::Program;
-use icefield_spec::Millis;
-use icefield_spec::Name;
+use icefield_spec::{Millis, Name};
 use tokio::runtime::Runtime;
-pub use self::fleet::Candidate;
-pub use self::fleet::Fleet;
-use self::trial::Trial;
 
+pub use self::fleet::{Candidate, Fleet};
+use self::trial::Trial;
 
 /// The settings of an upgrade.
 #[derive(Debug)]
 pub struct UpgradeOptions {
-/// The servers and nodes whose machines to upgrade; empty for all.
-pub only: Vec<Name>,
-/// The number of nodes to upgrade concurrently; at least 1.
-pub parallel: u16,
-/// The time for which a machine must stay healthy.
-pub healthy_for: Millis,
-/// The time within which it must become healthy.
-pub deadline: Millis,
-/// The SSH user.
-pub ssh_user: String,
-/// The SSH command and its options.
-pub ssh: Vec<String>,
+    /// The servers and nodes whose machines to upgrade; empty for all.
+    pub only: Vec<Name>,
+    /// The number of nodes to upgrade concurrently; at least 1.
+    pub parallel: u16,
+    /// The time for which a machine must stay healthy.
+    pub healthy_for: Millis,
+    /// The time within which it must become healthy.
+    pub deadline: Millis,
+    /// The SSH user.
+    pub ssh_user: String,
+    /// The SSH command and its options.
+    pub ssh: Vec<String>,
 }
 
 /// Upgrades the machines in [`waves`].
 ///
 /// # Errors
 /// A machine did not become healthy. The upgraded ones were rolled back as far as that is safe; the hints name the rest.
-pub fn run(client: &Client, runtime: &Runtime, program: &Program, due: &[Candidate], options: &UpgradeOptions, reporter: &dyn Reporter) -> Result<(), CommandError> {
-let trial = Trial::new(client, runtime, program, options, reporter);
+pub fn run(
+    client: &Client,
+    runtime: &Runtime,
+    program: &Program,
+    due: &[Candidate],
+    options: &UpgradeOptions,
+    reporter: &dyn Reporter,
+) -> Result<(), CommandError> {
+    let trial = Trial::new(client, runtime, program, options, reporter);
     let mut done: Vec<&Candidate> = Vec::new();
     let mut attempted = 0;
-for wave in waves(due, options.parallel.into()) {
-attempted += wave.len();
+    for wave in waves(due, options.parallel.into()) {
+        attempted += wave.len();
         let names = wave.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", ");
-        reporter.report(MessageKind::Progress, &format!("copying the binary to {names}, and restarting", ));
+        reporter.report(MessageKind::Progress, &format!("copying the binary to {names}, and restarting",));
         let mut failures = Vec::new();
         for (machine, result) in wave.iter().zip(trial.upgrade(wave)) {
             match result {
@@ -57,7 +60,7 @@ attempted += wave.len();
             let error =
                 failures.into_iter().fold(CommandError::new("the upgrade failed").code(FAILED), CommandError::cause);
             let has_old_server = can_roll_back_servers(due, attempted);
-return Err(roll_back(&trial, &done, has_old_server, options.parallel.into())
+            return Err(roll_back(&trial, &done, has_old_server, options.parallel.into())
                 .into_iter()
                 .fold(error, CommandError::hint));
         }
@@ -75,7 +78,9 @@ pub fn waves(machines: &[Candidate], parallel: usize) -> Vec<&[Candidate]> {
 /// Returns true if a server has not run the new version yet. Once all have, the old version may be unable to read their data.
 ///
 /// `attempted` counts machines from the start of `due`, including failed ones, which have run the new version too.
-fn can_roll_back_servers(due: &[Candidate], attempted: usize) -> bool { due[attempted..].iter().any(|machine| machine.server.is_some()) }
+fn can_roll_back_servers(due: &[Candidate], attempted: usize) -> bool {
+    due[attempted..].iter().any(|machine| machine.server.is_some())
+}
 
 /// Rolls upgraded machines back in reverse order. Returns hints about those that keep the new version.
 fn roll_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, parallel: usize) -> Vec<String> {
@@ -86,7 +91,9 @@ fn roll_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, paral
     for wave in nodes.chunks(parallel).chain(old_servers.chunks(1)) {
         for (machine, result) in wave.iter().zip(trial.roll_back(wave)) {
             hints.extend(
-                result.err().map(|reason| format!("{} failed to roll back and needs attention: {reason}", machine.name)),
+                result
+                    .err()
+                    .map(|reason| format!("{} failed to roll back and needs attention: {reason}", machine.name)),
             );
         }
         // A second failed server could lose quorum.
@@ -107,22 +114,31 @@ mod tests {
 
     use super::*;
 
+    fn machines(servers: usize, nodes: usize) -> Vec<Candidate> {
+        let machine = |index: usize| Candidate {
+            name: index.to_string(),
+            server: (index < servers).then(|| index.to_string()),
+            node: None,
+            replacement: Replacement { shell: Shell::Local, units: Vec::new() },
+            is_leader: false,
+        };
+        (0..servers + nodes).map(machine).collect()
+    }
 
-fn machines(servers: usize, nodes: usize) -> Vec<Candidate> {
-let machine = |index: usize| Candidate { name: index.to_string(), server: (index < servers).then(|| index.to_string()), node: None, replacement: Replacement { shell: Shell::Local, units: Vec::new() }, is_leader: false };
-(0..servers + nodes).map(machine).collect()
-}
+    #[test]
+    fn each_server_and_the_first_machine_are_upgraded_alone() {
+        let sizes =
+            |servers, nodes| waves(&machines(servers, nodes), 4).iter().map(|wave| wave.len()).collect::<Vec<_>>();
+        assert_eq!(sizes(3, 6), [1, 1, 1, 4, 2]);
+        assert_eq!(sizes(0, 6), [1, 4, 1]);
+        assert!(sizes(0, 0).is_empty());
+    }
 
-#[test]
-fn each_server_and_the_first_machine_are_upgraded_alone() {
-let sizes = |servers, nodes| waves(&machines(servers, nodes), 4).iter().map(|wave| wave.len()).collect::<Vec<_>>();
-assert_eq!(sizes(3, 6), [1, 1, 1, 4, 2]);
-assert_eq!(sizes(0, 6), [1, 4, 1]);
-assert!(sizes(0, 0).is_empty());
-}
-
-#[test]
-fn servers_are_not_rolled_back_once_the_last_one_was_attempted() {
-assert_eq!([1, 2, 3, 5].map(|attempted| can_roll_back_servers(&machines(3, 2), attempted)), [true, true, false, false]);
-}
+    #[test]
+    fn servers_are_not_rolled_back_once_the_last_one_was_attempted() {
+        assert_eq!(
+            [1, 2, 3, 5].map(|attempted| can_roll_back_servers(&machines(3, 2), attempted)),
+            [true, true, false, false]
+        );
+    }
 }

@@ -3,30 +3,19 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
-use std::time::Instant;
-use icefield_command::MessageKind;
-use icefield_command::Reporter;
-use icefield_command::client::NO_WAIT;
-use icefield_api::NodeState;
-use icefield_api::ReplicaState;
-use icefield_api::ReplicaStatus;
-use icefield_api::Servers;
-use icefield_api::Status;
+use std::time::{Duration, Instant};
+
+use icefield_api::{NodeState, ReplicaState, ReplicaStatus, Servers, Status};
 use icefield_client::Client;
+use icefield_command::client::NO_WAIT;
+use icefield_command::{MessageKind, Reporter};
 use icefield_provision::install::Program;
-use icefield_spec::Millis;
-use icefield_spec::Name;
-use icefield_spec::ReplicaIndex;
-use icefield_spec::ServiceName;
-use icefield_spec::Timestamp;
+use icefield_spec::{Millis, Name, ReplicaIndex, ServiceName, Timestamp};
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
+
 use super::UpgradeOptions;
-use super::fleet::Candidate;
-use super::fleet::in_parallel;
-
-
+use super::fleet::{Candidate, in_parallel};
 
 /// The interval between health checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,7 +53,8 @@ pub(super) struct Trial<'a> {
     deadline: Millis,
     /// The last view of the cluster, with its time. All machines of a wave share it, because the status of a large fleet is large.
     view: Mutex<Option<(Instant, Option<Arc<ClusterView>>)>>,
-    runtime: &'a Runtime, reporter: &'a dyn Reporter,
+    runtime: &'a Runtime,
+    reporter: &'a dyn Reporter,
 }
 
 /// The cluster's view of its machines at one moment.
@@ -81,7 +71,13 @@ struct NodeBaseline {
 }
 
 impl<'a> Trial<'a> {
-    pub(super) fn new(client: &Client, runtime: &'a Runtime, program: &'a Program, options: &UpgradeOptions, reporter: &'a dyn Reporter) -> Self {
+    pub(super) fn new(
+        client: &Client,
+        runtime: &'a Runtime,
+        program: &'a Program,
+        options: &UpgradeOptions,
+        reporter: &'a dyn Reporter,
+    ) -> Self {
         let UpgradeOptions { healthy_for, deadline, .. } = *options;
         Self {
             client: client.clone().retry_for(POLL_INTERVAL * 3),
@@ -89,7 +85,9 @@ impl<'a> Trial<'a> {
             healthy_for,
             deadline,
             view: Mutex::default(),
-            runtime, reporter }
+            runtime,
+            reporter,
+        }
     }
 
     /// Returns a view of the cluster requested after `since`; `None` if the cluster is unreachable.
@@ -109,7 +107,8 @@ impl<'a> Trial<'a> {
 
     /// Upgrades machines concurrently, and rolls back each one that fails.
     pub(super) fn upgrade(&self, machines: &[Candidate]) -> Vec<Verdict> {
-        let limit = self.deadline.duration().saturating_add(self.healthy_for.duration()).saturating_add(ROLLBACK_MARGIN);
+        let limit =
+            self.deadline.duration().saturating_add(self.healthy_for.duration()).saturating_add(ROLLBACK_MARGIN);
         let verdicts = in_parallel(machines, |machine| {
             let replacement = &machine.replacement;
             replacement.stage(self.program).map_err(TrialFailure::Shell)?;
@@ -123,7 +122,7 @@ impl<'a> Trial<'a> {
             }
         });
         for (machine, _) in machines.iter().zip(&verdicts).filter(|(_, verdict)| verdict.is_ok()) {
-            self.reporter.report(MessageKind::Success, &format!("{} is upgraded",  machine.name));
+            self.reporter.report(MessageKind::Success, &format!("{} is upgraded", machine.name));
         }
         verdicts
     }
@@ -135,7 +134,7 @@ impl<'a> Trial<'a> {
 
     fn roll_back_one(&self, machine: &Candidate) -> Verdict {
         self.restart(machine, false, || machine.replacement.roll_back())?;
-        self.reporter.report(MessageKind::RolledBack, &format!("{} is rolled back",  machine.name));
+        self.reporter.report(MessageKind::RolledBack, &format!("{} is rolled back", machine.name));
         Ok(())
     }
 
@@ -156,19 +155,28 @@ impl<'a> Trial<'a> {
         // The cluster does not notice a process that crashes and restarts within a second.
         let check = || match first.is_some() && processes()? == first {
             true => Ok(()),
-            false => Err(TrialFailure::Unhealthy("its icefield process exited; see `journalctl -u 'icefield-*'` on that machine")),
+            false => Err(TrialFailure::Unhealthy(
+                "its icefield process exited; see `journalctl -u 'icefield-*'` on that machine",
+            )),
         };
         let began = Instant::now();
         let mut healthy_since = None;
         for round in 1_u64.. {
             let since = Instant::now();
             std::thread::sleep(POLL_INTERVAL);
-            match self.poll(since).map_or(Some("the cluster is unreachable"), |view| view.health_problem(machine, &before)) {
-                Some(reason) if began.elapsed() > self.deadline.duration() => return Err(TrialFailure::Unhealthy(reason)),
+            match self
+                .poll(since)
+                .map_or(Some("the cluster is unreachable"), |view| view.health_problem(machine, &before))
+            {
+                Some(reason) if began.elapsed() > self.deadline.duration() => {
+                    return Err(TrialFailure::Unhealthy(reason));
+                }
                 // Fail fast on a broken binary, so that the old one is restored before the node is marked lost.
                 Some(_) if round % 3 == 0 => check().map(|()| healthy_since = None)?,
                 Some(_) => healthy_since = None,
-                None if healthy_since.get_or_insert_with(Instant::now).elapsed() >= self.healthy_for.duration() => break,
+                None if healthy_since.get_or_insert_with(Instant::now).elapsed() >= self.healthy_for.duration() => {
+                    break;
+                }
                 None => {}
             }
         }
@@ -190,7 +198,11 @@ impl ClusterView {
     }
 
     /// Returns why a machine is unhealthy; `None` if it is healthy.
-    fn health_problem(&self, machine: &Candidate, NodeBaseline { started, healthy }: &NodeBaseline) -> Option<&'static str> {
+    fn health_problem(
+        &self,
+        machine: &Candidate,
+        NodeBaseline { started, healthy }: &NodeBaseline,
+    ) -> Option<&'static str> {
         if let Some(name) = &machine.server
             && !self.servers.servers.iter().any(|server| server.name == *name && server.reachable)
         {
@@ -206,7 +218,6 @@ impl ClusterView {
         // If the restart is slow, replicas move to other nodes and stay there.
         let mut own =
             self.replicas().filter(|(service, replica)| healthy.contains(&((*service).clone(), replica.index)));
-        own.any(|(_, replica)| replica.state != ReplicaState::Healthy)
-            .then_some("its replicas are no longer healthy")
+        own.any(|(_, replica)| replica.state != ReplicaState::Healthy).then_some("its replicas are no longer healthy")
     }
 }

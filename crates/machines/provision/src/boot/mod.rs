@@ -194,9 +194,7 @@ impl Boot {
         match (outcome, step) {
             (Ok(()), _) => self.finish_replacing().map(|()| true).map_err(Into::into),
             (Err(error), BootStep::Rejoin | BootStep::ReplaceIfAdmitted) if error.is_rejection() => {
-                tracing::info!(
-                    "cannot rejoin with the seed's token; keeping the existing node identity"
-                );
+                tracing::info!("cannot rejoin with the seed's token; keeping the existing node identity");
                 Ok(false)
             }
             (Err(error), _) => Err(error),
@@ -232,7 +230,10 @@ impl Boot {
         if self.data.exists() {
             let old = self.beside(&format!("before-{}", now().millis() / 1_000));
             fs::rename(&self.data, &old).context(format_args!("move {} aside", self.data.display()))?;
-            tracing::warn!("this machine joined as a different node; the previous data directory was moved to {}", old.display());
+            tracing::warn!(
+                "this machine joined as a different node; the previous data directory was moved to {}",
+                old.display()
+            );
         }
         fs::rename(&new, &self.data).context(format_args!("create {}", self.data.display()))
     }

@@ -82,7 +82,11 @@ fn hash_of_root(root: &Path) -> io::Result<blake3::Hash> {
             tar.arg("-C").arg(root).arg(".");
             let mut tar = tar.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
             let hash = hash_of(tar.stdout.take().expect("it is piped"));
-            if tar.wait()?.success() { hash } else { Err(io::Error::other("tar cannot read the entire root file system")) }
+            if tar.wait()?.success() {
+                hash
+            } else {
+                Err(io::Error::other("tar cannot read the entire root file system"))
+            }
         }
         _ => Err(io::Error::other("it is neither an archive nor a directory")),
     }

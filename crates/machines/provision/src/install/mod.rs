@@ -2,17 +2,17 @@
 //!
 //! Everything is a script for a [`Shell`], so it is the same on this machine and by SSH.
 
+mod host_facts;
 mod nixos;
 mod plan;
 mod replace;
 mod shell;
-mod host_facts;
 mod unit;
 
+pub use self::host_facts::{HostFacts, Program};
 pub use self::plan::{FirstStart, Installation, Step};
 pub use self::replace::Replacement;
 pub use self::shell::{InvalidSshUrl, Shell, SshTarget};
-pub use self::host_facts::{Program, HostFacts};
 pub use self::unit::Unit;
 
 /// The path of the installed binary.

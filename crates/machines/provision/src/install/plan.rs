@@ -5,7 +5,7 @@ use icefield_pki::JoinToken;
 use icefield_spec::Name;
 
 use super::unit::{SERVER_USER, first_start_file};
-use super::{AGENT_DATA, PACKAGED, PROGRAM, Program, SERVER_DATA, Shell, HostFacts, Unit, nixos};
+use super::{AGENT_DATA, HostFacts, PACKAGED, PROGRAM, Program, SERVER_DATA, Shell, Unit, nixos};
 
 /// The timeout for a server or agent to join, in seconds.
 const JOIN_TIMEOUT_SECS: u32 = 120;

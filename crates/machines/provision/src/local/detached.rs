@@ -73,7 +73,10 @@ impl Detached {
         let began = Instant::now();
         while self.pid().is_some() {
             if began.elapsed() > Duration::from_secs(30) {
-                return Err(io::Error::other(format!("timed out waiting for process {} to exit", pid.as_raw_nonzero())));
+                return Err(io::Error::other(format!(
+                    "timed out waiting for process {} to exit",
+                    pid.as_raw_nonzero()
+                )));
             }
             std::thread::sleep(Duration::from_millis(20));
         }

@@ -63,7 +63,9 @@ pub(super) fn command(machine: &LocalMachine, port: &str, seeds: &SeedDirectory,
         SeedForm::Kernel => {
             let options = fs::read_to_string(settings.image.join("cmdline"))?;
             command.arg("-kernel").arg(settings.image.join("kernel")).arg("-initrd").arg(settings.image.join("initrd"));
-            hand_over(format!("[machine]\nappend = \"{} {}\"\n", options.trim(), seed.kernel_parameter(url)).as_bytes())?;
+            hand_over(
+                format!("[machine]\nappend = \"{} {}\"\n", options.trim(), seed.kernel_parameter(url)).as_bytes(),
+            )?;
             command.args(["-readconfig", SEED_FILE_NAME])
         }
         // QEMU takes this only on its command line.

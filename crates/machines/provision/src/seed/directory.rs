@@ -64,7 +64,10 @@ impl SeedDirectory {
     pub fn write(&self, name: &str, seed: &Seed, url: Option<&str>) -> io::Result<()> {
         let json = seed.to_json();
         if json.len() > Seed::MAX_SIZE {
-            return Err(io::Error::other(format!("the seed exceeds the limit of {} bytes; use fewer SSH keys", Seed::MAX_SIZE)));
+            return Err(io::Error::other(format!(
+                "the seed exceeds the limit of {} bytes; use fewer SSH keys",
+                Seed::MAX_SIZE
+            )));
         }
         let write = || {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;

@@ -6,6 +6,18 @@
 mod messages;
 mod plan;
 
+pub use self::messages::Completed;
+use self::messages::Messages;
+pub use self::plan::Action;
+pub use self::plan::Change;
+pub use self::plan::Plan;
+use crate::system::Context as _;
+use crate::system::tail;
+use icefield_command::CommandError;
+use icefield_fs::write_private;
+use icefield_infra::State;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::fs;
 use std::fs::DirBuilder;
 use std::fs::File;
@@ -17,20 +29,6 @@ use std::path::Path;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
-use icefield_command::CommandError;
-use icefield_fs::write_private;
-use icefield_infra::State;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
-pub use self::messages::Completed;
-use self::messages::Messages;
-pub use self::plan::Action;
-pub use self::plan::Change;
-pub use self::plan::Plan;
-use crate::system::Context as _;
-use crate::system::tail;
-
-
 
 /// The file with the last plan of a state.
 const PLAN: &str = "plan";

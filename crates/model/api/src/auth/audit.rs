@@ -52,7 +52,9 @@ pub enum AuditBreak {
     #[error("entry {0} was changed: its hash does not match its content")]
     Changed(u64),
     /// An entry does not follow the one before it.
-    #[error("hash chain broken: entry {number} does not follow entry {before}; earlier entries were changed or are missing")]
+    #[error(
+        "hash chain broken: entry {number} does not follow entry {before}; earlier entries were changed or are missing"
+    )]
     Unlinked {
         /// The number of the previous entry.
         before: u64,

@@ -4,7 +4,7 @@ use icefield_spec::{Name, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Line, GrantedRole, Role, SecretValue};
+use crate::{GrantedRole, Line, Role, SecretValue};
 
 /// The available login methods besides a token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

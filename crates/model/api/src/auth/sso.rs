@@ -257,9 +257,7 @@ impl RoleBinding {
         let is_open =
             |(name, pattern): (&String, &String)| pattern == "*" || OPEN_CLAIMS.contains(&name.trim_start_matches('/'));
         if self.claims.iter().all(is_open) {
-            return Err(
-                InvalidBinding::MatchesEveryone
-            );
+            return Err(InvalidBinding::MatchesEveryone);
         }
         if self.claims.values().any(|pattern| pattern.is_empty() || pattern.matches('*').count() > 1) {
             return Err(InvalidBinding::Pattern);

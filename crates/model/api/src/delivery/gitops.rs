@@ -1,10 +1,10 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::{StackName, Millis, Name, Revision, Timestamp};
+use icefield_spec::{Millis, Name, Revision, StackName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{BranchName, CommitId, GitUrl, Line, SecretValue, StateVersion, GitLease};
+use crate::{BranchName, CommitId, GitLease, GitUrl, Line, SecretValue, StateVersion};
 
 /// A branch of an external git repository that the cluster keeps a stack in sync with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

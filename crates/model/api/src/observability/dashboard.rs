@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_spec::{StackName, Name, Revision, ServiceName, Spec, Unit, Update};
+use icefield_spec::{Name, Revision, ServiceName, Spec, StackName, Unit, Update};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use icefield_plan::GenerationNumber;
-use icefield_spec::{Bytes, Cpu, StackName, Name, ReplicaIndex, Revision, ServiceName, Timestamp};
+use icefield_spec::{Bytes, Cpu, Name, ReplicaIndex, Revision, ServiceName, StackName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
-use icefield_spec::{StackName, Revision, ServiceName, Spec, Timestamp};
+use icefield_spec::{Revision, ServiceName, Spec, StackName, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Stack, PlanReport, Stale, StateVersion};
+use crate::{PlanReport, Stack, Stale, StateVersion};
 
 /// Applies a spec.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use icefield_spec::{StackName, Spec};
+use icefield_spec::{Spec, StackName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -128,14 +128,19 @@ pub(super) fn replicas(arg: &Arg<'_, '_>) -> Option<Autoscale> {
 
 /// Reads `auto()` for CPU or memory. Returns the initial size, the bounds and the seasonality period. Default bounds widen to include
 /// explicit values.
-pub(super) fn amount<T>(arg: &Arg<'_, '_>, [default_min, default_start, default_max]: [T; 3]) -> Option<(T, Bounds<T>, Millis)>
+pub(super) fn amount<T>(
+    arg: &Arg<'_, '_>,
+    [default_min, default_start, default_max]: [T; 3],
+) -> Option<(T, Bounds<T>, Millis)>
 where
     T: FromStr<Err: Display> + Ord + Copy,
 {
     let auto = auto(arg, "an amount")?;
     if auto.target.is_some() || auto.scale_down_delay.is_some() || auto.learn.is_some() {
-        return arg
-            .reject("target, scale_down_delay and learn of auto() only apply to replicas", "remove them here".to_owned());
+        return arg.reject(
+            "target, scale_down_delay and learn of auto() only apply to replicas",
+            "remove them here".to_owned(),
+        );
     }
     let read = |name: &str, text: &Option<String>| match text.as_deref().map(T::from_str).transpose() {
         Ok(amount) => Some(amount),

@@ -31,7 +31,12 @@ pub(crate) static CONTAINER: Function = Function {
                 "{}",
                 "Container ports by port name, where they differ from the host ports.",
             ),
-            optional("network", "\"host\"", "\"own\"", "\"own\" for a private network namespace, or \"host\" for host networking."),
+            optional(
+                "network",
+                "\"host\"",
+                "\"own\"",
+                "\"own\" for a private network namespace, or \"host\" for host networking.",
+            ),
             optional(
                 "mounts",
                 "{\"/var/lib/data\": \"data\"}",
@@ -39,7 +44,12 @@ pub(crate) static CONTAINER: Function = Function {
                 "Directories by their path in the container: the name of a volume, directory(), fetch() or node_path().",
             ),
             optional("tmpfs", "[\"/tmp\"]", "[]", "Paths at which to mount an empty tmpfs."),
-            optional("devices", "[\"/dev/fuse\"]", "[]", "Host devices to pass through. Requires user = \"root\" on the service."),
+            optional(
+                "devices",
+                "[\"/dev/fuse\"]",
+                "[]",
+                "Host devices to pass through. Requires user = \"root\" on the service.",
+            ),
             optional("init", "True", "False", "Run a minimal init as PID 1 to forward signals and reap zombies."),
             optional(
                 "credentials",
@@ -73,11 +83,7 @@ pub(crate) static DOCKERFILE: Function = Function {
         name: "dockerfile",
         summary: "Builds an image for container() with `podman build`, on the machine that runs `icefield apply`.",
         parameters: &[
-            positional(
-                "context",
-                "\"app\"",
-                "The build context, relative to the calling file.",
-            ),
+            positional("context", "\"app\"", "The build context, relative to the calling file."),
             optional(
                 "file",
                 "\"app/Dockerfile.prod\"",
@@ -198,13 +204,11 @@ fn mount(target: &str, arg: &Arg<'_, '_>) -> Option<ContainerMount> {
             arg.reject("a string here must be a volume name", format!("write {function}({path:?})"))
         }
         Some(_) => arg.name().map(|volume| ContainerMount::Volume { volume }),
-        None => {
-            arg.component("the name of a volume, or directory(), fetch() or node_path()", |made| match made {
-                Component::Package(package) => Some(ContainerMount::Package { package }),
-                Component::Mount(mount) => Some(mount),
-                _ => None,
-            })
-        }
+        None => arg.component("the name of a volume, or directory(), fetch() or node_path()", |made| match made {
+            Component::Package(package) => Some(ContainerMount::Package { package }),
+            Component::Mount(mount) => Some(mount),
+            _ => None,
+        }),
     }
 }
 

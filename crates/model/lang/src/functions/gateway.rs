@@ -27,12 +27,7 @@ pub(crate) static GATEWAY: Function = Function {
                 "[route(\"shop.example.com\", to = \"front\")]",
                 "The routes. The most specific match wins.",
             ),
-            optional(
-                "on",
-                "{\"zone\": \"a\"}",
-                "{}",
-                "A node selector, like a service's require.",
-            ),
+            optional("on", "{\"zone\": \"a\"}", "{}", "A node selector, like a service's require."),
             optional(
                 "tls",
                 "acme(\"ops@example.com\")",
@@ -54,12 +49,7 @@ pub(crate) static GATEWAY: Function = Function {
                 "5000",
                 "The connection limit per node. A single client may use a quarter of it.",
             ),
-            optional(
-                "access_log",
-                "False",
-                "True",
-                "True to write an access log, shown by `icefield logs`.",
-            ),
+            optional("access_log", "False", "True", "True to write an access log, shown by `icefield logs`."),
             optional(
                 "proxy",
                 "\"envoy\"",

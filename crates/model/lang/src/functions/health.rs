@@ -11,8 +11,12 @@ const INTERVAL: ParameterDoc = optional("interval", "\"2s\"", "\"2s\"", "The tim
 const TIMEOUT: ParameterDoc = optional("timeout", "\"1s\"", "\"1s\"", "The timeout of each check.");
 const THRESHOLD: ParameterDoc =
     optional("threshold", "3", "3", "The number of consecutive failures after which the check has failed.");
-const GRACE: ParameterDoc =
-    optional("grace", "\"30s\"", "\"30s\"", "The startup grace period: the time a replica has to pass its first check.");
+const GRACE: ParameterDoc = optional(
+    "grace",
+    "\"30s\"",
+    "\"30s\"",
+    "The startup grace period: the time a replica has to pass its first check.",
+);
 const TLS: ParameterDoc = optional(
     "tls",
     "\"unverified\"",
@@ -84,7 +88,12 @@ pub(crate) static GRPC: Function = Function {
         summary: "Checks by the gRPC health checking protocol (grpc.health.v1) that the replica is serving.",
         parameters: &[
             PORT,
-            optional("service", "\"shop.Orders\"", "\"\"", "The gRPC service name to check; defaults to the whole server."),
+            optional(
+                "service",
+                "\"shop.Orders\"",
+                "\"\"",
+                "The gRPC service name to check; defaults to the whole server.",
+            ),
             INTERVAL,
             TIMEOUT,
             THRESHOLD,

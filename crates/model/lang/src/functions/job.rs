@@ -113,8 +113,7 @@ pub(crate) static CRON: Function = Function {
 fn job(call: &mut Call<'_, '_>) -> Job {
     let (unit, named) = unit(call);
     if let Some(named) = named.first() {
-        let message =
-            format!("job volumes cannot be named, but volume {:?} has a name", named.volume.as_str());
+        let message = format!("job volumes cannot be named, but volume {:?} has a name", named.volume.as_str());
         reject_name(call, message, "remove the name".to_owned());
     }
     Job {

@@ -31,9 +31,10 @@ pub(crate) static KUBERNETES: Function = Function {
     call: |call| {
         let endpoint = call.field("endpoint", endpoint);
         let token = call.field("token", |arg| match arg.value().unpack_str() {
-            Some(_) => {
-                arg.reject("credentials must not be written in plain text", "write secret(\"bootstrap-token\") instead".to_owned())
-            }
+            Some(_) => arg.reject(
+                "credentials must not be written in plain text",
+                "write secret(\"bootstrap-token\") instead".to_owned(),
+            ),
             None => arg.component("secret()", secret),
         });
         let ca_hash = call.field("ca_hash", ca_hash);
@@ -54,12 +55,7 @@ pub(crate) static CONTROL_PLANE: Function = Function {
         parameters: &[
             ENDPOINT,
             optional("base", "\"std\"", "None", "The base to extend."),
-            optional(
-                "pods",
-                "\"10.32.0.0/12\"",
-                "\"10.244.0.0/16\"",
-                "The pod CIDR. Each node gets 256 addresses.",
-            ),
+            optional("pods", "\"10.32.0.0/12\"", "\"10.244.0.0/16\"", "The pod CIDR. Each node gets 256 addresses."),
             optional("services", "\"10.48.0.0/16\"", "\"10.96.0.0/12\"", "The Service CIDR."),
         ],
         example: "pool(\"control\", base = kubernetes_control_plane(\"k8s.example.com:6443\", base = \"std\"))",

@@ -102,12 +102,7 @@ pub(crate) static SYSLOG: Function = Function {
         summary: "A syslog server that reads RFC 5424, for log_sink().",
         parameters: &[
             positional("address", "\"10.0.0.9:514\"", "Its host and port."),
-            optional(
-                "protocol",
-                "\"tls\"",
-                "\"tcp\"",
-                "\"tcp\", \"tls\", or \"udp\", which can drop lines silently.",
-            ),
+            optional("protocol", "\"tls\"", "\"tcp\"", "\"tcp\", \"tls\", or \"udp\", which can drop lines silently."),
         ],
         example: "syslog(\"logs.example:6514\", protocol = \"tls\")",
     },

@@ -37,13 +37,13 @@ pub(crate) static MESH: Function = Function {
                 "[]",
                 "The namespaces whose services are in the mesh; by default all services.",
             ),
-            optional("exclude", "[\"db\"]", "[]", "Services to exclude from the mesh. They can still call meshed services."),
             optional(
-                "locality",
-                "True",
-                "False",
-                "True to co-locate services based on measured traffic.",
+                "exclude",
+                "[\"db\"]",
+                "[]",
+                "Services to exclude from the mesh. They can still call meshed services.",
             ),
+            optional("locality", "True", "False", "True to co-locate services based on measured traffic."),
             optional("cpu", "1", "\"50m\"", "The CPU time that is reserved on each node."),
             optional(
                 "memory",

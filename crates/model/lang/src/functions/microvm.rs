@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_spec::{Microvm, Package, Run, VmSettings, Vmm};
 
-use super::container::{relative_file, published};
+use super::container::{published, relative_file};
 use super::module::nix_module;
 use super::{Function, Outcome};
 use crate::arg::Arg;
@@ -12,12 +12,7 @@ use crate::docs::{FunctionDoc, ParameterDoc, optional, optional_positional};
 
 /// The parameters that [`vm_settings`] reads.
 pub(super) const VM_PARAMETERS: [ParameterDoc; 3] = [
-    optional(
-        "vmm",
-        "\"firecracker\"",
-        "\"qemu\"",
-        "The VMM: \"qemu\" or \"firecracker\".",
-    ),
+    optional("vmm", "\"firecracker\"", "\"qemu\"", "The VMM: \"qemu\" or \"firecracker\"."),
     optional("vcpus", "2", "None", "The number of vCPUs; by default the service's cpu, rounded up."),
     optional("boot_timeout", "\"30s\"", "\"2m\"", "How long to wait for the guest to become ready."),
 ];

@@ -112,8 +112,9 @@ pub(super) fn find_in_file(
     let mut found = services.keys().filter(|full| service.namespace().is_none() && full.name() == service.name());
     session.report(match (found.next(), found.next()) {
         (Some(full), None) => return Some(full.clone()),
-        (Some(first), Some(_)) => Report::new(place.clone(), format!("ambiguous service name {service}"))
-            .help(format!("write \"{first}\"")),
+        (Some(first), Some(_)) => {
+            Report::new(place.clone(), format!("ambiguous service name {service}")).help(format!("write \"{first}\""))
+        }
         (None, _) if declarations.incomplete => return None,
         (None, _) => {
             let near = nearest(service.name(), services.keys().map(ServiceName::name));

@@ -87,12 +87,7 @@ pub(crate) static BALANCE: Function = Function {
                 "\"2GiB\"",
                 "How much of it should be free per free core, GiB or item of the first resource.",
             ),
-            optional(
-                "weight",
-                "5",
-                "1",
-                "The cost per stranded core, GiB or item, from 0 to 10000.",
-            ),
+            optional("weight", "5", "1", "The cost per stranded core, GiB or item, from 0 to 10000."),
         ],
         example: "placement(balance = [balance(\"cpu\", \"memory\", \"2GiB\", weight = 5)])",
     },

@@ -13,12 +13,7 @@ pub(crate) static PROCESS: Function = Function {
         summary: "The execution environment of the process, also used by command health checks. The node's agent must allow the groups \
          (--allow-group) and capabilities (--allow-capability).",
         parameters: &[
-            optional(
-                "group",
-                "\"postgres\"",
-                "None",
-                "The primary group, by name or GID.",
-            ),
+            optional("group", "\"postgres\"", "None", "The primary group, by name or GID."),
             optional("groups", "[\"ssl-cert\"]", "[]", "Supplementary groups, in addition to the user's."),
             optional(
                 "workdir",
@@ -41,12 +36,7 @@ pub(crate) static PROCESS: Function = Function {
                 "False",
                 "True to make the file system read-only, except for the replica's directory, volumes and private /tmp.",
             ),
-            optional(
-                "private_tmp",
-                "True",
-                "False",
-                "True for a private /tmp and /var/tmp, emptied at each start.",
-            ),
+            optional("private_tmp", "True", "False", "True for a private /tmp and /var/tmp, emptied at each start."),
             optional(
                 "capabilities",
                 "[\"NET_ADMIN\"]",

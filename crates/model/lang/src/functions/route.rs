@@ -58,10 +58,20 @@ pub(crate) static ROUTE: Function = Function {
             optional("response_headers", "{\"Server\": \"\"}", "{}", "Headers to set in responses; \"\" removes one."),
             optional("max_body", "\"10MiB\"", "None", "The maximum request body size."),
             optional("timeout", "\"5s\"", "\"1m\"", "How long to wait for the upstream's response headers."),
-            optional("rate_limit", "\"100/s\"", "None", "The rate limit per client and node, in requests per s, m or h."),
+            optional(
+                "rate_limit",
+                "\"100/s\"",
+                "None",
+                "The rate limit per client and node, in requests per s, m or h.",
+            ),
             optional("allow", "[\"10.0.0.0/8\"]", "None", "An allowlist of client addresses or CIDRs."),
             optional("deny", "[\"203.0.113.7\"]", "[]", "A denylist of client addresses or CIDRs."),
-            optional("auth", "basic_auth(secret(\"staff\"))", "None", "Authentication: basic_auth() or forward_auth()."),
+            optional(
+                "auth",
+                "basic_auth(secret(\"staff\"))",
+                "None",
+                "Authentication: basic_auth() or forward_auth().",
+            ),
             optional("compress", "True", "False", "True to gzip text responses."),
             optional(
                 "fallback",

@@ -110,8 +110,7 @@ pub(super) const TALKS_TO: ParameterDoc = optional(
     "{}",
     "Soft: the traffic per second of all replicas with each of these services. Each MiB between nodes costs a point.",
 );
-pub(super) const TOLERATE: ParameterDoc =
-    optional("tolerate", "[\"gpu\"]", "[]", "The node taints to tolerate.");
+pub(super) const TOLERATE: ParameterDoc = optional("tolerate", "[\"gpu\"]", "[]", "The node taints to tolerate.");
 
 /// Reads the placement rules from the arguments of a service or a job.
 pub(super) fn rules(call: &mut Call<'_, '_>) -> Rules {

@@ -16,12 +16,7 @@ pub(crate) static TELEMETRY: Function = Function {
         name: "telemetry",
         summary: "Configures where metrics, traces and alerts are sent. The cluster collects and stores metrics even without it.",
         parameters: &[
-            optional(
-                "interval",
-                "\"30s\"",
-                "\"10s\"",
-                "The scrape interval. Large fleets are scraped less often.",
-            ),
+            optional("interval", "\"30s\"", "\"10s\"", "The scrape interval. Large fleets are scraped less often."),
             optional(
                 "export",
                 "otlp(\"http://10.0.0.9:4318\")",

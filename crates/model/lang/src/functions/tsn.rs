@@ -134,12 +134,7 @@ pub(crate) static TSN: Function = Function {
                 "\"1us\"",
                 "The maximum clock offset between two machines, plus the variation in switch latency.",
             ),
-            optional(
-                "jitter",
-                "\"100us\"",
-                "\"20us\"",
-                "The maximum transmit delay after a frame's window opens.",
-            ),
+            optional("jitter", "\"100us\"", "\"20us\"", "The maximum transmit delay after a frame's window opens."),
             optional(
                 "best_effort",
                 "False",
@@ -197,6 +192,8 @@ fn speed(arg: &Arg<'_, '_>) -> Option<u32> {
     let in_unit = |(unit, megabits): (&str, f64)| Some(text.strip_suffix(unit)?.parse::<f64>().ok()? * megabits);
     match [("Mbit", 1.0), ("Gbit", 1e3)].into_iter().find_map(in_unit) {
         Some(megabits) => Some(megabits as u32),
-        None => arg.reject(format!("invalid link speed {text:?}"), "write it like \"100Mbit\" or \"2.5Gbit\"".to_owned()),
+        None => {
+            arg.reject(format!("invalid link speed {text:?}"), "write it like \"100Mbit\" or \"2.5Gbit\"".to_owned())
+        }
     }
 }

@@ -67,26 +67,22 @@ pub(super) const ENV: ParameterDoc = optional(
     "{}",
     "Environment variables: secret(), or strings, which may refer to variables like $PORT_HTTP.",
 );
-pub(super) const FILES: ParameterDoc =
-    optional("files", "[file(\"app.toml\", content = \"…\")]", "[]", "Config files for each replica or run, from file().");
+pub(super) const FILES: ParameterDoc = optional(
+    "files",
+    "[file(\"app.toml\", content = \"…\")]",
+    "[]",
+    "Config files for each replica or run, from file().",
+);
 pub(super) const USES: ParameterDoc = optional(
     "uses",
     "[\"db\"]",
     "[]",
     "Services that it connects to. They are discoverable through endpoint files, $DB_HOST and, for fixed ports, $DB_PORT_HTTP.",
 );
-pub(super) const STOP: ParameterDoc = optional(
-    "stop",
-    "signal(\"QUIT\")",
-    "None",
-    "The stop signal. By default, all processes receive SIGTERM.",
-);
-pub(super) const STOP_GRACE: ParameterDoc = optional(
-    "stop_grace",
-    "\"10s\"",
-    "\"10s\"",
-    "The termination grace period between the stop signal and SIGKILL.",
-);
+pub(super) const STOP: ParameterDoc =
+    optional("stop", "signal(\"QUIT\")", "None", "The stop signal. By default, all processes receive SIGTERM.");
+pub(super) const STOP_GRACE: ParameterDoc =
+    optional("stop_grace", "\"10s\"", "\"10s\"", "The termination grace period between the stop signal and SIGKILL.");
 
 /// Reads the unit from the arguments of a service or a job, and the names of its data. Parameters that one of these functions lacks
 /// get their defaults.

@@ -137,8 +137,9 @@ fn outcome<'v>(call: &Call<'_, 'v>, update: Update) -> Outcome<'v> {
 /// Reads the arguments of strategies that replace a few replicas at a time.
 fn rolling(call: &mut Call<'_, '_>, kind: Strategy) -> Update {
     let default = Update::default();
-    let count =
-        |call: &mut Call<'_, '_>, name, default| call.field_or(name, default, |arg| arg.integer(0, i64::from(u32::MAX)));
+    let count = |call: &mut Call<'_, '_>, name, default| {
+        call.field_or(name, default, |arg| arg.integer(0, i64::from(u32::MAX)))
+    };
     let max_unavailable = count(call, "max_unavailable", default.max_unavailable);
     let max_surge = count(call, "max_surge", default.max_surge);
     steps(call, Update { kind, max_unavailable, max_surge, ..default })
@@ -172,7 +173,6 @@ fn wait(call: &mut Call<'_, '_>, default: Millis) -> Wait {
 
 /// Reports two arguments that exclude each other.
 fn report_both(call: &mut Call<'_, '_>, name: &'static str, message: &str) {
-    call.session
-        .report(Report::new(call.location(call.step(name)), message).help("remove one of the two".to_owned()));
+    call.session.report(Report::new(call.location(call.step(name)), message).help("remove one of the two".to_owned()));
     call.broken.push(name);
 }

@@ -2,7 +2,7 @@
 
 mod common;
 mod documentation;
-mod language;
 mod errors;
+mod language;
 mod properties;
 mod scale;

@@ -27,7 +27,13 @@ pub struct Telemetry {
 
 impl Default for Telemetry {
     fn default() -> Self {
-        Self { interval: Millis::new(10_000), export: None, prometheus: None, alerts: Vec::new(), dead_mans_switch: None }
+        Self {
+            interval: Millis::new(10_000),
+            export: None,
+            prometheus: None,
+            alerts: Vec::new(),
+            dead_mans_switch: None,
+        }
     }
 }
 

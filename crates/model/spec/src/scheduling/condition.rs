@@ -45,9 +45,8 @@ impl Condition {
         if self.at_least.is_none() && self.at_most.is_none() {
             return true;
         }
-        let within = |number: i64| {
-            self.at_least.is_none_or(|min| number >= min) && self.at_most.is_none_or(|max| number <= max)
-        };
+        let within =
+            |number: i64| self.at_least.is_none_or(|min| number >= min) && self.at_most.is_none_or(|max| number <= max);
         value.parse().is_ok_and(within)
     }
 }

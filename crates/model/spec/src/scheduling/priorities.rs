@@ -35,8 +35,10 @@ impl Spec {
             if priority <= max || applied.is_some_and(|old| self.is_unchanged_since(old, name, namespace)) {
                 continue;
             }
-            let message =
-                format!("priority {priority} exceeds the max_priority of namespace {:?}, which is {max}", namespace.as_str());
+            let message = format!(
+                "priority {priority} exceeds the max_priority of namespace {:?}, which is {max}",
+                namespace.as_str()
+            );
             let help = format!(
                 "use priority = {max} or less, or have a cluster-wide deployer raise it: namespace({:?}, max_priority = {priority})",
                 namespace.as_str()

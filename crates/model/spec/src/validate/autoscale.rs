@@ -14,18 +14,15 @@ impl Check<'_> {
         let Some(Autoscale { min, max, target, scale_down_delay, day, .. }) = &service.autoscale else { return };
         let at = format!("{path}.replicas");
         if *min == 0 {
-            self.report(&at, "min is 0, but scaling to zero is not supported: there would be no load to measure").help =
-                Some("write min = 1".into());
+            self.report(&at, "min is 0, but scaling to zero is not supported: there would be no load to measure")
+                .help = Some("write min = 1".into());
         }
         if max < min || *max > Service::MAX_REPLICAS {
             self.report(&at, format!("max is {max}, but must be from min ({min}) to {}", Service::MAX_REPLICAS));
         }
         if service.daemon || service.unit.is_singleton() || service.unit.is_pinned() {
-            self.report(
-                &at,
-                "daemons, singletons and stateful services cannot be autoscaled horizontally",
-            )
-            .help = Some("set a fixed replica count".into());
+            self.report(&at, "daemons, singletons and stateful services cannot be autoscaled horizontally").help =
+                Some("set a fixed replica count".into());
         }
         if !(Millis::new(1_000)..=Millis::new(3_600_000)).contains(scale_down_delay) {
             self.report(&at, format!("scale_down_delay is {scale_down_delay}, but must be from 1s to 1h"));
@@ -91,7 +88,10 @@ impl Check<'_> {
                 && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_:".contains(&byte))
         };
         if metrics.len() > MAX_METRICS || !metrics.keys().all(is_name) {
-            self.report(at, format!("a target may have at most {MAX_METRICS} custom metrics, each named without labels"));
+            self.report(
+                at,
+                format!("a target may have at most {MAX_METRICS} custom metrics, each named without labels"),
+            );
         }
         if service.metrics.is_none() && (requests.is_some() || latency.is_some() || !metrics.is_empty()) {
             self.report(at, "targets other than \"cpu\" require a metrics endpoint").help =

@@ -30,7 +30,8 @@ impl Check<'_> {
             let at = format!("bases.{name}.flake");
             self.flake_reference(&at, flake);
             if base.configuration().is_none_or(|(_, configuration)| configuration.is_empty()) {
-                let problem = self.report(&at, format!("flake reference {flake:?} does not select a NixOS configuration"));
+                let problem =
+                    self.report(&at, format!("flake reference {flake:?} does not select a NixOS configuration"));
                 problem.help =
                     Some(format!("append its name after a #: {:?}", format!("{}#web", flake.trim_end_matches('#'))));
             }

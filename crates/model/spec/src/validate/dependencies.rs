@@ -71,8 +71,7 @@ impl Check<'_> {
             let second = cycle.get(1).map_or(first, |(_, second)| second);
             let shown = format_cycle(cycle.iter().map(|(_, name)| name.as_str()));
             let message = format!("dependency on {:?} forms a cycle: {shown}", second.as_str());
-            self.report(format!("{field}.{first}.after"), message).help =
-                Some("remove one of the dependencies".into());
+            self.report(format!("{field}.{first}.after"), message).help = Some("remove one of the dependencies".into());
         }
     }
 }

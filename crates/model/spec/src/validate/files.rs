@@ -70,7 +70,8 @@ impl<'a> Check<'a> {
             (Run::Container { .. }, Some(_)) | (_, None) => {}
             (run, Some(_)) => {
                 let last = file.rsplit('/').next().unwrap_or(file);
-                let message = format!("file path {file:?} must be relative: {}() cannot write to host paths", run.kind());
+                let message =
+                    format!("file path {file:?} must be relative: {}() cannot write to host paths", run.kind());
                 let variable = file_variable(last);
                 self.report(at, message).help =
                     Some(format!("write {last:?}; the program finds its path in ${variable}"));

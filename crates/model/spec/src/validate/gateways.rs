@@ -133,7 +133,10 @@ impl Check<'_> {
 
     fn backends(&mut self, at: &str, backends: &[Backend], is_udp: bool) {
         if backends.len() > MAX_BACKENDS || backends.iter().all(|backend| backend.weight == 0) {
-            self.report(at, format!("a route may have at most {MAX_BACKENDS} backends, and one must have a weight above 0"));
+            self.report(
+                at,
+                format!("a route may have at most {MAX_BACKENDS} backends, and one must have a weight above 0"),
+            );
             return;
         }
         for backend in backends {
@@ -142,12 +145,11 @@ impl Check<'_> {
             let name = &backend.service;
             let ports = &service.unit.ports;
             let (message, help) = match (backend.port_of(ports), &backend.port, ports.keys().next()) {
-                _ if service.gateway.is_some() => {
-                    (format!("{name} is a gateway, so requests could loop"), None)
-                }
-                _ if is_udp && found.is_some_and(|found| self.spec.mesh_member(found).is_some()) => {
-                    (format!("{name} is in the mesh, which does not support UDP"), found.map(super::mesh::how_to_exclude))
-                }
+                _ if service.gateway.is_some() => (format!("{name} is a gateway, so requests could loop"), None),
+                _ if is_udp && found.is_some_and(|found| self.spec.mesh_member(found).is_some()) => (
+                    format!("{name} is in the mesh, which does not support UDP"),
+                    found.map(super::mesh::how_to_exclude),
+                ),
                 (Some(Port::Tcp(_)), ..) if is_udp => (format!("that port of {name} is not a UDP port"), None),
                 (Some(Port::Udp(_)), ..) if !is_udp => (format!("that port of {name} is not a TCP port"), None),
                 (Some(_), ..) => continue,

@@ -64,8 +64,7 @@ impl Check<'_> {
             if value.len() > MAX_HEADER
                 || !value.chars().all(|character| character == ' ' || character.is_ascii_graphic())
             {
-                let message =
-                    format!("header {name} must be at most {MAX_HEADER} printable ASCII characters");
+                let message = format!("header {name} must be at most {MAX_HEADER} printable ASCII characters");
                 self.report(at, message);
             }
         }

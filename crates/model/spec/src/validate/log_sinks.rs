@@ -130,7 +130,8 @@ impl<'a> Check<'a> {
             self.report(at, "the command is empty");
         }
         if sink.namespace.is_some() {
-            let message = "a namespaced log sink cannot be a command: it would run on the nodes, outside the namespace's limits";
+            let message =
+                "a namespaced log sink cannot be a command: it would run on the nodes, outside the namespace's limits";
             self.report(at, message).help = Some("send the output to a server, or remove namespace".into());
         }
     }

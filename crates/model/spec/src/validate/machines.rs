@@ -78,7 +78,10 @@ impl Check<'_> {
         let well_formed = system.split('-').count() >= 2
             && system.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
         if !well_formed {
-            self.report(format!("{path}.system"), format!("invalid Nix system {system:?}: expected one like \"x86_64-linux\""));
+            self.report(
+                format!("{path}.system"),
+                format!("invalid Nix system {system:?}: expected one like \"x86_64-linux\""),
+            );
         }
     }
 

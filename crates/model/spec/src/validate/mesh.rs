@@ -47,8 +47,11 @@ impl Check<'_> {
                 Some(_) if service.unit.ports.is_empty() => "give it a port, or remove the rule",
                 Some(_) => "see namespaces and exclude of mesh(), or remove the rule",
             };
-            self.report(format!("{path}.allow.0"), format!("{name} is not in the mesh, so its rules cannot be enforced")).help =
-                Some(help.into());
+            self.report(
+                format!("{path}.allow.0"),
+                format!("{name} is not in the mesh, so its rules cannot be enforced"),
+            )
+            .help = Some(help.into());
         }
         if service.allow.len() > Mesh::MAX_RULES
             || !serde_json::to_vec(&service.allow).is_ok_and(|json| json.len() <= MAX_SIZE)

@@ -29,9 +29,9 @@ impl Check<'_> {
             return;
         }
         for (all, needed) in insufficient_quota(quota, service) {
-            let message = format!("namespace {:?} has a quota of {all}, but one replica needs {needed}", namespace.as_str());
-            self.report(&at, message).help =
-                Some("raise the namespace's quota, or lower the service's request".into());
+            let message =
+                format!("namespace {:?} has a quota of {all}, but one replica needs {needed}", namespace.as_str());
+            self.report(&at, message).help = Some("raise the namespace's quota, or lower the service's request".into());
         }
         if quota.replicas == Some(0) {
             self.report(&at, format!("namespace {:?} has a quota of 0 replicas", namespace.as_str()));

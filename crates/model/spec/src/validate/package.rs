@@ -11,8 +11,7 @@ impl Check<'_> {
             Package::Directory { path, exclude } => {
                 self.project_path(at, path);
                 if exclude.len() > PATTERNS || exclude.iter().any(|pattern| pattern.len() > PATTERN_LEN) {
-                    let message =
-                        format!("exclude is limited to {PATTERNS} patterns of {PATTERN_LEN} bytes each");
+                    let message = format!("exclude is limited to {PATTERNS} patterns of {PATTERN_LEN} bytes each");
                     self.report(at, message);
                 }
             }

@@ -32,7 +32,10 @@ impl Check<'_> {
             _ => {}
         }
         if process.nice > ProcessSettings::MAX_NICE {
-            self.report(format!("{at}.nice"), format!("{} exceeds the maximum of {}", process.nice, ProcessSettings::MAX_NICE));
+            self.report(
+                format!("{at}.nice"),
+                format!("{} exceeds the maximum of {}", process.nice, ProcessSettings::MAX_NICE),
+            );
         }
         if let Some(Limit::AtMost(files)) = process.limits.get(&LimitedResource::Nofile)
             && *files < MIN_OPEN_FILES

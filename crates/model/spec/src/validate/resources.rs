@@ -40,8 +40,7 @@ impl Check<'_> {
                 self.report(path, format!("invalid resource name {resource:?}")).help =
                     Some(format!("a name is {LABEL_HELP}"));
             } else if amount.get() > Amount::MAX {
-                let message =
-                    format!("{amount} is too large; the limit is {}", amount.with_value(Amount::MAX));
+                let message = format!("{amount} is too large; the limit is {}", amount.with_value(Amount::MAX));
                 self.report(format!("{path}.{resource}"), message);
             } else if let Some(first) = self.declared.resources.get(resource.as_str()).copied() {
                 self.is_same_kind(&format!("{path}.{resource}"), *amount, first);

@@ -20,7 +20,10 @@ impl Check<'_> {
         for rule in prefer {
             self.label(path, "prefer", &rule.label);
             if !(-100..=100).contains(&rule.weight) {
-                self.report(format!("{path}.prefer"), format!("weight {} is out of range: must be from -100 to 100", rule.weight));
+                self.report(
+                    format!("{path}.prefer"),
+                    format!("weight {} is out of range: must be from -100 to 100", rule.weight),
+                );
             }
         }
         self.spreads(path, service);
@@ -60,7 +63,10 @@ impl Check<'_> {
                 self.report(&at, format!("duplicate spread over {:?}", rule.label));
             }
             if rule.max == Some(0) {
-                self.report(&at, format!("the spread over {:?} has max = 0, so no replica could be placed", rule.label));
+                self.report(
+                    &at,
+                    format!("the spread over {:?} has max = 0, so no replica could be placed", rule.label),
+                );
             }
             if rule.max_skew == Some(0) {
                 self.report(&this, "max_skew is 0, so not even a first replica could be placed");

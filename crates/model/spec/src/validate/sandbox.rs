@@ -159,11 +159,8 @@ impl Check<'_> {
                 Some("write NixOS modules that run it, and give them to microvm()".into());
         }
         if unit.process.privileges().next().is_some() {
-            self.report(
-                format!("{path}.process"),
-                "groups and capabilities of the host do not apply in a VM",
-            )
-            .help = Some("remove them; root has all capabilities there".into());
+            self.report(format!("{path}.process"), "groups and capabilities of the host do not apply in a VM").help =
+                Some("remove them; root has all capabilities there".into());
         }
         if vm.snapshot && (vm.vmm != Vmm::Qemu || !unit.volumes.is_empty()) {
             self.report(&at, "a snapshot needs QEMU, and a service without volumes").help =
@@ -237,11 +234,8 @@ impl Check<'_> {
         for (port, number) in publish {
             if !unit.ports.contains_key(port) {
                 let near = self.suggestion(port.as_str(), unit.ports.keys().map(Name::as_str));
-                self.report(
-                    at,
-                    format!("cannot publish undeclared port {:?}", port.as_str()),
-                )
-                .help = near.or_else(|| Some(format!("declare it: ports = {{\"{port}\": dynamic()}}")));
+                self.report(at, format!("cannot publish undeclared port {:?}", port.as_str())).help =
+                    near.or_else(|| Some(format!("declare it: ports = {{\"{port}\": dynamic()}}")));
             } else if *number == 0 {
                 self.report(at, "invalid port 0: must be from 1 to 65535");
             }

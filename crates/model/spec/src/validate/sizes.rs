@@ -70,9 +70,8 @@ impl Check<'_> {
             self.lists(&format!("log_sinks.{name}"), &lists, MAX_ENTRIES);
         }
         if received > MAX_RECEIVED_PORTS {
-            let message = format!(
-                "the services receive {received} port variables in total; the limit is {MAX_RECEIVED_PORTS}"
-            );
+            let message =
+                format!("the services receive {received} port variables in total; the limit is {MAX_RECEIVED_PORTS}");
             self.report("services", message).help = Some("remove services from uses that are not called".into());
         }
     }

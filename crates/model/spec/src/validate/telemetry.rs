@@ -18,7 +18,10 @@ impl Check<'_> {
                 self.report(&at, format!("the service has no port {:?}", metrics.port.as_str())).help = help;
             }
             if !metrics.path.starts_with('/') || !is_word(&metrics.path) || metrics.path.contains(['?', '#']) {
-                self.report(&at, "the metrics path must start with \"/\", be at most 256 bytes, and have no whitespace or query");
+                self.report(
+                    &at,
+                    "the metrics path must start with \"/\", be at most 256 bytes, and have no whitespace or query",
+                );
             }
             let is_name = |name: &str| {
                 is_word(name) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_:".contains(&byte))
@@ -32,8 +35,7 @@ impl Check<'_> {
         }
         let help = "add metrics = http(\"/metrics\", port = \"http\")";
         if service.deadline.is_some() && service.metrics.is_none() {
-            self.report(format!("{path}.deadline"), "a deadline requires a metrics endpoint").help =
-                Some(help.into());
+            self.report(format!("{path}.deadline"), "a deadline requires a metrics endpoint").help = Some(help.into());
         }
         if let Some(sender) = &service.deadline_from {
             let at = format!("{path}.deadline_from");
@@ -49,21 +51,15 @@ impl Check<'_> {
         }
         for (name, objective) in &service.objectives {
             if objective.latency.is_some() && service.metrics.is_none() {
-                self.report(
-                    &at,
-                    format!("the latency threshold of SLO {name} requires a metrics endpoint"),
-                )
-                .help = Some(help.into());
+                self.report(&at, format!("the latency threshold of SLO {name} requires a metrics endpoint")).help =
+                    Some(help.into());
             }
             if !(Objective::MIN_WINDOW..=Objective::MAX_WINDOW).contains(&objective.window) {
                 self.report(&at, format!("the window of SLO {name} must be from 1h to 30d"));
             }
         }
         if service.objectives.len() > Objective::PER_SERVICE {
-            self.report(
-                &at,
-                format!("{} SLOs; the limit is {}", service.objectives.len(), Objective::PER_SERVICE),
-            );
+            self.report(&at, format!("{} SLOs; the limit is {}", service.objectives.len(), Objective::PER_SERVICE));
         }
     }
 
@@ -128,8 +124,8 @@ impl Check<'_> {
                         .first()
                         .is_some_and(|name| is_word(name) && !name.contains('/') && !name.starts_with('.'))
                     {
-                        self.report("telemetry.alerts", "an alert command must be a file name without a directory").help =
-                            Some("put it into /etc/icefield/alerts on each server".into());
+                        self.report("telemetry.alerts", "an alert command must be a file name without a directory")
+                            .help = Some("put it into /etc/icefield/alerts on each server".into());
                     }
                 }
             }
@@ -153,8 +149,8 @@ impl Check<'_> {
             || server.contains('@')
             || !["smtp://", "smtps://"].iter().any(|start| server.starts_with(start))
         {
-            self.report(at, "the mail server must be a URL without credentials, like \"smtps://mail.example.org\"").help =
-                Some("give the user and the password as login = secret(\"…\")".into());
+            self.report(at, "the mail server must be a URL without credentials, like \"smtps://mail.example.org\"")
+                .help = Some("give the user and the password as login = secret(\"…\")".into());
         }
     }
 }

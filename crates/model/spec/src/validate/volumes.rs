@@ -86,8 +86,7 @@ impl Check<'_> {
             let Some(NamedVolume { volume, name }) = &declared.named_volume else { continue };
             let path = format!("services.{service}.volumes.{volume}");
             if !declared.unit.volumes.get(volume).is_some_and(|volume| volume.source.is_host()) {
-                let message =
-                    format!("local volume {:?} not found, so it cannot be named {name}", volume.as_str());
+                let message = format!("local volume {:?} not found, so it cannot be named {name}", volume.as_str());
                 self.report(path, message).help = Some("only a volume() can be named".into());
                 continue;
             }

@@ -3,16 +3,16 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use data_encoding::{BASE64};
+use data_encoding::BASE64;
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderValue};
 use hyper::{HeaderMap, Request, Response};
 
 use super::body::{Content, RequestBody};
 use super::headers::{self, FORWARDED_METHOD, FORWARDED_URI, FORWARDED_USER};
-use super::incoming::{IncomingBody};
-use super::rejection::{Rejection};
+use super::incoming::IncomingBody;
+use super::rejection::Rejection;
 use super::upstream::{self, Upstream};
-use crate::table::{Auth};
+use crate::table::Auth;
 
 /// User names by the hash of `USER:PASSWORD`. Comparing hashes avoids a timing side channel.
 pub(crate) struct Users(HashMap<blake3::Hash, HeaderValue>);

@@ -6,15 +6,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::{Context, Poll, ready};
 
-use bytes::{Bytes};
+use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
-use parking_lot::{Mutex};
+use parking_lot::Mutex;
 
-use super::{BoxError};
-use super::compress::{Gzip};
-use super::incoming::{IncomingBody};
-use super::pool::{Lease};
-use super::request::{Exchange};
+use super::BoxError;
+use super::compress::Gzip;
+use super::incoming::IncomingBody;
+use super::pool::Lease;
+use super::request::Exchange;
 
 pub(super) type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 

@@ -9,24 +9,24 @@ use std::time::Duration;
 
 use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::{http1, http2};
-use hyper::service::{service_fn};
+use hyper::service::service_fn;
 use hyper::{Method, Request, Uri};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use icefield_spec::{ServiceName};
+use icefield_spec::ServiceName;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream};
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
-use tokio_rustls::server::{TlsStream};
+use tokio_rustls::server::TlsStream;
 
-use super::incoming::{IncomingBody};
-use super::linger::{Lingering};
-use super::pool::{ClientId};
-use super::request::{handle};
-use crate::certificates::{ACME_PROTOCOL};
-use crate::limits::{Slot};
-use crate::mesh::{InboundCall};
-use crate::table::{Table};
-use crate::worker::{Proxy};
+use super::incoming::IncomingBody;
+use super::linger::Lingering;
+use super::pool::ClientId;
+use super::request::handle;
+use crate::certificates::ACME_PROTOCOL;
+use crate::limits::Slot;
+use crate::mesh::InboundCall;
+use crate::table::Table;
+use crate::worker::Proxy;
 
 /// The timeout for the TLS handshake or the first bytes.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -155,7 +155,11 @@ impl Connection {
         let mut seen = 0;
         let mut is_draining = false;
         loop {
-            let (step, limit) = if is_draining { (DRAIN_IDLE_TIMEOUT / 4, DRAIN_IDLE_TIMEOUT) } else { (IDLE_TIMEOUT / 12, IDLE_TIMEOUT) };
+            let (step, limit) = if is_draining {
+                (DRAIN_IDLE_TIMEOUT / 4, DRAIN_IDLE_TIMEOUT)
+            } else {
+                (IDLE_TIMEOUT / 12, IDLE_TIMEOUT)
+            };
             tokio::select! {
                 biased;
                 _ = &mut served => return,

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use hyper::body::{Body as _};
+use hyper::body::Body as _;
 use hyper::header::{CONNECTION, HOST, HeaderValue};
 use hyper::{Method, Request, Response, Uri, Version};
 
 use super::body::{Content, RequestBody};
 use super::connection::{Connection, Role};
-use super::http1::{close_after};
-use super::incoming::{IncomingBody};
-use super::rejection::{Rejection};
+use super::http1::close_after;
+use super::incoming::IncomingBody;
+use super::rejection::Rejection;
 use super::upstream::{self, FAILURE_HEADER, Upstream};
 use super::{headers, target};
-use crate::mesh::{CONFIG_LAG_TIMEOUT};
-use crate::table::{Table};
+use crate::mesh::CONFIG_LAG_TIMEOUT;
+use crate::table::Table;
 
 /// Handles a request on a mesh connection.
 pub(super) async fn respond(

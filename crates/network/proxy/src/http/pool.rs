@@ -9,21 +9,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes};
+use bytes::Bytes;
 use hyper::body::{Body, SizeHint};
 use hyper::client::conn::{TrySendError, http2};
-use hyper::header::{AUTHORIZATION};
+use hyper::header::AUTHORIZATION;
 use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use icefield_spec::{ServiceName};
-use parking_lot::{Mutex};
+use icefield_spec::ServiceName;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{BoxError};
+use super::BoxError;
 use super::body::{Polled, RequestBody};
-use super::connection::{MAX_HEAD};
-use super::http1::{Http1Connection};
-use super::incoming::{IncomingBody};
+use super::connection::MAX_HEAD;
+use super::http1::Http1Connection;
+use super::incoming::IncomingBody;
 use crate::mesh::{Identity, NotConnected, open_tunnel};
 use crate::replica::{Load, Replica};
 
@@ -242,7 +242,10 @@ async fn open_http1(replica: &Replica, caller: Option<&Identity>) -> Result<Http
     }))
 }
 
-async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<http2::SendRequest<RequestBody>, NotConnected> {
+async fn open_http2(
+    replica: &Replica,
+    caller: Option<&Identity>,
+) -> Result<http2::SendRequest<RequestBody>, NotConnected> {
     let owner = caller.map(|caller| &caller.name);
     let was_ejected = replica.is_ejected();
     let _alone = replica.pool.opening.lock().await;

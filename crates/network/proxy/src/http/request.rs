@@ -6,21 +6,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use hyper::body::{Body as _};
+use hyper::body::Body as _;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
-use hyper::http::uri::{Authority};
+use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use icefield_spec::{Bytes, Route, RouteAction};
 
-use super::body::{Content, ResponseBody, RequestBody};
+use super::body::{Content, RequestBody, ResponseBody};
 use super::connection::{Connection, Role};
 use super::headers::{self, Client, FORWARDED_PREFIX};
-use super::http1::{close_after};
-use super::incoming::{IncomingBody};
+use super::http1::close_after;
+use super::incoming::IncomingBody;
 use super::rejection::{Rejection, page, redirect};
 use super::upstream::{self, Upstream};
 use super::{auth, compress, deadline, mesh, target};
-use crate::limits::{Slot};
+use crate::limits::Slot;
 use crate::table::{Rule, Table};
 
 /// The path prefix of ACME HTTP-01 challenges (RFC 8555, 8.3).
@@ -217,7 +217,11 @@ impl Exchange {
     }
 
     /// Authenticates the request, and dispatches it to the route's target.
-    async fn dispatch(&mut self, rule: &Rule, mut request: Box<Request<IncomingBody>>) -> Result<Response<Content>, Rejection> {
+    async fn dispatch(
+        &mut self,
+        rule: &Rule,
+        mut request: Box<Request<IncomingBody>>,
+    ) -> Result<Response<Content>, Rejection> {
         let route = &rule.route;
         let timeout = rule.route.timeout.unwrap_or(Route::TIMEOUT).duration();
         let websocket = upstream::websocket(&mut request);
@@ -259,7 +263,11 @@ fn direct_response(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>
 }
 
 /// Builds the upstream request from the client's.
-fn rewrite(rule: &Rule, request: Request<IncomingBody>, is_websocket: bool) -> Result<Box<Request<RequestBody>>, Rejection> {
+fn rewrite(
+    rule: &Rule,
+    request: Request<IncomingBody>,
+    is_websocket: bool,
+) -> Result<Box<Request<RequestBody>>, Rejection> {
     let route = &rule.route;
     let (mut head, body) = request.into_parts();
     let target = stripped(&head.uri, route.strip.as_deref()).ok_or(Rejection::Malformed)?;

@@ -14,7 +14,7 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, 
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{Identities, Identity, CONFIG_LAG_TIMEOUT};
+use super::{CONFIG_LAG_TIMEOUT, Identities, Identity};
 use crate::table::Table;
 use crate::worker::Proxy;
 
@@ -90,7 +90,8 @@ fn socket_owner(source: SocketAddrV4, target: SocketAddrV4) -> Option<(u32, u32)
     rustix::net::recv(&kernel, &mut response, RecvFlags::DONTWAIT).ok()?;
     let number = |at: usize| u32::from_ne_bytes([response[at], response[at + 1], response[at + 2], response[at + 3]]);
     // Without that connection, the kernel answers with a socket that listens at its port.
-    let is_found = response[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes() && response[22..24] == target.port().to_be_bytes();
+    let is_found =
+        response[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes() && response[22..24] == target.port().to_be_bytes();
     is_found.then(|| (number(80), number(84)))
 }
 

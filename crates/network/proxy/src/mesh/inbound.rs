@@ -30,7 +30,9 @@ pub(crate) struct InboundCall {
 /// Serves a connection from the proxy of a node, which may be this one.
 pub(crate) async fn serve_inbound(proxy: Arc<Proxy>, socket: TcpStream, last_unknown_caller: Slot) {
     allow_backpressure(&socket);
-    let Ok(Some((call, mut tunnel))) = timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&proxy, socket))).await else { return };
+    let Ok(Some((call, mut tunnel))) = timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&proxy, socket))).await else {
+        return;
+    };
     let table = proxy.table();
     let slot = proxy.connections.take(last_unknown_caller.address, &table.gateway);
     drop(last_unknown_caller);

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::traffic::CountedSocket;
 use super::tunnel::{allow_backpressure, relay, reset};
-use super::{Identity, CONFIG_LAG_TIMEOUT, MeshTable, NotConnected, caller, open_tunnel};
+use super::{CONFIG_LAG_TIMEOUT, Identity, MeshTable, NotConnected, caller, open_tunnel};
 use crate::balancer::MAX_ATTEMPTS;
 use crate::http::{self, Role};
 use crate::limits::Slot;
@@ -67,7 +67,10 @@ async fn connect(
             Some(any) => any.pick(&tried, Instant::now()),
             None => table.mesh.replica_at(target).map(Load::of),
         };
-        let load = timeout(CONFIG_LAG_TIMEOUT, proxy.table.until(pick)).await.ok().filter(|load| !tried.contains(&load.0.address))?;
+        let load = timeout(CONFIG_LAG_TIMEOUT, proxy.table.until(pick))
+            .await
+            .ok()
+            .filter(|load| !tried.contains(&load.0.address))?;
         match open_tunnel(&load.0, caller).await {
             Ok(tunnel) => return Some((load, tunnel)),
             Err(NotConnected::Denied) => return None,

@@ -34,7 +34,10 @@ impl Denials {
         calls.retain(|(_, known)| known.service != call.service || known.under == call.under);
         let mut alike =
             calls.iter().filter(|(_, known)| known.rule.caller == call.rule.caller && known.service == call.service);
-        if calls.len() < MAX_DENIALS.0 && alike.clone().count() < MAX_DENIALS.1 && alike.all(|(_, known)| *known != call) {
+        if calls.len() < MAX_DENIALS.0
+            && alike.clone().count() < MAX_DENIALS.1
+            && alike.all(|(_, known)| *known != call)
+        {
             tracing::warn!("{}: {}", call.service, call.advice(report_only));
             calls.push_back((Instant::now(), call));
             self.changed.notify_one();
@@ -115,6 +118,9 @@ mod tests {
             denials.recent().len()
         };
         assert_eq!((0..1_000).map(|path| deny("noisy", path, 1)).max(), Some(MAX_DENIALS.1));
-        assert_eq!([deny("web", 0, 1), deny("web", 0, 1), deny("web", 0, 2)], [MAX_DENIALS.1 + 1, MAX_DENIALS.1 + 1, 1]);
+        assert_eq!(
+            [deny("web", 0, 1), deny("web", 0, 1), deny("web", 0, 2)],
+            [MAX_DENIALS.1 + 1, MAX_DENIALS.1 + 1, 1]
+        );
     }
 }

@@ -135,7 +135,8 @@ impl MeshTable {
                 let first = addresses.first.to_bits();
                 for (port, replicas) in ports {
                     let used = replicas.single.keys().next_back().map_or(0, |last| last.to_bits() - first);
-                    let count = if addresses.is_balanced { 0 } else { (used + SPARE_ADDRESSES).min(addresses.replicas) };
+                    let count =
+                        if addresses.is_balanced { 0 } else { (used + SPARE_ADDRESSES).min(addresses.replicas) };
                     all.extend((first..=first + count).map(|address| SocketAddrV4::new(address.into(), *port)));
                 }
             }

@@ -207,7 +207,10 @@ impl Attempt {
             Ok(true) => self.set_step(Step::Active),
             _ if !self.is_past_deadline(clock) => {}
             Ok(false) => self.roll_back(
-                format!("the node did not stay healthy for {} within {}", self.desired.healthy_for, self.desired.confirm),
+                format!(
+                    "the node did not stay healthy for {} within {}",
+                    self.desired.healthy_for, self.desired.confirm
+                ),
                 machine,
                 clock,
             ),
@@ -258,7 +261,9 @@ impl Attempt {
             }
             Step::RebootBack if restarted => match &self.before {
                 Some(before) if runs(&before.system) => self.set_step(Step::RolledBack),
-                _ if self.tries + 1 >= MAX_TRIES => self.fail(format!("{}; during rollback: {}", self.reason, came_back())),
+                _ if self.tries + 1 >= MAX_TRIES => {
+                    self.fail(format!("{}; during rollback: {}", self.reason, came_back()))
+                }
                 _ => {
                     let tries = self.tries + 1;
                     self.set_step(Step::SwitchBack);
@@ -266,7 +271,8 @@ impl Attempt {
                 }
             },
             Step::SetProfile | Step::Switch if self.tries + 1 >= MAX_TRIES => {
-                let reason = format!("the agent was interrupted {} times while {}", self.tries + 1, self.step.description());
+                let reason =
+                    format!("the agent was interrupted {} times while {}", self.tries + 1, self.step.description());
                 self.roll_back(reason, machine, clock);
             }
             Step::SetProfile | Step::Switch => self.tries += 1,

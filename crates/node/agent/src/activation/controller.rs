@@ -153,7 +153,8 @@ impl Activation {
     /// Waits for a detached switch that a previous agent started, and kills it on timeout.
     async fn await_switch(&self, reports: &watch::Sender<SystemReport>) {
         let (machine, clock) = self.observe(&BTreeSet::new());
-        let action_timeout = self.attempt.as_ref().map(|attempt| attempt.action_timeout(&clock)).unwrap_or_default().duration();
+        let action_timeout =
+            self.attempt.as_ref().map(|attempt| attempt.action_timeout(&clock)).unwrap_or_default().duration();
         let begun = Instant::now();
         while self.host.is_switching() {
             self.report(&machine, reports);

@@ -34,7 +34,8 @@ impl RollbackTimer {
 
     /// True if the timer has begun to roll `attempt` back.
     pub(super) fn has_expired(&self, attempt: &Attempt) -> bool {
-        fs::read_to_string(self.request.with_extension("expired")).is_ok_and(|expired| Some(expired) == request(attempt))
+        fs::read_to_string(self.request.with_extension("expired"))
+            .is_ok_and(|expired| Some(expired) == request(attempt))
     }
 }
 

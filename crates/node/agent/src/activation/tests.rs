@@ -191,7 +191,10 @@ fn a_new_kernel_waits_until_the_machine_may_reboot() {
     assert!(attempt.step == Step::Confirm && model.boots == 2, "{attempt:?}");
     confirm(&mut model, &mut attempt, false);
     run(&mut model, &mut attempt, |_| false);
-    assert!(attempt.step == Step::RolledBack && model.is_fully_active('a') && model.boots == 3, "{attempt:?} {model:?}");
+    assert!(
+        attempt.step == Step::RolledBack && model.is_fully_active('a') && model.boots == 3,
+        "{attempt:?} {model:?}"
+    );
 }
 
 #[test]

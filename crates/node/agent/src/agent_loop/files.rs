@@ -145,8 +145,10 @@ impl AgentLoop {
 
 /// True if a running replica has files and matches the node config.
 fn has_current_files(id: &ReplicaId, run: &Run, node_config: &NodeConfig) -> bool {
-    let has_files =
-        node_config.unit(id).is_some_and(|planned| !planned.unit.files.is_empty()) || node_config.gateways.contains_key(&id.service);
+    let has_files = node_config.unit(id).is_some_and(|planned| !planned.unit.files.is_empty())
+        || node_config.gateways.contains_key(&id.service);
     let is_current = |revision| revision == run.spec.incarnation.revision;
-    run.process.is_some() && has_files && node_config.replicas.get(id).is_some_and(|replica| is_current(replica.revision))
+    run.process.is_some()
+        && has_files
+        && node_config.replicas.get(id).is_some_and(|replica| is_current(replica.revision))
 }

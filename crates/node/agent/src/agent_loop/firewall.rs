@@ -19,7 +19,9 @@ pub(super) struct NodeFirewall {
 impl AgentLoop {
     /// Requests the rules for the node config, and returns the replicas that wait for them, each with the reason.
     pub(super) fn request_firewall(&self) -> BTreeMap<ReplicaId, String> {
-        let (Some(firewall), Some(node_config)) = (&self.firewall, self.generation.node_config()) else { return BTreeMap::new() };
+        let (Some(firewall), Some(node_config)) = (&self.firewall, self.generation.node_config()) else {
+            return BTreeMap::new();
+        };
         let desired = NodePorts::of(node_config, self.runs.ports());
         let waiting = node_config.replicas.iter().filter_map(|(id, replica)| {
             Some((id.clone(), firewall.state.missing_reason(&desired, replica.ports.values().copied())?))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use icefield_cgroup::{groups_of, without_group_oom, last_killed, oom_kills, with_subgroups};
+use icefield_cgroup::{groups_of, last_killed, oom_kills, with_subgroups, without_group_oom};
 use icefield_runtime::time::{Moment, align_down};
 
 use super::AgentLoop;

@@ -251,7 +251,8 @@ impl AgentLoop {
     pub(super) fn mesh_problem(&self) -> Option<String> {
         let (node_config, planned) = self.generation.node_config().zip(self.mesh.planned.as_ref())?;
         let is_open = planned.is_closed && planned.firewall.is_none() && !shares_machine(&node_config.address);
-        let open = "the mesh can be bypassed: firewalling service ports needs root and nft (Debian: apt install nftables)";
+        let open =
+            "the mesh can be bypassed: firewalling service ports needs root and nft (Debian: apt install nftables)";
         self.mesh.state.problem.clone().or_else(|| is_open.then(|| open.into()))
     }
 }

@@ -1,6 +1,5 @@
 //! The agent's main loop: receives events, lets `core` decide, and executes the decisions.
 
-mod shutdown;
 mod event;
 mod files;
 mod firewall;
@@ -13,9 +12,10 @@ mod renderer;
 mod replicas;
 mod report;
 mod requirements;
+mod resize;
 mod runs;
 mod server_link;
-mod resize;
+mod shutdown;
 mod system;
 mod tasks;
 mod volumes;
@@ -292,7 +292,12 @@ impl AgentLoop {
         self.request_missing();
         self.update_log_sinks();
         // Routes and the addresses of the mesh change while replicas run.
-        if had_mesh || self.generation.node_config().is_some_and(|node_config| !node_config.gateways.is_empty() || node_config.mesh.is_some()) {
+        if had_mesh
+            || self
+                .generation
+                .node_config()
+                .is_some_and(|node_config| !node_config.gateways.is_empty() || node_config.mesh.is_some())
+        {
             self.schedule_file_check();
         }
         self.release_closures();

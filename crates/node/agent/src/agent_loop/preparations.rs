@@ -108,7 +108,10 @@ impl Preparations {
 }
 
 /// Runs blocking work under the lock, on a detached thread that does not delay the agent's exit.
-async fn run_serialized(driver_lock: &Mutex<()>, work: impl FnOnce() -> std::io::Result<()> + Send + 'static) -> std::io::Result<()> {
+async fn run_serialized(
+    driver_lock: &Mutex<()>,
+    work: impl FnOnce() -> std::io::Result<()> + Send + 'static,
+) -> std::io::Result<()> {
     let _turn = driver_lock.lock().await;
     let (sender, result) = oneshot::channel();
     std::thread::Builder::new().spawn(move || sender.send(work()))?;

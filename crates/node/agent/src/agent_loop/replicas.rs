@@ -16,7 +16,8 @@ use crate::replica::{NumberedRunEvent, RunEvent, used_ports_from};
 impl AgentLoop {
     /// Begins to start a replica: immediately, or after its templates are rendered.
     pub(super) fn start(&mut self, id: &ReplicaId, incarnation: Incarnation) -> Result<(), StartError> {
-        let node_config = self.generation.node_config().ok_or_else(|| StartError::retryable("no node config has been received"))?;
+        let node_config =
+            self.generation.node_config().ok_or_else(|| StartError::retryable("no node config has been received"))?;
         let drafts = self.launcher.draft_files(node_config, id, id, &incarnation, &self.requirements.secrets)?;
         if drafts.have_templates() {
             self.renderer.render(id, drafts, RenderPurpose::Start(incarnation), &mut self.tasks);
@@ -36,7 +37,8 @@ impl AgentLoop {
         files: &[RenderedFile],
         rendered_from: Option<Revision>,
     ) -> Result<(), StartError> {
-        let node_config = self.generation.node_config().ok_or_else(|| StartError::retryable("no node config has been received"))?;
+        let node_config =
+            self.generation.node_config().ok_or_else(|| StartError::retryable("no node config has been received"))?;
         if !node_config.replicas.get(id).is_some_and(|desired| incarnation.is_of(node_config, desired)) {
             return Err(StartError::retryable("the node config changed while the replica's files were being rendered"));
         }
@@ -45,7 +47,8 @@ impl AgentLoop {
         }
         let parameters =
             self.runs.next_parameters(self.state.restarts(id), self.state.failures(id), self.meter.facts().span(id));
-        let spec = self.launcher.prepare(node_config, id, incarnation, (&self.requirements.secrets, files), parameters)?;
+        let spec =
+            self.launcher.prepare(node_config, id, incarnation, (&self.requirements.secrets, files), parameters)?;
         self.runs.start(spec, self.launcher.dirs.replica(id), rendered_from, &mut self.tasks);
         Ok(())
     }

@@ -123,7 +123,9 @@ impl AgentLoop {
         waiting.extend(self.waiting_for_volumes());
         if node_config.mesh.is_some() {
             for id in node_config.replicas.keys() {
-                if let Some(reason) = node_config.unit(id).and_then(|planned| self.mesh.missing_reason(id, &planned.unit)) {
+                if let Some(reason) =
+                    node_config.unit(id).and_then(|planned| self.mesh.missing_reason(id, &planned.unit))
+                {
                     waiting.entry(id.clone()).or_insert(reason);
                 }
             }

@@ -58,10 +58,14 @@ impl AgentLoop {
     /// Gives running replicas their planned sizes, if that is due.
     pub(super) fn update_sizes(&mut self) {
         let now = self.now();
-        let (Some(_), Some(node_config)) = (self.sizes.due.take_if(|due| *due <= now), self.generation.node_config()) else { return };
+        let (Some(_), Some(node_config)) = (self.sizes.due.take_if(|due| *due <= now), self.generation.node_config())
+        else {
+            return;
+        };
         for (id, run) in self.runs.iter_mut().filter(|(_, run)| run.process.is_some()) {
             // A replica that needs a new process for its size has a new incarnation.
-            let planned = node_config.replicas.get(id).filter(|planned| run.spec.incarnation.is_of(node_config, planned));
+            let planned =
+                node_config.replicas.get(id).filter(|planned| run.spec.incarnation.is_of(node_config, planned));
             let Some((from, to)) = run.spec.size.zip(planned.and_then(|planned| planned.size)) else { continue };
             if from == to {
                 continue;

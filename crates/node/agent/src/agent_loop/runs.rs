@@ -18,7 +18,9 @@ use tokio::task::spawn_blocking;
 use super::{AgentEvent, CheckedRun, Tasks};
 use crate::core::{CheckKind, CheckResult, NodeState};
 use crate::probe::{CheckedReplica, run_check};
-use crate::replica::{NumberedRunEvent, Run, RunEvent, RunParameters, RunWatch, Teams, wait_for_exit, await_ready, launch};
+use crate::replica::{
+    NumberedRunEvent, Run, RunEvent, RunParameters, RunWatch, Teams, await_ready, launch, wait_for_exit,
+};
 use crate::volumes::{Mounter, change_owner_of_directories};
 use crate::{AgentConfig, systemd};
 
@@ -81,7 +83,8 @@ impl Runs {
 
     /// Returns the replicas of `node_config` with a port that a replica outside it still has, each with the reason to wait.
     pub(super) fn waiting_for_ports(&self, node_config: &NodeConfig) -> BTreeMap<ReplicaId, String> {
-        let stopping = self.runs.iter().filter(|(id, run)| run.process.is_some() && !node_config.replicas.contains_key(id));
+        let stopping =
+            self.runs.iter().filter(|(id, run)| run.process.is_some() && !node_config.replicas.contains_key(id));
         let holders: BTreeMap<u16, &ReplicaId> =
             stopping.flat_map(|(id, run)| run.spec.incarnation.ports.values().map(move |port| (*port, id))).collect();
         let waiting = node_config.replicas.iter().filter_map(|(id, replica)| {
@@ -93,7 +96,11 @@ impl Runs {
 
     /// Returns the new replicas of teams whose terminating replicas hold more memory than `node_config` gives the team, each with the reason
     /// to wait. The leader has already released their quota, so a tenant could pile them up.
-    pub(super) fn waiting_for_termination(&self, node_config: &NodeConfig, teams: &Teams) -> BTreeMap<ReplicaId, String> {
+    pub(super) fn waiting_for_termination(
+        &self,
+        node_config: &NodeConfig,
+        teams: &Teams,
+    ) -> BTreeMap<ReplicaId, String> {
         const SLOW_SHUTDOWN: Millis = Millis::new(15_000);
         let is_running = |id| self.runs.get(id).is_some_and(|run| run.process.is_some());
         let mut excess = BTreeMap::<String, i128>::new();

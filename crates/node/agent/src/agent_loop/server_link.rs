@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
-use tracing::Instrument;
 use futures_util::FutureExt as _;
 use icefield_api::{AgentUrl, Heartbeat, HeartbeatReply, Line, TrustRevisions};
 use icefield_client::{CertRenewer, IdentityDirectory, Keyring};
@@ -16,6 +15,7 @@ use icefield_spec::{Revision, ServiceName};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use super::AgentLoop;
 use crate::api::{self, serve};
@@ -190,13 +190,7 @@ impl AgentLoop {
         let router = api::router(dirs, self.config.system.clone()).merge(sessions).merge(usage);
         let router = router.merge(volumes::routes::for_servers(self.holds.clone()));
         let router = router.merge(crate::metrics::router(Arc::clone(&self.meter)));
-        link.spawn(serve(
-            listener,
-            security,
-            self.config.servers.clone(),
-            self.config.node.clone(),
-            (router, sends),
-        ));
+        link.spawn(serve(listener, security, self.config.servers.clone(), self.config.node.clone(), (router, sends)));
         link
     }
 

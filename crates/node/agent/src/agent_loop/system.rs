@@ -1,11 +1,11 @@
 use std::future::pending;
 use std::sync::Arc;
 
-use tracing::Instrument;
 use icefield_api::SystemReport;
 use icefield_runtime::time::Uptime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use super::server_link::set;
 use crate::activation::{Activation, ActivationInput};

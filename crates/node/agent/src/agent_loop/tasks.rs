@@ -1,8 +1,8 @@
 use std::future::pending;
 
-use tracing::Instrument;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use super::AgentEvent;
 

@@ -62,7 +62,8 @@ impl AgentLoop {
         self.volume_scans.due = None;
         self.volume_scans.is_running = true;
         let desired = self.generation.node_config().map(desired_volumes).unwrap_or_default();
-        let limits = self.generation.node_config().map(|node_config| VolumeLimit::all(&self.launcher.dirs, node_config));
+        let limits =
+            self.generation.node_config().map(|node_config| VolumeLimit::all(&self.launcher.dirs, node_config));
         self.volume_scans.limits.send_replace(limits.unwrap_or_default());
         let store = self.holds.store().clone();
         self.tasks.spawn(async move {
@@ -72,7 +73,8 @@ impl AgentLoop {
     }
 
     pub(super) fn on_volumes_scanned(&mut self, scan: io::Result<Scan>) {
-        let is_planned = self.generation.node_config().is_some_and(|node_config| !desired_volumes(node_config).is_empty());
+        let is_planned =
+            self.generation.node_config().is_some_and(|node_config| !desired_volumes(node_config).is_empty());
         if is_planned || !scan.as_ref().is_ok_and(|scan| scan.volumes.is_empty()) {
             let due = self.now() + SCAN_INTERVAL;
             self.volume_scans.due.get_or_insert(due);
@@ -105,13 +107,15 @@ impl AgentLoop {
 
     /// Publishes the local volumes to the transfer tasks, including whether their replicas have exited.
     pub(super) fn publish_volumes(&self) {
-        let Some(node_config) = self.generation.node_config() else { return self.holds.set_volumes(NodeVolumes::default()) };
-        let sends = node_config
-            .sends
-            .iter()
-            .map(|(id, send)| (*id, SentVolume { send: send.clone(), is_quiesced: self.state.is_quiesced(&send.replica) }));
+        let Some(node_config) = self.generation.node_config() else {
+            return self.holds.set_volumes(NodeVolumes::default());
+        };
+        let sends = node_config.sends.iter().map(|(id, send)| {
+            (*id, SentVolume { send: send.clone(), is_quiesced: self.state.is_quiesced(&send.replica) })
+        });
         let is_service = |id: &ReplicaId| node_config.unit(id).is_some_and(|planned| !planned.unit.once);
-        let with_volumes = node_config.replicas.iter().filter(|(id, replica)| !replica.volumes.is_empty() && is_service(id));
+        let with_volumes =
+            node_config.replicas.iter().filter(|(id, replica)| !replica.volumes.is_empty() && is_service(id));
         let replicas = with_volumes.map(|(id, replica)| {
             (id.clone(), ReplicaVolumes { ids: replica.volume_ids(), is_quiesced: self.state.is_quiesced(id) })
         });

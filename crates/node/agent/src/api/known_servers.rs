@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use icefield_api::KnownServer;
-use icefield_client::{Keyring, DiscoveryResult};
+use icefield_client::{DiscoveryResult, Keyring};
 use icefield_pki::{Chain, Identity};
 use tokio::sync::Mutex;
 use tokio::time::Instant;

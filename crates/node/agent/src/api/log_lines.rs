@@ -86,7 +86,10 @@ impl LineFilter {
         if pattern.len() > Self::MAX_PATTERN_BYTES {
             return Err(PatternError::TooLong { max: Self::MAX_PATTERN_BYTES });
         }
-        let regex = RegexBuilder::new(pattern).size_limit(Self::MAX_COMPILED_BYTES).dfa_size_limit(Self::MAX_COMPILED_BYTES).build();
+        let regex = RegexBuilder::new(pattern)
+            .size_limit(Self::MAX_COMPILED_BYTES)
+            .dfa_size_limit(Self::MAX_COMPILED_BYTES)
+            .build();
         regex.map_err(|error| {
             let text = error.to_string();
             let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");

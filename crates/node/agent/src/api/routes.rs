@@ -1,18 +1,18 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use axum::{Router};
-use axum::extract::{Path};
-use axum::http::{StatusCode};
+use axum::Router;
+use axum::extract::Path;
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
-use axum::routing::{get};
+use axum::routing::get;
 use icefield_api::{ErrorBody, ErrorCode, PastGeneration};
-use icefield_runtime::data::{DataDir};
+use icefield_runtime::data::DataDir;
 
-use super::log_route::{logs};
-use crate::{SystemConfig};
-use crate::activation::{closure};
-use crate::generation::{history};
+use super::log_route::logs;
+use crate::SystemConfig;
+use crate::activation::closure;
+use crate::generation::history;
 
 /// Returns the routes of the agent's own API.
 pub(crate) fn router(dirs: DataDir, system: Option<SystemConfig>) -> Router {

@@ -66,11 +66,20 @@ pub(crate) async fn serve(
 }
 
 /// Accepts a server only if it is still a cluster member. It may have been removed since it connected.
-async fn authenticate_server(State(servers): State<Arc<KnownServers>>, request: AxumRequest, next: Next) -> AxumResponse {
+async fn authenticate_server(
+    State(servers): State<Arc<KnownServers>>,
+    request: AxumRequest,
+    next: Next,
+) -> AxumResponse {
     let connection = request.extensions().get::<Arc<Connection>>();
     let certificate = match connection.and_then(|connection| connection.certificate.clone()) {
         Some(certificate) if servers.includes(&certificate).await => certificate,
-        _ => return error_response(ErrorCode::Forbidden, "permission denied: only the cluster's servers may call the agent API"),
+        _ => {
+            return error_response(
+                ErrorCode::Forbidden,
+                "permission denied: only the cluster's servers may call the agent API",
+            );
+        }
     };
     let admits = move || servers.is_valid(&certificate);
     let response = next.run(request).await;
@@ -168,7 +177,7 @@ mod tests {
     use futures_util::stream::unfold;
     use icefield_api::KnownServer;
     use icefield_client::{HttpOptions, KeyringContent};
-    use icefield_pki::{CertificateAuthority, Bundle, Credential, ExpectedPeer, KeyPair};
+    use icefield_pki::{Bundle, CertificateAuthority, Credential, ExpectedPeer, KeyPair};
     use icefield_spec::Timestamp;
 
     use super::*;

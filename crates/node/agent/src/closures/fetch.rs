@@ -12,8 +12,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::agent_loop::AgentEvent;
-use crate::exchange::packages::PackageError;
 use crate::exchange::Exchange;
+use crate::exchange::packages::PackageError;
 use crate::servers::retry_delay;
 
 /// The result of fetching a closure.
@@ -90,7 +90,7 @@ impl ClosureFetcher {
     async fn fetch(&self, nix: &mut Option<Nix>, path: &StorePath) -> (Result<(), FetchError>, Vec<String>) {
         if path.is_package() {
             let result = self.fetch_package(path).await;
-return (result.map_err(|error| FetchError::Package(error.to_string())), Vec::new());
+            return (result.map_err(|error| FetchError::Package(error.to_string())), Vec::new());
         }
         let mut came_from_peers = false;
         let mut peer_problems = Vec::new();
@@ -129,7 +129,8 @@ return (result.map_err(|error| FetchError::Package(error.to_string())), Vec::new
                 packages.add(&name, nar)
             })
             .await
-            .map_err(PackageError::other)?.map_err(PackageError::other),
+            .map_err(PackageError::other)?
+            .map_err(PackageError::other),
             Err(error) => Err(error),
         };
         // Also after a failure, so that the retry looks up peers again.

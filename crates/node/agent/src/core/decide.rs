@@ -113,7 +113,9 @@ fn step(
         ReplicaTarget::Run(_, _, unit) if unit.once && has_begun => false,
         // The old process keeps running as long as its successor cannot be started.
         ReplicaTarget::Run(..) if waits && !replica.is_down() => false,
-        ReplicaTarget::Run(node_config, desired, _) => replica.incarnation.as_ref().is_none_or(|own| !own.is_of(node_config, desired)),
+        ReplicaTarget::Run(node_config, desired, _) => {
+            replica.incarnation.as_ref().is_none_or(|own| !own.is_of(node_config, desired))
+        }
         ReplicaTarget::Unknown => false,
         ReplicaTarget::Stopped | ReplicaTarget::Held | ReplicaTarget::Gone => true,
     };

@@ -4,22 +4,22 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_api::operations::{WatchEndpoints};
+use icefield_api::operations::WatchEndpoints;
 use icefield_api::{EndpointUpdate, EndpointWatch, Endpoints};
-use icefield_client::{jitter};
-use icefield_dns::{Zone};
-use icefield_plan::{Endpoint};
-use icefield_runtime::data::{DataDir};
+use icefield_client::jitter;
+use icefield_dns::Zone;
+use icefield_plan::Endpoint;
+use icefield_runtime::data::DataDir;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_spec::{Name, Revision, ServiceName};
-use parking_lot::{RwLock};
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::queried::{QueriedServices};
-use super::host_names::{HostNames};
-use crate::{Timings};
+use super::host_names::HostNames;
+use super::queried::QueriedServices;
+use crate::Timings;
 use crate::mesh::{MeshTargets, through_mesh};
 use crate::servers::{Servers, retry_delay};
 
@@ -109,7 +109,8 @@ impl Discovery {
         let mut is_written = true;
         'request: loop {
             let sent = Instant::now();
-            let long = jitter(Self::LONG_POLL_TIMEOUT).max(icefield_client::HeartbeatBackoff::long_poll(servers.every()));
+            let long =
+                jitter(Self::LONG_POLL_TIMEOUT).max(icefield_client::HeartbeatBackoff::long_poll(servers.every()));
             let wait = if is_written { long } else { Self::MIN_WRITE_INTERVAL };
             let watch = self.watch(&used.borrow_and_update(), wait);
             let followed: BTreeSet<ServiceName> = watch.services.keys().cloned().collect();

@@ -64,10 +64,7 @@ pub(crate) fn draft(
             }
             FileContent::Secret { secret } => {
                 let value = data.secrets.get(secret);
-                value
-                    .ok_or_else(|| StartError::retryable(format!("secret {secret} not found")))?
-                    .reveal()
-                    .to_vec()
+                value.ok_or_else(|| StartError::retryable(format!("secret {secret} not found")))?.reveal().to_vec()
             }
         };
         let is_root_owned = matches!(unit.run, icefield_spec::Run::Nixos(_));
@@ -276,7 +273,11 @@ mod tests {
         let bytes =
             unit(&[("app", templated("{{ secrets.key }}")), ("key", FileContent::Secret { secret: name("key") })]);
         let error = rendered(&bytes, directory.path(), b"hunter2\xff").err().unwrap();
-        assert!(error.contains("cannot use the secret key in a template: it is not UTF-8 text") && !error.contains("hunter2"), "{error}");
+        assert!(
+            error.contains("cannot use the secret key in a template: it is not UTF-8 text")
+                && !error.contains("hunter2"),
+            "{error}"
+        );
         let alone = unit(&[("key", FileContent::Secret { secret: name("key") })]);
         assert!(rendered(&alone, directory.path(), b"hunter2\xff").is_ok(), "a file of its own takes any bytes");
         let wrong = unit(&[("app", templated("\n{{ secrets.key | int }}"))]);

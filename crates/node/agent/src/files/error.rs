@@ -14,7 +14,9 @@ pub(crate) enum FileError {
     NoText(Name),
     #[error("cannot render the replica's files; see the agent's log")]
     Aborted,
-    #[error("the replica's files contain secrets, so they are kept in memory, and exceed {limit}, a sixteenth of its memory")]
+    #[error(
+        "the replica's files contain secrets, so they are kept in memory, and exceed {limit}, a sixteenth of its memory"
+    )]
     TooLarge { limit: Bytes },
     #[error("cannot write {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },

@@ -28,7 +28,8 @@ impl RenderedFile {
         let mut found = Zeroizing::new(Vec::with_capacity(self.content.len() + 1));
         // The program may have made the file arbitrarily large.
         let max_size = self.content.len() as u64 + 1;
-        let read = nonblocking().read(true).open(&self.path).and_then(|file| file.take(max_size).read_to_end(&mut found));
+        let read =
+            nonblocking().read(true).open(&self.path).and_then(|file| file.take(max_size).read_to_end(&mut found));
         read.is_err() || *found != *self.content
     }
 

@@ -76,7 +76,7 @@ pub(crate) fn numbers(directory: &Path) -> Vec<GenerationNumber> {
 
 #[cfg(test)]
 mod tests {
-    use icefield_plan::{NodeConfig, NODE_CONFIG_SCHEMA, PlannedUnit};
+    use icefield_plan::{NODE_CONFIG_SCHEMA, NodeConfig, PlannedUnit};
     use icefield_spec::{Bytes, Cpu, NixSource, Run, Unit};
 
     use super::*;

@@ -21,7 +21,9 @@ pub(crate) enum RejectionReason {
     WrongHash,
     #[error("it has no unit for {0}")]
     NoUnit(ReplicaId),
-    #[error("it is for cluster {offered}, but this node belongs to {own}; to move the node, give it an empty data directory")]
+    #[error(
+        "it is for cluster {offered}, but this node belongs to {own}; to move the node, give it an empty data directory"
+    )]
     OtherCluster { offered: Name, own: Name },
     #[error("this node has already applied generation {0}")]
     Outdated(GenerationNumber),

@@ -1,12 +1,12 @@
 use icefield_plan::{Generation, GenerationNumber, NodeConfig};
-use icefield_runtime::data::{DataDir};
-use icefield_runtime::time::{Moment};
+use icefield_runtime::data::DataDir;
+use icefield_runtime::time::Moment;
 use icefield_spec::{Name, StorePath};
 
 use super::crash_guard::{CrashGuard, GuardEvent};
-use super::history::{GenerationHistory};
+use super::history::GenerationHistory;
 use super::store::{GenerationStore, Offer};
-use crate::{Timings};
+use crate::Timings;
 
 /// Chooses the generation that the node applies: the newest one, unless the previous agent crashed on it.
 #[derive(Debug)]

@@ -3,9 +3,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use icefield_plan::{Generation, GenerationNumber, NODE_CONFIG_SCHEMA};
-use icefield_runtime::data::{DataDir};
+use icefield_runtime::data::DataDir;
 use icefield_runtime::data::record::{self, Durability, RecordError};
-use icefield_spec::{Name};
+use icefield_spec::Name;
 
 use super::rejection::{GenerationRejection, RejectionReason};
 
@@ -234,8 +234,13 @@ mod tests {
             change(&mut node_config);
             Generation::new(GenerationNumber::new(9), node_config)
         };
-        assert!(refused(store.offer(changed(&|node_config| node_config.node = name("n2"))).unwrap()).contains("for node n2"));
-        assert!(refused(store.offer(changed(&|node_config| node_config.schema = 99)).unwrap()).contains("it has schema 99"));
+        assert!(
+            refused(store.offer(changed(&|node_config| node_config.node = name("n2"))).unwrap())
+                .contains("for node n2")
+        );
+        assert!(
+            refused(store.offer(changed(&|node_config| node_config.schema = 99)).unwrap()).contains("it has schema 99")
+        );
         let unknown = changed(&|node_config| {
             let replica = PlannedReplica {
                 revision: Revision::of("unknown"),

@@ -202,7 +202,9 @@ impl FirewallReconciler {
         let mut state = FirewallState::default();
         loop {
             // Until there is a node config, the table of the previous agent protects the replicas that it has left.
-            let Ok(Some(mut ports)) = desired.wait_for(Option::is_some).await.map(|ports| ports.clone()) else { return };
+            let Ok(Some(mut ports)) = desired.wait_for(Option::is_some).await.map(|ports| ports.clone()) else {
+                return;
+            };
             let survey = || (used_addresses().collect::<Vec<_>>(), sshd_ports(Path::new("/etc/ssh")));
             let Ok((used, ssh)) = spawn_blocking(survey).await else { return };
             // Also while sshd is down: a replica that took its port would lock the operator out.

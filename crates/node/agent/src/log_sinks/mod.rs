@@ -20,13 +20,13 @@ mod worker;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tracing::Instrument;
 use icefield_api::LogSinkFailure;
 use icefield_plan::NodeConfig;
 use icefield_runtime::data::DataDir;
 use icefield_spec::{LogSink, ServiceName};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
+use tracing::Instrument;
 
 pub(crate) use self::destination::NodeContext;
 use self::progress::Checkpoint;
@@ -131,7 +131,11 @@ impl LogSinks {
             context: Arc::clone(&self.context),
             events: self.events.clone(),
         };
-        RunningSink { config, status: LogSinkFailure::none(name.clone()), task: tokio::spawn(worker.run().in_current_span()) }
+        RunningSink {
+            config,
+            status: LogSinkFailure::none(name.clone()),
+            task: tokio::spawn(worker.run().in_current_span()),
+        }
     }
 
     /// Handles a worker's report, and stops the worker once it has drained.

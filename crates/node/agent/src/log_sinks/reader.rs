@@ -9,7 +9,7 @@ use icefield_spec::{LogSink, ServiceName};
 
 use super::line::LogLine;
 use super::log_file::{LogFile, open_log};
-use super::progress::{Position, Checkpoint};
+use super::progress::{Checkpoint, Position};
 use crate::replica::archived_logs;
 
 /// Reads the output that a log sink has not accepted yet.

@@ -38,7 +38,9 @@ pub(crate) struct AddressBook {
 impl AddressBook {
     /// Reads the book; `None` if the node has had no mesh.
     pub(crate) fn read(path: &Path) -> Option<Self> {
-        record::read(path).inspect_err(|error| tracing::warn!(%error, "cannot read the mesh addresses; allocating new ones")).ok()?
+        record::read(path)
+            .inspect_err(|error| tracing::warn!(%error, "cannot read the mesh addresses; allocating new ones"))
+            .ok()?
     }
 
     pub(crate) fn write(&self, path: &Path) {

@@ -122,8 +122,11 @@ impl MeshCertManager {
                 progress.state.served = Some(served.cloned().collect());
             }
             let refused = progress.refused.as_ref().map(|(reason, _)| reason.clone());
-            progress.state.problem =
-                configured.err().map(|error| error.to_string()).or(refused).or(report.problem.map(|text| Line::from(text).into()));
+            progress.state.problem = configured
+                .err()
+                .map(|error| error.to_string())
+                .or(refused)
+                .or(report.problem.map(|text| Line::from(text).into()));
             if progress.state != before && events.send(AgentEvent::MeshChanged(progress.state.clone())).is_err() {
                 return;
             }
@@ -159,7 +162,8 @@ impl MeshCertManager {
         let connections = u32::try_from(input.memory.get() / MEMORY_PER_CONNECTION).unwrap_or(u32::MAX);
         let gateway = Arc::new(Gateway { connections, access_log: false, ..Gateway::default() });
         let config = ProxyConfig { gateway, mesh: Some(mesh), zone: input.zone.clone(), ..ProxyConfig::default() };
-        let file = proxy_file(config, &self.drivers.host, &self.drivers.host.dirs.mesh()).map_err(ConfigureError::Render)?;
+        let file =
+            proxy_file(config, &self.drivers.host, &self.drivers.host.dirs.mesh()).map_err(ConfigureError::Render)?;
         if file.differs() {
             private::open(&self.drivers.host.dirs, self.secrets_on_disk)?;
             file.write(user.map_or(Access::Agent, |uid| Access::Of { uid, gid: uid }))?;
@@ -173,9 +177,7 @@ impl MeshCertManager {
             let own = input.clone();
             let user = user.unwrap_or(0);
             let applied = spawn_blocking(move || firewall.apply(&own, user)).await;
-            applied
-                .unwrap_or_else(|error| Err(error.into()))
-                .map_err(ConfigureError::Firewall)?;
+            applied.unwrap_or_else(|error| Err(error.into())).map_err(ConfigureError::Firewall)?;
             progress.applied = Some((input.clone(), Instant::now()));
         }
         Ok(revision)
@@ -202,13 +204,18 @@ impl MeshCertManager {
             if progress.credentials.get(service).is_some_and(is_fresh) {
                 continue;
             }
-            match timeout(REQUEST_TIMEOUT, self.issue(service)).await.unwrap_or_else(|_| Err("no server is reachable".into())) {
+            match timeout(REQUEST_TIMEOUT, self.issue(service))
+                .await
+                .unwrap_or_else(|_| Err("no server is reachable".into()))
+            {
                 Ok((pem, authorities)) => {
                     let credential = (pem, trust);
                     // A node whose clock is far ahead would otherwise renew in a tight loop.
                     if !is_fresh(&credential) {
-                        progress.refused =
-                            Some(("the node's clock is hours ahead of the servers'".into(), Instant::now() + REAPPLY_INTERVAL));
+                        progress.refused = Some((
+                            "the node's clock is hours ahead of the servers'".into(),
+                            Instant::now() + REAPPLY_INTERVAL,
+                        ));
                     }
                     progress.authorities = authorities;
                     has_news = true;

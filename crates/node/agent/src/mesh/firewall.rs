@@ -84,7 +84,8 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
         inside += &format!("tcp dport {ports} {others} fib daddr type local reject with tcp reset\n");
     }
     let containers = if is_closed { protected_containers(config) } else { None };
-    let containers = containers.map(|all| format!("ip daddr {all} {TCP_SYN} reject with tcp reset")).unwrap_or_default();
+    let containers =
+        containers.map(|all| format!("ip daddr {all} {TCP_SYN} reject with tcp reset")).unwrap_or_default();
     // The filters run before NAT, which Podman uses to publish container ports.
     format!(
         "{}table inet icefield_mesh {{

@@ -60,17 +60,13 @@ impl MetricsState {
                 (key, (path, size))
             });
             let (oom_kills, last_exit) = known.map_or((0, None), |known| (known.oom_kills, known.last_exit));
-            let facts = ReplicaInfo {
-                revision,
-                image: image_of(&unit.run),
-                volumes: volumes.collect(),
-                oom_kills,
-                last_exit,
-            };
+            let facts =
+                ReplicaInfo { revision, image: image_of(&unit.run), volumes: volumes.collect(), oom_kills, last_exit };
             self.replicas.insert(id.clone(), facts);
         }
-        self.starting
-            .retain(|id, (revision, _)| node_config.replicas.get(id).is_some_and(|planned| planned.revision == *revision));
+        self.starting.retain(|id, (revision, _)| {
+            node_config.replicas.get(id).is_some_and(|planned| planned.revision == *revision)
+        });
         self.starts.retain(|id, _| node_config.replicas.contains_key(id));
     }
 

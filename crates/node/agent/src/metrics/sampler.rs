@@ -153,7 +153,9 @@ async fn scrape_all(
     }
     for ((id, baseline), now) in baselines.iter_mut().zip(running.values()) {
         let Some(endpoint) = spec.scrape.get(&id.service).cloned() else { continue };
-        let Some(mut scraper) = baseline.scraper.take_if(|scraper| scraper.skip_until <= Instant::now()) else { continue };
+        let Some(mut scraper) = baseline.scraper.take_if(|scraper| scraper.skip_until <= Instant::now()) else {
+            continue;
+        };
         let id = id.clone();
         let run = baseline.run;
         let replica = now.spec.clone();
@@ -173,13 +175,18 @@ async fn scrape_all(
 }
 
 /// Keeps exactly one baseline per running replica, for its current run. `began` is the agent's start time.
-fn sync_baselines(baselines: &mut BTreeMap<ReplicaId, Baseline>, running: &BTreeMap<ReplicaId, ReplicaMeasurement>, began: u64) {
+fn sync_baselines(
+    baselines: &mut BTreeMap<ReplicaId, Baseline>,
+    running: &BTreeMap<ReplicaId, ReplicaMeasurement>,
+    began: u64,
+) {
     baselines.retain(|id, baseline| running.get(id).is_some_and(|now| now.spec.run == baseline.run));
     for (id, now) in running {
         baselines.entry(id.clone()).or_insert_with(|| {
             // A run is numbered by the time of its start. A previous agent has reported the requests of one that it started.
             let age = Duration::from_millis(unix_time().millis().saturating_sub(now.spec.run));
-            let start = if now.spec.run >= began && age < SCRAPE_BACKOFF { Instant::now().checked_sub(age) } else { None };
+            let start =
+                if now.spec.run >= began && age < SCRAPE_BACKOFF { Instant::now().checked_sub(age) } else { None };
             let cpu_time = start.map(|start| (0, start));
             let totals = start.map(|start| (Totals::default(), start));
             Baseline {

@@ -42,8 +42,9 @@ pub(super) async fn secure(
 
 /// Returns a config that trusts the given CA bundle. It is rebuilt when the file changes.
 pub(crate) fn verified(authorities: &Path) -> Result<Arc<ClientConfig>, CheckFailure> {
-    let failed =
-        |error: String| CheckFailure::Tls(format!("cannot load CA certificates from {}: {error}", authorities.display()));
+    let failed = |error: String| {
+        CheckFailure::Tls(format!("cannot load CA certificates from {}: {error}", authorities.display()))
+    };
     let changed =
         std::fs::metadata(authorities).and_then(|file| file.modified()).map_err(|error| failed(error.to_string()))?;
     let mut kept = VERIFIED.lock();

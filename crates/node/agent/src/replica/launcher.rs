@@ -5,31 +5,33 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use icefield_api::{TraceParent};
-use icefield_cgroup::{Cgroups};
-use icefield_fs::untrusted::{remove_tree};
+use icefield_api::TraceParent;
+use icefield_cgroup::Cgroups;
+use icefield_fs::untrusted::remove_tree;
 use icefield_plan::{NodeConfig, PlannedReplica, ReplicaId};
-use icefield_runtime::accounts::{Accounts};
+use icefield_runtime::accounts::Accounts;
 use icefield_runtime::data::access::{self, Access};
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::data::{DataDir, ReplicaDir, private, trash};
 use icefield_runtime::driver::{DriverSpec, Drivers, Launch};
-use icefield_runtime::launch::{DEFERRED_ENV_PREFIX, ExecContext, Incarnation, LaunchSpec, ProgramSpec, SandboxSpec, SystemdUnits};
-use icefield_runtime::log::{record_time};
-use icefield_runtime::shim::{extend_deadline};
+use icefield_runtime::launch::{
+    DEFERRED_ENV_PREFIX, ExecContext, Incarnation, LaunchSpec, ProgramSpec, SandboxSpec, SystemdUnits,
+};
+use icefield_runtime::log::record_time;
+use icefield_runtime::shim::extend_deadline;
 use icefield_runtime::systemd::{Systemd, SystemdError, UnitReplica};
 use icefield_runtime::time::{Uptime, unix_time};
 use icefield_runtime::{Account, StartError};
 use icefield_spec::{Bytes, Run, Size, Stop, StopSignal, StopTarget, Unit, replica_variables};
 
-use super::paths::{ReplicaPaths};
-use super::ports::{first_port_in_use};
+use super::paths::ReplicaPaths;
+use super::ports::first_port_in_use;
 use super::{past_attempts, port_hijack};
-use crate::{LogLimits};
-use crate::core::{drain};
-use crate::files::{self, FileDrafts, FileData, FileError, RenderedFile};
+use crate::LogLimits;
+use crate::core::drain;
+use crate::files::{self, FileData, FileDrafts, FileError, RenderedFile};
 use crate::secrets::{SecretStore, SecretTexts, secret_variables, write_environment};
-use crate::volumes::{VolumeDirectories};
+use crate::volumes::VolumeDirectories;
 
 /// The stop signal for the monitor of a container or virtual machine.
 const MONITOR_STOP: Stop = Stop { signal: StopSignal::Term, to: StopTarget::Main };
@@ -103,7 +105,8 @@ impl Launcher {
         };
         let DriverSpec { mut program, sandbox } = driver.build_spec(&self.drivers.host, &launch)?;
         let exec_context = self.exec_context(&launch, &mut program)?;
-        if let Some((port, kind)) = first_port_in_use(claimed_address(node_config, id), &incarnation.ports, &unit.ports) {
+        if let Some((port, kind)) = first_port_in_use(claimed_address(node_config, id), &incarnation.ports, &unit.ports)
+        {
             let error = StartError::retryable(port_hijack::reclaim(&self.dirs, id, port, kind));
             return Err(StartError { used_port: Some(port), ..error });
         }
@@ -262,16 +265,24 @@ impl Launcher {
         let uses = if is_renamed { &none } else { &planned.uses };
         let values = secrets.values_for(unit).map_err(StartError::retryable)?;
         let data = FileData { secrets: &values, endpoints: files::endpoints(&self.dirs, &id.service, unit) };
-        let mut drafts = files::draft(unit, &paths.context(node_config, started_as, uses, incarnation), &paths.files, &data)?;
+        let mut drafts =
+            files::draft(unit, &paths.context(node_config, started_as, uses, incarnation), &paths.files, &data)?;
         if id.service.namespace().is_some() && files::contain_secrets(unit) {
             // All tenants share /run, which has a tenth of the node's memory.
             drafts.limit_size(Bytes::new(unit.memory.get() / 16));
         }
         if matches!(unit.run, Run::Gateway {}) {
             let gateway = node_config.gateways.get_key_value(&id.service);
-            let gateway = gateway.ok_or_else(|| StartError::retryable("the gateway's routes are no longer in the node config"))?;
+            let gateway = gateway
+                .ok_or_else(|| StartError::retryable("the gateway's routes are no longer in the node config"))?;
             let values = secrets.values_for_gateway(gateway.1).map_err(StartError::retryable)?;
-            drafts.add(files::proxy_config(gateway, &values, node_config.zone.clone(), &self.drivers.host, &paths.files)?);
+            drafts.add(files::proxy_config(
+                gateway,
+                &values,
+                node_config.zone.clone(),
+                &self.drivers.host,
+                &paths.files,
+            )?);
         }
         Ok(drafts)
     }
@@ -323,7 +334,8 @@ fn claimed_address<'a>(node_config: &'a NodeConfig, id: &ReplicaId) -> &'a str {
 /// Returns the settings and the unit of a replica of `node_config`.
 fn planned<'a>(node_config: &'a NodeConfig, id: &ReplicaId) -> Result<(&'a PlannedReplica, &'a Unit), StartError> {
     let planned = node_config.replicas.get(id).zip(node_config.unit(id));
-    let (replica, unit) = planned.ok_or_else(|| StartError::permanent("the node config has no unit for the replica"))?;
+    let (replica, unit) =
+        planned.ok_or_else(|| StartError::permanent("the node config has no unit for the replica"))?;
     Ok((replica, &unit.unit))
 }
 

@@ -26,7 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// killed. Other programs are left alone.
 pub(crate) async fn free_address(dirs: &DataDir, address: SocketAddr, kind: SocketType) {
     let started = Instant::now();
-    while address.port() != 0 && try_bind(address, kind) == Err(Errno::ADDRINUSE) && started.elapsed() < RELEASE_TIMEOUT {
+    while address.port() != 0 && try_bind(address, kind) == Err(Errno::ADDRINUSE) && started.elapsed() < RELEASE_TIMEOUT
+    {
         let Some(thief) = PortHolder::find(dirs, address.port(), kind).and_then(|user| user.replica) else { return };
         tracing::warn!(replica = %thief.id, %address, "killed a replica that had bound one of the agent's addresses");
         thief.kill_for_port(address.port(), "the agent".into());
@@ -37,7 +38,9 @@ pub(crate) async fn free_address(dirs: &DataDir, address: SocketAddr, kind: Sock
 /// Describes the process that uses a port of `id`. If it belongs to a replica that has taken the port since the last run of `id`,
 /// that replica is killed.
 pub(super) fn reclaim(dirs: &DataDir, id: &ReplicaId, port: u16, kind: SocketType) -> String {
-    let Some(user) = PortHolder::find(dirs, port, kind) else { return format!("port {port} is in use by another process") };
+    let Some(user) = PortHolder::find(dirs, port, kind) else {
+        return format!("port {port} is in use by another process");
+    };
     let has_port = |spec: &LaunchSpec| spec.incarnation.ports.values().any(|used| *used == port);
     let last_run = record::read::<LaunchSpec>(&dirs.replica(id).run()).ok().flatten();
     match &user.replica {

@@ -34,7 +34,8 @@ impl ForwardedPort {
     /// be that of any other program.
     pub(super) fn find(replica: RunningReplica, requested: &str) -> Result<Self, SessionError> {
         let RunningReplica { spec, process, .. } = replica;
-        let found = spec.tcp_ports().find(|(name, number)| name.as_str() == requested || number.to_string() == requested);
+        let found =
+            spec.tcp_ports().find(|(name, number)| name.as_str() == requested || number.to_string() == requested);
         let Some(name) = found.map(|(name, _)| name.clone()) else {
             let known: Vec<String> = spec.tcp_ports().map(|(name, number)| format!("{name} ({number})")).collect();
             return Err(SessionError::NoPort {

@@ -106,9 +106,7 @@ impl VolumeTransfer {
             VolumeAction::Export => export(&dirs, &holds, &id, archive).await,
             VolumeAction::Import { replace } => import(&dirs, &holds, &id, archive, replace).await,
         };
-        let outcome = done
-            .map(|down| format!("{id} was stopped for {down}, and is starting again"))
-            .map_err(Arc::new);
+        let outcome = done.map(|down| format!("{id} was stopped for {down}, and is starting again")).map_err(Arc::new);
         if let Err(error) = &outcome {
             tracing::warn!(replica = %id, %error, "volume export or import failed");
         }
@@ -141,7 +139,9 @@ async fn export(
             break;
         }
         let sent = tokio::time::timeout(STALL_TIMEOUT, archive.write_all(&buffer[..read])).await;
-        sent.map_err(|_| io::Error::other("export aborted: the client read nothing for a minute; restarting the replica"))??;
+        sent.map_err(|_| {
+            io::Error::other("export aborted: the client read nothing for a minute; restarting the replica")
+        })??;
     }
     drop(far);
     // After an error, the client gets no checksum, and the reason.

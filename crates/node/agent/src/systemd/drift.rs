@@ -59,8 +59,9 @@ impl Drift {
                 );
             }
             Err(error) => {
-                let text =
-                    format!("{id}: unit files in {directory} were modified outside of Icefield and cannot be restored: {error}");
+                let text = format!(
+                    "{id}: unit files in {directory} were modified outside of Icefield and cannot be restored: {error}"
+                );
                 // Every check finds this error again, but it is reported once.
                 if self.findings.iter().all(|(_, finding)| *finding != text) {
                     self.record(text, now);

@@ -4,4 +4,4 @@ mod drift;
 mod run;
 
 pub(crate) use drift::Drift;
-pub(crate) use run::{UnitWatch, adopt, wait_for_exit, await_start, launch};
+pub(crate) use run::{UnitWatch, adopt, await_start, launch, wait_for_exit};

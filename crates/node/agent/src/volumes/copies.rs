@@ -2,11 +2,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use tracing::Instrument;
 use icefield_api::{CopyState, VolumeCopy};
 use icefield_plan::{Epoch, VolumeFetch, VolumeId};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tracing::Instrument;
 
 use super::VolumeStore;
 use super::fetch::{fetch, staging_directory};
@@ -88,7 +88,9 @@ impl Copies {
         match move_to_trash(self.store.dirs(), directory) {
             Ok(()) => delete_removed(self.store.dirs()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => tracing::warn!(%error, "cannot delete {}; will retry when the agent restarts", directory.display()),
+            Err(error) => {
+                tracing::warn!(%error, "cannot delete {}; will retry when the agent restarts", directory.display())
+            }
         }
     }
 }

@@ -127,7 +127,8 @@ async fn attempt(
         status => return Err(FailedAttempt::Unreachable(format!("the source node returned status {status}"))),
     }
     let size = reply.headers().get(&SIZE_HEADER).and_then(|size| size.to_str().ok()?.parse().ok());
-    let total = size.ok_or_else(|| FailedAttempt::Interrupted("the source node did not report the volume's size".into()))?;
+    let total =
+        size.ok_or_else(|| FailedAttempt::Interrupted("the source node did not report the volume's size".into()))?;
     let staged = staging_directory(store.dirs(), id, fetch.epoch);
     let metadata = VolumeMetadata::new(id, fetch.epoch, VolumeOwner::of(&fetch.replica, false), fetch.key.clone());
     check_space(&store.dirs().volumes(), total)?;

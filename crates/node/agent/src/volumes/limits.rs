@@ -45,7 +45,9 @@ impl VolumeLimit {
     pub(crate) fn all(dirs: &DataDir, node_config: &NodeConfig) -> Vec<Self> {
         let mut limits = Vec::new();
         for (id, replica) in &node_config.replicas {
-            let Some(planned) = node_config.unit(id).filter(|planned| planned.unit.run.vm().is_none()) else { continue };
+            let Some(planned) = node_config.unit(id).filter(|planned| planned.unit.run.vm().is_none()) else {
+                continue;
+            };
             for (key, volume) in &replica.volumes {
                 let Some(size) = planned.unit.volumes.get(key).and_then(|declared| declared.size) else { continue };
                 limits.push(Self {

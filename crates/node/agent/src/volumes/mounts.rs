@@ -226,10 +226,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mounter = programs(directory.path(), &["mount", "umount"]);
         let missing = |mount: Mount| mounter.commands(&mount).unwrap_err().to_string();
-        assert_eq!(
-            missing(nfs(directory.path())),
-            "mount.nfs not found on this node; install the package nfs-common"
-        );
+        assert_eq!(missing(nfs(directory.path())), "mount.nfs not found on this node; install the package nfs-common");
         assert_eq!(missing(rbd(directory.path())), "rbd not found on this node; install the package ceph-common");
     }
 

@@ -267,7 +267,10 @@ mod system {
         icefield_lab::require::root();
         let root = tempfile::tempdir().unwrap();
         let error = change_owner(&root.path().join("none"), &account(1)).unwrap_err().to_string();
-        assert!(error.starts_with("cannot chown ") && error.contains("/none to the service's user: No such file"), "{error}");
+        assert!(
+            error.starts_with("cannot chown ") && error.contains("/none to the service's user: No such file"),
+            "{error}"
+        );
         let mut deep = root.path().join("volume");
         (0..icefield_fs::untrusted::MAX_DEPTH).for_each(|_| deep.push("d"));
         fs::create_dir_all(&deep).unwrap();

@@ -86,7 +86,8 @@ async fn send(
     }
     let to = sent.send.to.clone();
     let data = volume.data();
-    let prepared = spawn_blocking(move || holds.store().seal(&sent.send).and_then(|()| disk_usage(&data, MEASURE_TIMEOUT)));
+    let prepared =
+        spawn_blocking(move || holds.store().seal(&sent.send).and_then(|()| disk_usage(&data, MEASURE_TIMEOUT)));
     match prepared.await.map_err(io::Error::other).flatten() {
         Ok(size) => {
             tracing::info!(volume = %id, %to, size, "copying a volume to another node");

@@ -94,7 +94,10 @@ impl VolumeStore {
         let _changes = self.lock();
         let stored = self.inspect(send.original.id);
         let sealed = VolumeMetadata::seal(send, stored.as_ref());
-        self.write(&sealed.ok_or_else(|| io::Error::other("this node does not have the expected copy of the volume"))?, stored.is_none())
+        self.write(
+            &sealed.ok_or_else(|| io::Error::other("this node does not have the expected copy of the volume"))?,
+            stored.is_none(),
+        )
     }
 
     /// Makes the complete directory `staged`, which has a subdirectory `data`, a volume with this metadata.

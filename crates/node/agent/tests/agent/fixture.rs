@@ -15,8 +15,8 @@ use icefield_agent::{
 use icefield_api::{Capacity, Heartbeat, ReplicaReport, ReplicaState, VolumeMetadata, VolumeOwner};
 use icefield_pki::LocalToken;
 use icefield_plan::{
-    Epoch, Generation, GenerationNumber, NodeConfig, NODE_CONFIG_SCHEMA, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId,
-    VolumeId,
+    Epoch, Generation, GenerationNumber, NODE_CONFIG_SCHEMA, NodeConfig, PlannedReplica, PlannedUnit, PlannedVolume,
+    ReplicaId, VolumeId,
 };
 use icefield_spec::{Bytes, Cpu, Health, Millis, Name, Probe, Run, Unit};
 use icefield_worker::TemplateWorker;
@@ -217,7 +217,8 @@ pub(crate) fn generation(number: u64, replicas: &[DesiredReplica<'_>]) -> Genera
         let revision = unit.revision();
         node_config.units.insert(revision, PlannedUnit { service: id.service.clone(), unit: (*unit).clone().into() });
         let ports = ports.iter().map(|(port, number)| (name(port), *number)).collect();
-        node_config.replicas
+        node_config
+            .replicas
             .insert(id, PlannedReplica { revision, ports, volumes, restart: 0, uses: BTreeMap::new(), size: None });
     }
     Generation::new(GenerationNumber::new(number), node_config)

@@ -155,10 +155,7 @@ async fn a_unit_without_driver_is_refused_once() {
     unit.run = Run::Nixos(Box::default());
     fixture.want(1, &[("web/0", &unit)]);
     let refused = fixture.report("web/0", |report| report.state == ReplicaState::Failed).await;
-    assert_eq!(
-        refused.message.as_deref(),
-        Some("this agent has no nixos driver, which needs root, Nix and Podman")
-    );
+    assert_eq!(refused.message.as_deref(), Some("this agent has no nixos driver, which needs root, Nix and Podman"));
     tokio::time::sleep(Duration::from_millis(400)).await;
     fixture.cluster.forget();
     let later = fixture.report("web/0", |_| true).await;

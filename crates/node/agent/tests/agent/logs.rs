@@ -7,7 +7,7 @@ use icefield_api::{ErrorBody, ErrorCode};
 use tokio::io::AsyncReadExt as _;
 
 use crate::fixture::{Fixture, exec, sh, token, until};
-use crate::http::{send_request, send_request_with, get};
+use crate::http::{get, send_request, send_request_with};
 use crate::runner::tests;
 
 tests![

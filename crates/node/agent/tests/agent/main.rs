@@ -6,22 +6,22 @@
 mod adoption;
 mod bad_records;
 mod cgroup;
-mod termination;
+mod crash_guard;
+mod fake_server;
 mod fixture;
+mod generations;
 mod health;
 mod http;
 mod jobs;
 mod lifecycle;
 mod logs;
-mod generations;
 mod ports;
 mod runner;
 mod singletons;
-mod fake_server;
 mod system;
 mod systemd;
-mod crash_guard;
 mod templates;
+mod termination;
 mod volumes;
 
 use std::process::ExitCode;

@@ -52,7 +52,10 @@ async fn a_singleton_starts_only_with_a_lease() {
     fixture.cluster.grant_lease(None);
     gone_in_time(pid, Instant::now()).await;
     let report = fixture.report("one/0", |report| report.state == ReplicaState::Failed).await;
-    assert_eq!(report.message.as_deref(), Some("fenced: the singleton was killed because its node could not renew its lease"));
+    assert_eq!(
+        report.message.as_deref(),
+        Some("fenced: the singleton was killed because its node could not renew its lease")
+    );
     grant_lease(&fixture);
     fixture.healthy("one/0").await;
 }

@@ -6,10 +6,7 @@ use icefield_spec::{ConfigFile, FileContent, FileMode, Unit};
 use crate::fixture::{Fixture, exec, sh, until};
 use crate::runner::tests;
 
-tests![
-    a_template_over_its_limits_blocks_only_its_own_replica,
-    a_rendered_file_is_there_before_the_start
-];
+tests![a_template_over_its_limits_blocks_only_its_own_replica, a_rendered_file_is_there_before_the_start];
 
 fn with_template(unit: Unit, template: &str) -> Unit {
     let content = FileContent::Template {

@@ -1,11 +1,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use icefield_spec::{Revision};
+use icefield_spec::Revision;
 use serde::{Deserialize, Serialize};
 
 use super::uids::{UidError, owners};
-use crate::data::{DataDir};
+use crate::data::DataDir;
 use crate::data::record::{self, Durability};
 
 /// The range of host UIDs and GIDs to which the containers of one namespace are mapped.

@@ -1,22 +1,22 @@
 //! The Unix users that services run as.
 
 mod container_ids;
-mod uids;
 mod passwd;
 mod permissions;
+mod uids;
 
 use std::path::{Path, PathBuf};
 
 use icefield_spec::{Privilege, Run, ServiceName, SystemGroup, SystemUser, Unit};
-use parking_lot::{Mutex};
+use parking_lot::Mutex;
 
 pub use container_ids::ContainerIds;
-use uids::{UidAllocator};
-pub use uids::{SERVICE_UIDS};
-use passwd::{Passwd};
+use passwd::Passwd;
+pub use uids::SERVICE_UIDS;
+use uids::UidAllocator;
 
-use crate::data::{DataDir};
-use crate::data::access::{inaccessible_ancestor};
+use crate::data::DataDir;
+use crate::data::access::inaccessible_ancestor;
 use crate::{Account, StartError};
 
 /// The user that owns the sockets of requests which the agent makes for a tenant.

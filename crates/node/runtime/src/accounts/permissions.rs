@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use icefield_spec::{Privilege, ProcessSettings, SystemGroup};
 
-use super::uids::{SERVICE_UIDS};
-use super::passwd::{Passwd};
+use super::passwd::Passwd;
+use super::uids::SERVICE_UIDS;
 use crate::{Account, StartError};
 
 /// Gives `account` the groups that its service declares. `allowed` is what services may have on this node; `None` stands for everything.
@@ -109,6 +109,8 @@ mod tests {
         let settings = ProcessSettings { capabilities: [raw].into(), ..ProcessSettings::default() };
         let refused = granted(70_001, &settings, &[]).unwrap_err();
         assert!(refused.ends_with("start its agent with --allow-capability NET_RAW"), "{refused}");
-        assert!(granted(70_001, &settings, &[Privilege::Capability(raw)]).is_ok() && granted(0, &settings, &[]).is_ok());
+        assert!(
+            granted(70_001, &settings, &[Privilege::Capability(raw)]).is_ok() && granted(0, &settings, &[]).is_ok()
+        );
     }
 }

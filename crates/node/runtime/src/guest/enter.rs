@@ -33,9 +33,7 @@ pub(super) fn enter(task: GuestTask) -> io::Result<i32> {
             let Err(error) = join().and_then(|user| exec_program(&spec, user, arguments, Stdio::null()));
             write!(errors, "{error}").map(|()| 1)
         }
-        GuestTask::Command(words) => {
-            exec_program(&spec, join()?, &words, Stdio::inherit()).map(|never| match never {})
-        }
+        GuestTask::Command(words) => exec_program(&spec, join()?, &words, Stdio::inherit()).map(|never| match never {}),
         GuestTask::Pack(path) => join().map(|_| pack(path.as_ref())),
         GuestTask::Unpack(path) => join().map(|_| unpack(path.as_ref())),
     }

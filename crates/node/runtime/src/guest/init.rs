@@ -17,7 +17,7 @@ use rustix::time::{ClockId, Timespec, clock_settime};
 
 use super::enter::{ImageUser, signal_all};
 use super::serve::Server;
-use super::setup::{POLL_INTERVAL, identity_disk, create_directory, mount_disk, mount_new, set_up_identity};
+use super::setup::{POLL_INTERVAL, create_directory, identity_disk, mount_disk, mount_new, set_up_identity};
 use super::{GuestMessage, GuestProgram, GuestSpec, GuestTask, IDENTITY, ROOT, enter_command, own_command};
 use crate::console::Console;
 use crate::context::Context as _;

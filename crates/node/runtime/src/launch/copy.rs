@@ -22,9 +22,7 @@ pub(crate) fn unpack(path: &Path) -> i32 {
     let mut status = 0;
     let unpacked = icefield_archive::unpack(io::stdin().lock(), path, |path| {
         status = 1;
-        print_error(&format!(
-            "skipping {path}: it is a symlink that points outside the copy, or a special file"
-        ));
+        print_error(&format!("skipping {path}: it is a symlink that points outside the copy, or a special file"));
     });
     if let Err(error) = unpacked {
         print_error(&error.to_string());

@@ -3,16 +3,16 @@ use std::fs;
 use std::path::PathBuf;
 
 use icefield_spec::{Capability, FileMode, InvalidReference, Limit, LimitedResource, Name, Unit, expand};
-use rustix::fs::{Mode};
+use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getpriority_process, getrlimit, setpriority_process, setrlimit, umask};
-use rustix::thread::{CapabilitySet};
+use rustix::thread::CapabilitySet;
 use serde::{Deserialize, Serialize};
 
-use super::{LaunchSpec};
-use super::exec_error::{ExecError};
-use super::mount_namespace::{set_up_mount_namespace};
-use super::privileges::{switch_user};
-use crate::data::{ReplicaDir};
+use super::LaunchSpec;
+use super::exec_error::ExecError;
+use super::mount_namespace::set_up_mount_namespace;
+use super::privileges::switch_user;
+use crate::data::ReplicaDir;
 
 /// The execution context of a replica's processes, apart from their user, as declared by [`icefield_spec::ProcessSettings`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

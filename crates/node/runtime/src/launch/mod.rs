@@ -7,8 +7,8 @@ mod exec;
 mod exec_context;
 mod exec_error;
 mod exit_status;
-mod mount_namespace;
 mod incarnation;
+mod mount_namespace;
 mod privileges;
 mod spec;
 mod too_long;
@@ -23,8 +23,8 @@ pub use exec_context::ExecContext;
 pub(crate) use exec_context::check_limit;
 pub use exec_error::ExecError;
 pub(crate) use exit_status::{FAILED, NOT_EXECUTED, fail};
-pub use mount_namespace::{renew_private_tmp};
 pub use incarnation::Incarnation;
+pub use mount_namespace::renew_private_tmp;
 pub use spec::{
     DEFERRED_ENV_PREFIX, ExitRecord, LaunchSpec, Mount, Outcome, ProcessRecord, ProgramSpec, SandboxSpec,
     SecretVariables, StopRequest, SystemdConfig, SystemdManager, SystemdUnits,

@@ -173,8 +173,7 @@ fn make_read_only(spec: &LaunchSpec, dirs: &ReplicaDir) -> io::Result<()> {
         // As a separate mount, it can be skipped below.
         mount_bind_recursive(directory, directory)?;
     }
-    let is_temporary =
-        |path: &Path| spec.exec_context.private_tmp && TMP_DIRS.iter().any(|own| path == Path::new(own));
+    let is_temporary = |path: &Path| spec.exec_context.private_tmp && TMP_DIRS.iter().any(|own| path == Path::new(own));
     for mount in Process::myself().and_then(|own| own.mountinfo()).map_err(io::Error::other)? {
         let path = unescaped(&mount.mount_point);
         let stays = writable.iter().any(|directory| path.starts_with(directory))

@@ -212,7 +212,10 @@ mod tests {
             log.write(&[b'x'; 8192]);
         }
         let sizes: Vec<usize> = files(directory.path()).iter().map(String::len).collect();
-        assert!(sizes.len() == 2 && sizes.iter().all(|size| *size as u64 <= 1000 + RotatingLog::MAX_OVERRUN), "{sizes:?}");
+        assert!(
+            sizes.len() == 2 && sizes.iter().all(|size| *size as u64 <= 1000 + RotatingLog::MAX_OVERRUN),
+            "{sizes:?}"
+        );
     }
 
     #[test]

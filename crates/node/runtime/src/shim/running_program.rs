@@ -11,7 +11,7 @@ use super::fence::Fence;
 use crate::data::{ReplicaDir, record};
 use crate::launch::{LaunchSpec, StopRequest};
 use crate::log::RotatingLog;
-use crate::process::{Process, first_descendant, signal_process, signal_descendants, signal_number};
+use crate::process::{Process, first_descendant, signal_descendants, signal_number, signal_process};
 use crate::time::{Timer, Uptime, unix_time};
 
 /// A running workload with its descendants. The calling process must be its parent and a child subreaper.

@@ -81,7 +81,10 @@ pub(crate) fn preferring(replicas: u32, nodes: u32, points: i64) -> (Problem, Ve
     };
     let problem = Problem {
         resources: vec![Resource { transient: false, load_weight: 0, fills: true }],
-        nodes: vec![Node { capacity: capacity.into(), soft_capacity: capacity.into(), size: 1_000_000 }; nodes as usize],
+        nodes: vec![
+            Node { capacity: capacity.into(), soft_capacity: capacity.into(), size: 1_000_000 };
+            nodes as usize
+        ],
         labels: vec![Label { domain_of: (0..nodes).map(|node| node % 2).collect(), domains: 2 }],
         kinds: (0..replicas).map(kind).collect(),
         services: vec![Service::default(); replicas as usize],

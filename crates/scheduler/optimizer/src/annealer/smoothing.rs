@@ -58,7 +58,8 @@ impl Smoothing {
         let model = state.model();
         let capacities = || model.problem.nodes.iter().flat_map(|node| node.capacity.iter().zip(&model.weight));
         let whole: f64 = capacities().map(|(capacity, weight)| *capacity as f64 * *weight as f64).sum();
-        let share = (INITIAL_WIDTH * (FINAL_WIDTH / INITIAL_WIDTH).powf(spent / END_FRACTION)).min(REACH * state.load_cost() as f64 / whole);
+        let share = (INITIAL_WIDTH * (FINAL_WIDTH / INITIAL_WIDTH).powf(spent / END_FRACTION))
+            .min(REACH * state.load_cost() as f64 / whole);
         if spent < END_FRACTION && share > 0.0 {
             let parabola = |(capacity, weight): (&i64, &i64)| {
                 let width = (*capacity as f64 * share).max(1.0) as f32;
@@ -127,7 +128,11 @@ mod tests {
         for node in 0..20 {
             let soft_capacity: Vec<i64> =
                 (0..6).map(|r| total[r] / 20 * if (node >> (r % 2) ^ r >> 1) % 2 == 0 { 5 } else { 15 } / 10).collect();
-            problem.nodes.push(Node { capacity: total.to_vec().into(), soft_capacity: soft_capacity.into(), size: 1_000_000 });
+            problem.nodes.push(Node {
+                capacity: total.to_vec().into(),
+                soft_capacity: soft_capacity.into(),
+                size: 1_000_000,
+            });
         }
         problem
     }

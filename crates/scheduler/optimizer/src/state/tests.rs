@@ -46,7 +46,12 @@ fn check_prediction(before: &State<'_>, after: &State<'_>, predicted: Option<i64
     match predicted {
         Some(change) => {
             assert_eq!(after.cost().amount - before.cost().amount, change);
-            assert!(more_excess <= excess && more_broken <= broken, "{:?} became {:?}", violations_of(before), violations_of(after));
+            assert!(
+                more_excess <= excess && more_broken <= broken,
+                "{:?} became {:?}",
+                violations_of(before),
+                violations_of(after)
+            );
         }
         None => assert!(may_refuse || !before.is_valid() || !after.is_valid(), "refused what is valid"),
     }

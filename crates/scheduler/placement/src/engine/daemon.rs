@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_spec::{Name, Privilege, ReplicaIndex, Rules, ServiceName};
 
 use super::Engine;
-use crate::{Schedulability, Host};
+use crate::{Host, Schedulability};
 
 impl Engine {
     /// Pins the replicas of a daemon to nodes, by index. Every node that matches `rules`, has `driver` and allows all `privileges` gets

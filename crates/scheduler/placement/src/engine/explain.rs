@@ -3,9 +3,9 @@ use std::sync::Arc;
 
 use icefield_spec::Name;
 
+use super::exclusions::exclusions;
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
-use super::exclusions::exclusions;
 use super::state::State;
 use crate::rules::{HardRule, POINT, Pin, SoftRule};
 use crate::{Alternative, Explanation, ScorePart};

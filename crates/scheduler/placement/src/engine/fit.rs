@@ -96,7 +96,8 @@ fn prefer_lowest_indexes(problem: &search::Problem, mut layout: Vec<Option<u32>>
 
 /// Returns the replicas that are unplaced only because of where others are.
 fn blocked_by_others(state: &State, evictions: &Evictions) -> Vec<ReplicaKey> {
-    let unplaced = state.work_queue.unplaced.iter().chain(evictions.keys()).filter(|key| state.binding(**key).is_none());
+    let unplaced =
+        state.work_queue.unplaced.iter().chain(evictions.keys()).filter(|key| state.binding(**key).is_none());
     let mut unplaced: BTreeSet<ReplicaKey> = unplaced.copied().collect();
     unplaced.retain(|key| {
         let group = state.world.group_of(*key);

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use icefield_spec::ReplicaIndex;
 
+use super::exclusions::MAX_EXAMPLES;
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
-use super::exclusions::MAX_EXAMPLES;
 use super::place::place_each;
 use super::preempt;
 use super::state::State;
@@ -25,7 +25,11 @@ pub(super) fn place(state: &mut State, group: &Arc<Group>, indexes: &[ReplicaInd
 }
 
 /// Places all of `indexes` by preempting lower-priority replicas, and returns the victims. Preempts nothing unless the whole gang fits.
-pub(super) fn place_with_preemption(state: &mut State, group: &Arc<Group>, indexes: &[ReplicaIndex]) -> Vec<ReplicaKey> {
+pub(super) fn place_with_preemption(
+    state: &mut State,
+    group: &Arc<Group>,
+    indexes: &[ReplicaIndex],
+) -> Vec<ReplicaKey> {
     let evict = |state: &mut State, rest: Vec<ReplicaIndex>| {
         let left = place_each(state, group, rest);
         let evicted = preempt::place_with_preemption(state, group, left.clone());

@@ -175,7 +175,8 @@ fn pruned(
     let mut moves = homes.len();
     // Reverting one move can make it possible or cheaper to revert another, so repeat this until nothing changes.
     loop {
-        let priced = homes.iter().filter_map(|(at, current_node)| Some(Reverse((state.shift(*at, *current_node)?, *at))));
+        let priced =
+            homes.iter().filter_map(|(at, current_node)| Some(Reverse((state.shift(*at, *current_node)?, *at))));
         let mut back: BinaryHeap<Reverse<(i64, u32)>> = priced.collect();
         let before = moves;
         while let Some(Reverse((price, at))) = back.pop() {

@@ -6,10 +6,10 @@ use icefield_spec::ReplicaIndex;
 use super::eviction_reason::{EvictionReason, Evictions};
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey, ServiceId};
+use super::placement_order::{Choices, PlacementOrder};
 use super::queue::{Queue, best_of};
 use super::settle::evict_affinity_violations;
 use super::state::State;
-use super::placement_order::{Choices, PlacementOrder};
 use super::{gang, preempt};
 use crate::rules::AppliesTo;
 
@@ -44,7 +44,11 @@ fn place_all(state: &mut State, pending: BTreeSet<ReplicaKey>, evictions: &mut E
             let service = state.world.service(key.service);
             let Some(group) = service.replica(key.index).map(|replica| replica.group) else { return };
             let indexes = groups.entry((key.service, group)).or_insert_with(|| {
-                order.insert((PlacementOrder::new(state, &service.groups[group as usize], &mut choices), key.service, group));
+                order.insert((
+                    PlacementOrder::new(state, &service.groups[group as usize], &mut choices),
+                    key.service,
+                    group,
+                ));
                 Vec::new()
             });
             indexes.push(key.index);

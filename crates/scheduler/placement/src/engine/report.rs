@@ -2,11 +2,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::eviction_reason::{EvictionReason, Evictions};
-use super::id::{NodeId, ReplicaKey, ServiceId};
 use super::exclusions::exclusions;
+use super::id::{NodeId, ReplicaKey, ServiceId};
 use super::state::State;
 use crate::rules::Pin;
-use crate::{Schedulability, Assignment, Change, ChangeKind, Exclusion, Host, Placement, ReplicaId, Solution, Unplaced};
+use crate::{
+    Assignment, Change, ChangeKind, Exclusion, Host, Placement, ReplicaId, Schedulability, Solution, Unplaced,
+};
 
 /// Returns the difference between `current` and `state`, with reasons. `obsolete` are the replicas of `current` that no demand asks for.
 pub(crate) fn report(
@@ -135,7 +137,8 @@ impl Report<'_> {
     /// True if a replica of `service` is new on `node`.
     fn has_arrived(&self, service: ServiceId, node: Option<NodeId>) -> bool {
         let mut replicas = self.state.world.service(service).replicas.iter();
-        replicas.any(|replica| replica.binding.as_ref().map(|binding| binding.node) == node && replica.current_node != node)
+        replicas
+            .any(|replica| replica.binding.as_ref().map(|binding| binding.node) == node && replica.current_node != node)
     }
 
     fn reasons_of(&mut self, key: ReplicaKey) -> Arc<Vec<Exclusion>> {

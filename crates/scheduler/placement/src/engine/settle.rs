@@ -8,7 +8,7 @@ use super::id::{NodeId, ReplicaKey, ServiceId};
 use super::service::Binding;
 use super::state::State;
 use crate::rules::{AppliesTo, HardRule, Pin};
-use crate::{Schedulability, Placement};
+use crate::{Placement, Schedulability};
 
 /// Evicts every replica that violates a hard rule on its node, and records the reason in `evictions`.
 ///
@@ -108,8 +108,10 @@ fn with_revision_change(state: &State, key: ReplicaKey, current: &Placement, rea
     let (Some(before), Some(group)) = (current.at(&service.name, key.index), state.world.group_of(key)) else {
         return reason;
     };
-    let leaves =
-        state.world.find_node(&before.node).is_none_or(|node| state.world.schedulability(node) > Schedulability::Draining);
+    let leaves = state
+        .world
+        .find_node(&before.node)
+        .is_none_or(|node| state.world.schedulability(node) > Schedulability::Draining);
     match group.demand.revision {
         after if after != before.revision && !leaves => {
             format!("revision {} → {}: {reason}", before.revision.short(), after.short())
@@ -142,8 +144,11 @@ fn reassign_ports(state: &mut State, node: NodeId, current: &Placement) {
 /// Gives the remaining replicas the ports that they lack. This is the last step, so that no newly chosen port is one
 /// that another replica keeps.
 fn assign_missing_ports(state: &mut State, current: &Placement, evictions: &mut Evictions) {
-    let incomplete =
-        state.work_queue.outdated.iter().filter(|key| state.binding(**key).is_some_and(|binding| binding.ports.contains(&0)));
+    let incomplete = state
+        .work_queue
+        .outdated
+        .iter()
+        .filter(|key| state.binding(**key).is_some_and(|binding| binding.ports.contains(&0)));
     let mut incomplete: Vec<EvictionCandidate> = incomplete.map(|key| EvictionCandidate::new(state, *key)).collect();
     incomplete.sort_unstable();
     for suspect in incomplete {

@@ -3,15 +3,15 @@ use std::sync::Arc;
 
 use icefield_spec::PortRange;
 
-use super::work_queue::WorkQueue;
+use super::fit_index::{FitIndex, FitIndexes};
 use super::group::Group;
 use super::id::{LabelId, NodeId, QuotaId, ReplicaKey, ServiceId};
-use super::fit_index::{FitIndex, FitIndexes};
 use super::port_set::PortSet;
+use super::quota_usage::QuotaUsage;
 use super::service::Binding;
 use super::side::ReplicaSubset;
 use super::tally::Tally;
-use super::quota_usage::QuotaUsage;
+use super::work_queue::WorkQueue;
 use super::world::World;
 use crate::rules::Fill;
 use crate::{Assignment, ReplicaId};

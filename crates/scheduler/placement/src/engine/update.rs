@@ -5,9 +5,9 @@ use icefield_spec::{Name, PortClaim, ReplicaIndex, ServiceName};
 use super::compile::compile;
 use super::id::{NodeId, ReplicaKey};
 use super::port_set::PortSet;
-use super::service::{Service, Binding};
+use super::service::{Binding, Service};
 use super::state::State;
-use crate::{Schedulability, Assignment, Demand, Host, Placement};
+use crate::{Assignment, Demand, Host, Placement, Schedulability};
 
 /// Incremental updates. Each leaves the state identical to one rebuilt from scratch.
 impl State {
@@ -45,7 +45,8 @@ impl State {
     fn place_waiting(&mut self, node: NodeId, current: &Placement) {
         let waiting: Vec<ReplicaKey> = self.work_queue.unplaced.iter().copied().collect();
         for key in waiting {
-            let current_node = self.world.service(key.service).replica(key.index).and_then(|replica| replica.current_node);
+            let current_node =
+                self.world.service(key.service).replica(key.index).and_then(|replica| replica.current_node);
             if current_node == Some(node) {
                 self.place_as_current(key, current);
             }

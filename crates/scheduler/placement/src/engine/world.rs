@@ -9,7 +9,7 @@ use super::id::{LabelId, NodeId, QuotaId, ReplicaKey, ResourceId, ServiceId};
 use super::node::Node;
 use super::resource::{Amounts, Resources};
 use super::service::Service;
-use crate::{Schedulability, Host, Objective, ReplicaId};
+use crate::{Host, Objective, ReplicaId, Schedulability};
 
 /// The nodes, services and quotas, with names interned to IDs. Immutable during a scheduling pass.
 #[derive(Debug)]

@@ -27,7 +27,8 @@ impl AntiAffinityRule {
         let label = &state.world.column(self.label).label;
         let demands = state.world.service(self.other).demands.iter().filter(|demand| !demand.indexes.is_empty());
         let mut affinities = demands.flat_map(|demand| &demand.rules.anti_affinity);
-        self.other != self.service && affinities.any(|affinity_rule| affinity_rule.service == *own && affinity_rule.label == *label)
+        self.other != self.service
+            && affinities.any(|affinity_rule| affinity_rule.service == *own && affinity_rule.label == *label)
     }
 
     /// True if the two rules admit the same nodes.

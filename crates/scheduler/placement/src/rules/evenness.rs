@@ -1,7 +1,7 @@
 use icefield_spec::Spread;
 
 use super::{ByDomain, POINT, SoftRule};
-use crate::engine::{LabelId, NodeId, ServiceId, ReplicaSubset, State, World};
+use crate::engine::{LabelId, NodeId, ReplicaSubset, ServiceId, State, World};
 
 /// The cost in points of each replica in the same domain, under the first spread of a service. Each further spread
 /// costs half as much as the one before.

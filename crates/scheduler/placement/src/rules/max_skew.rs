@@ -1,7 +1,7 @@
 use icefield_spec::{Condition, Rules};
 
 use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
-use crate::engine::{LabelId, NodeId, ServiceId, ReplicaSubset, State, World};
+use crate::engine::{LabelId, NodeId, ReplicaSubset, ServiceId, State, World};
 
 /// Hard rule at scheduling time: no domain exceeds the least populated one by more than `max` replicas of the service. Only domains with an
 /// eligible node count. Nodes without the label are excluded.
@@ -16,7 +16,14 @@ pub(super) struct MaxSkew {
 }
 
 impl MaxSkew {
-    pub(super) fn new(service: ServiceId, side: ReplicaSubset, label: LabelId, slot: usize, max: u32, rules: &Rules) -> Self {
+    pub(super) fn new(
+        service: ServiceId,
+        side: ReplicaSubset,
+        label: LabelId,
+        slot: usize,
+        max: u32,
+        rules: &Rules,
+    ) -> Self {
         Self { service, side, label, slot, max, rules: rules.clone() }
     }
 

@@ -1,5 +1,5 @@
 use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
-use crate::engine::{LabelId, NodeId, ServiceId, ReplicaSubset, State, World};
+use crate::engine::{LabelId, NodeId, ReplicaSubset, ServiceId, State, World};
 
 /// Hard rule: the service's replicas are in at least `min` domains once all are placed. A node without the label is in no domain.
 #[derive(Debug, Clone)]
@@ -77,8 +77,11 @@ impl HardRule for MinDomains {
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
         let label = &excluded.state.world.column(self.label).label;
-        let reach =
-            if self.is_new(excluded.state, excluded.node) { usize::MAX } else { self.reachable_domains(excluded.state) };
+        let reach = if self.is_new(excluded.state, excluded.node) {
+            usize::MAX
+        } else {
+            self.reachable_domains(excluded.state)
+        };
         Remedy::new(
             match reach.min(self.wanted(excluded.state)) {
                 0 => format!("drop the min_domains of spread {label}"),

@@ -9,7 +9,7 @@ use super::min_domains::MinDomains;
 use super::spread_max::SpreadMax;
 use super::traffic::Traffic;
 use crate::Demand;
-use crate::engine::{LabelId, ServiceId, ReplicaSubset, State};
+use crate::engine::{LabelId, ReplicaSubset, ServiceId, State};
 
 /// The rules that all replicas of a service share, whatever their revision.
 ///

@@ -2,12 +2,12 @@
 
 mod amounts;
 mod arrival;
-mod topology;
 mod node;
+mod topology;
 
 use std::collections::BTreeMap;
 
-use icefield_placement::{Schedulability, Assignment, Change, ChangeKind, Demand, Host, ReplicaId, Solution};
+use icefield_placement::{Assignment, Change, ChangeKind, Demand, Host, ReplicaId, Schedulability, Solution};
 use icefield_spec::{Amount, Bytes, Cpu, Name, Port, PortClaim, ReplicaIndex, ServiceName};
 
 use crate::fleet::Fleet;

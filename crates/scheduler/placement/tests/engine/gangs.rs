@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use icefield_placement::{Schedulability, ChangeKind, Demand};
+use icefield_placement::{ChangeKind, Demand, Schedulability};
 use icefield_spec::{Affinity, Cpu};
 use proptest::prelude::*;
 

@@ -1,11 +1,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use icefield_placement::{Schedulability, Assignment, ChangeKind, ReplicaId, ScorePart};
+use icefield_placement::{Assignment, ChangeKind, ReplicaId, Schedulability, ScorePart};
 use proptest::prelude::*;
 
-use crate::cases::{fleet, other_node, simple_fleet, fleet_without_transients};
-use crate::checker::{arrivals, demand_of, is_preempted, in_transit, keeps, is_repacked, takes, violations};
+use crate::cases::{fleet, fleet_without_transients, other_node, simple_fleet};
+use crate::checker::{arrivals, demand_of, in_transit, is_preempted, is_repacked, keeps, takes, violations};
 use crate::config;
 use crate::fleet::{Fleet, host};
 use crate::remedy::apply;

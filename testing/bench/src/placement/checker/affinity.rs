@@ -4,7 +4,7 @@ use icefield_spec::{Affinity, ServiceName};
 
 use super::Violations;
 use super::domains::{Domain, Domains};
-use super::placed::{PlacedReplicas, Replica, DesiredService};
+use super::placed::{DesiredService, PlacedReplicas, Replica};
 use super::spread::count;
 
 /// Checks the rules `affinity` and `anti_affinity`. They hold even if only one of the two services declares them, and

@@ -1,4 +1,4 @@
-use icefield_placement::{Schedulability, Host};
+use icefield_placement::{Host, Schedulability};
 
 use super::placed::PlacedReplicas;
 use super::{Case, Violations};

@@ -1,10 +1,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use icefield_placement::{Schedulability, Demand, Host};
+use icefield_placement::{Demand, Host, Schedulability};
 use icefield_spec::Spread;
 
 use super::domains::{Domain, Domains};
-use super::placed::{PlacedReplicas, Replica, DesiredService};
+use super::placed::{DesiredService, PlacedReplicas, Replica};
 use super::{Case, Violations, single_replica};
 
 /// Checks the rules that count a service's replicas: one per node, and the limits of a spread.
@@ -40,7 +40,10 @@ fn one_per_node(service: &DesiredService<'_>, replicas: &[Replica<'_>], violatio
     for replica in replicas {
         if !nodes.insert(replica.host) {
             violations.report(|| {
-                format!("{}/{} is not the only replica of its service on {}", service.name, replica.index, replica.at.node)
+                format!(
+                    "{}/{} is not the only replica of its service on {}",
+                    service.name, replica.index, replica.at.node
+                )
             });
         }
     }

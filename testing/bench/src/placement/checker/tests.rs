@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_placement::{Schedulability, Assignment, Demand, Exclusion, Host, Placement, ReplicaId, Unplaced};
+use icefield_placement::{Assignment, Demand, Exclusion, Host, Placement, ReplicaId, Schedulability, Unplaced};
 use icefield_spec::{
     Affinity, Amount, Bytes, Condition, Cpu, Name, Port, Quota, ReplicaIndex, Reserve, Revision, ServiceName, Spread,
 };
@@ -275,7 +275,10 @@ fn skew_of_a_spread() {
     assert_eq!(after(|scenario| (skewed(scenario), scenario.put("a/1", "n3")).1), [""; 0]);
     // A zone without a node that admits the service does not count, and the skew is only checked if all was placed at
     // once.
-    assert_eq!(after(|scenario| (skewed(scenario), scenario.host("n3").schedulability = Schedulability::Lost).1), [""; 0]);
+    assert_eq!(
+        after(|scenario| (skewed(scenario), scenario.host("n3").schedulability = Schedulability::Lost).1),
+        [""; 0]
+    );
     assert_eq!(
         after(|scenario| (skewed(scenario), scenario.host("n3").taints = BTreeSet::from(["old".into()])).1),
         [""; 0]

@@ -52,12 +52,8 @@ impl Shape {
     pub(crate) fn measures(self) -> &'static str {
         match self {
             Self::Basic | Self::Spread | Self::Affinity => "placing all replicas at once; feeding is extra",
-            Self::Preemption => {
-                "preempting low-priority replicas on full nodes: feed, solve and accept"
-            }
-            Self::Churn => {
-                "placing batches of 500 under node and service churn: feed, solve and accept"
-            }
+            Self::Preemption => "preempting low-priority replicas on full nodes: feed, solve and accept",
+            Self::Churn => "placing batches of 500 under node and service churn: feed, solve and accept",
             Self::Unschedulable => {
                 "placing batches of 500 while a tenth of all replicas is unschedulable: feed, solve and accept"
             }

@@ -178,7 +178,8 @@ async fn run(common: &Common, arguments: ObserveArguments, history: Option<&Path
     }
     tokio::time::sleep(SETTLE_TIME).await;
     let leader = servers.leader().await?;
-    let at = servers.addresses.iter().position(|address| *address == leader).ok_or("the leader is an unknown server")?;
+    let at =
+        servers.addresses.iter().position(|address| *address == leader).ok_or("the leader is an unknown server")?;
     let before = fleet.counts().clone();
     let load = steady(&servers.pids()[at..=at], Duration::from_secs(seconds.max(1))).await?;
     let after = fleet.counts().clone();

@@ -1,20 +1,14 @@
 //! The agent settings that are detected from the host.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::net::Ipv4Addr;
-use std::net::SocketAddr;
-use std::net::ToSocketAddrs;
-use std::net::UdpSocket;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+
+use icefield_agent::{HostConfig, is_public};
 use icefield_command::CommandError;
-use icefield_agent::HostConfig;
-use icefield_agent::is_public;
 use icefield_dns::Forward;
-use icefield_spec::Bytes;
-use icefield_spec::Cpu;
+use icefield_spec::{Bytes, Cpu};
+
 use super::AgentArgs;
-
-
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
@@ -69,8 +63,7 @@ pub(super) fn memory() -> Result<Bytes, CommandError> {
     let text = std::fs::read_to_string("/proc/meminfo")?;
     let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kibibytes = line.and_then(|line| line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
-    let kibibytes =
-        kibibytes.ok_or_else(|| CommandError::new("cannot read the total memory from /proc/meminfo"))?;
+    let kibibytes = kibibytes.ok_or_else(|| CommandError::new("cannot read the total memory from /proc/meminfo"))?;
     Ok(Bytes::new(kibibytes * 1024))
 }
 

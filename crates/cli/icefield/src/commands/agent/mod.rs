@@ -1,29 +1,31 @@
 mod host;
 
-use std::net::Ipv4Addr;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use icefield_command::token_argument::{join_token};
-use icefield_command::environment::{variable};
-use icefield_command::{CommandError};
-use clap::{Args};
-use icefield_agent::{Agent, AgentConfig, AgentError, DnsConfig, ExchangeConfig, LogLimits, LogRetention, Security, ServiceUsers, Sources, SystemConfig, SystemdConfig, Timings};
+
+use clap::Args;
+use icefield_agent::{
+    Agent, AgentConfig, AgentError, DnsConfig, ExchangeConfig, LogLimits, LogRetention, Security, ServiceUsers,
+    Sources, SystemConfig, SystemdConfig, Timings,
+};
 use icefield_api::{Capacity, ErrorCode};
 use icefield_client::{ClientError, IdentityDirectory, JoinError, Keyring, KeyringContent};
+use icefield_command::CommandError;
+use icefield_command::environment::variable;
+use icefield_command::token_argument::join_token;
 use icefield_pki::{Identity, JoinToken};
-use icefield_provision::install::{AGENT_PORT};
+use icefield_provision::install::AGENT_PORT;
 use icefield_spec::{Bytes, Capability, Host, Millis, Name, PortRange, Privilege, SystemGroup, SystemUser};
-use rustix::process::{geteuid};
+use rustix::process::geteuid;
+
 use self::host::{base_environment, cpu, dns_address, dns_forwarding, host_config, memory, resolve};
-use crate::args::{ClusterArgs};
-use crate::args::build::{NixArgs};
-use crate::args::clock::{ClockArgs};
-use crate::{connect};
+use crate::args::ClusterArgs;
+use crate::args::build::NixArgs;
+use crate::args::clock::ClockArgs;
+use crate::args::guest::GuestArgs;
+use crate::connect;
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::args::guest::{GuestArgs};
-use crate::open_files::{keep_open_files};
-
-
+use crate::open_files::keep_open_files;
 
 /// Runs the node agent, which starts and supervises replicas
 ///
@@ -250,7 +252,8 @@ fn users(arguments: &AgentArgs, is_fleet: bool) -> Result<ServiceUsers, CommandE
         }
         (false, _, Some(first)) => {
             let option = first.option();
-            let message = "requires the agent to run as root: an unprivileged agent can only run services as its own user";
+            let message =
+                "requires the agent to run as root: an unprivileged agent can only run services as its own user";
             Err(CommandError::new(format!("{option} {message}"))
                 .hint(format!("start the agent as root, or omit {option}")))
         }
@@ -266,7 +269,8 @@ fn systemd(arguments: &AgentArgs) -> Result<Option<SystemdConfig>, CommandError>
             let directory = variable("XDG_RUNTIME_DIR");
             let missing = "cannot find the systemd user instance: XDG_RUNTIME_DIR is not set";
             SystemdConfig::user(
-                directory.ok_or_else(|| CommandError::new(missing).hint("use `--systemd system` for the system instance"))?,
+                directory
+                    .ok_or_else(|| CommandError::new(missing).hint("use `--systemd system` for the system instance"))?,
             )
         }
     };
@@ -338,8 +342,7 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
             }
             found => {
                 let found = found.map_or_else(|| "nobody".into(), |found| found.to_string());
-                let message =
-                    format!("the identity in {} belongs to {found}, not {own}", arguments.data.display());
+                let message = format!("the identity in {} belongs to {found}, not {own}", arguments.data.display());
                 Err(CommandError::new(message).hint("give each node its own data directory"))
             }
         };
@@ -353,10 +356,10 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
     let content =
         icefield_client::join(&directory, &servers, &token, own.into()).await.map_err(|error| match error {
             JoinError::Refused { source, .. } => match *source {
-                ClientError::Rejected(body) if body.code == ErrorCode::Unauthenticated => {
-                    CommandError::new(body.message)
-                        .hint(format!("create a new token with `icefield auth join-token create --node {}`", arguments.node))
-                }
+                ClientError::Rejected(body) if body.code == ErrorCode::Unauthenticated => CommandError::new(
+                    body.message,
+                )
+                .hint(format!("create a new token with `icefield auth join-token create --node {}`", arguments.node)),
                 source => CommandError::from(source),
             },
             other => failed(&other),

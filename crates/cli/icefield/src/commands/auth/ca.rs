@@ -1,14 +1,10 @@
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use icefield_api::RotateRequest;
+use icefield_command::CommandError;
 use icefield_spec::Millis;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
 
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::{connect, output, render};
 
 /// Shows or rotates the cluster's certificate authority (CA)
 #[derive(Debug, Args)]

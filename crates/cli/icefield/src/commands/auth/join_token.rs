@@ -1,18 +1,12 @@
-use icefield_command::CommandError;
-use icefield_fleet::join::TokenHolder;
-use icefield_fleet::join::create_token;
-use clap::Args;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use icefield_api::PoolLimit;
+use icefield_command::CommandError;
+use icefield_fleet::join::{TokenHolder, create_token};
 use icefield_pki::TokenId;
-use icefield_spec::Millis;
-use icefield_spec::Name;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
+use icefield_spec::{Millis, Name};
 
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::{connect, output, render};
 
 /// Creates, lists or revokes join tokens for machines
 ///
@@ -84,5 +78,3 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JoinTokenArgs) -> Result<u8
         Ok(0)
     })
 }
-
-

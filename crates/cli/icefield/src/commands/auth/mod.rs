@@ -6,9 +6,9 @@ pub(crate) mod sso;
 pub(crate) mod token;
 
 use clap::{Args, Subcommand};
+use icefield_command::CommandError;
 
 use crate::args::ClusterArgs;
-use icefield_command::CommandError;
 
 /// Manages tokens, single sign-on and the cluster CA
 #[derive(Debug, Args)]

@@ -1,21 +1,15 @@
 use std::fs::File;
 use std::io::Read as _;
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
 use icefield_api::SsoConfig;
-use icefield_api::operations::GetSso;
-use icefield_api::operations::SetSso;
+use icefield_api::operations::{GetSso, SetSso};
 use icefield_client::Client;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
+use icefield_command::CommandError;
 
-
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::{connect, output, render};
 
 const MAX_FILE_SIZE: u64 = 1 << 20;
 
@@ -93,7 +87,9 @@ fn read(path: &Path) -> Result<SsoConfig, CommandError> {
     }
     let config: SsoConfig = serde_saphyr::from_str(&text).map_err(|error| invalid(error.to_string()))?;
     if config == SsoConfig::default() {
-        return Err(invalid("the file defines no provider".into()).hint("`icefield auth sso disable` turns single sign-on off"));
+        return Err(
+            invalid("the file defines no provider".into()).hint("`icefield auth sso disable` turns single sign-on off")
+        );
     }
     config.validate().map_err(|error| invalid(error.to_string()))?;
     Ok(config)

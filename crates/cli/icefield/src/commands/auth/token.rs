@@ -1,34 +1,18 @@
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_fleet::ssh_keys::read_ssh_keys;
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
 use icefield_api::operations::SetSshKeys;
-use icefield_api::AdminTokenRequest;
-use icefield_api::Role;
-use icefield_api::SshKeys;
-use icefield_api::TokenVerifier;
-use icefield_api::UserTokenRequest;
-use icefield_api::UserTokenRotation;
-use icefield_api::UserTokens;
-use icefield_api::Validity;
-use icefield_client::Client;
-use icefield_client::HttpOptions;
-use icefield_client::IdentityDirectory;
-use icefield_client::Keyring;
-use icefield_pki::ExpectedPeer;
-use icefield_pki::TokenId;
-use icefield_pki::UserToken;
-use icefield_spec::Millis;
-use icefield_spec::Name;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
+use icefield_api::{
+    AdminTokenRequest, Role, SshKeys, TokenVerifier, UserTokenRequest, UserTokenRotation, UserTokens, Validity,
+};
+use icefield_client::{Client, HttpOptions, IdentityDirectory, Keyring};
+use icefield_command::CommandError;
+use icefield_fleet::ssh_keys::read_ssh_keys;
+use icefield_pki::{ExpectedPeer, TokenId, UserToken};
+use icefield_spec::{Millis, Name};
 
-
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::{connect, output, render};
 
 /// Creates, lists, rotates or revokes user tokens
 ///
@@ -170,9 +154,8 @@ fn print_expiry(tokens: &UserTokens, name: &Name, id: TokenId) {
 /// Creates a new token for an admin. The certificate of the server with the directory `data` authorizes that.
 fn recover(cluster: &ClusterArgs, name: &Name, data: &Path) -> Result<u8, CommandError> {
     if cluster.server.is_empty() {
-        return Err(
-            CommandError::new("no server specified").hint("pass this machine's server with --server https://ADDRESS:PORT")
-        );
+        return Err(CommandError::new("no server specified")
+            .hint("pass this machine's server with --server https://ADDRESS:PORT"));
     }
     let servers = cluster.server.iter().map(|url| connect::checked(url)).collect::<Result<Vec<_>, _>>()?;
     let failed = |error: &dyn std::error::Error| {

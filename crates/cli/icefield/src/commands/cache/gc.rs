@@ -1,19 +1,16 @@
 use std::path::PathBuf;
 use std::time::Duration;
-use icefield_command::CommandError;
-use icefield_build::cache::read;
+
 use clap::Args;
-use icefield_cache::GcOptions;
-use icefield_cache::PathHash;
-use icefield_cache::StorePath;
+use icefield_build::cache::read;
+use icefield_cache::{GcOptions, PathHash, StorePath};
+use icefield_command::CommandError;
 use icefield_spec::Millis;
+
 use super::source::existing;
 use crate::args::JsonArgs;
 use crate::output;
-use crate::render::count;
-use crate::render::size;
-
-
+use crate::render::{count, size};
 
 /// Garbage-collects store paths in a cache directory
 ///

@@ -1,20 +1,15 @@
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_command::CommandError;
-use icefield_build::cache::http;
+use std::path::{Path, PathBuf};
+
 use clap::Args;
-use icefield_cache::NarInfo;
-use icefield_cache::PathHash;
-use icefield_cache::PublicKey;
+use icefield_build::cache::http;
+use icefield_cache::{NarInfo, PathHash, PublicKey};
 use icefield_client::read_body;
+use icefield_command::CommandError;
 use serde::Serialize;
-use super::source::existing;
-use super::source::public_key;
+
+use super::source::{existing, public_key};
 use crate::args::JsonArgs;
-use crate::connect;
-use crate::output;
-
-
+use crate::{connect, output};
 
 /// The maximum number of bytes of a response: a narinfo with its references.
 const MAX_RESPONSE_SIZE: usize = 4 << 20;
@@ -68,9 +63,9 @@ pub(super) fn run(arguments: &InfoArgs) -> Result<u8, CommandError> {
     })?;
     let text = get(&arguments.from, &format!("{hash}.narinfo"))?;
     let text = text.ok_or_else(|| CommandError::new(format!("{} does not have {path}", arguments.from)))?;
-    let info: NarInfo = text.parse().map_err(|error| {
-        CommandError::caused_by(format!("invalid narinfo in {}", arguments.from), &error)
-    })?;
+    let info: NarInfo = text
+        .parse()
+        .map_err(|error| CommandError::caused_by(format!("invalid narinfo in {}", arguments.from), &error))?;
     let trusted = (!arguments.trusted_key.is_empty()).then(|| info.is_signed_by(&arguments.trusted_key));
     if arguments.json.json {
         output::json(&report(&info, trusted))?;

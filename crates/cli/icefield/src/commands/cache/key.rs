@@ -1,13 +1,12 @@
 use std::path::PathBuf;
-use icefield_command::CommandError;
+
+use clap::{Args, Subcommand};
 use icefield_build::cache::secret_key;
-use clap::Args;
-use clap::Subcommand;
 use icefield_cache::SecretKey;
+use icefield_command::CommandError;
 use icefield_fs::write_private;
+
 use crate::output;
-
-
 
 /// Manages signing keys for store paths
 #[derive(Debug, Args)]

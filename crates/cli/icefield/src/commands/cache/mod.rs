@@ -8,10 +8,8 @@ mod serve;
 pub(crate) mod source;
 mod verify;
 
+use clap::{Args, Subcommand};
 use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
-
 
 /// Serves and manages a Nix binary cache
 #[derive(Debug, Args)]

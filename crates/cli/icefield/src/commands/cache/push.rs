@@ -1,26 +1,17 @@
 use std::path::PathBuf;
 use std::sync::Arc;
-use icefield_command::token_argument::token_or_file;
-use icefield_command::CommandError;
-use icefield_build::cache::http;
-use icefield_build::cache::open;
-use icefield_build::cache::secret_key;
+
 use clap::Args;
-use icefield_cache::Destination;
-use icefield_cache::Push;
-use icefield_cache::PushError;
-use icefield_cache::Pushed;
-use icefield_cache::StorePath;
+use icefield_build::cache::{http, open, secret_key};
+use icefield_cache::{Destination, Push, PushError, Pushed, StorePath};
+use icefield_command::CommandError;
+use icefield_command::token_argument::token_or_file;
 use serde::Serialize;
-use super::source::StoreArgs;
-use super::source::shared;
+
+use super::source::{StoreArgs, shared};
 use crate::args::JsonArgs;
-use crate::render::count;
-use crate::render::size;
-use crate::connect;
-use crate::output;
-
-
+use crate::render::{count, size};
+use crate::{connect, output};
 
 /// Uploads store paths and their closures to a cache
 ///

@@ -1,42 +1,21 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use icefield_command::CommandError;
-use icefield_build::cache::http;
-use icefield_build::cache::open;
-use icefield_build::cache::read;
-use icefield_build::cache::secret_key;
+
 use clap::Args;
-use icefield_cache::Cache;
-use icefield_cache::CacheInfo;
-use icefield_cache::Fetcher;
-use icefield_cache::Limits;
-use icefield_cache::Peer;
-use icefield_cache::Peers;
-use icefield_cache::PublicKey;
-use icefield_cache::Security;
-use icefield_cache::Server;
-use icefield_cache::Source;
-use icefield_cache::Tokens;
-use icefield_cache::certificate_config;
-use icefield_client::HttpOptions;
-use icefield_client::IdentityDirectory;
-use icefield_client::Keyring;
+use icefield_build::cache::{http, open, read, secret_key};
+use icefield_cache::{
+    Cache, CacheInfo, Fetcher, Limits, Peer, Peers, PublicKey, Security, Server, Source, Tokens, certificate_config,
+};
+use icefield_client::{HttpOptions, IdentityDirectory, Keyring};
+use icefield_command::CommandError;
 use icefield_pki::ExpectedPeer;
-use icefield_spec::Bytes;
-use icefield_spec::Name;
-use super::source::StoreArgs;
-use super::source::public_key;
-use super::source::shared;
-use super::source::store_dir;
-use crate::connect;
-use crate::output;
-use crate::daemon::die_with_parent;
-use crate::daemon::log_to_stderr;
-use crate::daemon::shutdown_signal;
+use icefield_spec::{Bytes, Name};
+
+use super::source::{StoreArgs, public_key, shared, store_dir};
+use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
 use crate::open_files::raise_file_limit;
-
-
+use crate::{connect, output};
 
 /// Serves a Nix binary cache: a directory, this machine's store, and paths from other caches
 ///
@@ -205,8 +184,10 @@ fn security(arguments: &ServeArgs, keyring: Option<Keyring>) -> Result<Security,
     match keyring {
         Some(keyring) => Ok(Security::Keyring(keyring)),
         None if arguments.listen.ip().is_loopback() => Ok(Security::Plain),
-        None => Err(CommandError::new(format!("{} is reachable from other machines, so it needs TLS", arguments.listen))
-            .hint("pass --certificate FILE --certificate-key FILE, or a cluster node's --identity DIR")),
+        None => {
+            Err(CommandError::new(format!("{} is reachable from other machines, so it needs TLS", arguments.listen))
+                .hint("pass --certificate FILE --certificate-key FILE, or a cluster node's --identity DIR"))
+        }
     }
 }
 

@@ -1,17 +1,11 @@
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use icefield_command::environment::variable;
-use icefield_command::CommandError;
-use icefield_build::cache::open;
+
 use clap::Args;
-use icefield_cache::Directory;
-use icefield_cache::Nix;
-use icefield_cache::NixStore;
-use icefield_cache::PublicKey;
-use icefield_cache::StoreDir;
-
-
+use icefield_build::cache::open;
+use icefield_cache::{Directory, Nix, NixStore, PublicKey, StoreDir};
+use icefield_command::CommandError;
+use icefield_command::environment::variable;
 
 /// The options that select a Nix store.
 #[derive(Debug, Clone, Args)]
@@ -59,14 +53,10 @@ pub(super) fn existing(path: &Path) -> Result<Directory, CommandError> {
     open(path, None)
 }
 
-
-
 /// Parses a public key in Nix's format.
 pub(crate) fn public_key(text: &str) -> Result<PublicKey, String> {
     text.parse().map_err(|error| format!("{error}"))
 }
-
-
 
 /// Opens the store, to be shared between tasks.
 pub(super) fn shared(arguments: &StoreArgs) -> Result<Arc<NixStore>, CommandError> {

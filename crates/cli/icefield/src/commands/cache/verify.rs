@@ -1,15 +1,13 @@
 use std::path::PathBuf;
-use icefield_command::CommandError;
+
 use clap::Args;
 use icefield_cache::PublicKey;
-use super::source::existing;
-use super::source::public_key;
+use icefield_command::CommandError;
+
+use super::source::{existing, public_key};
 use crate::args::JsonArgs;
 use crate::output;
-use crate::render::count;
-use crate::render::size;
-
-
+use crate::render::{count, size};
 
 /// Checks a cache directory for corrupt files; exits with 1 if there are any
 #[derive(Debug, Args)]

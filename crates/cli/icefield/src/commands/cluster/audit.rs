@@ -1,19 +1,13 @@
 use std::fs::File;
-use std::io::BufRead;
-use std::io::BufReader;
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
 use icefield_api::AuditEntry;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
+use icefield_command::CommandError;
 
-
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::{connect, output, render};
 
 /// Shows the audit log: changes and denied requests
 ///

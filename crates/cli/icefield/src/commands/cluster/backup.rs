@@ -1,22 +1,18 @@
 use std::fs;
 use std::fs::File;
-use std::io::ErrorKind;
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_command::CommandError;
+use std::path::{Path, PathBuf};
+
 use clap::Args;
 use icefield_api::BackupKeyRequest;
 use icefield_client::Client;
-use icefield_secrets::RecoveryKey;
-use icefield_secrets::ServerKey;
+use icefield_command::CommandError;
+use icefield_secrets::{RecoveryKey, ServerKey};
+
 use crate::args::ClusterArgs;
 use crate::render::size;
-use crate::connect;
-use crate::output;
-
-
+use crate::{connect, output};
 
 /// Backs up the cluster state to a file
 ///
@@ -42,9 +38,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BackupArgs) -> Result<u8, C
     let content = runtime.block_on(client.backup())?;
     let after = arguments.key_out.as_ref().map(|_| runtime.block_on(key(&client))).transpose()?.flatten();
     if before.as_ref().map(RecoveryKey::reveal) != after.as_ref().map(RecoveryKey::reveal) {
-        return Err(
-            CommandError::new("the encryption key was rotated during the backup; nothing was written").hint("retry the backup")
-        );
+        return Err(CommandError::new("the encryption key was rotated during the backup; nothing was written")
+            .hint("retry the backup"));
     }
     let path = arguments.file.display();
     // The key is written first, so that a full disk never leaves a backup without its key.

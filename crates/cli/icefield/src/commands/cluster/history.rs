@@ -1,14 +1,9 @@
-use icefield_command::CommandError;
 use clap::Args;
 use icefield_api::operations::GetReleases;
-use crate::args::ClusterArgs;
-use crate::args::StackArgs;
-use crate::args::JsonArgs;
-use crate::args::StaleArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
+use icefield_command::CommandError;
 
+use crate::args::{ClusterArgs, JsonArgs, StackArgs, StaleArgs};
+use crate::{connect, output, render};
 
 /// Lists what was applied, when and by whom, newest first
 #[derive(Debug, Args)]
@@ -31,8 +26,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &HistoryArgs) -> Result<u8, 
     if let Some(name) = part {
         releases = runtime.block_on(client.call(GetReleases, [name], &()))?.releases;
         if releases.is_empty() {
-            return Err(CommandError::new(format!("stack {name} not found"))
-                .hint("list stacks with `icefield stack list`"));
+            return Err(
+                CommandError::new(format!("stack {name} not found")).hint("list stacks with `icefield stack list`")
+            );
         }
         // The cluster-wide history is shared by all teams, so it may have dropped some of this stack's versions.
         history.kept = releases.iter().map(|release| release.entry.version).collect();

@@ -1,13 +1,9 @@
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use icefield_api::Servers;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
+use icefield_command::CommandError;
 
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::{connect, output, render};
 
 /// Lists the servers of the cluster, or removes one
 #[derive(Debug, Args)]

@@ -1,24 +1,18 @@
 use std::fs;
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
 use icefield_api::operations::ListServers;
-use icefield_client::Client;
-use icefield_client::MetricsOf;
+use icefield_client::{Client, MetricsOf};
+use icefield_command::CommandError;
 use icefield_fs::write_private;
 use icefield_metrics::files::prometheus_config;
 use icefield_plan::ReplicaId;
-use icefield_spec::Name;
-use icefield_spec::ReplicaIndex;
+use icefield_spec::{Name, ReplicaIndex};
+
 use crate::args::ClusterArgs;
-use crate::commands::naming::full_name;
-use crate::commands::naming::service_or_replica;
-use crate::connect;
-use crate::output;
-
-
+use crate::commands::naming::{full_name, service_or_replica};
+use crate::{connect, output};
 
 /// Prints metrics, or generates a Prometheus configuration
 #[derive(Debug, Args)]
@@ -92,10 +86,9 @@ async fn configure(client: &Client, directory: &Path, agent_port: Option<u16>) -
     let mut next = Vec::new();
     if servers.iter().any(|server| server.starts_with("https:")) {
         fs::write(directory.join("authority.pem"), client.trust().await?.bundle.to_pem()).map_err(cannot)?;
-        next.extend(
-            (!token.exists())
-                .then(|| format!("(umask 077; icefield auth token create prometheus --role viewer > {})", token.display())),
-        );
+        next.extend((!token.exists()).then(|| {
+            format!("(umask 077; icefield auth token create prometheus --role viewer > {})", token.display())
+        }));
     } else if let Some(local) = connect::local_token(&servers)? {
         write_private(&token, local.reveal().as_bytes()).map_err(cannot)?;
         output::line(&format!("wrote the token of the dev cluster to {}", token.display()))?;

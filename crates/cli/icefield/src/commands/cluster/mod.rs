@@ -1,6 +1,5 @@
 //! The `icefield cluster` subcommands.
 
-mod upgrade;
 pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod history;
@@ -10,13 +9,14 @@ pub(crate) mod rebalance;
 pub(crate) mod recover;
 pub(crate) mod restore;
 pub(crate) mod security;
+mod upgrade;
 pub(crate) mod xds;
 
 use clap::{Args, Subcommand};
+use icefield_command::CommandError;
 
-use crate::args::{ClusterArgs};
-use icefield_command::{CommandError};
-use crate::platform::{Delegation};
+use crate::args::ClusterArgs;
+use crate::platform::Delegation;
 
 /// Administers the cluster: members, upgrades, backups, audit
 #[derive(Debug, Args)]

@@ -1,34 +1,21 @@
 use std::process::Stdio;
-use std::time::Duration;
-use std::time::Instant;
-use icefield_command::rollout::StatusFollower;
-use icefield_command::rollout::RolloutScope;
-use icefield_command::paint::style;
-use icefield_command::CommandError;
+use std::time::{Duration, Instant};
+
 use clap::Args;
-use clap::builder::PossibleValuesParser;
-use clap::builder::TypedValueParser;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use console::Term;
-use icefield_api::RebalanceProposal;
-use icefield_api::RebalanceRequest;
-use icefield_api::RebalanceStart;
+use icefield_api::{RebalanceProposal, RebalanceRequest, RebalanceStart};
 use icefield_client::Client;
-use icefield_spec::Millis;
-use icefield_spec::SolverChoice;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
+use icefield_command::CommandError;
+use icefield_command::paint::style;
+use icefield_command::rollout::{RolloutScope, StatusFollower};
+use icefield_spec::{Millis, SolverChoice};
+
+use crate::args::{ClusterArgs, JsonArgs};
 use crate::commands::apply;
-use crate::platform::Delegation;
-use crate::platform::Intent;
-use crate::platform::OnArgs;
-use crate::platform::Task;
+use crate::platform::{Delegation, Intent, OnArgs, Task};
 use crate::render::LiveText;
-use crate::addon;
-use crate::connect;
-use crate::output;
-use crate::render;
-
-
+use crate::{addon, connect, output, render};
 
 /// Moves replicas to make better use of the nodes
 ///
@@ -179,7 +166,8 @@ async fn follow(client: &Client, last: u64, limit: Duration) -> Result<u8, Comma
         let left = limit.saturating_sub(start.elapsed());
         if left.is_zero() {
             let message = format!("timed out after {:.1} s waiting for replicas to move", limit.as_secs_f64());
-            return Err(CommandError::new(message).hint("rebalancing continues; cancel it with `icefield cluster rebalance --stop`"));
+            return Err(CommandError::new(message)
+                .hint("rebalancing continues; cancel it with `icefield cluster rebalance --stop`"));
         }
         let Some(status) = statuses.next(left.min(Duration::from_secs(1))).await? else { continue };
         if let Some(rebalance) = status.rebalance {
@@ -193,9 +181,14 @@ async fn follow(client: &Client, last: u64, limit: Duration) -> Result<u8, Comma
         let message = end.map_or_else(|| "ended".to_owned(), |event| event.message.clone());
         output::line(&format!("rebalance {message}"))?;
         let Some(revision) = status.revision else { return Ok(0) };
-        let followed =
-            apply::follow(client, &revision, RolloutScope { allow_unplaced: true, ..RolloutScope::default() }, left, &mut live)
-                .await?;
+        let followed = apply::follow(
+            client,
+            &revision,
+            RolloutScope { allow_unplaced: true, ..RolloutScope::default() },
+            left,
+            &mut live,
+        )
+        .await?;
         return Ok(if message.starts_with("done") { followed } else { 1 });
     }
 }

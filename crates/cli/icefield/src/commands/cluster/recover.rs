@@ -1,14 +1,13 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use icefield_command::CommandError;
+
 use clap::Args;
-use icefield_raft::DirectoryDisk;
-use icefield_raft::Disk;
+use icefield_command::CommandError;
+use icefield_raft::{DirectoryDisk, Disk};
 use icefield_server::Clock;
+
 use crate::output;
-
-
 
 /// The risks, which are shown if --yes is missing.
 const DATA_LOSS_WARNING: &str = "This forces a new single-server cluster from this server's data.

@@ -1,16 +1,14 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use icefield_command::CommandError;
+
 use clap::Args;
-use icefield_raft::DirectoryDisk;
-use icefield_raft::Disk;
-use icefield_raft::Member;
+use icefield_command::CommandError;
+use icefield_raft::{DirectoryDisk, Disk, Member};
 use icefield_secrets::RecoveryKey;
 use icefield_server::RestoreSecrets;
+
 use crate::output;
-
-
 
 /// Creates a new cluster from a backup
 ///

@@ -1,23 +1,14 @@
 use std::path::PathBuf;
-use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
+
+use clap::{Args, Subcommand};
 use icefield_api::SCHEMA;
-use icefield_client::Client;
-use icefield_client::ClientError;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
+use icefield_client::{Client, ClientError};
+use icefield_command::CommandError;
+
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::hardening::{ClusterFacts, Daemon, Finding, Outcome};
 use crate::login_file::LoginFile;
-use crate::hardening;
-use crate::hardening::ClusterFacts;
-use crate::hardening::Finding;
-use crate::hardening::Outcome;
-use crate::hardening::Daemon;
-use crate::connect;
-use crate::output;
-use crate::render;
-
-
+use crate::{connect, hardening, output, render};
 
 /// Checks this machine and the cluster for insecure settings
 #[derive(Debug, Args)]
@@ -44,8 +35,7 @@ enum SecurityCommand {
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecurityArgs) -> Result<u8, CommandError> {
     let SecurityCommand::Check { data, json } = &arguments.command;
-    let (programs, hidden) =
-        Daemon::running().map_err(|error| CommandError::caused_by("cannot read /proc", &error))?;
+    let (programs, hidden) = Daemon::running().map_err(|error| CommandError::caused_by("cannot read /proc", &error))?;
     let login = LoginFile::path().ok();
     let mut findings = hardening::check_files(&programs, data, login.as_deref());
     findings.extend(hardening::check_tools(&programs));

@@ -2,21 +2,20 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
-use icefield_fleet::{upgrade};
+
+use clap::Args;
+use icefield_command::CommandError;
+use icefield_command::paint::style;
+use icefield_fleet::upgrade;
 use icefield_fleet::upgrade::{Candidate, Fleet, UpgradeOptions, waves};
-use clap::{Args};
 use icefield_provision::install::{PROGRAM, Program};
 use icefield_spec::{Millis, Name};
-use crate::commands::apply::{confirmed};
-use crate::commands::install::{SshArgs};
-use crate::args::{ClusterArgs};
-use crate::render::{count};
+
+use crate::args::ClusterArgs;
+use crate::commands::apply::confirmed;
+use crate::commands::install::SshArgs;
+use crate::render::count;
 use crate::{connect, output};
-
-
-
 
 /// Performs a rolling upgrade of servers and agents over SSH
 ///
@@ -57,10 +56,18 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
     // An election just before the upgrade is no reason to give up.
     let client = connect::require(cluster)?.retry_for(arguments.deadline.duration());
     let runtime = connect::runtime()?;
-    let program = Program::read(&arguments.to.clone().unwrap_or_else(|| icefield_command::environment::own_binary().into()))?;
+    let program =
+        Program::read(&arguments.to.clone().unwrap_or_else(|| icefield_command::environment::own_binary().into()))?;
     let UpgradeArgs { parallel, healthy_for, deadline, .. } = *arguments;
-let options = UpgradeOptions { only: arguments.only.clone(), parallel, healthy_for, deadline, ssh_user: arguments.ssh_user.clone(), ssh: arguments.ssh.command() };
-let Fleet { due, current, skipped } = Fleet::survey(&client, &runtime, &options, &program)?;
+    let options = UpgradeOptions {
+        only: arguments.only.clone(),
+        parallel,
+        healthy_for,
+        deadline,
+        ssh_user: arguments.ssh_user.clone(),
+        ssh: arguments.ssh.command(),
+    };
+    let Fleet { due, current, skipped } = Fleet::survey(&client, &runtime, &options, &program)?;
     for (name, reason) in &skipped {
         output::line(&format!("{} {name} is skipped: {reason}", style("!").yellow()))?;
     }
@@ -85,10 +92,8 @@ let Fleet { due, current, skipped } = Fleet::survey(&client, &runtime, &options,
         return Err(CommandError::new("nothing was changed"));
     }
     upgrade::run(&client, &runtime, &program, &due, &options, &output::Terminal)?;
-outcome(due.len())
+    outcome(due.len())
 }
-
-
 
 /// Returns a binary's version and hash prefix. The binary may be for another architecture, and not run here.
 fn version(program: &Program) -> String {

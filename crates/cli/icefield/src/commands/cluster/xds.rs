@@ -1,50 +1,33 @@
 //! The xDS server, using the protocol's REST-JSON variant.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
-use std::time::Instant;
-use icefield_command::CommandError;
+use std::time::{Duration, Instant};
+
 use axum::body::Body;
-use axum::extract::Path;
-use axum::extract::State;
+use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::post;
-use axum::Json;
-use axum::Router;
+use axum::{Json, Router};
 use clap::Args;
 use hyper_util::service::TowerToHyperService;
-use icefield_client::Client;
-use icefield_client::ClientError;
-use icefield_emit::EnvoyGateway;
-use icefield_emit::EnvoyResources;
-use icefield_listen::Host;
-use icefield_listen::HttpService;
-use icefield_listen::Limits;
-use icefield_listen::NewClient;
-use icefield_listen::Security;
-use icefield_listen::network;
+use icefield_client::{Client, ClientError};
+use icefield_command::CommandError;
+use icefield_emit::{EnvoyGateway, EnvoyResources};
+use icefield_listen::{Host, HttpService, Limits, NewClient, Security, network};
 use icefield_plan::Endpoint;
-use icefield_spec::Revision;
-use icefield_spec::ServiceName;
-use icefield_spec::Spec;
+use icefield_spec::{Revision, ServiceName, Spec};
 use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::Value;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::time::sleep;
-use tokio::time::timeout;
-use crate::commands::naming::full_name;
+use tokio::time::{sleep, timeout};
+
 use crate::args::ClusterArgs;
-use crate::connect;
-use crate::daemon;
-use crate::output;
-
-
+use crate::commands::naming::full_name;
+use crate::{connect, daemon, output};
 
 /// The long-poll timeout, which must be below Envoy's request timeout of 30 s.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);

@@ -2,23 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use icefield_command::{CommandError};
-use icefield_compose::compose::{ProjectFiles};
+
+use icefield_command::CommandError;
+use icefield_compose::compose::ProjectFiles;
 use icefield_gitops::{BuildJob, Evaluator, run_build};
-use icefield_lang::{TeamContext};
-use icefield_spec::{Spec};
-use crate::build_view::{BuildView};
-use crate::args::build::{BuildArgs};
-use crate::commands::{ComposeDirectory};
-use crate::{output};
-use crate::source::{Source};
+use icefield_lang::TeamContext;
+use icefield_spec::Spec;
 
-
+use crate::args::build::BuildArgs;
+use crate::build_view::BuildView;
+use crate::commands::ComposeDirectory;
+use crate::output;
+use crate::source::Source;
 
 /// Runs a job, and returns the exit code.
 pub(super) fn run(job: BuildJob, build: &BuildArgs) -> u8 {
     let result = run_build(job, build.options(), &Starlark, &BuildView::new(true), &mut std::io::stdout());
-let Err(error) = result else { return 0 };
+    let Err(error) = result else { return 0 };
     // The pusher can neither read the server's files nor give it options.
     for line in error.text().lines().filter(|line| !(line.starts_with("hint:") && line.contains("--"))) {
         say(&line.split("; the full log is in").next().unwrap_or(line).replace("/source/", ""));
@@ -26,17 +26,30 @@ let Err(error) = result else { return 0 };
     1
 }
 
-fn say(line: &str) { output::print_to_stderr(&format!("{line}\n")); }
+fn say(line: &str) {
+    output::print_to_stderr(&format!("{line}\n"));
+}
 
 struct Starlark;
 
 impl Evaluator for Starlark {
-fn project(&self, directory: &Path) -> impl ProjectFiles { ComposeDirectory(directory.into()) }
+    fn project(&self, directory: &Path) -> impl ProjectFiles {
+        ComposeDirectory(directory.into())
+    }
 
-fn evaluate(&self, directory: &Path, text: Option<String>, variables: BTreeMap<String, String>, team: Option<TeamContext>) -> Result<Spec, CommandError> {
-match Source::of_commit(directory, text, variables).of_team(team).evaluate()? {
-Ok(evaluated) => Ok(evaluated.spec),
-Err(errors) => { say(errors.text.trim_end()); Err(CommandError::silent()) }
-}
-}
+    fn evaluate(
+        &self,
+        directory: &Path,
+        text: Option<String>,
+        variables: BTreeMap<String, String>,
+        team: Option<TeamContext>,
+    ) -> Result<Spec, CommandError> {
+        match Source::of_commit(directory, text, variables).of_team(team).evaluate()? {
+            Ok(evaluated) => Ok(evaluated.spec),
+            Err(errors) => {
+                say(errors.text.trim_end());
+                Err(CommandError::silent())
+            }
+        }
+    }
 }

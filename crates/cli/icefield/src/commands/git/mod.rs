@@ -5,19 +5,19 @@ mod ssh;
 
 use std::io::Read as _;
 use std::path::PathBuf;
-use icefield_command::environment::{variable};
-use icefield_command::{CommandError};
+
 use clap::{Args, Subcommand};
-use icefield_api::{SshKey};
-use icefield_api::operations::{ListRepositories};
+use icefield_api::SshKey;
+use icefield_api::operations::ListRepositories;
+use icefield_command::CommandError;
+use icefield_command::environment::variable;
 use icefield_gitops::{Task, call_socket};
-use self::options::{EndpointArgs};
-use self::serve::{GitServeArgs};
+
+use self::options::EndpointArgs;
+use self::serve::GitServeArgs;
+use crate::args::build::BuildArgs;
 use crate::args::{ClusterArgs, JsonArgs};
-use crate::args::build::{BuildArgs};
 use crate::{connect, output, render};
-
-
 
 /// Serves `git push`, and lists the repositories
 ///
@@ -106,12 +106,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
         }
         GitCommand::Session { endpoint, directory } => {
             let session = endpoint.session(cluster, &directory)?;
-let settings = endpoint.build_settings();
-match &session.ticket.task {
-Task::Git(request) => Ok(icefield_gitops::push(&session, &settings, request)),
-Task::Command(words) => ssh::run(&session, &settings, words),
-Task::Round { stack, turn } => icefield_gitops::sync(&session, &settings, stack.as_ref(), *turn).map(|()| 0),
-}
+            let settings = endpoint.build_settings();
+            match &session.ticket.task {
+                Task::Git(request) => Ok(icefield_gitops::push(&session, &settings, request)),
+                Task::Command(words) => ssh::run(&session, &settings, words),
+                Task::Round { stack, turn } => {
+                    icefield_gitops::sync(&session, &settings, stack.as_ref(), *turn).map(|()| 0)
+                }
+            }
         }
         GitCommand::Build(build) => {
             let mut job = String::new();

@@ -1,18 +1,17 @@
 use std::ffi::OsString;
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_gitops::{BuildSettings, Connections, Directories, Network, SandboxSettings, Session};
-use icefield_command::environment::{variable};
-use icefield_command::{CommandError};
+use std::path::{Path, PathBuf};
+
 use clap::{Args, ValueEnum};
 use icefield_client::{Http, HttpOptions, IdentityDirectory, Keyring, KeyringContent};
-use icefield_pki::{ExpectedPeer};
-use crate::args::{ClusterArgs};
-use crate::args::build::{BuildArgs};
-use crate::{connect};
-use crate::daemon::{die_with_parent};
+use icefield_command::CommandError;
+use icefield_command::environment::variable;
+use icefield_gitops::{BuildSettings, Connections, Directories, Network, SandboxSettings, Session};
+use icefield_pki::ExpectedPeer;
 
-
+use crate::args::ClusterArgs;
+use crate::args::build::BuildArgs;
+use crate::connect;
+use crate::daemon::die_with_parent;
 
 /// The options that an endpoint shares with its sessions.
 #[derive(Debug, Clone, Args)]
@@ -60,7 +59,8 @@ impl EndpointArgs {
         let found =
             IdentityDirectory::new(&self.data).load().map_err(|error| CommandError::caused_by(failed(), &error))?;
         found.ok_or_else(|| {
-            CommandError::new(failed()).hint("--data must be the data directory of a server that has joined its cluster")
+            CommandError::new(failed())
+                .hint("--data must be the data directory of a server that has joined its cluster")
         })
     }
 
@@ -85,7 +85,13 @@ impl EndpointArgs {
     /// Returns the command that runs a session of this process, without the session's directory.
     pub(super) fn session_command(&self, cluster: &ClusterArgs) -> Vec<OsString> {
         let network = self.build_network.to_possible_value().map(|value| value.get_name().into()).unwrap_or_default();
-        let mut command = vec![icefield_command::environment::own_binary(), "git".into(), "session".into(), "--build-network".into(), network];
+        let mut command = vec![
+            icefield_command::environment::own_binary(),
+            "git".into(),
+            "session".into(),
+            "--build-network".into(),
+            network,
+        ];
         command.extend(["--die-with-parent".into(), std::process::id().to_string().into()]);
         command.extend(["--server".into(), cluster.server.join(",").into()]);
         for (option, path) in
@@ -128,7 +134,8 @@ impl EndpointArgs {
         let readable = Vec::from_iter(Some(authorities).filter(|file| !file.starts_with("/etc/ssl/certs")));
         BuildSettings {
             sandbox: SandboxSettings { program, search_path, network, readable, variables },
-            build: self.build.options(), render_plan: crate::render::plan,
+            build: self.build.options(),
+            render_plan: crate::render::plan,
         }
     }
 }

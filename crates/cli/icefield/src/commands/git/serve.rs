@@ -1,40 +1,25 @@
 use std::net::SocketAddr;
-use std::os::unix::fs::FileTypeExt as _;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
-use std::path::PathBuf;
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
-use icefield_fleet::ssh_keys::read_ssh_keys;
-use icefield_fleet::ssh_keys::read_text;
-use icefield_command::CommandError;
-use icefield_gitops::check_tools;
-use icefield_gitops::Developer;
-use icefield_gitops::Endpoint;
-use icefield_gitops::HostKey;
-use icefield_gitops::serve_https;
-use icefield_gitops::serve_rounds;
-use icefield_gitops::serve_socket;
-use icefield_gitops::serve_ssh;
+
 use clap::Args;
 use icefield_cache::certificate_config;
-use icefield_client::Client;
-use icefield_client::Keyring;
+use icefield_client::{Client, Keyring};
+use icefield_command::CommandError;
+use icefield_fleet::ssh_keys::{read_ssh_keys, read_text};
+use icefield_gitops::{Developer, Endpoint, HostKey, check_tools, serve_https, serve_rounds, serve_socket, serve_ssh};
 use icefield_listen::Security;
-use tokio::net::TcpListener;
-use tokio::net::UnixListener;
+use tokio::net::{TcpListener, UnixListener};
 use tokio::task::JoinSet;
+
 use super::options::EndpointArgs;
 use crate::args::ClusterArgs;
-use crate::daemon::die_with_parent;
-use crate::daemon::log_to_stderr;
-use crate::daemon::shutdown_signal;
 use crate::connect;
-use crate::open_files::raise_file_limit;
-use crate::open_files::keep_open_files;
-
-
+use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
+use crate::open_files::{keep_open_files, raise_file_limit};
 
 /// Runs the git endpoint of the server on this machine
 ///
@@ -116,7 +101,6 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
     })
 }
 
-
 /// Starts serving, until the returned tasks are dropped.
 async fn start(
     arguments: &GitServeArgs,
@@ -125,7 +109,8 @@ async fn start(
     keyring: Option<&Keyring>,
 ) -> Result<JoinSet<()>, CommandError> {
     let listen = async |address: SocketAddr| {
-        let listener = if keyring.is_some() { TcpListener::bind(address).await } else { icefield_dev_cluster::listen(address) };
+        let listener =
+            if keyring.is_some() { TcpListener::bind(address).await } else { icefield_dev_cluster::listen(address) };
         listener.map_err(|error| CommandError::caused_by(format!("cannot listen on {address}"), &error))
     };
     let mut tasks = JoinSet::new();

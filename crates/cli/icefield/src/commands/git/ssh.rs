@@ -1,27 +1,19 @@
 //! The non-git commands available over SSH.
 
 use std::collections::BTreeMap;
+
+use clap::{Parser, Subcommand};
+use icefield_api::operations::GetReleases;
 use icefield_command::client::applied_spec;
 use icefield_command::rollout::RolloutScope;
-use icefield_command::CommandError;
-use icefield_command::Reporter as _;
-use icefield_gitops::BuildSettings;
-use icefield_gitops::addresses;
-use icefield_gitops::rollback;
-use icefield_gitops::Session;
-use clap::Parser;
-use clap::Subcommand;
-use icefield_api::operations::GetReleases;
-use icefield_spec::StackName;
-use icefield_spec::ServiceName;
-use crate::output::Terminal;
+use icefield_command::{CommandError, Reporter as _};
+use icefield_gitops::{BuildSettings, Session, addresses, rollback};
+use icefield_spec::{ServiceName, StackName};
+
 use crate::commands::logs;
 use crate::commands::logs::LogsArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
-
-
+use crate::output::Terminal;
+use crate::{connect, output, render};
 
 /// This is Icefield. It has no shell: deploy with `git push`, and use these commands.
 #[derive(Debug, Parser)]
@@ -57,7 +49,9 @@ pub(super) fn run(session: &Session, build_settings: &BuildSettings, words: &[St
     };
     match command {
         SshCommand::Status { name } => status(session, name.as_ref()).map(|()| 0),
-        SshCommand::Rollback { name } => rollback(session, build_settings, &name, &|text| Terminal.info(text.trim_end())).map(|()| 0),
+        SshCommand::Rollback { name } => {
+            rollback(session, build_settings, &name, &|text| Terminal.info(text.trim_end())).map(|()| 0)
+        }
         SshCommand::Logs(arguments) => {
             Session::on_hang_up(|| std::process::exit(1));
             let spec = session.wait(applied_spec(&session.client))?;
@@ -73,8 +67,7 @@ pub(super) fn run(session: &Session, build_settings: &BuildSettings, words: &[St
 
 fn status(session: &Session, only: Option<&StackName>) -> Result<(), CommandError> {
     let status = session.wait(session.client.status(None, connect::NO_WAIT))?;
-    let is_wanted =
-        |name: &&StackName| session.is_of(name.team().as_str()) && only.is_none_or(|only| only == *name);
+    let is_wanted = |name: &&StackName| session.is_of(name.team().as_str()) && only.is_none_or(|only| only == *name);
     let mut shown = BTreeMap::new();
     for name in status.declared_by.values().filter(is_wanted) {
         if shown.contains_key(name) {
@@ -99,4 +92,3 @@ fn status(session: &Session, only: Option<&StackName>) -> Result<(), CommandErro
         (false, _) => output::print(&shown.into_values().collect::<Vec<_>>().join("\n")),
     }
 }
-

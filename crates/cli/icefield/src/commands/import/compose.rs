@@ -1,18 +1,14 @@
 //! `icefield import` for a Compose file.
 
-use std::fs;
-use std::io;
 use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
 use icefield_command::CommandError;
-use icefield_compose::compose::MAX_FILE_SIZE;
-use icefield_compose::compose::ProjectEntry;
-use icefield_compose::compose::ProjectFiles;
+use icefield_compose::compose::{MAX_FILE_SIZE, ProjectEntry, ProjectFiles};
+
 use crate::output;
-
-
 
 /// The names of a Compose file in a directory, the preferred one first.
 const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];

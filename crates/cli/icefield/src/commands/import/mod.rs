@@ -1,23 +1,22 @@
-mod flake;
 pub(crate) mod compose;
+mod flake;
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::Write as _;
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_command::{CommandError};
-use icefield_build::{hint_for};
-use clap::{Args};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use icefield_build::hint_for;
+use icefield_command::CommandError;
 use icefield_nix::{Configuration, Nix, NixError};
 use icefield_spec::{Bytes, Cpu, Name};
-use parking_lot::{Mutex};
-use crate::args::build::{NixArgs};
+use parking_lot::Mutex;
+
 use self::flake::{Imported, name_of};
-use crate::{output};
+use crate::args::build::NixArgs;
+use crate::output;
 use crate::platform::{Delegation, ManifestImport, OnArgs, Task};
-
-
 
 /// Converts Compose files, Kubernetes manifests or NixOS flakes
 ///
@@ -191,7 +190,11 @@ pub(crate) fn write(path: Option<&Path>, text: &str) -> Result<(), CommandError>
         OpenOptions::new().write(true).create_new(true).open(path).and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| {
         let failure = CommandError::caused_by(format!("cannot write {}", path.display()), &error);
-        if path.exists() { failure.hint("import never overwrites files; move the existing file first") } else { failure }
+        if path.exists() {
+            failure.hint("import never overwrites files; move the existing file first")
+        } else {
+            failure
+        }
     })
 }
 

@@ -3,25 +3,23 @@
 use std::net::Ipv4Addr;
 use std::process::Stdio;
 use std::time::Duration;
-use icefield_command::environment::variable;
-use icefield_command::CommandError;
+
 use axum::Router;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::routing::get;
 use icefield_api::operations::GetLoginOptions;
-use icefield_api::Line;
-use icefield_api::LoginGrant;
+use icefield_api::{Line, LoginGrant};
 use icefield_client::Client;
+use icefield_command::CommandError;
+use icefield_command::environment::variable;
 use openidconnect::url::Url;
-use openidconnect::CsrfToken;
-use openidconnect::PkceCodeChallenge;
+use openidconnect::{CsrfToken, PkceCodeChallenge};
 use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
+
 use crate::output;
-
-
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
 

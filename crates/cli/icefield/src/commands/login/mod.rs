@@ -1,17 +1,15 @@
 mod browser;
 mod sso;
 
-use std::io::IsTerminal as _;
-use std::io::Read as _;
-use icefield_command::CommandError;
+use std::io::{IsTerminal as _, Read as _};
+
 use clap::Args;
 use console::Term;
 use icefield_client::Client;
+use icefield_command::CommandError;
+
 use crate::login_file::LoginFile;
-use crate::connect;
-use crate::output;
-
-
+use crate::{connect, output};
 
 /// Logs in to a cluster, with a token or single sign-on
 ///
@@ -33,9 +31,7 @@ pub(crate) struct LoginArgs {
 pub(crate) fn run(arguments: &LoginArgs) -> Result<u8, CommandError> {
     let urls = arguments.urls.iter().map(|url| connect::checked(url)).collect::<Result<Vec<_>, _>>()?;
     if !urls.iter().all(|url| url.starts_with("https://")) {
-        return Err(
-            CommandError::new("a plain HTTP cluster needs no login").hint("use --server with its URL")
-        );
+        return Err(CommandError::new("a plain HTTP cluster needs no login").hint("use --server with its URL"));
     }
     let login = LoginFile::load()?;
     if arguments.sso.is_requested() {
@@ -69,9 +65,7 @@ pub(crate) fn log_in(urls: Vec<String>, token: &str) -> Result<(), CommandError>
         Ok::<_, CommandError>((trust, client.members().await?))
     })?;
     if !trust.bundle.contains(token.authority()) {
-        return Err(CommandError::new(
-            "the cluster's CA bundle does not contain the CA pinned in the token",
-        ));
+        return Err(CommandError::new("the cluster's CA bundle does not contain the CA pinned in the token"));
     }
     // The URLs that the user gave are known to work from here, so they come first.
     let others = servers.servers.into_iter().map(|server| server.api).filter(|known| !urls.contains(known));
@@ -79,7 +73,10 @@ pub(crate) fn log_in(urls: Vec<String>, token: &str) -> Result<(), CommandError>
     let count = all.len();
     LoginFile::new(all, trust, token.reveal()).save()?;
     let servers = crate::render::count(count as u64, "server");
-    output::line(&format!("logged in; updated {} with the token and the URLs of {servers}", LoginFile::path()?.display()))
+    output::line(&format!(
+        "logged in; updated {} with the token and the URLs of {servers}",
+        LoginFile::path()?.display()
+    ))
 }
 
 /// Prompts for the token without echo.

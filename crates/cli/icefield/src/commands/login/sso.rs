@@ -1,27 +1,17 @@
 //! Logins through single sign-on.
 
-use std::io::IsTerminal as _;
-use std::io::Read as _;
-use std::time::Duration;
-use std::time::Instant;
-use icefield_command::CommandError;
+use std::io::{IsTerminal as _, Read as _};
+use std::time::{Duration, Instant};
+
 use clap::Args;
-use icefield_api::operations::AuthorizeDevice;
-use icefield_api::operations::LogIn;
-use icefield_api::LoginGrant;
-use icefield_api::LoginRequest;
-use icefield_api::LoginResponse;
-use icefield_api::Role;
-use icefield_api::SessionToken;
-use icefield_client::Client;
-use icefield_client::ClientError;
+use icefield_api::operations::{AuthorizeDevice, LogIn};
+use icefield_api::{LoginGrant, LoginRequest, LoginResponse, Role, SessionToken};
+use icefield_client::{Client, ClientError};
+use icefield_command::CommandError;
 use icefield_pki::Fingerprint;
+
 use crate::login_file::LoginFile;
-use crate::connect;
-use crate::output;
-use crate::render;
-
-
+use crate::{connect, output, render};
 
 const MAX_ID_TOKEN_SIZE: u64 = 64 << 10;
 

@@ -1,28 +1,28 @@
-mod order;
 mod merge;
+mod order;
 
 use std::error::Error;
 use std::time::Duration;
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
-use clap::{Args};
-use console::{Color};
+
+use clap::Args;
+use console::Color;
 use futures_util::{StreamExt as _, stream};
 use icefield_api::{JobStatus, SCHEMA};
 use icefield_client::{Client, ClientError, LogRequest, LogStream};
+use icefield_command::CommandError;
+use icefield_command::paint::style;
 use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
-use regex::bytes::{Regex};
-use serde_json::{json};
-use tokio::time::{sleep};
+use regex::bytes::Regex;
+use serde_json::json;
+use tokio::time::sleep;
+
+use self::merge::{Lines, LogMerge, Merged, SourceLine, SourceLines};
+use self::order::{LogOrder, Uncertainty};
+use crate::args::time::TimeArgument;
 use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::commands::naming::{full_name, service_or_replica};
-use crate::commands::status::{unknown_service};
-use self::merge::{Lines, LogMerge, Merged, SourceLine, SourceLines};
-use crate::args::time::{TimeArgument};
-use self::order::{Uncertainty, LogOrder};
+use crate::commands::status::unknown_service;
 use crate::{connect, output, render};
-
-
 
 /// Shows the logs of a service or job
 ///
@@ -221,7 +221,9 @@ impl LogsReader<'_> {
         let known = known.ok_or_else(|| unknown_service(service.as_str(), names))?;
         let placed = known.replicas.iter().filter(|replica| replica.node.is_some());
         let wanted = placed.filter(|replica| index.is_none_or(|index| index == replica.index));
-        Ok(wanted.map(|replica| LogLocation { index: replica.index, node: replica.node.clone(), is_stopped: false }).collect())
+        Ok(wanted
+            .map(|replica| LogLocation { index: replica.index, node: replica.node.clone(), is_stopped: false })
+            .collect())
     }
 
     /// Like `locations`, but includes replicas that have left their node if their logs may be relevant.
@@ -279,7 +281,8 @@ impl LogsReader<'_> {
             if earlier.any(|opened| opened.is_open) {
                 continue;
             }
-            let last = self.opened.iter().filter(|opened| opened.location == location).filter_map(|opened| opened.last).max();
+            let last =
+                self.opened.iter().filter(|opened| opened.location == location).filter_map(|opened| opened.last).max();
             let request = LogRequest {
                 follow: true,
                 since: Some(last.map_or(self.began, |last| Timestamp::from_millis(last.millis() + 1))),
@@ -318,7 +321,10 @@ impl LogsReader<'_> {
             self.client.members().await?;
             let index = self.opened[number].location.index;
             if !self.arguments.follow {
-                self.note(CommandError::caused_by(format!("the log stream of {}/{index} was interrupted", self.service), &*error));
+                self.note(CommandError::caused_by(
+                    format!("the log stream of {}/{index} was interrupted", self.service),
+                    &*error,
+                ));
             }
         }
         Ok(())
@@ -376,5 +382,7 @@ impl LogsReader<'_> {
 fn attempts(job: &JobStatus) -> Vec<LogLocation> {
     let run = job.run.iter().chain(&job.last).find(|run| !run.attempts.is_empty());
     let attempts = run.into_iter().flat_map(|run| &run.attempts).filter(|attempt| attempt.node.is_some());
-    attempts.map(|attempt| LogLocation { index: attempt.index, node: attempt.node.clone(), is_stopped: false }).collect()
+    attempts
+        .map(|attempt| LogLocation { index: attempt.index, node: attempt.node.clone(), is_stopped: false })
+        .collect()
 }

@@ -1,14 +1,10 @@
 use clap::Args;
 use icefield_command::CommandError;
-use icefield_fleet::autoscaler::Autoscaler;
-use icefield_fleet::autoscaler::AutoscalerConfig;
-use icefield_spec::Millis;
-use icefield_spec::Name;
-use crate::args::ClusterArgs;
-use crate::connect;
-use crate::daemon;
-use crate::output;
+use icefield_fleet::autoscaler::{Autoscaler, AutoscalerConfig};
+use icefield_spec::{Millis, Name};
 
+use crate::args::ClusterArgs;
+use crate::{connect, daemon, output};
 
 /// Starts and ends the machines of a pool as the load needs them
 ///
@@ -37,8 +33,10 @@ pub(crate) struct AutoscaleArgs {
 }
 
 pub(super) fn run(cluster: &ClusterArgs, arguments: AutoscaleArgs) -> Result<(), CommandError> {
-let AutoscaleArgs { pool, start, stop, min, scale_down_delay, startup_time } = arguments;
-let config = AutoscalerConfig { pool, start, stop, min, scale_down_delay, startup_time };
-let client = connect::require(cluster)?;
-connect::runtime()?.block_on(async { Autoscaler::open(client, config, &output::Terminal).await?.run(daemon::shutdown_signal()).await })
+    let AutoscaleArgs { pool, start, stop, min, scale_down_delay, startup_time } = arguments;
+    let config = AutoscalerConfig { pool, start, stop, min, scale_down_delay, startup_time };
+    let client = connect::require(cluster)?;
+    connect::runtime()?.block_on(async {
+        Autoscaler::open(client, config, &output::Terminal).await?.run(daemon::shutdown_signal()).await
+    })
 }

@@ -1,17 +1,15 @@
 use std::io;
-use std::io::IsTerminal as _;
-use std::io::Read as _;
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Read as _, Write as _};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
+
+use clap::Args;
 use icefield_command::CommandError;
 use icefield_fleet::local::Site;
-use clap::Args;
 use icefield_spec::Name;
+
 use crate::commands::replica::terminal::RawTerminal;
 use crate::output;
-
-
 
 /// The key that leaves the console: Ctrl-].
 const ESCAPE: u8 = 0x1d;
@@ -37,8 +35,9 @@ pub(super) fn run(arguments: &ConsoleArgs) -> Result<(), CommandError> {
         return Err(CommandError::new("the console needs a terminal").hint("use --log to print the console output"));
     }
     let mut screen = machine.console().map_err(|_| {
-        CommandError::new(format!("{name} is off"))
-            .hint(format!("start it with `icefield machine start {name}`, or use --log to print its last console output"))
+        CommandError::new(format!("{name} is off")).hint(format!(
+            "start it with `icefield machine start {name}`, or use --log to print its last console output"
+        ))
     })?;
     let keyboard = screen.try_clone()?;
     output::line(&format!("connected to {name}; press Enter for a prompt, and Ctrl-] to detach"))?;

@@ -1,23 +1,22 @@
 use std::collections::BTreeMap;
 use std::process::Command;
-use icefield_build::pool_image::{find_pool};
-use icefield_command::{CommandError};
-use icefield_fleet::local::{Site, VmTemplate, declare_machines, wait};
+
 use clap::{Args, ValueEnum};
-use icefield_provision::image::{Format};
+use icefield_build::pool_image::find_pool;
+use icefield_command::CommandError;
+use icefield_fleet::local::{Site, VmTemplate, declare_machines, wait};
+use icefield_provision::image::Format;
 use icefield_provision::local::{LocalMachine, SeedForm};
 use icefield_spec::{Bytes, Millis, Name};
-use super::{site};
-use crate::build_view::{BuildView};
-use crate::args::build::{ImageBuildArgs};
-use super::seed::{SshKeyArgs};
+
+use super::image::summary;
+use super::seed::SshKeyArgs;
+use super::site;
+use crate::args::build::ImageBuildArgs;
 use crate::args::{ClusterArgs, SourceArgs};
-use super::image::{summary};
-use crate::source::{Source};
+use crate::build_view::BuildView;
+use crate::source::Source;
 use crate::{connect, output, render};
-
-
-
 
 /// Boots local VMs for a pool, and waits for them to join
 ///
@@ -120,7 +119,15 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
     let existing = Site::open()?.as_ref().map(of_pool).transpose()?.map_or(0, |machines| machines.len() as u32);
     let missing = count.saturating_sub(existing);
     let image = (missing > 0)
-        .then(|| arguments.image.options().get(&spec, source.directory(), &arguments.pool, Format::QCOW2, &BuildView::new(arguments.image.build.logs)))
+        .then(|| {
+            arguments.image.options().get(
+                &spec,
+                source.directory(),
+                &arguments.pool,
+                Format::QCOW2,
+                &BuildView::new(arguments.image.build.logs),
+            )
+        })
         .transpose()?;
     if let Some(image) = &image {
         output::line(&summary(&arguments.pool, image))?;
@@ -161,15 +168,23 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
     if lacks_services { arguments.apply(&site) } else { Ok(()) }
 }
 
-
 impl CreateArgs {
-fn template(&self) -> VmTemplate { VmTemplate { pool: self.pool.clone(), seed: self.seed.iter().map(|&choice| choice.into()).collect(), disk: self.disk, emulate: self.emulate, qemu: self.qemu.clone() } }
-
+    fn template(&self) -> VmTemplate {
+        VmTemplate {
+            pool: self.pool.clone(),
+            seed: self.seed.iter().map(|&choice| choice.into()).collect(),
+            disk: self.disk,
+            emulate: self.emulate,
+            qemu: self.qemu.clone(),
+        }
+    }
 
     /// Applies the whole file to the machines' own cluster.
     fn apply(&self, site: &Site) -> Result<(), CommandError> {
         let mut command = Command::new(icefield_command::environment::own_binary());
-        command.args(["apply", "--yes", "--server", &site.urls().join(",")]).args(self.image.build.options().arguments());
+        command
+            .args(["apply", "--yes", "--server", &site.urls().join(",")])
+            .args(self.image.build.options().arguments());
         command.args(self.source.define.iter().flat_map(|variable| ["-D", variable])).arg("--").arg(&self.source.file);
         match command.status()?.code() {
             Some(0) => Ok(()),
@@ -177,4 +192,3 @@ fn template(&self) -> VmTemplate { VmTemplate { pool: self.pool.clone(), seed: s
         }
     }
 }
-

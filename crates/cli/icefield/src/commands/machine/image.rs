@@ -1,18 +1,18 @@
-use icefield_build::pool_image::{ImageOptions, ImageOrigin, PoolImage, find_pool};
-use icefield_command::paint::{style};
-use icefield_command::{CommandError};
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
-use icefield_provision::image::{Format};
-use icefield_spec::{Name};
-use serde::{Serialize};
-use crate::build_view::{BuildView};
-use crate::args::build::{ImageBuildArgs};
-use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
-use crate::args::builders::{BuildersArgs};
-use crate::{output};
-use crate::source::{Evaluated, Source};
+use icefield_build::pool_image::{ImageOptions, ImageOrigin, PoolImage, find_pool};
+use icefield_command::CommandError;
+use icefield_command::paint::style;
+use icefield_provision::image::Format;
+use icefield_spec::Name;
+use serde::Serialize;
 
+use crate::args::build::ImageBuildArgs;
+use crate::args::builders::BuildersArgs;
+use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
+use crate::build_view::BuildView;
+use crate::output;
+use crate::source::{Evaluated, Source};
 
 /// Builds the boot image for a pool's machines
 ///

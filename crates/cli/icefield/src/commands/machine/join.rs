@@ -1,30 +1,23 @@
 use std::ffi::OsString;
 use std::io::Write as _;
-use std::net::IpAddr;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
-use icefield_command::paint::one_line;
-use icefield_command::CommandError;
-use icefield_fleet::local::CONSOLE_PREFIX;
+
 use clap::Args;
 use icefield_client::JoinError;
-use icefield_provision::boot::Boot;
-use icefield_provision::boot::BootError;
-use icefield_provision::boot::Booted;
-use icefield_provision::boot::ClockCheck;
-use icefield_provision::boot::JoinedCluster;
-use icefield_provision::install::AGENT_DATA;
-use icefield_provision::install::AGENT_PORT;
+use icefield_command::CommandError;
+use icefield_command::paint::one_line;
+use icefield_fleet::local::CONSOLE_PREFIX;
+use icefield_provision::boot::{Boot, BootError, Booted, ClockCheck, JoinedCluster};
+use icefield_provision::install::{AGENT_DATA, AGENT_PORT};
 use rustix::fs::OFlags;
+
 use crate::connect;
 use crate::daemon::log_to_stderr;
-
-
-
 
 /// The initial and maximum retry backoff.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));

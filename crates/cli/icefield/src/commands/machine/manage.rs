@@ -1,28 +1,21 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
+
+use clap::Args;
+use icefield_api::{ErrorCode, NodeAction, NodeState};
 use icefield_build::pool_image::image_directory;
+use icefield_client::ClientError;
 use icefield_command::CommandError;
 use icefield_fleet::local::Site;
-use clap::Args;
-use icefield_api::ErrorCode;
-use icefield_api::NodeAction;
-use icefield_api::NodeState;
-use icefield_client::ClientError;
-use icefield_provision::local::LocalMachine;
-use icefield_provision::local::SeedForm;
-use icefield_spec::Bytes;
-use icefield_spec::Name;
+use icefield_provision::local::{LocalMachine, SeedForm};
+use icefield_spec::{Bytes, Name};
 use serde::Serialize;
+
 use super::site;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
+use crate::args::{ClusterArgs, JsonArgs};
 use crate::commands::apply::confirmed;
-use crate::render::Table;
-use crate::render::count;
-use crate::connect;
-use crate::output;
-
-
+use crate::render::{Table, count};
+use crate::{connect, output};
 
 /// Deletes virtual machines with their disks, and removes their nodes from the cluster
 #[derive(Debug, Args)]

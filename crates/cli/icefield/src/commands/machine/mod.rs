@@ -1,21 +1,21 @@
 //! Commands for machines that boot from a pool's image: their seeds, and virtual ones on this computer.
 
-mod image;
 mod autoscale;
 mod cloud;
 mod console;
 mod create;
+mod image;
 mod join;
 mod manage;
 mod seed;
 mod serve;
 mod site;
 
-use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
-use icefield_spec::{Name};
-use crate::args::{ClusterArgs, JsonArgs};
+use icefield_command::CommandError;
+use icefield_spec::Name;
 
+use crate::args::{ClusterArgs, JsonArgs};
 
 /// Provisions cloud machines and local VMs, and builds images
 ///

@@ -1,38 +1,23 @@
-use std::net::IpAddr;
-use std::net::SocketAddr;
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_build::pool_image::find_pool;
-use icefield_command::paint::style;
-use icefield_fleet::join::create_token;
-use icefield_fleet::join::TokenHolder;
-use icefield_fleet::join::free_names;
-use icefield_fleet::join::server_urls;
-use icefield_command::CommandError;
-use icefield_fleet::kubernetes::KubernetesSeeder;
-use icefield_fleet::kubernetes::infrastructure_directory;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
 use clap::Args;
 use icefield_api::PoolLimit;
+use icefield_build::pool_image::find_pool;
 use icefield_client::Client;
+use icefield_command::CommandError;
+use icefield_command::paint::style;
+use icefield_fleet::join::{TokenHolder, create_token, free_names, server_urls};
+use icefield_fleet::kubernetes::{KubernetesSeeder, infrastructure_directory};
 use icefield_infra::Role;
-use icefield_provision::seed::Interface;
-use icefield_provision::seed::Network;
-use icefield_provision::seed::Seed;
-use icefield_provision::seed::SeedDirectory;
-use icefield_provision::seed::authorized_keys;
-use icefield_spec::MachineFacts;
-use icefield_spec::Millis;
-use icefield_spec::Name;
+use icefield_provision::seed::{Interface, Network, Seed, SeedDirectory, authorized_keys};
+use icefield_spec::{MachineFacts, Millis, Name};
 use ipnet::IpNet;
-use crate::args::ClusterArgs;
-use crate::args::SourceArgs;
+
+use crate::args::{ClusterArgs, SourceArgs};
 use crate::render::count;
-use crate::source::Evaluated;
-use crate::source::Source;
-use crate::connect;
-use crate::output;
-
-
+use crate::source::{Evaluated, Source};
+use crate::{connect, output};
 
 /// Writes the seeds of new machines: name, address, host key and join token
 ///
@@ -221,7 +206,9 @@ impl SeedArgs {
         }
         if is_node {
             if self.shared || self.count.is_some_and(|count| count > 1) {
-                return Err(CommandError::new(format!("{name} is a single node; --count and --shared only apply to pools")));
+                return Err(CommandError::new(format!(
+                    "{name} is a single node; --count and --shared only apply to pools"
+                )));
             }
             let seed = SeedRequest { node: Some(name.clone()), network: self.network(name, 0)? };
             return Ok((TokenHolder::Node(Some(name.clone())), vec![seed]));
@@ -259,8 +246,6 @@ impl SeedArgs {
         })
     }
 }
-
-
 
 fn with_prefix(text: &str) -> Result<IpNet, &'static str> {
     text.parse().map_err(|_| "expected CIDR notation, such as 10.0.0.11/24")

@@ -1,17 +1,14 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use icefield_command::CommandError;
+
 use clap::Args;
-use icefield_provision::seed::SeedDirectory;
-use icefield_provision::seed::serve;
+use icefield_command::CommandError;
+use icefield_provision::seed::{SeedDirectory, serve};
 use tokio::net::TcpListener;
-use crate::daemon::log_to_stderr;
-use crate::daemon::shutdown_signal;
+
+use crate::daemon::{log_to_stderr, shutdown_signal};
 use crate::open_files::raise_file_limit;
-use crate::connect;
-use crate::output;
-
-
+use crate::{connect, output};
 
 /// Serves seeds over HTTP to booting machines
 ///

@@ -1,60 +1,61 @@
 //! Keeps the user's login in step with the local VMs' cluster.
 
 use std::fs;
+
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_fleet::local::Site;
+
 use crate::args::ClusterArgs;
 use crate::commands::login::log_in;
 use crate::connect;
 use crate::login_file::LoginFile;
 
-
-
-    /// Refuses to begin if it is unclear which cluster new machines are for.
-    pub(super) fn check_cluster(cluster: &ClusterArgs) -> Result<(), CommandError> {
-        match Site::open()? {
-            Some(site) if cluster.server.is_empty() || cluster.server.iter().any(|url| site.urls().contains(url)) => {
-                Ok(())
+/// Refuses to begin if it is unclear which cluster new machines are for.
+pub(super) fn check_cluster(cluster: &ClusterArgs) -> Result<(), CommandError> {
+    match Site::open()? {
+        Some(site) if cluster.server.is_empty() || cluster.server.iter().any(|url| site.urls().contains(url)) => Ok(()),
+        Some(site) => Err(CommandError::new(format!(
+            "the local machines belong to the cluster at {}",
+            site.urls().join(", ")
+        ))
+        .hint("delete them with `icefield machine destroy --all`, or set another ICEFIELD_HOME for a separate set")),
+        None => match LoginFile::load()? {
+            Some(login) if cluster.server.is_empty() => {
+                let url = login.servers.first().cloned().unwrap_or_default();
+                Err(CommandError::new(format!("you are logged in to the cluster at {url}"))
+                    .hint(format!("--server {url} lets the machines join it"))
+                    .hint("with another ICEFIELD_HOME, they get a cluster of their own"))
             }
-            Some(site) => {
-                Err(CommandError::new(format!("the local machines belong to the cluster at {}", site.urls().join(", ")))
-                    .hint(
-                        "delete them with `icefield machine destroy --all`, or set another ICEFIELD_HOME for a separate set",
-                    ))
-            }
-            None => match LoginFile::load()? {
-                Some(login) if cluster.server.is_empty() => {
-                    let url = login.servers.first().cloned().unwrap_or_default();
-                    Err(CommandError::new(format!("you are logged in to the cluster at {url}"))
-                        .hint(format!("--server {url} lets the machines join it"))
-                        .hint("with another ICEFIELD_HOME, they get a cluster of their own"))
-                }
-                _ => Ok(()),
-            },
-        }
+            _ => Ok(()),
+        },
     }
+}
 
-    /// Returns a client of the machines' cluster.
-    pub(super) fn client(site: &Site) -> Result<Client, CommandError> {
-        let is_logged_in = LoginFile::load()?.is_some_and(|login| login.has(&site.urls()));
-        match fs::read_to_string(site.admin_token()) {
-            Ok(token) if !is_logged_in => Ok(connect::pinned(site.urls(), &connect::read_token(&token)?)),
-            _ => connect::require(&ClusterArgs { server: site.urls() }),
-        }
+/// Returns a client of the machines' cluster.
+pub(super) fn client(site: &Site) -> Result<Client, CommandError> {
+    let is_logged_in = LoginFile::load()?.is_some_and(|login| login.has(&site.urls()));
+    match fs::read_to_string(site.admin_token()) {
+        Ok(token) if !is_logged_in => Ok(connect::pinned(site.urls(), &connect::read_token(&token)?)),
+        _ => connect::require(&ClusterArgs { server: site.urls() }),
     }
+}
 
 /// Starts the site, and logs in to its own cluster unless the user has a login.
 pub(super) fn start(cluster: &ClusterArgs) -> Result<Site, CommandError> {
-let site = Site::start(connect::server_urls(&cluster.server)?, client)?;
-if site.has_own_server() && LoginFile::load()?.is_none() { log_in(site.urls(), &fs::read_to_string(site.admin_token())?)?; }
-Ok(site)
+    let site = Site::start(connect::server_urls(&cluster.server)?, client)?;
+    if site.has_own_server() && LoginFile::load()?.is_none() {
+        log_in(site.urls(), &fs::read_to_string(site.admin_token())?)?;
+    }
+    Ok(site)
 }
 
 /// Deletes the site, and the login to its own cluster.
 pub(super) fn delete(site: Site) -> Result<(), CommandError> {
-let logged_in = site.has_own_server() && LoginFile::load()?.is_some_and(|login| login.has(&site.urls()));
-site.delete()?;
-if logged_in { fs::remove_file(LoginFile::path()?)?; }
-Ok(())
+    let logged_in = site.has_own_server() && LoginFile::load()?.is_some_and(|login| login.has(&site.urls()));
+    site.delete()?;
+    if logged_in {
+        fs::remove_file(LoginFile::path()?)?;
+    }
+    Ok(())
 }

@@ -1,15 +1,13 @@
-use icefield_command::CommandError;
 use clap::Args;
 use icefield_api::PastGeneration;
 use icefield_client::Client;
+use icefield_command::CommandError;
 use icefield_plan::GenerationNumber;
 use icefield_spec::Name;
 use serde_json::json;
-use crate::args::JsonArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
 
+use crate::args::JsonArgs;
+use crate::{connect, output, render};
 
 /// Compares two configurations (generations) of a node
 ///

@@ -1,20 +1,13 @@
-use std::time::Duration;
-use std::time::Instant;
-use icefield_command::exit_code;
-use icefield_command::CommandError;
+use std::time::{Duration, Instant};
+
 use clap::Args;
-use icefield_api::DrainReport;
-use icefield_api::NodeAction;
-use icefield_api::NodeState;
+use icefield_api::{DrainReport, NodeAction, NodeState};
 use icefield_client::Client;
-use icefield_spec::Millis;
-use icefield_spec::Name;
-use crate::commands::apply;
-use crate::commands::node;
-use crate::output;
-use crate::render;
+use icefield_command::{CommandError, exit_code};
+use icefield_spec::{Millis, Name};
 
-
+use crate::commands::{apply, node};
+use crate::{output, render};
 
 /// Cordons a node and evicts its replicas
 ///

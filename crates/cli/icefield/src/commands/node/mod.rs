@@ -4,26 +4,16 @@ mod diff;
 pub(crate) mod drain;
 mod show;
 
+use clap::{Args, Subcommand};
+use icefield_api::{ErrorCode, NodeAction, NodeHistory, NodeState, NodeStatus};
+use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
-use clap::Args;
-use clap::Subcommand;
-use icefield_api::ErrorCode;
-use icefield_api::NodeAction;
-use icefield_api::NodeHistory;
-use icefield_api::NodeState;
-use icefield_api::NodeStatus;
-use icefield_client::Client;
-use icefield_client::ClientError;
 use icefield_spec::Name;
 use serde_json::json;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::args::StaleArgs;
-use crate::commands::apply;
-use crate::connect;
-use crate::output;
-use crate::render;
 
+use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
+use crate::commands::apply;
+use crate::{connect, output, render};
 
 /// Inspects, drains, rolls back or removes nodes
 #[derive(Debug, Args)]
@@ -178,7 +168,11 @@ pub(super) fn print_state(status: &NodeStatus) -> Result<(), CommandError> {
     Ok(())
 }
 
-pub(super) async fn request_action(client: &Client, node: &Name, action: NodeAction) -> Result<NodeStatus, CommandError> {
+pub(super) async fn request_action(
+    client: &Client,
+    node: &Name,
+    action: NodeAction,
+) -> Result<NodeStatus, CommandError> {
     with_hint(client, node, client.node(node, action).await).await
 }
 

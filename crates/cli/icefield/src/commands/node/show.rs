@@ -1,17 +1,13 @@
 use std::fmt::Write as _;
-use icefield_command::CommandError;
+
 use clap::Args;
 use icefield_client::Client;
-use icefield_emit::EmitError;
-use icefield_emit::Emitter;
-use icefield_emit::File;
-use icefield_emit::Target;
+use icefield_command::CommandError;
+use icefield_emit::{EmitError, Emitter, File, Target};
 use icefield_spec::Name;
+
 use crate::commands::compile::targets;
-use crate::connect;
-use crate::output;
-
-
+use crate::{connect, output};
 
 /// Shows the whole configuration of a node
 ///
@@ -34,8 +30,9 @@ pub(crate) fn run(client: &Client, arguments: &ShowArgs) -> Result<u8, CommandEr
         Ok::<_, CommandError>((spec, generation))
     })?;
     let (Some(spec), Some(generation)) = (spec, generation) else {
-        return Err(CommandError::new(format!("node {node} has no generation"))
-            .hint("`icefield node list` shows the nodes"));
+        return Err(
+            CommandError::new(format!("node {node} has no generation")).hint("`icefield node list` shows the nodes")
+        );
     };
     let Some(target) = arguments.target else {
         output::json(&generation)?;

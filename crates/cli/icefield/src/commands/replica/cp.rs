@@ -1,27 +1,20 @@
 use std::io;
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_command::CommandError;
+use std::path::{Path, PathBuf};
+
 use bytes::Bytes;
 use clap::Args;
 use futures_util::StreamExt as _;
 use icefield_api::SessionRequest;
-use icefield_client::Client;
-use icefield_client::Session;
+use icefield_client::{Client, Session};
+use icefield_command::CommandError;
 use icefield_placement::ReplicaId;
 use tokio::sync::mpsc;
+
+use super::streams::{StreamSource, StreamWriter, lost, received, text};
 use super::target::choose;
-use super::streams::StreamSource;
-use super::streams::StreamWriter;
-use super::streams::lost;
-use super::streams::received;
-use super::streams::text;
 use crate::args::ClusterArgs;
 use crate::commands::naming::split;
-use crate::connect;
-use crate::output;
-
-
+use crate::{connect, output};
 
 /// Copies files and directories from and to running replicas
 ///
@@ -50,7 +43,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &CpArgs) -> Result<u8, Comma
             return Err(CommandError::new("both paths are on replicas").hint("copy to this machine first"));
         }
         (None, None) => {
-            return Err(CommandError::new("both paths are on this machine").hint("specify a path in a replica, such as web/0:PATH"));
+            return Err(CommandError::new("both paths are on this machine")
+                .hint("specify a path in a replica, such as web/0:PATH"));
         }
     };
     let client = connect::require(cluster)?;

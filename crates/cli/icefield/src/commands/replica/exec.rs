@@ -1,24 +1,18 @@
 use std::io::IsTerminal as _;
-use icefield_command::CommandError;
+
 use clap::Args;
-use icefield_api::SessionEnd;
-use icefield_api::SessionRequest;
-use icefield_client::Client;
-use icefield_client::Session;
+use icefield_api::{SessionEnd, SessionRequest};
+use icefield_client::{Client, Session};
+use icefield_command::CommandError;
 use icefield_placement::ReplicaId;
-use tokio::signal::unix::SignalKind;
-use tokio::signal::unix::signal;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::streams::{copy, lost, standard_input};
 use super::target::choose;
-use super::streams::copy;
-use super::streams::lost;
-use super::streams::standard_input;
 use super::terminal;
 use super::terminal::RawTerminal;
 use crate::args::ClusterArgs;
-use crate::connect;
-use crate::output;
-
-
+use crate::{connect, output};
 
 /// Runs a command in a replica's environment
 ///

@@ -3,8 +3,8 @@
 pub(crate) mod cp;
 pub(crate) mod exec;
 pub(crate) mod port_forward;
-mod target;
 mod streams;
+mod target;
 pub(super) mod terminal;
 pub(crate) mod top;
 pub(crate) mod volumes;

@@ -2,22 +2,18 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
-use icefield_command::CommandError;
+
 use clap::Args;
 use icefield_api::SessionRequest;
-use icefield_client::Client;
-use icefield_client::Session;
-use icefield_client::SessionError;
-use tokio::net::TcpListener;
-use tokio::net::TcpStream;
+use icefield_client::{Client, Session, SessionError};
+use icefield_command::CommandError;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
-use super::target::choose;
+
 use super::streams::lost;
+use super::target::choose;
 use crate::args::ClusterArgs;
-use crate::connect;
-use crate::output;
-
-
+use crate::{connect, output};
 
 /// Forwards a local port to a replica
 ///
@@ -115,7 +111,8 @@ impl Forwarder {
             };
             // A node that has lost power never closes the connection.
             let connected = tokio::time::timeout(CONNECT_TIMEOUT, session.connect()).await;
-            match connected.unwrap_or_else(|_| Err(SessionError::Refused("timed out connecting to the replica".into()))) {
+            match connected.unwrap_or_else(|_| Err(SessionError::Refused("timed out connecting to the replica".into())))
+            {
                 Ok(mut other) => {
                     // Either side may break the connection off at any time.
                     let _: io::Result<_> = tokio::io::copy_bidirectional(&mut connection, &mut other).await;

@@ -1,14 +1,12 @@
 use std::fs::File;
 use std::io;
 use std::pin::pin;
-use icefield_command::CommandError;
+
 use bytes::Bytes;
-use futures_util::Stream;
-use futures_util::StreamExt as _;
+use futures_util::{Stream, StreamExt as _};
 use icefield_client::SessionError;
+use icefield_command::CommandError;
 use tokio::sync::mpsc;
-
-
 
 /// The read buffer size in bytes.
 const CHUNK_SIZE: usize = 32 << 10;

@@ -1,15 +1,12 @@
-use icefield_command::CommandError;
-use icefield_api::ReplicaState;
-use icefield_api::ServiceStatus;
+use icefield_api::{ReplicaState, ServiceStatus};
 use icefield_client::Client;
+use icefield_command::CommandError;
 use icefield_placement::ReplicaId;
 use icefield_spec::ReplicaIndex;
-use crate::commands::naming::full_name;
-use crate::commands::naming::service_or_replica;
-use crate::commands::status::unknown_service;
-use crate::connect;
-use crate::output;
 
+use crate::commands::naming::{full_name, service_or_replica};
+use crate::commands::status::unknown_service;
+use crate::{connect, output};
 
 /// Returns the replica that `written` names: `web/3`. For `web`, it returns a healthy one and says which.
 pub(super) async fn choose(client: &Client, written: &str) -> Result<ReplicaId, CommandError> {
@@ -21,9 +18,7 @@ pub(super) async fn choose(client: &Client, written: &str) -> Result<ReplicaId, 
     let status = client.status(None, connect::NO_WAIT).await?;
     let Some(found) = status.services.iter().find(|known| known.name == service) else {
         if status.jobs.iter().any(|job| job.name == service) {
-            return Err(
-                CommandError::new(format!("{service} is a job")).hint("specify an attempt, such as JOB/0")
-            );
+            return Err(CommandError::new(format!("{service} is a job")).hint("specify an attempt, such as JOB/0"));
         }
         return Err(unknown_service(written, status.services.iter().map(|known| known.name.as_str())));
     };

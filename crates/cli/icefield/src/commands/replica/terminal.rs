@@ -1,15 +1,9 @@
 use std::io;
 use std::io::Stdin;
+
+use icefield_api::{TerminalRequest, WindowSize};
 use icefield_command::environment::variable;
-use icefield_api::TerminalRequest;
-use icefield_api::WindowSize;
-use rustix::termios::OptionalActions;
-use rustix::termios::Termios;
-use rustix::termios::tcgetattr;
-use rustix::termios::tcgetwinsize;
-use rustix::termios::tcsetattr;
-
-
+use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 
 /// A guard that keeps the terminal in raw mode, and restores it on drop.
 #[derive(Debug)]

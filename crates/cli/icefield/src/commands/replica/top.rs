@@ -1,21 +1,17 @@
 use std::time::Duration;
-use icefield_command::CommandError;
+
 use clap::Args;
 use console::Term;
-use icefield_api::Status;
-use icefield_api::Usage;
+use icefield_api::{Status, Usage};
 use icefield_client::Client;
+use icefield_command::CommandError;
 use icefield_spec::ServiceName;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
+
+use crate::args::{ClusterArgs, JsonArgs};
 use crate::commands::naming::full_name;
 use crate::commands::status::unknown_service;
-use crate::render::LiveText;
-use crate::render::Top;
-use crate::connect;
-use crate::output;
-
-
+use crate::render::{LiveText, Top};
+use crate::{connect, output};
 
 /// Shows CPU and memory usage
 ///

@@ -1,26 +1,19 @@
 use std::fs::File;
 use std::io;
 use std::io::IsTerminal as _;
-use std::path::Path;
-use std::path::PathBuf;
-use icefield_command::CommandError;
+use std::path::{Path, PathBuf};
+
 use bytes::Bytes;
 use clap::Args;
-use futures_util::Stream;
-use futures_util::StreamExt as _;
+use futures_util::{Stream, StreamExt as _};
 use icefield_api::SessionRequest;
-use icefield_client::Client;
-use icefield_client::Session;
-use icefield_client::SessionError;
+use icefield_client::{Client, Session, SessionError};
+use icefield_command::CommandError;
 use icefield_placement::ReplicaId;
+
+use super::streams::{file, lost, standard_input, text};
 use super::target::choose;
-use super::streams::file;
-use super::streams::lost;
-use super::streams::standard_input;
-use super::streams::text;
 use crate::output;
-
-
 
 /// The arguments of `icefield volume export`.
 #[derive(Debug, Args)]
@@ -48,9 +41,8 @@ pub(crate) async fn export(client: &Client, arguments: &ExportArgs) -> Result<u8
     let replica = choose(client, &arguments.replica).await?;
     let is_output = arguments.file == Path::new("-");
     if is_output && io::stdout().is_terminal() {
-        return Err(
-            CommandError::new("refusing to use a terminal for an archive").hint("specify a file, or redirect the output")
-        );
+        return Err(CommandError::new("refusing to use a terminal for an archive")
+            .hint("specify a file, or redirect the output"));
     }
     // A file that is not complete must not look like one that is.
     let partial = arguments.file.with_added_extension("part");

@@ -1,19 +1,19 @@
 mod target;
 
-use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
 use icefield_api::{ErrorCode, RolloutAction, RolloutState, RolloutStatus, ServiceStatus};
 use icefield_client::{Client, ClientError};
+use icefield_command::CommandError;
 use icefield_spec::{Name, Revision, ServiceName};
-use serde_json::{json};
-use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
+use serde_json::json;
+
+use self::target::RolloutTarget;
 use super::wait::{WaitArgs, WaitState, follow};
+use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
 use crate::commands::naming::{full_name, service_or_replica};
-use self::target::{RolloutTarget};
 use crate::commands::status::{on_platform, unknown_service};
 use crate::platform::{Delegation, OnArgs, RolloutRequest, Task, unsupported};
 use crate::{connect, output, render};
-
 
 /// Shows, pauses, promotes, rolls back or retries rollouts
 ///
@@ -170,9 +170,7 @@ fn undo_state(service: &ServiceStatus) -> WaitState {
     let name = &service.name;
     let Some(rollout) = &service.rollout else { return WaitState::Failed(format!("{name} was removed")) };
     match rollout.state {
-        RolloutState::RollingBack if rollout.paused => {
-            WaitState::NeedsApproval(format!("{name}: {}", rollout.message))
-        }
+        RolloutState::RollingBack if rollout.paused => WaitState::NeedsApproval(format!("{name}: {}", rollout.message)),
         RolloutState::RollingBack => WaitState::in_progress(service),
         RolloutState::Failed => WaitState::Failed(format!("{name}: {}", rollout.message)),
         RolloutState::RolledBack => WaitState::Done(format!("{name} is rolled back")),
@@ -187,9 +185,7 @@ fn retry_state(service: &ServiceStatus) -> WaitState {
     let name = &service.name;
     let Some(rollout) = &service.rollout else { return WaitState::Failed(format!("{name} was removed")) };
     match rollout.state {
-        RolloutState::Progressing if rollout.paused => {
-            WaitState::NeedsApproval(format!("{name}: {}", rollout.message))
-        }
+        RolloutState::Progressing if rollout.paused => WaitState::NeedsApproval(format!("{name}: {}", rollout.message)),
         RolloutState::Progressing | RolloutState::RollingBack | RolloutState::Superseded => {
             WaitState::in_progress(service)
         }

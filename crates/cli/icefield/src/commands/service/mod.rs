@@ -7,9 +7,9 @@ pub(crate) mod scale;
 pub(crate) mod slo;
 
 use clap::{Args, Subcommand};
+use icefield_command::CommandError;
 
 use crate::args::ClusterArgs;
-use icefield_command::CommandError;
 
 /// Scales and restarts services, and shows their SLOs
 #[derive(Debug, Args)]

@@ -1,13 +1,10 @@
-use icefield_command::CommandError;
 use clap::Args;
+use icefield_command::CommandError;
 use icefield_spec::ServiceName;
-use crate::commands::naming::full_name;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
 
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::commands::naming::full_name;
+use crate::{connect, output, render};
 
 /// Backtests autoscaling policies against a service's history
 ///

@@ -1,23 +1,16 @@
 use std::str::FromStr;
-use icefield_command::CommandError;
+
 use clap::Args;
-use icefield_api::ReplicaState;
-use icefield_api::RolloutAction;
-use icefield_api::RolloutState;
-use icefield_api::ServiceStatus;
+use icefield_api::{ReplicaState, RolloutAction, RolloutState, ServiceStatus};
+use icefield_command::CommandError;
 use icefield_placement::ReplicaId;
 use icefield_spec::ServiceName;
+
 use crate::args::ClusterArgs;
-use crate::commands::wait::WaitArgs;
-use crate::commands::wait::WaitState;
-use crate::commands::wait::follow;
-use crate::commands::wait::is_job;
-use crate::commands::naming::full_name;
-use crate::commands::naming::split;
+use crate::commands::naming::{full_name, split};
+use crate::commands::rollout::with_hint;
+use crate::commands::wait::{WaitArgs, WaitState, follow, is_job};
 use crate::connect;
-
-
-use crate::commands::rollout::{with_hint};
 
 /// Performs a rolling restart of a service
 ///
@@ -113,8 +106,9 @@ fn replica_state(service: &ServiceStatus, replica: &ReplicaId) -> WaitState {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use icefield_lab::status::{HEALTHY, status};
+
+    use super::*;
 
     #[test]
     fn a_restart_is_not_done_while_its_surge_replica_exists() {

@@ -1,21 +1,14 @@
-use icefield_command::rollout::service_progress;
-use icefield_command::CommandError;
 use clap::Args;
-use icefield_api::RolloutState;
-use icefield_api::ScaleRequest;
-use icefield_api::ServiceStatus;
+use icefield_api::{RolloutState, ScaleRequest, ServiceStatus};
+use icefield_command::CommandError;
+use icefield_command::rollout::service_progress;
 use icefield_spec::ServiceName;
+
 use crate::args::ClusterArgs;
 use crate::commands::naming::full_name;
-use crate::commands::wait::WaitArgs;
-use crate::commands::wait::WaitState;
-use crate::commands::wait::follow;
-use crate::commands::wait::is_job;
-use crate::connect;
-use crate::output;
-use crate::render;
-
-use crate::commands::rollout::{with_hint};
+use crate::commands::rollout::with_hint;
+use crate::commands::wait::{WaitArgs, WaitState, follow, is_job};
+use crate::{connect, output, render};
 
 /// Changes the number of replicas of a service
 ///
@@ -64,7 +57,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ScaleArgs) -> Result<u8, Co
             ),
             None if is_auto => format!("autoscaling of {service} is enabled again"),
             Some(scale) => render::scaled(service, scale),
-            None => format!("{service} is reset to the {} in its file", render::count(response.replicas.into(), "replica")),
+            None => {
+                format!("{service} is reset to the {} in its file", render::count(response.replicas.into(), "replica"))
+            }
         })?;
         follow(&client, service, arguments.follow, |service| scale_state(service, *allow_unplaced)).await
     })

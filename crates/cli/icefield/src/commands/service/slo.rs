@@ -1,14 +1,10 @@
-use icefield_command::CommandError;
 use clap::Args;
+use icefield_command::CommandError;
 use icefield_spec::Millis;
-use crate::commands::naming::full_name;
-use crate::commands::naming::service_or_replica;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::connect;
-use crate::output;
-use crate::render;
 
+use crate::args::{ClusterArgs, JsonArgs};
+use crate::commands::naming::{full_name, service_or_replica};
+use crate::{connect, output, render};
 
 /// Shows the SLIs, SLOs and error budgets of services
 ///

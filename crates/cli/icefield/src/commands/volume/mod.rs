@@ -1,20 +1,20 @@
 mod transfer;
 
-use icefield_command::{CommandError};
 use clap::{Args, Subcommand};
 use icefield_api::operations::{DetachVolume, ResumeVolumes};
 use icefield_api::{ConditionKind, VolumeChoice, VolumeDetach, VolumeOwner, VolumeRemoval};
-use icefield_client::{Client};
-use icefield_plan::{VolumeId};
+use icefield_client::Client;
+use icefield_command::CommandError;
+use icefield_plan::VolumeId;
 use icefield_spec::{Name, ServiceName};
-use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
-use crate::commands::{apply};
-use crate::commands::naming::{full_name};
-use super::replica::{volumes};
-use super::replica::volumes::{ExportArgs, VolumeImportArgs};
-use self::transfer::{MoveArgs};
-use crate::{connect, output, render};
 
+use self::transfer::MoveArgs;
+use super::replica::volumes;
+use super::replica::volumes::{ExportArgs, VolumeImportArgs};
+use crate::args::{ClusterArgs, JsonArgs, StaleArgs};
+use crate::commands::apply;
+use crate::commands::naming::full_name;
+use crate::{connect, output, render};
 
 /// Lists, moves, exports, imports or removes volumes
 ///

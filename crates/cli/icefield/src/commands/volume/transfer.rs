@@ -1,16 +1,15 @@
-use std::time::Duration;
-use std::time::Instant;
-use icefield_command::{CommandError};
-use clap::{Args};
-use console::{Term};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use console::Term;
 use icefield_api::{CopyProgress, ReplicaState, VolumeMovePreview, VolumeOwner};
 use icefield_client::{Client, ClientError};
+use icefield_command::CommandError;
 use icefield_spec::{Millis, Name};
+
 use super::{agreed, full_owner};
 use crate::render::{LiveText, amount};
 use crate::{connect, output};
-
-
 
 /// The poll interval for progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -56,9 +55,8 @@ pub(super) async fn run(client: &Client, arguments: &MoveArgs) -> Result<u8, Com
     watch(client, owner).await?;
     let volumes = client.volumes().await?.volumes;
     let Some(now) = volumes.iter().find(|volume| volume.owner == *owner && volume.state.is_attached()) else {
-        return Err(
-            CommandError::new(format!("{owner} no longer has these volumes")).hint("see `icefield events` for the reason")
-        );
+        return Err(CommandError::new(format!("{owner} no longer has these volumes"))
+            .hint("see `icefield events` for the reason"));
     };
     if now.node != *node {
         return Err(CommandError::new(format!("the volumes of {owner} stay on {}", now.node))

@@ -116,7 +116,8 @@ impl BaseView<'_> {
                 Some(report) => format!("{}{}", report.state, because(&report.message)),
             };
             let within = self.readiness_deadline();
-            let unhealthy_replica = self.unhealthy_replica(member).map_or(String::new(), |replica| format!("; {replica} is unhealthy"));
+            let unhealthy_replica =
+                self.unhealthy_replica(member).map_or(String::new(), |replica| format!("; {replica} is unhealthy"));
             format!("{node} did not become ready within {within} ({stands}{unhealthy_replica})")
         })
     }

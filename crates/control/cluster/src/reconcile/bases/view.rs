@@ -81,7 +81,9 @@ impl<'a> BaseView<'a> {
             let progress = match asked {
                 _ if observed.is_some() && system.is_none() => NodeProgress::Unable,
                 Some(asked) if asked.held => NodeProgress::Held,
-                Some(asked) if asked.system == record.target && asked.progress.is_ready_long_enough() => NodeProgress::Updated,
+                Some(asked) if asked.system == record.target && asked.progress.is_ready_long_enough() => {
+                    NodeProgress::Updated
+                }
                 Some(asked) if asked.system == record.target && asked.asked >= record.rollout.started => {
                     NodeProgress::InProgress
                 }

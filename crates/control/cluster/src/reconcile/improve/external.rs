@@ -37,7 +37,11 @@ pub enum LayoutError {
 ///
 /// # Errors
 /// The state does not allow a rebalance now.
-pub fn export_problem(state: &State, forecasts: &Forecasts, ahead: Millis) -> Result<RebalanceProblem, SearchRejection> {
+pub fn export_problem(
+    state: &State,
+    forecasts: &Forecasts,
+    ahead: Millis,
+) -> Result<RebalanceProblem, SearchRejection> {
     ensure_settled(state)?;
     let (mut engine, _) = engine_with(&without_reservations(state), forecasts);
     let (problem, layout) = engine.search_problem().ok_or(SearchRejection::Overflow)?;

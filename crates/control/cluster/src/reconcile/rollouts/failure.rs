@@ -98,7 +98,9 @@ impl RolloutView<'_> {
         };
         let health = self.record.units.get(&assignment.revision).and_then(|planned| planned.unit.health.as_ref());
         let advice = match health.filter(|health| health.grace > deadline && !replica.serves()) {
-            Some(health) => format!("; the update's deadline is shorter than the health check's grace ({})", health.grace),
+            Some(health) => {
+                format!("; the update's deadline is shorter than the health check's grace ({})", health.grace)
+            }
             None if !replica.serves() && health.is_some() => {
                 "; if it is only slow to start, raise the `grace` of its health check".into()
             }

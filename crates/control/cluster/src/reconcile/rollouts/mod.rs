@@ -68,7 +68,9 @@ impl RolloutView<'_> {
         if self.record.is_held_back() || rollout.is_in_progress() && rollout.phase == RolloutPhase::Waiting {
             return match self.unmet() {
                 None => Some(RolloutStep::Begin),
-                Some(UnmetDependency::Failed(reason)) => rollout.is_in_progress().then_some(RolloutStep::Fail { reason }),
+                Some(UnmetDependency::Failed(reason)) => {
+                    rollout.is_in_progress().then_some(RolloutStep::Fail { reason })
+                }
                 Some(UnmetDependency::Waits(_)) => None,
             };
         }

@@ -71,7 +71,13 @@ impl<'a> RolloutView<'a> {
         let is_untried = record.rollout.state != RolloutState::RollingBack && record.good != Some(record.target);
         if is_untried && first_healthy_for > healthy_for {
             let strict = view(first_healthy_for);
-            if !strict.own.iter().chain(&strict.surge).chain(&strict.green).any(|replica| strict.is_ready_long_enough(replica)) {
+            if !strict
+                .own
+                .iter()
+                .chain(&strict.surge)
+                .chain(&strict.green)
+                .any(|replica| strict.is_ready_long_enough(replica))
+            {
                 return Some(strict);
             }
         }

@@ -4,7 +4,7 @@ use icefield_api::{RolloutEntry, RolloutPhase, RolloutState, StateVersion};
 use icefield_spec::{Base, Name, Revision, StorePath, Strategy, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{Rollout};
+use crate::state::Rollout;
 
 /// The cluster's record of a base, besides its spec. Its revisions are hashes of systems.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,7 +143,13 @@ impl BaseRecord {
     /// starts.
     ///
     /// A system whose rollout has failed is retried only if the spec has changed.
-    pub(in crate::state) fn declare(&mut self, before: Option<&Base>, base: &Base, system: &StorePath, at: Timestamp) -> bool {
+    pub(in crate::state) fn declare(
+        &mut self,
+        before: Option<&Base>,
+        base: &Base,
+        system: &StorePath,
+        at: Timestamp,
+    ) -> bool {
         let to = Revision::of(system);
         let has_failed = self.rollout.to == to
             && matches!(

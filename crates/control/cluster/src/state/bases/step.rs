@@ -1,14 +1,16 @@
 //! The steps of a base rollout, which switches nodes to a new system.
 
-
 use icefield_api::{RolloutAction, RolloutPhase, RolloutState, StateVersion};
-use icefield_plan::{PlannedSystem};
+use icefield_plan::PlannedSystem;
 use icefield_spec::{Base, Millis, Name, Revision, Spec, StorePath, Timestamp, Wait};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{BaseNode, BaseRecord, Effect, NodeRejection, Rejection, RolloutRejection, RolloutSubject, RolloutTarget, State, SwitchProgress, NotFound};
 use crate::state::event::{EventBatch, EventDetails, RolloutEvent, SystemEvent};
-use crate::state::services::rollout::{check_step};
+use crate::state::services::rollout::check_step;
+use crate::state::{
+    BaseNode, BaseRecord, Effect, NodeRejection, NotFound, Rejection, RolloutRejection, RolloutSubject, RolloutTarget,
+    State, SwitchProgress,
+};
 
 /// A step of a base's rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -246,7 +248,9 @@ impl State {
                 // before.
                 asked: before.map_or(at, |before| at.max(before.asked + Millis::new(1))).max(record.rollout.started),
                 since: at,
-                progress: SwitchProgress::Requested { uncordon: before.is_some_and(|before| before.progress.uncordons()) },
+                progress: SwitchProgress::Requested {
+                    uncordon: before.is_some_and(|before| before.progress.uncordons()),
+                },
                 held: false,
             };
             record.nodes.insert(node.clone(), asked);
@@ -346,8 +350,11 @@ fn of<'a>(record: &'a mut BaseRecord, node: &Name) -> Result<&'a mut BaseNode, N
 }
 
 fn finish(record: &mut BaseRecord, at: Timestamp) -> RolloutEvent {
-    let proven =
-        record.nodes.values().filter(|node| node.progress.is_ready_long_enough() && node.system == record.target).count() as u64;
+    let proven = record
+        .nodes
+        .values()
+        .filter(|node| node.progress.is_ready_long_enough() && node.system == record.target)
+        .count() as u64;
     let version = RolloutTarget::System(record.target.clone());
     if record.rollout.to == record.revision() {
         if proven > 0 {

@@ -1,13 +1,13 @@
 //! The hash-chained audit log.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
 use icefield_api::{AuditEntry, AuditFacts, NodeAction, RepositoryChange, RepositoryStep};
-use icefield_pki::{TokenId};
-use icefield_spec::{StackName};
+use icefield_pki::TokenId;
+use icefield_spec::StackName;
 use serde::{Deserialize, Serialize};
 
-use crate::{Command};
+use crate::Command;
 use crate::state::{SecretStep, TrustStep, VolumeStep};
 
 /// The number of entries that the state keeps. Each server's audit file has all of them.

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use icefield_api::{AuditFacts};
+use icefield_api::AuditFacts;
 use icefield_spec::{Name, Revision, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -83,7 +83,11 @@ impl crate::state::State {
     }
 
     /// Rejects a command about a service outside its author's namespaces.
-    pub(in crate::state) fn check_namespace_of(&self, service: &ServiceName, author: &Author) -> Result<(), AccessRejection> {
+    pub(in crate::state) fn check_namespace_of(
+        &self,
+        service: &ServiceName,
+        author: &Author,
+    ) -> Result<(), AccessRejection> {
         let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));
         let namespace = declared.and_then(|service| service.namespace.as_ref());
         if author.may_change(namespace) {
@@ -117,7 +121,11 @@ impl crate::state::State {
     }
 
     /// Rejects a spec that changes something outside its author's namespaces.
-    pub(in crate::state) fn check_namespaces(&self, spec: &icefield_spec::Spec, author: &Author) -> Result<(), AccessRejection> {
+    pub(in crate::state) fn check_namespaces(
+        &self,
+        spec: &icefield_spec::Spec,
+        author: &Author,
+    ) -> Result<(), AccessRejection> {
         /// The number of changes that a rejection names.
         const SHOWN: usize = 5;
         if author.namespaces.is_empty() {

@@ -3,7 +3,7 @@
 //! Each server reports [`ClusterVersion::SUPPORTED`], and the leader raises [`State::cluster_version`] to the lowest of these.
 //! A command enters the log only once the cluster has reached its [`Command::required_version`].
 
-use icefield_api::{ClusterVersion};
+use icefield_api::ClusterVersion;
 
 use crate::state::{Command, Effect, Rejection, State};
 

@@ -1,12 +1,18 @@
 use std::sync::Arc;
 
-use icefield_api::{AuditFacts, Capacity, ClusterVersion, Condition, Stack, EventKind, GitopsSourceRequest, NodeAction, NodeCondition, RepositoryChange, RolloutAction, SyncStep, StateVersion, SystemEntry};
+use icefield_api::{
+    AuditFacts, Capacity, ClusterVersion, Condition, EventKind, GitopsSourceRequest, NodeAction, NodeCondition,
+    RepositoryChange, RolloutAction, Stack, StateVersion, SyncStep, SystemEntry,
+};
 use icefield_placement::{Change, ReplicaId};
 use icefield_spec::{Name, ReplicaIndex, RepositoryName, Revision, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::state::specs::precondition::{ExpectedState, Outdated};
-use crate::state::{BaseStep, JobStep, NodeConditionStep, Rejection, ReplicaChange, SecretStep, SizeChange, SizeGrants, TrustStep, VolumeStep};
+use crate::state::{
+    BaseStep, JobStep, NodeConditionStep, Rejection, ReplicaChange, SecretStep, SizeChange, SizeGrants, TrustStep,
+    VolumeStep,
+};
 
 /// A state change, as stored in the Raft log. All times (`at`) are Unix milliseconds on the proposing server's clock. Field names must not
 /// collide with those of [`crate::state::Proposal`], into which they are flattened.

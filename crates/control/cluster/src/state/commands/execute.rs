@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use icefield_api::{StateVersion};
-use icefield_spec::{StackName, Spec};
+use icefield_api::StateVersion;
+use icefield_spec::{Spec, StackName};
 
+use crate::state::nodes::register;
 use crate::state::{AccessRejection, Applied, Author, Command, Effect, Proposal, SpecRejection, State};
-use crate::state::nodes::{register};
 
 impl State {
     /// Applies the command that produces `version`. It is deterministic, and a rejected command changes nothing. Requests are idempotent: a
@@ -142,11 +142,15 @@ impl State {
             Command::Repository { at, name, by, change } => {
                 self.change_repository(at, name, &by, change).map_err(Into::into)
             }
-            Command::SetGitopsSource { at, user, change } => self.set_gitops_source(at, user, change).map_err(Into::into),
+            Command::SetGitopsSource { at, user, change } => {
+                self.set_gitops_source(at, user, change).map_err(Into::into)
+            }
             Command::Round { at, step } => self.step_sync(at, step).map_err(Into::into),
             Command::Place { at, seen, changes } => self.place(version, at, seen, changes),
             Command::Evacuate { at, seen, node, changes } => self.evacuate(version, (at, seen), node, changes),
-            Command::RevertEvacuation { at, seen, node, changes } => self.revert_evacuation(version, (at, seen), node, changes),
+            Command::RevertEvacuation { at, seen, node, changes } => {
+                self.revert_evacuation(version, (at, seen), node, changes)
+            }
             Command::Register { at, node, address, api, capacity, drivers, started } => {
                 let facts = register::NodeFacts { address, api, capacity, drivers, started };
                 Ok(self.register(at, node, facts))

@@ -101,7 +101,7 @@ fn sorted<S: Serializer>(outcomes: &HashMap<Fingerprint, RequestOutcome>, serial
 mod tests {
     use super::*;
     use crate::state::sample::{time, version};
-    use crate::state::{Rejection, NotFound};
+    use crate::state::{NotFound, Rejection};
 
     fn of(number: u64) -> Fingerprint {
         Fingerprint::of([&number.to_le_bytes()[..]])
@@ -163,7 +163,8 @@ mod tests {
     #[test]
     fn round_trips_through_json() {
         let mut requests = Requests::default();
-        requests.remember(request(1, time(5)), Applied::Rejected(Rejection::Spec(crate::state::SpecRejection::NoFleet)));
+        requests
+            .remember(request(1, time(5)), Applied::Rejected(Rejection::Spec(crate::state::SpecRejection::NoFleet)));
         requests.remember(request(3, time(5)), Applied::Rejected(NotFound::Spec.into()));
         requests.remember(request(2, time(90_000)), Applied::Unchanged(version(2)));
         let text = serde_json::to_string(&requests).unwrap();

@@ -44,7 +44,7 @@ mod tests {
 
     use super::*;
     use crate::state::sample::{Sample, name, spec, time, version};
-    use crate::state::{Applied, ExpectedState, Outdated, NotFound};
+    use crate::state::{Applied, ExpectedState, NotFound, Outdated};
 
     fn again(proposal: &Proposal) -> Proposal {
         serde_json::from_str(&serde_json::to_string(proposal).unwrap()).unwrap()

@@ -1,10 +1,10 @@
 use icefield_api::{FullDisk, NodeCondition, NodeConditionKind, describe_runaway};
-use icefield_pki::{Identity};
+use icefield_pki::Identity;
 use icefield_spec::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::count::{count};
-use crate::state::specs::precondition::{span};
+use crate::count::count;
+use crate::state::specs::precondition::span;
 
 /// A machine's condition was raised or cleared.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 //! They are stored as structured data, so that two releases that word an event differently still hold the same state.
 //! [`EventRecord::message`] formats an event when it is read.
 
+mod condition;
 mod job;
 mod log;
 mod node;
@@ -14,16 +15,16 @@ mod rollout;
 mod secret;
 mod spec;
 mod system;
-mod condition;
 mod trust;
 mod volume;
 
 use icefield_api::{Event, EventKind};
-use icefield_pki::{Identity};
-use icefield_placement::{ReplicaId};
-use icefield_spec::{StackName, Name, Nanos, ServiceName, Timestamp};
+use icefield_pki::Identity;
+use icefield_placement::ReplicaId;
+use icefield_spec::{Name, Nanos, ServiceName, StackName, Timestamp};
 use serde::{Deserialize, Serialize};
 
+pub use self::condition::NodeConditionEvent;
 pub use self::job::JobEvent;
 pub(crate) use self::log::EventBatch;
 pub use self::node::NodeEvent;
@@ -33,11 +34,10 @@ pub use self::rollout::RolloutEvent;
 pub use self::secret::SecretEvent;
 pub use self::spec::SpecEvent;
 pub use self::system::SystemEvent;
-pub use self::condition::{NodeConditionEvent};
 pub use self::trust::TrustEvent;
 pub use self::volume::VolumeEvent;
-use super::{RolloutSubject};
-use crate::access::{namespace_in};
+use super::RolloutSubject;
+use crate::access::namespace_in;
 
 /// An event as the state keeps it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,7 +1,7 @@
-use icefield_api::{EventKind};
-use icefield_spec::{Timestamp};
+use icefield_api::EventKind;
+use icefield_spec::Timestamp;
 
-use super::{EventDetails};
+use super::EventDetails;
 use crate::state::{Effect, State};
 
 impl State {

@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use icefield_api::{Condition};
-use icefield_spec::{Revision};
+use icefield_api::Condition;
+use icefield_spec::Revision;
 
 use crate::state::{Effect, State};
 

@@ -50,7 +50,11 @@ impl SecretEvent {
                     true => String::new(),
                     false => format!("; {what} {names}"),
                 };
-                format!("set: version {version}{}{}", of("rolling out to", now), of("pending until the next apply for", later))
+                format!(
+                    "set: version {version}{}{}",
+                    of("rolling out to", now),
+                    of("pending until the next apply for", later)
+                )
             }
             Self::Removed { .. } => "removed".into(),
             Self::KeyCreated => "created".into(),

@@ -1,7 +1,7 @@
 //! GitOps sources. Only one server's git endpoint at a time syncs each source.
 
-use icefield_api::{GitopsSource, GitopsSourceRequest, GitopsStatus, SyncStep, GitLease};
-use icefield_spec::{StackName, Name, Timestamp};
+use icefield_api::{GitLease, GitopsSource, GitopsSourceRequest, GitopsStatus, SyncStep};
+use icefield_spec::{Name, StackName, Timestamp};
 
 use crate::state::{Effect, GitRejection, State};
 
@@ -46,9 +46,7 @@ impl State {
     pub(in crate::state) fn step_sync(&mut self, at: Timestamp, step: SyncStep) -> Result<Effect, GitRejection> {
         let status = self.gitops_sources.iter_mut().find(|status| match &step {
             SyncStep::Wake { hook } => status.source.hook == *hook,
-            SyncStep::Claim { stack, .. } | SyncStep::Report { stack, .. } => {
-                status.stack == *stack
-            }
+            SyncStep::Claim { stack, .. } | SyncStep::Report { stack, .. } => status.stack == *stack,
         });
         let status = status.ok_or(GitRejection::LockLost)?;
         let holder = status.turn.filter(|turn| turn.until > at).map(|turn| turn.id);

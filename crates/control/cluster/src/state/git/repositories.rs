@@ -4,8 +4,10 @@
 
 use std::sync::Arc;
 
-use icefield_api::{BranchName, BranchTrial, CommitId, Stack, Repository, RepositoryChange, RepositoryStep, StoredPack, GitLease};
-use icefield_spec::{Bytes, StackName, PushPolicy, RepositoryName, Spec, Timestamp};
+use icefield_api::{
+    BranchName, BranchTrial, CommitId, GitLease, Repository, RepositoryChange, RepositoryStep, Stack, StoredPack,
+};
+use icefield_spec::{Bytes, PushPolicy, RepositoryName, Spec, StackName, Timestamp};
 
 use crate::state::{Command, Effect, GitRejection, State};
 
@@ -31,7 +33,9 @@ impl State {
         let policy = self.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default();
         match (step, place) {
             (RepositoryStep::Enter | RepositoryStep::Renew, Some(place)) => repository.queue[place] = lease,
-            (RepositoryStep::Enter, None) if repository.queue.len() >= MAX_QUEUED_PUSHES => return Err(GitRejection::QueueFull),
+            (RepositoryStep::Enter, None) if repository.queue.len() >= MAX_QUEUED_PUSHES => {
+                return Err(GitRejection::QueueFull);
+            }
             (RepositoryStep::Enter, None) => {
                 if is_abandoned(&repository, at) {
                     self.check_repositories(at, by, &policy)?;

@@ -1,15 +1,15 @@
 //! The steps of job runs and their attempts.
 
-use std::collections::{BTreeSet};
+use std::collections::BTreeSet;
 
 use icefield_api::{AttemptOutcome, RunCause, RunOutcome, StateVersion};
 use icefield_placement::{Assignment, ReplicaId};
-use icefield_plan::{PlannedUnit};
+use icefield_plan::PlannedUnit;
 use icefield_spec::{Millis, ReplicaIndex, Revision, ServiceName, Spec, StackName, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{Effect, JobRecord, JobRejection, Rejection, State, NotFound};
 use crate::state::event::{EventDetails, JobEvent};
+use crate::state::{Effect, JobRecord, JobRejection, NotFound, Rejection, State};
 
 /// A step of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -346,7 +346,9 @@ mod tests {
         sample.done(step(JobStep::Attempt { run: 1 }));
         assert_eq!(refusal(put(&mut sample, "shop/move/1", "n1")), "shop/move/1 is not declared");
         assert!(matches!(put(&mut sample, "shop/move/0", "n1"), Applied::Done(_)));
-        assert!(refusal(sample.command(step(JobStep::Attempt { run: 1 }))).contains("cannot start another attempt now"));
+        assert!(
+            refusal(sample.command(step(JobStep::Attempt { run: 1 }))).contains("cannot start another attempt now")
+        );
         sample.remove("shop/move/0");
         let attempt = &sample.state.jobs["shop/move"].run.as_ref().unwrap().attempts[0];
         assert_eq!((attempt.outcome, attempt.node.as_ref()), (Some(AttemptOutcome::Lost), Some(&name("n1"))));
@@ -355,7 +357,11 @@ mod tests {
         let reason = "the replica has stopped".into();
         sample.done(Command::Release { at: time(at), replica: replica("shop/move/0"), node: name("n1"), reason });
         sample.done(step(JobStep::Attempt { run: 1 }));
-        assert_eq!(refusal(sample.command(ended(0, true))), "shop/move/0 has already finished", "the next one has begun");
+        assert_eq!(
+            refusal(sample.command(ended(0, true))),
+            "shop/move/0 has already finished",
+            "the next one has begun"
+        );
         let text = serde_json::to_string(&sample.state).unwrap();
         assert_eq!(serde_json::from_str::<State>(&text).unwrap().jobs, sample.state.jobs);
     }

@@ -35,7 +35,11 @@ impl State {
     }
 
     /// Records the grades of clocks; `None` for nodes that no longer have a time source.
-    pub(in crate::state) fn grade_clocks(&mut self, at: Timestamp, changes: BTreeMap<Name, Option<ClockGrade>>) -> Effect {
+    pub(in crate::state) fn grade_clocks(
+        &mut self,
+        at: Timestamp,
+        changes: BTreeMap<Name, Option<ClockGrade>>,
+    ) -> Effect {
         let required: BTreeSet<Nanos> = self.spec.iter().flat_map(|spec| spec.required_clocks()).collect();
         let refused = |grade: ClockGrade| required.iter().filter(|most| ClockGrade::Within(**most) < grade).count();
         let mut events = EventBatch::new(at);

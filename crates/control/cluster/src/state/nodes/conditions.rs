@@ -1,5 +1,5 @@
 use icefield_api::{NodeCondition, NodeConditionKind};
-use icefield_pki::{Identity};
+use icefield_pki::Identity;
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -60,9 +60,15 @@ impl NodeConditions {
 
 impl State {
     /// Raises or clears a condition.
-    pub(in crate::state) fn node_condition(&mut self, at: Timestamp, node_condition: NodeCondition, step: NodeConditionStep) -> Effect {
+    pub(in crate::state) fn node_condition(
+        &mut self,
+        at: Timestamp,
+        node_condition: NodeCondition,
+        step: NodeConditionStep,
+    ) -> Effect {
         let NodeConditions(all) = &mut self.node_conditions;
-        let same = |one: &NodeCondition| one.machine == node_condition.machine && one.kind.is_like(&node_condition.kind);
+        let same =
+            |one: &NodeCondition| one.machine == node_condition.machine && one.kind.is_like(&node_condition.kind);
         let event = match (all.iter().position(same), step) {
             (None, NodeConditionStep::Begin) => {
                 let place = all.partition_point(|one| one.machine <= node_condition.machine);
@@ -102,7 +108,11 @@ mod tests {
     fn a_condition_emits_one_event_when_raised_and_one_when_cleared() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
         let full = NodeConditionKind::FullDisk(FullDisk::new(5 << 20, "/data".as_ref()));
-        let step = |at, node_condition: &NodeCondition, step| Command::Condition { at, node_condition: node_condition.clone(), step };
+        let step = |at, node_condition: &NodeCondition, step| Command::Condition {
+            at,
+            node_condition: node_condition.clone(),
+            step,
+        };
         let silent = node_condition("server/s2", NodeConditionKind::Unreachable, time(1_000));
         let disk = node_condition("node/n1", full, time(2_000));
         sample.done(step(time(6_000), &disk, NodeConditionStep::Begin));
@@ -113,7 +123,10 @@ mod tests {
         assert_eq!(sample.state.basis, sample.state.version, "placement depends on it");
         sample.done(step(time(6_000), &silent, NodeConditionStep::Begin));
         assert!(matches!(sample.command(step(time(7_000), &silent, NodeConditionStep::Begin)), Applied::Unchanged(_)));
-        assert!(sample.state.node_conditions.has_full_disk(&name("n1")) && !sample.state.node_conditions.has_full_disk(&name("s2")));
+        assert!(
+            sample.state.node_conditions.has_full_disk(&name("n1"))
+                && !sample.state.node_conditions.has_full_disk(&name("s2"))
+        );
         assert_eq!(sample.state.node_conditions.find(&silent.machine, &NodeConditionKind::Unreachable), Some(&silent));
         sample.done(step(time(91_000), &silent, NodeConditionStep::End));
         assert_eq!(sample.last_message(), "responding again after 90 s");

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use icefield_api::{StateVersion};
+use icefield_api::StateVersion;
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::state::event::{EventDetails, NodeEvent};
-use crate::state::{Effect, Rejection, State, NotFound};
+use crate::state::{Effect, NotFound, Rejection, State};
 
 /// The replicas that were started elsewhere because their node is unreachable.
 ///

@@ -1,6 +1,6 @@
 //! The part of gateways and the mesh that reaches nodes without a rollout: routes, rules and secrets.
 
-use icefield_plan::{NodeConfig};
+use icefield_plan::NodeConfig;
 use icefield_spec::{MeshTarget, Name, ServiceName, Spec};
 
 use crate::state::{SecretId, State};

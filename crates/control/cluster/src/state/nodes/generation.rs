@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use icefield_plan::{Fleet, Generation, NodeConfig, PlannedUnit, node_config};
 use icefield_spec::{Bytes, Cpu, FleetNode, Machine, Name, Revision};
 
-use crate::state::{State};
+use crate::state::State;
 
 impl State {
     /// Returns the newest generation of `node`; `None` if no spec has declared the node since it registered.

@@ -2,7 +2,7 @@ use icefield_spec::{Millis, Name, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::state::event::{EventDetails, NodeEvent};
-use crate::state::{Effect, Rejection, State, NotFound};
+use crate::state::{Effect, NotFound, Rejection, State};
 
 /// A longer lease that was declared until recently. A leader may have granted it to nodes that run singletons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +27,13 @@ impl State {
         self.former_lease = Some(FormerLease { lease, until: at + CLOCKS });
     }
 
-    pub(in crate::state) fn lease(&mut self, at: Timestamp, node: &Name, lost: bool, reason: &str) -> Result<Effect, Rejection> {
+    pub(in crate::state) fn lease(
+        &mut self,
+        at: Timestamp,
+        node: &Name,
+        lost: bool,
+        reason: &str,
+    ) -> Result<Effect, Rejection> {
         let record = self.nodes.get_mut(node).ok_or_else(|| NotFound::Node(node.clone()))?;
         if record.lost == lost {
             return Ok(Effect::Nothing);

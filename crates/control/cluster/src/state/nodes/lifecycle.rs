@@ -1,15 +1,15 @@
 //! Node records, and the actions on them: cordon, drain, uncordon and remove.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
 use icefield_api::{Capacity, NodeAction};
-use icefield_pki::{Identity};
-use icefield_plan::{GenerationNumber};
+use icefield_pki::Identity;
+use icefield_plan::GenerationNumber;
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{Effect, NodeRejection, Rejection, State, NotFound};
 use crate::state::event::{EventDetails, NodeEvent};
+use crate::state::{Effect, NodeRejection, NotFound, Rejection, State};
 
 /// The cluster's record of a node whose agent has registered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +59,12 @@ impl State {
             && self.nodes.get(node).is_none_or(|record| record.removed)
     }
 
-    pub(in crate::state) fn node(&mut self, at: Timestamp, node: &Name, action: NodeAction) -> Result<Effect, Rejection> {
+    pub(in crate::state) fn node(
+        &mut self,
+        at: Timestamp,
+        node: &Name,
+        action: NodeAction,
+    ) -> Result<Effect, Rejection> {
         let declared = self.declares(node.as_str());
         if matches!(action, NodeAction::Remove | NodeAction::ForceRemove) && self.has_unseen(node) {
             Arc::make_mut(&mut self.trust).remove_member(&Identity::Node(node.clone()), at);

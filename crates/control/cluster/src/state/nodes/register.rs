@@ -1,5 +1,5 @@
-use icefield_api::{Capacity};
-use icefield_plan::{GenerationNumber};
+use icefield_api::Capacity;
+use icefield_plan::GenerationNumber;
 use icefield_spec::{FleetNode, Machine, Name, Size, Timestamp};
 
 use crate::state::event::{EventDetails, NodeEvent};

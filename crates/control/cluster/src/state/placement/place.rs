@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use icefield_api::{StateVersion};
+use icefield_api::StateVersion;
 use icefield_placement::{Assignment, Change, ChangeKind, ReplicaId};
 use icefield_spec::{Name, ServiceName, Timestamp};
 

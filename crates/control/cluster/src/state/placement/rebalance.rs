@@ -1,6 +1,6 @@
 use icefield_api::{RebalanceStatus, Reservation, StateVersion};
 use icefield_placement::{Change, ChangeKind};
-use icefield_spec::{Timestamp};
+use icefield_spec::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::state::event::{EventBatch, EventDetails, RebalanceEvent};
@@ -197,6 +197,9 @@ mod tests {
         assert!(refusal(start(&mut sample, vec![replace])).contains("can only move web/1, not change it in place"));
         let late =
             RebalanceStep::Start { seen: version(1), changes: vec![to_n3("web/1", "n1")], reservations: Vec::new() };
-        assert!(refusal(sample.command(Command::Rebalance { at: time(8), step: late })).contains("changed its inputs; try again"));
+        assert!(
+            refusal(sample.command(Command::Rebalance { at: time(8), step: late }))
+                .contains("changed its inputs; try again")
+        );
     }
 }

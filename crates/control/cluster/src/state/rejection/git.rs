@@ -19,7 +19,9 @@ pub enum GitRejection {
         limit: u32,
     },
     /// The user's pushes would exceed the storage quota.
-    #[error("storage quota exceeded: your repositories would use {needed} of {limit}; delete branches, or ask an operator")]
+    #[error(
+        "storage quota exceeded: your repositories would use {needed} of {limit}; delete branches, or ask an operator"
+    )]
     Storage {
         /// The size with this push.
         needed: Bytes,

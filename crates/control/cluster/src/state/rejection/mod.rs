@@ -7,30 +7,30 @@ mod access;
 mod git;
 mod job;
 mod node;
+mod not_found;
 mod place;
 mod restart;
 mod rollout;
 mod secret;
 mod spec;
 mod trust;
-mod not_found;
 mod volume;
 
 use icefield_api::{ClusterVersion, ErrorCode, StateVersion};
-use icefield_spec::{Name};
+use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
 
 pub use self::access::AccessRejection;
 pub use self::git::GitRejection;
 pub use self::job::JobRejection;
 pub use self::node::NodeRejection;
+pub use self::not_found::NotFound;
 pub use self::place::PlaceRejection;
 pub use self::restart::RestartRejection;
 pub use self::rollout::RolloutRejection;
 pub use self::secret::SecretRejection;
 pub use self::spec::SpecRejection;
 pub use self::trust::TrustRejection;
-pub use self::not_found::{NotFound};
 pub use self::volume::VolumeRejection;
 
 /// The reason why the state rejects a command.

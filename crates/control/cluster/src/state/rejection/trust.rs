@@ -34,9 +34,7 @@ pub enum TrustRejection {
     )]
     UnknownKeys(TruncatedList<Identity>),
     /// No join token has this secret.
-    #[error(
-        "unknown join token: it was revoked, expired long ago, or belongs to another cluster; create a new one"
-    )]
+    #[error("unknown join token: it was revoked, expired long ago, or belongs to another cluster; create a new one")]
     UnknownJoinToken,
     /// The join token was revoked while the machine was joining.
     #[error("this join token was revoked")]

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use icefield_spec::{StackName, LogSink, Name, ResolvedSpec, SecretVersion, ServiceName, Spec, Unit};
+use icefield_spec::{LogSink, Name, ResolvedSpec, SecretVersion, ServiceName, Spec, StackName, Unit};
 use serde::{Deserialize, Serialize};
 
 use super::{SecretId, Secrets, how_to_set};

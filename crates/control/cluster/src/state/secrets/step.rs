@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{Grant, KeyRecord, SecretId, SecretRecord, Version};
 use crate::state::event::{EventDetails, SecretEvent};
-use crate::state::{Effect, Rejection, SecretRejection, State, NotFound};
+use crate::state::{Effect, NotFound, Rejection, SecretRejection, State};
 
 /// A change of the secrets. Sealed values were sealed by the server that proposed the change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

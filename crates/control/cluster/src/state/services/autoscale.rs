@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use icefield_api::{ScaleReason, StateVersion};
-use icefield_placement::{ReplicaId};
+use icefield_placement::ReplicaId;
 use icefield_spec::{Autoscale, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,12 @@ pub struct ReplicaChange {
 
 impl State {
     /// Applies the changes that the specs allow and that no manual scale has superseded.
-    pub(in crate::state) fn autoscale(&mut self, version: StateVersion, at: Timestamp, changes: Vec<ReplicaChange>) -> Effect {
+    pub(in crate::state) fn autoscale(
+        &mut self,
+        version: StateVersion,
+        at: Timestamp,
+        changes: Vec<ReplicaChange>,
+    ) -> Effect {
         let Some(before) = self.spec.clone() else { return Effect::Nothing };
         let mut spec = Spec::clone(&before);
         let mut events = EventBatch::new(at);

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use icefield_api::{RolloutEntry, RolloutPhase, RolloutState, StateVersion};
-use icefield_plan::{PlannedUnit};
+use icefield_plan::PlannedUnit;
 use icefield_spec::{ReplicaIndex, Revision, Service, ServiceName, Strategy, Timestamp};
 use serde::{Deserialize, Serialize};
 

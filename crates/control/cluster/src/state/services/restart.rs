@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use icefield_api::{RolloutPhase, RolloutState, StateVersion};
-use icefield_placement::{ReplicaId};
-use icefield_plan::{NodeConfig};
+use icefield_placement::ReplicaId;
+use icefield_plan::NodeConfig;
 use icefield_spec::{ReplicaIndex, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::state::event::{EventDetails, PlacementEvent, RolloutEvent};
-use crate::state::{Effect, Rejection, RestartRejection, RolloutSubject, ServiceRecord, State, NotFound};
+use crate::state::{Effect, NotFound, Rejection, RestartRejection, RolloutSubject, ServiceRecord, State};
 
 /// A restart of all replicas of a service. It proceeds like a rollout, and is kept in the record of the last rollout,
 /// which is over.

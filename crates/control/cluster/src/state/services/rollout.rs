@@ -6,10 +6,12 @@ use icefield_api::{RolloutPhase, RolloutState, StateVersion};
 use icefield_placement::{Placement, ReplicaId};
 use icefield_spec::{ReplicaIndex, Revision, Service, ServiceName, Strategy, Timestamp, Wait};
 
-use crate::state::{Effect, Rejection, RolloutRejection, RolloutStep, RolloutSubject, RolloutTarget, ServiceRecord, State, NotFound};
+use super::record::begun_phase;
+use super::rollout_actions::switch_back;
 use crate::state::event::{EventBatch, EventDetails, RolloutEvent};
-use super::record::{begun_phase};
-use super::rollout_actions::{switch_back};
+use crate::state::{
+    Effect, NotFound, Rejection, RolloutRejection, RolloutStep, RolloutSubject, RolloutTarget, ServiceRecord, State,
+};
 
 impl State {
     /// Takes a step of a service's rollout to the revision `to`.
@@ -69,7 +71,11 @@ impl State {
     }
 
     /// Rejects a step that was decided before the service's spec or its rollout changed.
-    pub(in crate::state) fn check_rollout_basis(&self, service: &ServiceName, seen: StateVersion) -> Result<(), Rejection> {
+    pub(in crate::state) fn check_rollout_basis(
+        &self,
+        service: &ServiceName,
+        seen: StateVersion,
+    ) -> Result<(), Rejection> {
         check_step(self.services.get(service).map(|record| record.basis).unwrap_or_default(), Some(seen))
     }
 }

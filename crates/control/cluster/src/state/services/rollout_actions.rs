@@ -3,9 +3,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use icefield_api::{RolloutAction, RolloutPhase, RolloutState, StateVersion};
 use icefield_spec::{ReplicaIndex, Revision, Service, ServiceName, Timestamp};
 
+use super::rollout::revisions;
 use crate::state::event::{EventDetails, RolloutEvent};
-use super::rollout::{revisions};
-use crate::state::{Effect, Rejection, RolloutRejection, RolloutSubject, RolloutTarget, ServiceRecord, State, NotFound};
+use crate::state::{
+    Effect, NotFound, Rejection, RolloutRejection, RolloutSubject, RolloutTarget, ServiceRecord, State,
+};
 
 impl State {
     /// Executes a user's action on a service's rollout.
@@ -123,7 +125,10 @@ fn undo(
         (_, None) => record.undo_target(),
     };
     let Some(to) = to else {
-        return Err(RolloutRejection::NoRollbackTarget { subject: subject(), current: RolloutTarget::Revision(undone) });
+        return Err(RolloutRejection::NoRollbackTarget {
+            subject: subject(),
+            current: RolloutTarget::Revision(undone),
+        });
     };
     switch_back(record, replicas, placed, to);
     record.roll_back(to);

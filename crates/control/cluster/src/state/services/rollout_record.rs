@@ -1,13 +1,13 @@
 //! The stored state of a rollout.
 
-use std::{fmt};
-use std::collections::{BTreeSet};
+use std::collections::BTreeSet;
+use std::fmt;
 
 use icefield_api::{RolloutEntry, RolloutPhase, RolloutState};
 use icefield_spec::{Millis, Name, ReplicaIndex, Revision, ServiceName, StorePath, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{Restart};
+use crate::state::Restart;
 
 /// The change of a service from one revision to another.
 ///
@@ -87,7 +87,12 @@ impl Rollout {
     }
 
     /// Creates a rollout that starts at `at`.
-    pub(in crate::state) const fn start(from: Option<Revision>, to: Revision, phase: RolloutPhase, at: Timestamp) -> Self {
+    pub(in crate::state) const fn start(
+        from: Option<Revision>,
+        to: Revision,
+        phase: RolloutPhase,
+        at: Timestamp,
+    ) -> Self {
         Self {
             from,
             to,
@@ -236,4 +241,3 @@ impl fmt::Display for RolloutSubject {
         }
     }
 }
-

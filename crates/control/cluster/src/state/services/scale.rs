@@ -11,7 +11,7 @@ use icefield_spec::{Service, ServiceName, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::state::event::{EventDetails, SpecEvent};
-use crate::state::{Effect, Rejection, SpecRejection, State, NotFound};
+use crate::state::{Effect, NotFound, Rejection, SpecRejection, State};
 
 /// The services that are scaled. A scale lasts until a file is applied that declares another number than at the time of
 /// the scale.

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use icefield_api::{SizeReason, StateVersion};
-use icefield_placement::{ReplicaId};
-use icefield_plan::{NodeConfig};
+use icefield_placement::ReplicaId;
+use icefield_plan::NodeConfig;
 use icefield_spec::{Name, ReplicaIndex, ServiceName, Size, Spec, Timestamp, Unit};
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_api::{StateVersion};
-use icefield_plan::{PlannedUnit};
+use icefield_api::StateVersion;
+use icefield_plan::PlannedUnit;
 use icefield_spec::{Name, ResolvedSpec, Revision, ServiceName, Spec, Timestamp};
 
 use crate::state::event::{EventBatch, EventDetails, RolloutEvent, SpecEvent};

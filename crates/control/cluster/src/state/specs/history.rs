@@ -1,7 +1,7 @@
 //! The history of applied specs. The newest ones are retained in full, so that they can be applied again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc};
+use std::sync::Arc;
 
 use icefield_api::{HistoryEntry, StateVersion};
 use icefield_spec::{Revision, ServiceName, Spec, Timestamp};
@@ -39,16 +39,7 @@ impl State {
         }
         let scaled_to = None;
         let by = None;
-        self.history.push_back(HistoryEntry {
-            version,
-            revision,
-            at,
-            changed,
-            more_changed,
-            scaled_to,
-            by,
-            stack,
-        });
+        self.history.push_back(HistoryEntry { version, revision, at, changed, more_changed, scaled_to, by, stack });
     }
 }
 
@@ -150,8 +141,7 @@ impl State {
     /// Returns the versions whose specs are kept, newest first.
     pub fn retained_versions(&self) -> Vec<StateVersion> {
         let oldest = self.retained_specs.0.front().map(|kept| kept.version);
-        let mut versions =
-            self.history.iter().rev().filter(|entry| entry.stack.is_none()).map(|entry| entry.version);
+        let mut versions = self.history.iter().rev().filter(|entry| entry.stack.is_none()).map(|entry| entry.version);
         versions
             .next()
             .into_iter()

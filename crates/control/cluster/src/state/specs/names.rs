@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use icefield_spec::{Name, NotFound, ServiceIndex, ServiceName, ServiceRef};
 
-use crate::state::{State};
+use crate::state::State;
 
 impl State {
     /// Resolves the service or job name `written` for a user of `namespaces` (all if empty). A match in these namespaces wins, then one

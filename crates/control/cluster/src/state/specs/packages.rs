@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use icefield_spec::{ServiceName, Spec, StorePath, Unit};
 
-use crate::state::{State};
+use crate::state::State;
 
 impl State {
     /// Returns the packages that a node may need: those of the applied spec, of kept specs, and of the revisions that services and

@@ -2,8 +2,8 @@ use icefield_api::{HistoryEntry, StateVersion};
 use icefield_spec::{Millis, Revision, Spec, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{State};
-use crate::count::{count};
+use crate::count::count;
+use crate::state::State;
 
 /// The state that a spec was planned against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

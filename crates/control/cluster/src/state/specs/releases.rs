@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_api::{Stack, HistoryEntry, Release, StateVersion};
-use icefield_spec::{StackName, Name, Spec, Timestamp};
+use icefield_api::{HistoryEntry, Release, Stack, StateVersion};
+use icefield_spec::{Name, Spec, StackName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::state::{Applied, Author, Command, SpecRejection, State};
@@ -93,7 +93,10 @@ impl State {
     }
 
     /// Turns a command with the spec of one stack into an apply of the whole spec. Other commands stay as they are.
-    pub(in crate::state) fn with_whole_spec(&self, command: Command) -> Result<(Command, Option<NewRelease>), SpecRejection> {
+    pub(in crate::state) fn with_whole_spec(
+        &self,
+        command: Command,
+    ) -> Result<(Command, Option<NewRelease>), SpecRejection> {
         Ok(match command {
             Command::Apply { at, spec, expect } => {
                 (Command::Apply { at, spec: Box::new(self.with_part(None, *spec)?), expect }, None)

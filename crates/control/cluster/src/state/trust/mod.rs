@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use icefield_api::{RotationPhase, SsoConfig, TrustRevisions};
 use icefield_pki::{Bundle, Fingerprint, Identity, Revocations, TokenId};
-use icefield_secrets::{CaRecord};
+use icefield_secrets::CaRecord;
 use icefield_spec::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 

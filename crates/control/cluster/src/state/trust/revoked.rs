@@ -4,8 +4,8 @@ use std::sync::Arc;
 use icefield_pki::{Identity, KeyPin, PeerPolicy};
 use icefield_spec::{Name, Timestamp};
 
-use super::{Trust};
-use super::enrollment::{LIFETIME};
+use super::Trust;
+use super::enrollment::LIFETIME;
 
 impl Trust {
     /// Revokes the certificates of `identity` that start at `last` or earlier. Machines and commands see from the

@@ -3,14 +3,14 @@ use std::sync::Arc;
 
 use icefield_api::{RotationPhase, SshKey, SsoConfig};
 use icefield_pki::{Chain, Fingerprint, Identity, KeyPin, TokenId};
-use icefield_secrets::{CaRecord};
+use icefield_secrets::CaRecord;
 use icefield_spec::{MachineFacts, Millis, Name, Revision, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::enrollment::{Report};
+use super::enrollment::Report;
 use super::{JoinRecord, Renewal, Secret, SsoSession, Trust, UserRecord};
 use crate::state::event::{EventDetails, TrustEvent};
-use crate::state::{Effect, Rejection, SecretRejection, State, TrustRejection, NotFound};
+use crate::state::{Effect, NotFound, Rejection, SecretRejection, State, TrustRejection};
 
 /// A change of the cluster's CAs, machines or tokens.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use icefield_spec::{Millis, Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::Trust;
-use crate::state::{Rejection, TrustRejection, NotFound};
+use crate::state::{NotFound, Rejection, TrustRejection};
 
 /// A user or service account, with its role and its tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,9 +95,7 @@ impl Trust {
         match known {
             Some((name, record, secret)) if secret.is_good(now) => Ok((name, record)),
             Some(_) => Err("this token has expired; ask an admin for a new one"),
-            None => {
-                Err("unknown token: it was revoked, its session has expired, or it belongs to another cluster")
-            }
+            None => Err("unknown token: it was revoked, its session has expired, or it belongs to another cluster"),
         }
     }
 

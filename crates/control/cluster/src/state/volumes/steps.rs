@@ -195,7 +195,9 @@ impl State {
                 Some(VolumeFault::SentTo(other)) => Some(other),
                 _ => (newest.epoch > record.epoch).then_some(&newest.node),
             };
-            if !choice.allow_outdated && let Some(newer) = newer_on {
+            if !choice.allow_outdated
+                && let Some(newer) = newer_on
+            {
                 return Err(VolumeRejection::Outdated { owner: owner(), node: node(), newer: newer.clone() });
             }
             let unit = self.spec.as_ref().and_then(|spec| declared_unit(spec, &choice.owner));

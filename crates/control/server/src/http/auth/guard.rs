@@ -151,7 +151,9 @@ fn authorize(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) ->
 /// certificate claims.
 fn who(caller: &Caller, presented: &Credentials) -> String {
     match (caller, presented) {
-        (Caller::Anonymous(_), Credentials::Certificate { identity, .. }) => format!("anonymous (claims to be {identity})"),
+        (Caller::Anonymous(_), Credentials::Certificate { identity, .. }) => {
+            format!("anonymous (claims to be {identity})")
+        }
         _ => caller.to_string(),
     }
 }

@@ -123,7 +123,9 @@ impl LongRequest {
         match leader {
             Leader::Other(_) => true,
             Leader::Unknown => false,
-            Leader::Me(_) => tokio::time::timeout(Self::POLL_INTERVAL, self.app.state()).await.is_ok_and(|state| state.is_ok()),
+            Leader::Me(_) => {
+                tokio::time::timeout(Self::POLL_INTERVAL, self.app.state()).await.is_ok_and(|state| state.is_ok())
+            }
         }
     }
 }

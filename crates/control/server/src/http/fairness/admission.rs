@@ -7,7 +7,9 @@ use icefield_api::{BodySize, RequestKind};
 use super::requester::Requester;
 use super::shares::{NoShare, Share, Shares};
 use crate::http::error::ApiError;
-use crate::http::limits::{RESPONSE_MEMORY, MIN_RESPONSE_CHARGE, RESPONSE_MEMORY_PER_CLIENT, RequestLimit, body_limit, request_limit};
+use crate::http::limits::{
+    MIN_RESPONSE_CHARGE, RESPONSE_MEMORY, RESPONSE_MEMORY_PER_CLIENT, RequestLimit, body_limit, request_limit,
+};
 use crate::http::response::{ChargedBody, Streaming};
 
 /// Admission control. It limits the concurrent requests of each kind, the memory for request bodies, and the memory for unread responses.

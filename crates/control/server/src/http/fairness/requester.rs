@@ -34,7 +34,9 @@ impl Requester {
             Caller::Local | Caller::Server(_) => Self::Trusted,
             Caller::Node(name) => Self::Node(name),
             Caller::User { name, .. } => Self::User(name),
-            Caller::Anonymous(_) => Self::Unauthenticated(network(peer.from.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()))),
+            Caller::Anonymous(_) => {
+                Self::Unauthenticated(network(peer.from.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into())))
+            }
         }
     }
 
@@ -54,7 +56,10 @@ impl Requester {
         };
         kept.map_err(|full| {
             let seconds = AUTHENTICATION_TIMEOUT.as_secs();
-            ApiError::overloaded(format!("{} connections are open; this one closes within {seconds} seconds", full.slots))
+            ApiError::overloaded(format!(
+                "{} connections are open; this one closes within {seconds} seconds",
+                full.slots
+            ))
         })
     }
 }

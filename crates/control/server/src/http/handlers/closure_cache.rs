@@ -52,7 +52,10 @@ pub(crate) async fn publish(
         let packages = app.packages.packages().clone();
         let package = blocking(move || packages.pack_manifest(&manifest)).await?.map_err(unreadable)?;
         if !app.packages.is_stored(package.hash()).await {
-            return Err(ApiError::new(ErrorCode::Conflict, "the manifest has not been replicated to a quorum of servers; try again"));
+            return Err(ApiError::new(
+                ErrorCode::Conflict,
+                "the manifest has not been replicated to a quorum of servers; try again",
+            ));
         }
         let manifest = StoreDir::packages().join(&package).parse().expect("a package has a valid path");
         let closure = CachedClosure { manifest, tenants, published: app.clock.now() };
@@ -131,7 +134,8 @@ pub(crate) fn check_possessed(state: &Agreed, sender: &Sender, spec: &Spec) -> R
     };
     for (user, unit) in spec.units().filter(|(user, _)| scope.has(user)) {
         if let Some(root) = unit.run.paths().find(is_foreign) {
-            let message = format!("{user} needs {}, which your team has not built; deploy with `git push`", root.short());
+            let message =
+                format!("{user} needs {}, which your team has not built; deploy with `git push`", root.short());
             return Err(ApiError::new(ErrorCode::Forbidden, message));
         }
     }

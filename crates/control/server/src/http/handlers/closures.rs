@@ -42,9 +42,8 @@ pub(crate) async fn peers(
         let mut distribution_orders = app.distribution_orders.lock();
         distribution_orders.retain(|_, order| now - order.made_at < CACHE_TTL);
         // A node that got its replica since then has no place in it, and would fetch from the origin.
-        let is_usable = |order: &&DistributionOrder| {
-            order.version == state.version || order.distribution.path_for(&node).is_some()
-        };
+        let is_usable =
+            |order: &&DistributionOrder| order.version == state.version || order.distribution.path_for(&node).is_some();
         distribution_orders.get(&hash).filter(is_usable).map(|order| Arc::clone(&order.distribution))
     };
     let order = match recent {

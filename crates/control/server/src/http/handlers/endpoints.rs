@@ -38,12 +38,14 @@ pub(crate) async fn of_service(
     if let Some(after) = watch.after()
         && read.stale.is_none()
     {
-        let has_changed = |catalog: &EndpointCatalog| catalog.index_of(service.as_str()).is_some_and(|index| index > after);
+        let has_changed =
+            |catalog: &EndpointCatalog| catalog.index_of(service.as_str()).is_some_and(|index| index > after);
         let catalog = until(&app, watch.longest(), has_changed).await?;
         return Ok(read.respond(catalog.service(service.as_str()).ok_or_else(absent)?));
     }
     // A request that does not wait gets the current endpoints, not those that were last sent to watches.
-    let index = app.catalog_updater.subscribe().borrow().as_ref().and_then(|catalog| catalog.index_of(service.as_str()));
+    let index =
+        app.catalog_updater.subscribe().borrow().as_ref().and_then(|catalog| catalog.index_of(service.as_str()));
     let inspect = move |state: &_, seen: Option<&_>| seen.map(|seen| view::endpoints(state, seen, &service));
     match app.inspect(Arc::clone(&read.state), inspect).await? {
         Some(endpoints) => Ok(read.respond(ServiceEndpoints { index: index.unwrap_or(0), endpoints })),

@@ -8,7 +8,7 @@ use icefield_cluster::state::{
     Author, JoinRecord, Proposal, Rejection, Renewal, Trust, TrustRejection, TrustStep, VALIDITY,
 };
 use icefield_cluster::{Applied, Command, State as Agreed};
-use icefield_pki::{CertificateAuthority, Bundle, Chain, Identity, JoinToken, PkiError, SigningRequest};
+use icefield_pki::{Bundle, CertificateAuthority, Chain, Identity, JoinToken, PkiError, SigningRequest};
 use icefield_secrets::VaultError;
 use icefield_spec::{MachineFacts, Revision, Timestamp};
 
@@ -114,7 +114,10 @@ pub(crate) async fn renew(
     let renewal = chain.as_ref().map(|chain| Renewal { shown, next: chain.starts(), key: chain.key() });
     if renewal.is_some() || !state.trust.knows(&identity, authority, has) {
         if !app.renewal_limits.lock().take(&identity, now) {
-            return Err(ApiError::new(ErrorCode::Overloaded, format!("{identity} exceeded the rate limit for certificate renewals")));
+            return Err(ApiError::new(
+                ErrorCode::Overloaded,
+                format!("{identity} exceeded the rate limit for certificate renewals"),
+            ));
         }
         // Server renewals are audited: they are rare, and a rogue server could do the most harm. The renewals of thousands of nodes would
         // flood the audit log.
@@ -159,7 +162,8 @@ pub(crate) fn no_signer(error: VaultError) -> ApiError {
             ApiError::new(ErrorCode::Unavailable, message)
         }
         VaultError::Lost => {
-            let message = "no server can decrypt the CA private key any more; create a new CA with `icefield auth ca rotate`";
+            let message =
+                "no server can decrypt the CA private key any more; create a new CA with `icefield auth ca rotate`";
             ApiError::new(ErrorCode::Conflict, message)
         }
         VaultError::Damaged | VaultError::NoRandomness => {

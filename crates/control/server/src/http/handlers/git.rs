@@ -6,17 +6,17 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use icefield_api::{
-    ErrorCode, EventKind, GitopsSource, SyncOutcome, SyncReport, GitopsSourceRequest, GitopsStatus, GitopsSources, GitCredential,
-    GitUser, HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep, SyncResponse, SyncStep, SCHEMA,
-    SSO_USER_PREFIX, SecretValue,
+    ErrorCode, EventKind, GitCredential, GitUser, GitopsSource, GitopsSourceRequest, GitopsSources, GitopsStatus,
+    HostKeySeed, Repositories, Repository, RepositoryChange, RepositoryStep, SCHEMA, SSO_USER_PREFIX, SecretValue,
+    SyncOutcome, SyncReport, SyncResponse, SyncStep,
 };
 use icefield_cluster::access::{Caller, Credentials};
 use icefield_cluster::state::{Rejection, SecretId, SecretStep};
 use icefield_cluster::{Command, State as Agreed};
-use icefield_spec::{StackName, GIT_HOST_KEY, RepositoryName, is_reserved_secret};
+use icefield_spec::{GIT_HOST_KEY, RepositoryName, StackName, is_reserved_secret};
 
-use super::stacks::check_variables;
 use super::secrets::{failure, key_to_seal_with};
+use super::stacks::check_variables;
 use crate::http::app::{App, name, settle};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
@@ -36,7 +36,8 @@ pub(crate) async fn identify(
         }
         GitCredential::Token(token) => token.text().and_then(|token| state.trust.user(&token.parse().ok()?, now).ok()),
     };
-    let (name, user) = found.ok_or_else(|| ApiError::not_found("this SSH key or token does not belong to a user with a valid token"))?;
+    let (name, user) = found
+        .ok_or_else(|| ApiError::not_found("this SSH key or token does not belong to a user with a valid token"))?;
     Ok(Json(GitUser { name: name.clone(), role: user.role, namespaces: user.namespaces.clone() }))
 }
 
@@ -163,7 +164,9 @@ fn check_source(source: &GitopsSource) -> Result<(), ApiError> {
     }
     let is_part = |part: &str| !matches!(part, "" | "." | "..") && !part.contains(char::is_control);
     if !source.directory.is_empty() && !source.directory.split('/').all(is_part) {
-        return Err(ApiError::invalid("invalid directory: must be a relative path within the repository, like deploy/shop"));
+        return Err(ApiError::invalid(
+            "invalid directory: must be a relative path within the repository, like deploy/shop",
+        ));
     }
     Ok(())
 }

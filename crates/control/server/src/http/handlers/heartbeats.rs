@@ -142,7 +142,12 @@ async fn keepalive(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result
     Ok(complete(app, reply).await)
 }
 
-async fn forward_message(app: &App, node: Name, message: NodeMessage, bytes: usize) -> Result<HeartbeatReply, ApiError> {
+async fn forward_message(
+    app: &App,
+    node: Name,
+    message: NodeMessage,
+    bytes: usize,
+) -> Result<HeartbeatReply, ApiError> {
     match app.relay.forward_message(app, node, message, bytes).await? {
         NodeResponse::Accepted(reply) | NodeResponse::Delegated(reply) => Ok(*reply),
         _ => Err(ApiError::new(ErrorCode::Internal, "the leader did not acknowledge the heartbeat")),

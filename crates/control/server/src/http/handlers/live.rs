@@ -241,8 +241,10 @@ pub(crate) async fn evaluate(
     sender: Sender,
     body: JsonBody<EvaluateRequest>,
 ) -> Result<Json<EvaluateResponse>, ApiError> {
-    let evaluator =
-        app.extras.evaluator.ok_or_else(|| ApiError::new(ErrorCode::Unsupported, "this server does not support evaluating files"))?;
+    let evaluator = app
+        .extras
+        .evaluator
+        .ok_or_else(|| ApiError::new(ErrorCode::Unsupported, "this server does not support evaluating files"))?;
     let request = body.parse().await?;
     let state = app.state().await?;
     // Each evaluation may take much memory. The lock goes with the thread, which a client that leaves does not end.

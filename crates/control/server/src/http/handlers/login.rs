@@ -8,8 +8,8 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use icefield_api::{
-    DeviceAuthorization, Done, ErrorCode, Line, LoginGrant, LoginOptions, LoginRequest, LoginResponse, GrantedRole, Role,
-    SCHEMA, SSO_USER_PREFIX, SecretValue, SessionToken, SsoConfig, TokenVerifier, TrustedIssuer, UserProvider,
+    DeviceAuthorization, Done, ErrorCode, GrantedRole, Line, LoginGrant, LoginOptions, LoginRequest, LoginResponse,
+    Role, SCHEMA, SSO_USER_PREFIX, SecretValue, SessionToken, SsoConfig, TokenVerifier, TrustedIssuer, UserProvider,
 };
 use icefield_cluster::Command;
 use icefield_cluster::state::{Author, Secret, SsoSession, TrustStep, UserRecord};
@@ -148,7 +148,10 @@ async fn exchange(app: &App, request: LoginRequest, author: &Author) -> Result<L
 }
 
 fn user_provider(config: &SsoConfig) -> Result<&UserProvider, ApiError> {
-    config.users.as_ref().ok_or_else(|| ApiError::not_found("single sign-on for users is not configured on this cluster"))
+    config
+        .users
+        .as_ref()
+        .ok_or_else(|| ApiError::not_found("single sign-on for users is not configured on this cluster"))
 }
 
 async fn user_login<'a>(app: &'a App, provider: &'a UserProvider) -> Result<UserLogin<'a>, ApiError> {
@@ -261,7 +264,9 @@ mod tests {
     fn every_subject_gets_a_name_that_depends_on_its_permissions() {
         for subject in ["", "@", "ünï", "repo:Acme/shop:ref:refs/heads/main", &"x".repeat(255)] {
             let [viewer, deployer] = [Role::Viewer, Role::Deployer].map(|role| {
-                Identity::person(&json!({"sub": subject})).user(&GrantedRole { role, namespaces: BTreeSet::new() }).unwrap()
+                Identity::person(&json!({"sub": subject}))
+                    .user(&GrantedRole { role, namespaces: BTreeSet::new() })
+                    .unwrap()
             });
             assert_ne!(viewer, deployer);
         }

@@ -9,11 +9,11 @@ use icefield_api::{
 };
 use icefield_cluster::state::SecretId;
 use icefield_cluster::{Rate, RateLimits, State as Agreed};
-use icefield_pki::{CertificateAuthority, Bundle};
+use icefield_pki::{Bundle, CertificateAuthority};
 use icefield_spec::{DeniedCall, Millis, Name, ServiceName, Timestamp};
 use parking_lot::Mutex;
 
-use super::enroll::{no_signer, no_trust, invalid_csr};
+use super::enroll::{invalid_csr, no_signer, no_trust};
 use super::secrets::set_own_secret;
 use crate::http::app::{App, name};
 use crate::http::body::JsonBody;

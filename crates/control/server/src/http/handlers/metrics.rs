@@ -103,8 +103,9 @@ pub(crate) async fn targets(
     let state = app.state().await?;
     let servers = app.servers().servers;
     let conditions = app.server_conditions().await;
-    let has_condition =
-        |name: &str| conditions.iter().any(|condition| matches!(&condition.machine, Identity::Server(own) if *own == name));
+    let has_condition = |name: &str| {
+        conditions.iter().any(|condition| matches!(&condition.machine, Identity::Server(own) if *own == name))
+    };
     let mut ways: Vec<String> =
         servers.iter().filter(|server| !has_condition(&server.name)).map(|server| server.api.clone()).collect();
     ways.extend(ways.is_empty().then(|| app.api.clone()));

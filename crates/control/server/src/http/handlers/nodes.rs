@@ -95,8 +95,9 @@ pub(crate) async fn generation(
     let number: GenerationNumber =
         number.parse().map_err(|_| ApiError::invalid(format!("invalid generation number {number:?}")))?;
     let state = app.state().await?;
-    let generation: PastGeneration =
-        AgentClient::of(&app, &state, &node)?.json(&format!("/v1/generations/{number}"), RESPONSE_TIMEOUT, MAX_RESPONSE_BYTES).await?;
+    let generation: PastGeneration = AgentClient::of(&app, &state, &node)?
+        .json(&format!("/v1/generations/{number}"), RESPONSE_TIMEOUT, MAX_RESPONSE_BYTES)
+        .await?;
     if generation.generation.number != number || generation.generation.config.node != node {
         let message = format!("the agent on node {node} returned an invalid response for generation {number}");
         return Err(ApiError::new(ErrorCode::Conflict, message));

@@ -41,7 +41,8 @@ pub(crate) async fn receive(
     part: Bytes,
 ) -> Result<Json<PackageProgress>, ApiError> {
     let position @ PartQuery { size, .. } = query(&uri)?;
-    let path: StorePath = package.parse().map_err(|_| ApiError::invalid(format!("invalid package name {package:?}")))?;
+    let path: StorePath =
+        package.parse().map_err(|_| ApiError::invalid(format!("invalid package name {package:?}")))?;
     let hash = path.hash();
     let state = app.group.state().await;
     let shared = Arc::clone(&app);
@@ -171,7 +172,8 @@ pub(crate) fn unsent(spec: &Spec) -> Problems {
     for (field, name, run) in services.chain(jobs) {
         let lacks_image = matches!(run, Run::Container(container) if container.lacks_image());
         if lacks_image || run.packages().iter().any(|package| package.stored().is_none()) {
-            let problem = Problem::new(format!("{field}.{name}.run"), "its files have not been uploaded to the cluster");
+            let problem =
+                Problem::new(format!("{field}.{name}.run"), "its files have not been uploaded to the cluster");
             problems.add(problem.help("upload them with `icefield apply FILE`"));
         }
     }

@@ -35,8 +35,9 @@ pub(crate) async fn report(
     let watcher = name(&watcher)?;
     let Unreachable { node, waited } = body.parse().await?;
     let since = app.clock.now();
-    let witnesses =
-        app.leader_state.inspect(|seen| seen.may_report(&watcher, &node).then(|| seen.witnesses(&node, &watcher, WITNESSES)));
+    let witnesses = app
+        .leader_state
+        .inspect(|seen| seen.may_report(&watcher, &node).then(|| seen.witnesses(&node, &watcher, WITNESSES)));
     let witnesses = witnesses.await?;
     let state = app.group.state().await;
     let address = state.nodes.get(&node).and_then(|record| Some(record.api.split_once("://")?.1));

@@ -75,7 +75,10 @@ fn solvers(choice: SolverChoice) -> &'static [&'static dyn Solver] {
 
 fn check_ahead(ahead: Millis) -> Result<(), ApiError> {
     if ahead > RebalanceRequest::MAX_AHEAD {
-        return Err(ApiError::invalid(format!("invalid ahead {ahead}: must be at most {}", RebalanceRequest::MAX_AHEAD)));
+        return Err(ApiError::invalid(format!(
+            "invalid ahead {ahead}: must be at most {}",
+            RebalanceRequest::MAX_AHEAD
+        )));
     }
     Ok(())
 }
@@ -126,7 +129,8 @@ pub(crate) async fn start_command(
     RebalanceStart { version: seen, changes, reservations }: RebalanceStart,
 ) -> Result<Command, ApiError> {
     if seen < state.basis {
-        let message = "the spec, the nodes or the placement have changed since this was proposed; run the rebalance again";
+        let message =
+            "the spec, the nodes or the placement have changed since this was proposed; run the rebalance again";
         return Err(conflict(message));
     }
     let at = app.clock.now();
@@ -138,8 +142,9 @@ pub(crate) async fn start_command(
     if reservations.len() > Reservation::MAX || !reservations.iter().all(is_possible) {
         let max = Reservation::MAX;
         let furthest = RebalanceRequest::MAX_AHEAD;
-        let message =
-            format!("invalid reservations: at most {max} are allowed, only for declared services and nodes, and for at most {furthest}");
+        let message = format!(
+            "invalid reservations: at most {max} are allowed, only for declared services and nodes, and for at most {furthest}"
+        );
         return Err(ApiError::invalid(message));
     }
     let changes = blocking(move || check(&state, &changes)).await?.map_err(conflict)?;

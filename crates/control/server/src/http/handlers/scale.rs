@@ -45,7 +45,8 @@ pub(crate) async fn scale(
     };
     app.prepare_change(&write, prepare).await?;
     let state = app.group.state().await;
-    let declared = state.spec.as_ref().and_then(|spec| spec.services.get(&service)).ok_or_else(|| not_found(&service))?;
+    let declared =
+        state.spec.as_ref().and_then(|spec| spec.services.get(&service)).ok_or_else(|| not_found(&service))?;
     let scale = state.scales.get(&service).cloned();
     Ok(Json(ScaleResponse { schema: SCHEMA, replicas: declared.replicas, service, scale }))
 }

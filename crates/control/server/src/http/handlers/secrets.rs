@@ -14,8 +14,7 @@ use icefield_cluster::{Command, State as Agreed, view};
 use icefield_pki::SiteCertificate;
 use icefield_secrets::{ClusterKey, PublicKey, VaultError};
 use icefield_spec::{
-    StackName, GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretVersion, Spec, Timestamp,
-    is_reserved_secret,
+    GatewayTls, Name, ResolvedSpec, SSO_CLIENT_SECRET, SecretVersion, Spec, StackName, Timestamp, is_reserved_secret,
 };
 use serde::Deserialize;
 
@@ -131,7 +130,9 @@ fn check_quota(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(),
     if !is_restricted || records.contains_key(id) || !full() {
         return Ok(());
     }
-    let message = format!("the namespace of {id} has reached the limit of {MAX_SECRETS} secrets; remove some (`icefield secret rm NAME`)");
+    let message = format!(
+        "the namespace of {id} has reached the limit of {MAX_SECRETS} secrets; remove some (`icefield secret rm NAME`)"
+    );
     Err(ApiError::new(ErrorCode::Conflict, message))
 }
 
@@ -277,7 +278,8 @@ async fn audit_read(app: &App, node: &Name, author: Author, given: &BTreeMap<Sec
     let news = reads().read(node, &author.from, given.keys().copied().collect(), author.at);
     let Some(NewSecretRead { versions, held_back }) = news else { return };
     let name = |number: &SecretVersion| given.get(number).map(|(id, _)| format!("{id} version {number}"));
-    let mut outcome = format!("read {}", versions.iter().take(MAX_NAMED).filter_map(name).collect::<Vec<_>>().join(", "));
+    let mut outcome =
+        format!("read {}", versions.iter().take(MAX_NAMED).filter_map(name).collect::<Vec<_>>().join(", "));
     if versions.len() > MAX_NAMED {
         outcome += &format!(" and {} more", versions.len() - MAX_NAMED);
     }
@@ -306,7 +308,8 @@ pub(crate) async fn server_key(
         return Err(ApiError::new(ErrorCode::Forbidden, "a server can only register its own key"));
     }
     let ServerKeyRequest { public } = body.parse().await?;
-    let public: PublicKey = public.parse().map_err(|_| ApiError::invalid("invalid public key: must be a base64-encoded X25519 key"))?;
+    let public: PublicKey =
+        public.parse().map_err(|_| ApiError::invalid("invalid public key: must be a base64-encoded X25519 key"))?;
     if !member_names(&app.group).contains(&server) {
         return Err(ApiError::not_found(format!("server {server} not found in this cluster")));
     }
@@ -323,7 +326,8 @@ pub(crate) async fn backup_key(
     body: JsonBody<BackupKeyRequest>,
 ) -> Result<Json<BackupKeyResponse>, ApiError> {
     let BackupKeyRequest { public } = body.parse().await?;
-    let public: PublicKey = public.parse().map_err(|_| ApiError::invalid("invalid public key: must be a base64-encoded X25519 key"))?;
+    let public: PublicKey =
+        public.parse().map_err(|_| ApiError::invalid("invalid public key: must be a base64-encoded X25519 key"))?;
     app.audit(sender.author.facts(None, "done".into())).await?;
     let state = app.state().await?;
     let key = app.vault.cluster_key(&state).map_err(failure)?;

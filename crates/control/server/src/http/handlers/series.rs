@@ -11,8 +11,8 @@ use axum::extract::{Path, State};
 use axum::http::Uri;
 use data_encoding::BASE64;
 use icefield_api::{
-    BlockPage, ErrorCode, HistoryBlocks, SloReport, NodeMessage, NodeResponse, NodeSample, SCHEMA, SampleResponse,
-    SeriesSource, ServiceSlos, TimeSeries,
+    BlockPage, ErrorCode, HistoryBlocks, NodeMessage, NodeResponse, NodeSample, SCHEMA, SampleResponse, SeriesSource,
+    ServiceSlos, SloReport, TimeSeries,
 };
 use icefield_cluster::State as Agreed;
 use icefield_metrics::history::{DAY, Points, is_count};

@@ -58,8 +58,10 @@ pub(crate) async fn join(
 fn check_own(sender: &Sender, server: &str) -> Result<(), ApiError> {
     match &sender.caller {
         Caller::Server(name) if name.as_str() != server => {
-            let message =
-                format!("the request is for server {server} but was sent by {}; a server can only act on its own behalf", sender.caller);
+            let message = format!(
+                "the request is for server {server} but was sent by {}; a server can only act on its own behalf",
+                sender.caller
+            );
             Err(ApiError::new(ErrorCode::Forbidden, message))
         }
         _ => Ok(()),
@@ -165,8 +167,10 @@ async fn servers(app: &App) -> Servers {
         api: info.member.api,
     };
     let troubles = app.server_conditions().await;
-    let conditions =
-        troubles.iter().map(|condition| icefield_cluster::view::machine_condition(condition, app.clock.now())).collect();
+    let conditions = troubles
+        .iter()
+        .map(|condition| icefield_cluster::view::machine_condition(condition, app.clock.now()))
+        .collect();
     Servers { schema: SCHEMA, servers: member_infos.into_iter().map(entry).collect(), conditions }
 }
 

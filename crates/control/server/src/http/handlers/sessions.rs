@@ -60,5 +60,7 @@ pub(crate) async fn open(
 
     let path = format!("/v1/replicas/{}/{index}/session", replica.service.file_name());
     let line = futures_util::stream::iter([Ok(line.into())]);
-    agent.session(&path, reqwest::Body::wrap_stream(line.chain(ReaderStream::new(body.into_rest()))), RESPONSE_TIMEOUT).await
+    agent
+        .session(&path, reqwest::Body::wrap_stream(line.chain(ReaderStream::new(body.into_rest()))), RESPONSE_TIMEOUT)
+        .await
 }

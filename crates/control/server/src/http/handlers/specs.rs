@@ -11,11 +11,11 @@ use icefield_api::{
 use icefield_cluster::access::{Scope, check_admission, check_request_size};
 use icefield_cluster::state::{ExpectedState, Outdated, Rejection, ago};
 use icefield_cluster::{Applied, Command, view};
-use icefield_spec::{StackName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
+use icefield_spec::{Name, Problems, ResolvedSpec, Revision, Spec, StackName, Timestamp};
 
-use super::stacks::{is_shared, namespace, own_basis, prepare, merged_spec};
 use super::packages::{check_possessed, check_stored, unsent};
 use super::secrets::{check_telemetry, resolved};
+use super::stacks::{is_shared, merged_spec, namespace, own_basis, prepare};
 use crate::http::app::{App, outdated, settle};
 use crate::http::auth::sender::Sender;
 use crate::http::blocking::may_block;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use axum::http::Uri;
-use icefield_api::{ApplyRequest, Stack, ErrorBody, ErrorCode, HistoryEntry, PlanBasis, Releases, SCHEMA};
+use icefield_api::{ApplyRequest, ErrorBody, ErrorCode, HistoryEntry, PlanBasis, Releases, SCHEMA, Stack};
 use icefield_cluster::State as Agreed;
 use icefield_cluster::state::{Author, GitRejection, Rejection};
-use icefield_spec::{StackName, Name, Spec};
+use icefield_spec::{Name, Spec, StackName};
 
 use super::specs::{checked, invalid};
 use crate::http::app::App;
@@ -61,7 +61,9 @@ fn check_team_part(stack: &Stack, spec: &Spec) -> Result<(), ApiError> {
     let name = &stack.name;
     check_variables(&stack.variables)?;
     if *spec != spec.clone().into_workloads() {
-        let message = format!("{name} may declare only services, jobs and log sinks; everything else belongs in the fleet's spec");
+        let message = format!(
+            "{name} may declare only services, jobs and log sinks; everything else belongs in the fleet's spec"
+        );
         return Err(ApiError::new(ErrorCode::InvalidSpec, message));
     }
     let workloads = spec.workloads().into_iter();
@@ -109,7 +111,8 @@ pub(crate) fn merged_spec(state: &Agreed, request: &ApplyRequest, author: Option
     let details: Vec<String> =
         taken.take(MAX_LISTED).map(|(name, owner)| format!("{name} is in {}", StackName::describe(owner))).collect();
     if !details.is_empty() && !request.take_over {
-        let message = "another stack already owns these; rename them, or move them here with `icefield apply --take-over`";
+        let message =
+            "another stack already owns these; rename them, or move them here with `icefield apply --take-over`";
         return Err(ErrorBody { code: ErrorCode::Conflict, message: message.into(), details }.into());
     }
     checked(state.with_part(request.part(), request.spec.clone()).map_err(Rejection::from)?, request.part())

@@ -80,7 +80,9 @@ pub(crate) async fn create_join_token(
     let JoinTokenRequest { id, hash, role, name, pool, ttl } = body.parse().await?;
     if let Some(pool) = &pool {
         if role != JoinRole::Node || name.is_some() || pool.limit == 0 {
-            return Err(ApiError::invalid("a pool token must allow at least one node and cannot be bound to a node name"));
+            return Err(ApiError::invalid(
+                "a pool token must allow at least one node and cannot be bound to a node name",
+            ));
         }
         if !app.state().await?.spec.as_ref().is_some_and(|spec| spec.pools.contains_key(&pool.name)) {
             return Err(Rejection::from(TrustRejection::NoPool(pool.name.clone())).into());

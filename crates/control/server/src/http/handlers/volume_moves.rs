@@ -65,12 +65,14 @@ async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<Volum
     let to = node.clone();
     let inspect =
         move |state: &icefield_cluster::State, _: Option<&Observations>| view::movable_volumes(state, &whose, &to);
-    let MovableVolumes { replica, from, ids } = app.inspect(Arc::clone(&state), inspect).await?.map_err(ApiError::from)?;
+    let MovableVolumes { replica, from, ids } =
+        app.inspect(Arc::clone(&state), inspect).await?.map_err(ApiError::from)?;
     let measure = async |node: &Name| {
         let mut total = VolumeSize { size: Bytes::default(), free: Bytes::default() };
         for id in &ids {
             let agent = AgentClient::of(app, &state, node)?;
-            let VolumeSize { size, free } = agent.json(&format!("/v1/volumes/{id}"), RESPONSE_TIMEOUT, MAX_RESPONSE_BYTES).await?;
+            let VolumeSize { size, free } =
+                agent.json(&format!("/v1/volumes/{id}"), RESPONSE_TIMEOUT, MAX_RESPONSE_BYTES).await?;
             total = VolumeSize { size: Bytes::new(total.size.get().saturating_add(size.get())), free };
         }
         Ok::<_, ApiError>(total)

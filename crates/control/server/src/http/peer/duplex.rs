@@ -61,7 +61,10 @@ async fn local_response(app: &Arc<App>, route: &Route, request: Request) -> Resu
     if !is_retryable(response.headers()) {
         return Ok(response);
     }
-    Err(ApiError::new(ErrorCode::Unavailable, "cannot open the heartbeat stream; send a single heartbeat to get the reason"))
+    Err(ApiError::new(
+        ErrorCode::Unavailable,
+        "cannot open the heartbeat stream; send a single heartbeat to get the reason",
+    ))
 }
 
 async fn leader_response(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, ApiError> {

@@ -60,7 +60,8 @@ pub(super) async fn notify(app: &Arc<App>) {
             && let Ok(state) = app.state().await
             && let Ok(status) = app.status(state).await
         {
-            let is_measured = app.leader_state.inspect(|seen| seen.has_findings(FindingSource::Metrics)).await == Ok(true);
+            let is_measured =
+                app.leader_state.inspect(|seen| seen.has_findings(FindingSource::Metrics)).await == Ok(true);
             debounce.update(status.conditions, is_measured, Instant::now());
             firing.send_replace(debounce.firing());
         }
@@ -112,8 +113,13 @@ pub(super) async fn ping(app: &Arc<App>) {
         if app.state().await.is_ok() {
             let sent = app.monitoring.outside.post(app, &switch, &switch.url, b"{}".to_vec()).await;
             if !is_failing && let Err(error) = &sent {
-                add_event(app, EventKind::Alert, "alerts".into(), format!("cannot ping the dead man's switch: {error}"))
-                    .await;
+                add_event(
+                    app,
+                    EventKind::Alert,
+                    "alerts".into(),
+                    format!("cannot ping the dead man's switch: {error}"),
+                )
+                .await;
             }
             is_failing = sent.is_err();
         }

@@ -29,8 +29,9 @@ fn millis(seconds: u32) -> Millis {
 /// Returns the forecast for a service.
 pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> Result<Forecast, ApiError> {
     let Some(auto) = &service.autoscale else {
-        let message =
-            format!("{name} has a fixed number of replicas; `icefield service replay {name}` shows what auto() would do");
+        let message = format!(
+            "{name} has a fixed number of replicas; `icefield service replay {name}` shows what auto() would do"
+        );
         return Err(ApiError::new(ErrorCode::Conflict, message));
     };
     let autoscaler =
@@ -102,12 +103,7 @@ fn expected_trace(profile: &Profile, need: Option<f32>, (now, step): (u32, u32),
 }
 
 /// Returns the maximum number of replicas that a service with `replicas` is expected to have within `ahead` seconds.
-pub(in crate::monitoring) fn max_replicas(
-    autoscaler: &Autoscaler,
-    replicas: u32,
-    time: (u32, u32),
-    ahead: u32,
-) -> u32 {
+pub(in crate::monitoring) fn max_replicas(autoscaler: &Autoscaler, replicas: u32, time: (u32, u32), ahead: u32) -> u32 {
     let Some(profile) = &autoscaler.lessons.profile else { return replicas };
     let trace = expected_trace(profile, autoscaler.need, time, ahead.min(seconds(autoscaler.auto.day)));
     changes(autoscaler, &trace, replicas).map(|(_, replicas)| replicas).fold(replicas, u32::max)

@@ -372,7 +372,9 @@ async fn drift_is_reported_and_corrected_unless_the_profile_was_changed() {
         .status();
     assert!(set.unwrap().success());
     switch("v1");
-    let someone = |report: &SystemReport| report.drift.iter().any(|drift| drift.starts_with("the system profile was manually set"));
+    let someone = |report: &SystemReport| {
+        report.drift.iter().any(|drift| drift.starts_with("the system profile was manually set"))
+    };
     running.until(true, someone).await;
     assert_eq!(resolve_link(&host.path("run/current-system")), host.system("v1"));
 }

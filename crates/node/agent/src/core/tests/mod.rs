@@ -10,7 +10,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use icefield_api::{Exit, ReplicaState};
-use icefield_plan::{Epoch, NodeConfig, NODE_CONFIG_SCHEMA, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId, VolumeId};
+use icefield_plan::{
+    Epoch, NODE_CONFIG_SCHEMA, NodeConfig, PlannedReplica, PlannedUnit, PlannedVolume, ReplicaId, VolumeId,
+};
 use icefield_runtime::launch::Incarnation;
 use icefield_runtime::time::Moment;
 use icefield_spec::{Bytes, Cpu, Health, Millis, Port, Probe, RestartPolicy, Run, Unit};
@@ -212,5 +214,8 @@ fn an_adopted_run_keeps_its_volumes() {
     assert!(earlier.is_of(&node_config, &node_config.replicas[&"db/0".parse::<ReplicaId>().unwrap()]));
     let volume = PlannedVolume { id: VolumeId::derive(&0), epoch: Epoch::FIRST, preparation: None };
     node_config.replicas.values_mut().for_each(|replica| replica.volumes = [(name("data"), volume.clone())].into());
-    assert!(!earlier.is_of(&node_config, &node_config.replicas[&"db/0".parse::<ReplicaId>().unwrap()]), "those are another one's");
+    assert!(
+        !earlier.is_of(&node_config, &node_config.replicas[&"db/0".parse::<ReplicaId>().unwrap()]),
+        "those are another one's"
+    );
 }

@@ -39,7 +39,10 @@ impl CommandSink {
         let user = self.user.map(|user| user.to_string()).unwrap_or_default();
         // The shim is not killed with this task, because it still has to kill what the program has started.
         let mut command = Command::new(shim);
-        command.args(shim_arguments).args(["bounded", &Self::EXIT_TIMEOUT.as_millis().to_string(), &user]).args(&self.command);
+        command
+            .args(shim_arguments)
+            .args(["bounded", &Self::EXIT_TIMEOUT.as_millis().to_string(), &user])
+            .args(&self.command);
         command.env_clear().envs(&self.environment).current_dir("/").process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let begun = Instant::now();

@@ -66,8 +66,8 @@ impl HttpSink {
         });
         let mut headers = HeaderMap::new();
         for (name, value) in texts.chain(secrets) {
-            let value =
-                value.ok_or_else(|| Failure::new(format!("invalid value for the header {name}: must be plain text")))?;
+            let value = value
+                .ok_or_else(|| Failure::new(format!("invalid value for the header {name}: must be plain text")))?;
             let name = HeaderName::try_from(name).map_err(|error| Failure::new(error.to_string()))?;
             headers.insert(name, value);
         }

@@ -128,8 +128,10 @@ async fn settings_that_need_root_are_reported() {
 
 async fn root_has_only_the_declared_capabilities() {
     let fixture = node(&[Privilege::User("root".parse().unwrap())]).await;
-    let mut unit =
-        reporting_unit("id -u; grep -E 'Cap(Eff|Bnd)' /proc/self/status | tr -d '\\t'", json!({"capabilities": ["KILL"]}));
+    let mut unit = reporting_unit(
+        "id -u; grep -E 'Cap(Eff|Bnd)' /proc/self/status | tr -d '\\t'",
+        json!({"capabilities": ["KILL"]}),
+    );
     unit.user = Some("root".parse().unwrap());
     fixture.want(1, &[("web/0", &unit)]);
     assert_eq!(result(&fixture, "web/0").await, "0\nCapEff:0000000000000020\nCapBnd:0000000000000020\nend\n");

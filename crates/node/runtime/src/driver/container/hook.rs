@@ -129,7 +129,8 @@ impl<'a> NetworkSetup<'a> {
         {
             resolver.serve(udp.into(), tcp.into())?;
         }
-        let pid = Pid::from_raw(i32::from_ne_bytes(pid)).ok_or_else(|| io::Error::other("the container's network hook failed"))?;
+        let pid = Pid::from_raw(i32::from_ne_bytes(pid))
+            .ok_or_else(|| io::Error::other("the container's network hook failed"))?;
         if self.is_in_user_space {
             self.running =
                 Some(UserNetwork::start(&container.podman.path, pid, Tap::Configured, &self.forwards).await?);
@@ -158,7 +159,8 @@ fn call_monitor(directory: &Path, is_local: bool) -> io::Result<()> {
     std::env::set_current_dir(directory)?;
     let mut monitor = UnixStream::connect(SOCKET).context("reach the monitor")?;
     let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
-    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).context("enter the container's network namespace")?;
+    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
+        .context("enter the container's network namespace")?;
     if is_local {
         netlink::share_loopback()?
     } else {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use icefield_cgroup::{oom_kills, max_tasks, path_for_runtime, prepare_for_runtime, with_subgroups};
+use icefield_cgroup::{max_tasks, oom_kills, path_for_runtime, prepare_for_runtime, with_subgroups};
 use icefield_spec::{Stop, StopTarget};
 use rustix::mount::{MountPropagationFlags, mount_bind_recursive, mount_change};
 use rustix::process::{Pid, Signal, WaitStatus, pidfd_send_signal, setpriority_process};

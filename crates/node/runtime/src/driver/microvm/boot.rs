@@ -94,11 +94,15 @@ impl BootFiles {
             let file = only_file(&package_directory(host, package)?)?;
             file.ok_or_else(|| io::Error::other(format!("its {what} is not a single file")))
         };
-        self.kernel = single("kernel", machine.kernel.as_ref().ok_or_else(|| io::Error::other("the virtual machine has no kernel"))?)?;
+        self.kernel = single(
+            "kernel",
+            machine.kernel.as_ref().ok_or_else(|| io::Error::other("the virtual machine has no kernel"))?,
+        )?;
         self.initrd = machine.initrd.as_ref().map(|initrd| single("initrd", initrd)).transpose()?;
         if let Some(root) = &machine.root {
             let directory = package_directory(host, root)?;
-            self.root = Some(only_file(&directory)?.unwrap_or_else(|| self.generated_from(host, Source::Package(directory))));
+            self.root =
+                Some(only_file(&directory)?.unwrap_or_else(|| self.generated_from(host, Source::Package(directory))));
             self.cmdline = "root=/dev/vda rw".into();
         }
         Ok(())

@@ -53,7 +53,9 @@ pub(super) fn generate(host: &DriverHost, file: &Path, source: &Source) -> io::R
     write_atomically(host, file, |draft| match source {
         Source::Tools(program) => tools_disk(host, program, draft).context("create the guest tools disk"),
         Source::Copy(what, from) => fs::copy(&from.path, draft).map(drop).context(format_args!("copy the {what}")),
-        Source::Package(directory) => directory_disk(host, directory, draft, "").context("create a disk from the package"),
+        Source::Package(directory) => {
+            directory_disk(host, directory, draft, "").context("create a disk from the package")
+        }
         Source::Image(image) => image_disk(host, image, draft),
     })
 }
@@ -98,7 +100,11 @@ pub(super) fn delete_unused(host: &DriverHost) {
 fn directory_disk(host: &DriverHost, directory: &Path, disk: &Path, label: &str) -> io::Result<()> {
     File::create(disk)?.set_len(DISK_SIZE)?;
     let mut command = Command::new(host.tool("mke2fs")?);
-    run_tool_on(&host.dirs.machines(), command.args(["-L", label]).args(MKE2FS_OPTIONS).arg(directory).arg(disk), TIMEOUT)
+    run_tool_on(
+        &host.dirs.machines(),
+        command.args(["-L", label]).args(MKE2FS_OPTIONS).arg(directory).arg(disk),
+        TIMEOUT,
+    )
 }
 
 fn image_disk(host: &DriverHost, image: &NodeImage, disk: &Path) -> io::Result<()> {

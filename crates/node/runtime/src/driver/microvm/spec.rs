@@ -141,8 +141,8 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
         Run::Microvm(machine) => (None, Some(machine.ready.clone().unwrap_or_else(|| Microvm::READY.to_owned()))),
         _ => return Err(StartError::permanent("the unit is not a virtual machine")),
     };
-    let channel =
-        channel().map_err(|error| StartError::retryable(format!("no free port for the guest's control channel: {error}")))?;
+    let channel = channel()
+        .map_err(|error| StartError::retryable(format!("no free port for the guest's control channel: {error}")))?;
     let mut resolver = sandbox::resolver(host, launch);
     // The guest has a 127.0.0.1 of its own, and reaches that of the node by its router.
     if let Some(resolver) = resolver.as_mut().filter(|resolver| resolver.upstream.ip() == Ipv4Addr::LOCALHOST) {

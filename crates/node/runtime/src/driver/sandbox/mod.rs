@@ -93,7 +93,8 @@ pub(super) fn host_name(launch: &Launch<'_>) -> String {
 
 /// Returns the directory of a package on this node.
 pub(super) fn package_directory(host: &DriverHost, package: &Package) -> io::Result<PathBuf> {
-    let stored = package.stored().ok_or_else(|| io::Error::other("the package has not been uploaded to the cluster"))?;
+    let stored =
+        package.stored().ok_or_else(|| io::Error::other("the package has not been uploaded to the cluster"))?;
     Ok(host.dirs.packages().path(stored.base_name()))
 }
 

@@ -78,7 +78,8 @@ pub(crate) fn monitor_main(
 impl Monitor {
     fn new(progress: RunProgress, supervisor: &str) -> io::Result<Self> {
         let listen = |signal: Signal| unix::signal(SignalKind::from_raw(signal.as_raw()));
-        let reloads = RELOAD_SIGNALS.into_iter().map(|signal| Ok((signal, listen(signal)?))).collect::<io::Result<_>>()?;
+        let reloads =
+            RELOAD_SIGNALS.into_iter().map(|signal| Ok((signal, listen(signal)?))).collect::<io::Result<_>>()?;
         let abandoned = listen(Signal::QUIT)?;
         // SIGKILL would leave the children running, and a singleton without its fence.
         set_parent_process_death_signal(Some(Signal::QUIT))?;

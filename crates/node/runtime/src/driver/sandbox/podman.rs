@@ -188,10 +188,5 @@ fn memory_directory(dirs: &DataDir) -> io::Result<PathBuf> {
     let made = directories
         .map(|directory| directory.join(&name))
         .find(|directory| DirBuilder::new().mode(0o700).create(directory).is_ok());
-    made.ok_or_else(|| {
-        io::Error::other(format!(
-            "neither {} is a writable tmpfs",
-            TMPFS_PATHS.join(" nor ")
-        ))
-    })
+    made.ok_or_else(|| io::Error::other(format!("neither {} is a writable tmpfs", TMPFS_PATHS.join(" nor "))))
 }

@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_placement::{Schedulability, Host};
+use icefield_placement::{Host, Schedulability};
 use icefield_spec::{Bytes, Cpu, Name, PortRange, Reserve};
 use proptest::collection::btree_set;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-use icefield_placement::{Schedulability, Assignment, Demand, Engine, Host, Objective, ReplicaId, Solution};
+use icefield_placement::{Assignment, Demand, Engine, Host, Objective, ReplicaId, Schedulability, Solution};
 use icefield_spec::{Name, Quota, ServiceName};
 use proptest::collection::vec;
 use proptest::option;

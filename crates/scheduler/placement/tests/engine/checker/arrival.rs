@@ -1,6 +1,6 @@
 //! The rules that apply only to replicas that arrive on a node.
 
-use icefield_placement::{Schedulability, Demand, Host, ReplicaId};
+use icefield_placement::{Demand, Host, ReplicaId, Schedulability};
 use icefield_spec::{Name, Rules};
 
 use super::{demand_of, label_of, need, placed, resources};
@@ -82,7 +82,8 @@ fn skew_violations(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
 /// Returns the labels by which `node` is not near the service's other replicas, if the service has self-affinity.
 fn self_affinity_violations(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
     let demands = fleet.services[&id.service].iter().filter(|demand| !demand.indexes.is_empty());
-    let own = demands.flat_map(|demand| &demand.rules.affinity).filter(|affinity_rule| affinity_rule.service == id.service);
+    let own =
+        demands.flat_map(|demand| &demand.rules.affinity).filter(|affinity_rule| affinity_rule.service == id.service);
     let near = |label: &str| {
         let same = |other: &Name| label_of(fleet, other, label) == label_of(fleet, node, label);
         placed(fleet, &id.service).filter(|(_, at)| same(&at.node)).count()

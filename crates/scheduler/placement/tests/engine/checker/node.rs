@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use icefield_placement::{Schedulability, Assignment, Demand, Host, ReplicaId};
+use icefield_placement::{Assignment, Demand, Host, ReplicaId, Schedulability};
 use icefield_spec::Port;
 
 use super::{demand_of, limit, need, resources};

@@ -59,7 +59,10 @@ fn reach(fleet: &Fleet, service: &ServiceName, label: &str) -> usize {
 }
 
 /// Returns the services that have anti-affinity with `service`, each with its rule. Either side may declare it.
-fn anti_affinities<'a>(fleet: &'a Fleet, service: &'a ServiceName) -> impl Iterator<Item = (ServiceName, &'a Affinity)> {
+fn anti_affinities<'a>(
+    fleet: &'a Fleet,
+    service: &'a ServiceName,
+) -> impl Iterator<Item = (ServiceName, &'a Affinity)> {
     let says = |demand: &&Demand| !demand.indexes.is_empty();
     fleet.services.iter().flat_map(move |(name, demands)| {
         let affinities = demands.iter().filter(says).flat_map(|demand| &demand.rules.anti_affinity);

@@ -1,6 +1,6 @@
 //! Changes to nodes and to the replicas on them.
 
-use icefield_placement::{Schedulability, Host};
+use icefield_placement::{Host, Schedulability};
 use icefield_spec::PortRange;
 
 use super::amount;

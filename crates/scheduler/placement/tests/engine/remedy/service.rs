@@ -40,7 +40,9 @@ pub(super) fn change(fleet: &mut Fleet, replica: &ReplicaId, words: &[&str]) -> 
         }
         ["drop", "affinity", other] => {
             let own = fleet.services.get_mut(&replica.service).unwrap().iter_mut();
-            own.for_each(|demand| demand.rules.affinity.retain(|affinity_rule| affinity_rule.service.as_str() != other));
+            own.for_each(|demand| {
+                demand.rules.affinity.retain(|affinity_rule| affinity_rule.service.as_str() != other)
+            });
         }
         ["drop", "anti_affinity", other] => apart(fleet, &replica.service, other),
         ["drop", "anti_affinity", other, "of", owner] => apart(fleet, &name(owner), other),
@@ -95,5 +97,6 @@ fn port_of(text: &str) -> Port {
 /// Drops the `anti_affinity` rules of `owner` about `other`.
 fn apart(fleet: &mut Fleet, owner: &ServiceName, other: &str) {
     let demands = fleet.services.get_mut(owner).unwrap().iter_mut();
-    demands.for_each(|demand| demand.rules.anti_affinity.retain(|affinity_rule| affinity_rule.service.as_str() != other));
+    demands
+        .for_each(|demand| demand.rules.anti_affinity.retain(|affinity_rule| affinity_rule.service.as_str() != other));
 }

@@ -3,27 +3,18 @@
 mod view;
 
 use std::path::PathBuf;
-use icefield_command::paint::style;
-use icefield_command::CommandError;
-use icefield_fleet::cloud::Survey;
-use icefield_fleet::cloud::Steps;
-use icefield_fleet::cloud::Clusters;
-use icefield_fleet::cloud::MemberStates;
-use icefield_fleet::cloud::ApplyOptions;
-use icefield_fleet::cloud::Project;
+
 use clap::Args;
-use icefield_spec::Millis;
-use icefield_spec::Name;
+use icefield_command::CommandError;
+use icefield_command::paint::style;
+use icefield_fleet::cloud::{ApplyOptions, Clusters, MemberStates, Project, Steps, Survey};
+use icefield_spec::{Millis, Name};
+
 use super::seed::SshKeyArgs;
-use crate::args::ClusterArgs;
-use crate::args::JsonArgs;
-use crate::args::SourceArgs;
+use crate::args::{ClusterArgs, JsonArgs, SourceArgs};
 use crate::commands::apply::confirmed;
 use crate::output;
-use crate::source::Evaluated;
-use crate::source::Source;
-
-
+use crate::source::{Evaluated, Source};
 
 /// The options that both commands have.
 #[derive(Debug, Args)]
@@ -80,7 +71,9 @@ pub(super) struct CloudApplyArgs {
 }
 
 impl CloudArgs {
-fn project<'a>(&self, file: &'a Evaluated) -> Result<Project<'a>, CommandError> { Project::open(&file.spec, &file.infrastructure, self.terraform.as_deref()) }
+    fn project<'a>(&self, file: &'a Evaluated) -> Result<Project<'a>, CommandError> {
+        Project::open(&file.spec, &file.infrastructure, self.terraform.as_deref())
+    }
 }
 
 pub(super) fn plan(cluster: &ClusterArgs, arguments: &CloudPlanArgs) -> Result<u8, CommandError> {
@@ -107,12 +100,13 @@ pub(super) fn plan(cluster: &ClusterArgs, arguments: &CloudPlanArgs) -> Result<u
 pub(super) fn apply(cluster: &ClusterArgs, arguments: &CloudApplyArgs) -> Result<(), CommandError> {
     let file = Source::find(&arguments.cloud.source)?.load()?;
     let CloudApplyArgs { force, parallel, timeout, no_wait, .. } = *arguments;
-let options = ApplyOptions { force, parallel, timeout, no_wait, keys: arguments.keys.read()? };
+    let options = ApplyOptions { force, parallel, timeout, no_wait, keys: arguments.keys.read()? };
     let project = arguments.cloud.project(&file)?;
     let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref(), &output::Terminal)?;
     let mut survey = Survey::take(&project, &arguments.cloud.replace)?;
     loop {
-        let member_states = clusters.member_states(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>())?;
+        let member_states =
+            clusters.member_states(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>())?;
         output::print(&view::text(&project, &survey, &member_states))?;
         let steps = Steps {
             project: &project,

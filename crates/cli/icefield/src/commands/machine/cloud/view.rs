@@ -2,24 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+
 use icefield_command::paint::style;
-use icefield_fleet::cloud::Survey;
-use icefield_fleet::cloud::machine_names;
-use icefield_fleet::cloud::MemberState;
-use icefield_fleet::cloud::MemberStates;
-use icefield_fleet::cloud::Project;
-use icefield_fleet::cloud::names;
-use icefield_infra::MachineAddress;
-use icefield_infra::Role;
-use icefield_provision::terraform::Action;
-use icefield_provision::terraform::Change;
+use icefield_fleet::cloud::{MemberState, MemberStates, Project, Survey, machine_names, names};
+use icefield_infra::{MachineAddress, Role};
+use icefield_provision::terraform::{Action, Change};
 use icefield_spec::Name;
-use serde_json::Value;
-use serde_json::json;
+use serde_json::{Value, json};
+
 use crate::render::count;
-
-
-
 
 /// Returns the machines that are kept but are not members of their cluster.
 fn strays<'a>(survey: &'a Survey, member_states: &MemberStates) -> Vec<&'a Name> {
@@ -79,7 +70,8 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, member_states: &Membe
         survey.machines().filter(|(_, change)| change.action != Action::Create).map(|(machine, _)| &machine.node);
     let unknown = names(existing.filter(|node| member_states.get(*node) == Some(&MemberState::Unknown)));
     if !unknown.is_empty() {
-        let _ = writeln!(text, "{} billed, but their Kubernetes cluster is unreachable: {unknown}", style("!").yellow());
+        let _ =
+            writeln!(text, "{} billed, but their Kubernetes cluster is unreachable: {unknown}", style("!").yellow());
     }
     if project.infrastructure.backend.is_none() && survey.has_changes() {
         let _ = writeln!(text, "the state is in {}", project.directory.display());
@@ -124,4 +116,3 @@ pub(super) fn json(survey: &Survey, member_states: &MemberStates) -> Value {
         "not_joined": strays(survey, member_states),
     })
 }
-

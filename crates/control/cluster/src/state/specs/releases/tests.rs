@@ -87,10 +87,9 @@ fn a_team_has_its_environments_and_not_those_of_a_team_with_a_longer_name() {
         let subject = String::new();
         let author = Some(Author { at: time(5), who, from, operation, subject, namespaces });
         let version = sample.state.version.next();
-        let applied = sample.state.apply(
-            version,
-            Proposal { command: declare(stack, "a", false), request: None, author, clock_error: None },
-        );
+        let applied = sample
+            .state
+            .apply(version, Proposal { command: declare(stack, "a", false), request: None, author, clock_error: None });
         assert_eq!(matches!(applied, Applied::Done(_)), is_allowed, "{stack}: {applied:?}");
     }
     assert_eq!(
