@@ -214,7 +214,8 @@ proptest! {
     #[test]
     fn nothing_is_lost_or_doubled(steps in steps()) {
         let mut node = Node::new();
-        let (mut written, mut sent) = (String::new(), String::new());
+        let mut written = String::new();
+        let mut sent = String::new();
         for step in steps {
             match step {
                 TestStep::Write(text) => {
