@@ -7,7 +7,7 @@ use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::exit_code::{FAILED, INTERRUPTED, UNFINISHED};
 use icefield_command::paint::style;
-use icefield_command::rollout::{StatusFollower, service_progress};
+use icefield_command::rollout::{StatusFollower, Unfinished, service_progress};
 use icefield_spec::{Millis, ServiceName};
 
 use crate::render::LiveText;
@@ -47,8 +47,7 @@ pub(crate) enum WaitState {
 impl WaitState {
     /// Returns `Waiting` with what the service waits for.
     pub(crate) fn in_progress(service: &ServiceStatus) -> Self {
-        let line = service_progress(service, 0).and_then(Result::ok);
-        Self::Waiting(line.unwrap_or_else(|| service.name.to_string()))
+        match service_progress(service, 0) { Some(Unfinished::Waiting(line)) => Self::Waiting(line), _ => Self::Waiting(service.name.to_string()) }
     }
 }
 

@@ -34,34 +34,34 @@ pub fn progress(status: &Status, revision: &Revision, allow_unplaced: bool) -> P
         let without_place = if allow_unplaced { fits_nowhere(service) } else { 0 };
         unplaceable += without_place;
         match service_progress(service, without_place) {
-            Some(Ok(line)) => {
+            Some(Unfinished::Waiting(line)) => {
                 let phase = service.rollout.as_ref().and_then(|rollout| rollout.phase);
                 following += usize::from(phase == Some(RolloutPhase::Waiting));
                 asking += usize::from(service.rollout.as_ref().is_some_and(needs_approval));
                 waiting.push(line);
             }
-            Some(Err(line)) => failed.push(line),
+            Some(Unfinished::Failed(line)) => failed.push(line),
             None => {}
         }
     }
     for base in &status.bases {
         match base_progress(base) {
-            Some(Ok(line)) => {
+            Some(Unfinished::Waiting(line)) => {
                 following += usize::from(base.rollout.phase == Some(RolloutPhase::Waiting));
                 asking += usize::from(needs_approval(&base.rollout));
                 waiting.push(line);
             }
-            Some(Err(line)) => failed.push(line),
+            Some(Unfinished::Failed(line)) => failed.push(line),
             None => {}
         }
     }
     for job in status.jobs.iter().filter(|job| job.schedule.is_none() && !job.succeeded) {
         match job_progress(job) {
-            Ok(line) => {
+            Unfinished::Waiting(line) => {
                 following += usize::from(job.awaits_dependency);
                 waiting.push(line);
             }
-            Err(line) => failed.push(line),
+            Unfinished::Failed(line) => failed.push(line),
         }
     }
     Tally { waiting, asking, following, failed }.progress(unplaceable)
@@ -107,9 +107,18 @@ fn needs_approval(rollout: &RolloutStatus) -> bool {
     rollout.paused || (rollout.phase == Some(RolloutPhase::Held) && rollout.message.contains("rollout promote"))
 }
 
-/// Returns what a service waits for (`Ok`), or why it has failed (`Err`); `None` if it is up to date. `without_place` is the number of
+/// The state of a service, base or job that is not up to date, with a line for the user.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Unfinished {
+    /// It is still in progress.
+    Waiting(String),
+    /// It has failed.
+    Failed(String),
+}
+
+/// Returns what a service waits for, or why it has failed; `None` if it is up to date. `without_place` is the number of
 /// unschedulable replicas and are not waited for.
-pub fn service_progress(service: &ServiceStatus, without_place: usize) -> Option<Result<String, String>> {
+pub fn service_progress(service: &ServiceStatus, without_place: usize) -> Option<Unfinished> {
     let name = &service.name;
     if let Some(rollout) = &service.rollout {
         if let Some(restarted) = rollout.restarted {
@@ -117,15 +126,15 @@ pub fn service_progress(service: &ServiceStatus, without_place: usize) -> Option
             if !rollout.message.is_empty() {
                 progress += &format!(", {}", rollout.message);
             }
-            return Some(Ok(progress + &since(rollout)));
+            return Some(Unfinished::Waiting(progress + &since(rollout)));
         }
         match rollout.state {
-            RolloutState::Failed => return Some(Err(format!("{name}: {}", rollout.message))),
+            RolloutState::Failed => return Some(Unfinished::Failed(format!("{name}: {}", rollout.message))),
             RolloutState::RolledBack => {
-                return Some(Err(format!("{name}: rolled back, because {}", rollout.message)));
+                return Some(Unfinished::Failed(format!("{name}: rolled back, because {}", rollout.message)));
             }
             RolloutState::RollingBack => {
-                return Some(Ok(format!("{name}: rolling back, because {}{}", rollout.message, since(rollout))));
+                return Some(Unfinished::Waiting(format!("{name}: rolling back, because {}{}", rollout.message, since(rollout))));
             }
             RolloutState::Progressing | RolloutState::Done | RolloutState::Superseded => {}
         }
@@ -162,26 +171,26 @@ pub fn service_progress(service: &ServiceStatus, without_place: usize) -> Option
     } else if let Some(rollout) = rollout {
         line.push_str(&format!(", {}{}", rollout.message, since(rollout)));
     }
-    Some(Ok(line))
+    Some(Unfinished::Waiting(line))
 }
 
-/// Returns what a base waits for (`Ok`), or why it has failed (`Err`); `None` if its nodes are up to date.
-fn base_progress(base: &BaseStatus) -> Option<Result<String, String>> {
+/// Returns what a base waits for, or why it has failed; `None` if its nodes are up to date.
+fn base_progress(base: &BaseStatus) -> Option<Unfinished> {
     let name = &base.name;
     let rollout = &base.rollout;
     match base.outcome() {
         RolloutState::Done | RolloutState::Superseded if base.pending == 0 => None,
-        RolloutState::Failed => Some(Err(format!("base {name}: {}", rollout.message))),
-        RolloutState::RolledBack => Some(Err(format!("base {name}: rolled back, because {}", rollout.message))),
+        RolloutState::Failed => Some(Unfinished::Failed(format!("base {name}: {}", rollout.message))),
+        RolloutState::RolledBack => Some(Unfinished::Failed(format!("base {name}: rolled back, because {}", rollout.message))),
         RolloutState::RollingBack => {
-            Some(Ok(format!("base {name}: rolling back, because {}{}", rollout.message, since(rollout))))
+            Some(Unfinished::Waiting(format!("base {name}: rolling back, because {}{}", rollout.message, since(rollout))))
         }
         RolloutState::Progressing | RolloutState::Done | RolloutState::Superseded => {
             let done = base.updated;
             let all = base.desired;
             let system = base.system.short();
             let waits = if rollout.message.is_empty() { String::new() } else { format!(", {}", rollout.message) };
-            Some(Ok(format!("base {name}: {done}/{all} nodes with {system}{waits}{}", since(rollout))))
+            Some(Unfinished::Waiting(format!("base {name}: {done}/{all} nodes with {system}{waits}{}", since(rollout))))
         }
     }
 }
@@ -195,19 +204,19 @@ fn since(rollout: &RolloutStatus) -> String {
     }
 }
 
-/// Returns what a job that has not succeeded waits for (`Ok`), or why it has failed (`Err`).
-fn job_progress(job: &JobStatus) -> Result<String, String> {
+/// Returns what a job that has not succeeded waits for, or why it has failed.
+fn job_progress(job: &JobStatus) -> Unfinished {
     let name = &job.name;
     match (&job.run, &job.last) {
-        (Some(run), _) => Ok(match (&job.message, run.open().and_then(|attempt| attempt.node.as_ref())) {
+        (Some(run), _) => Unfinished::Waiting(match (&job.message, run.open().and_then(|attempt| attempt.node.as_ref())) {
             (Some(message), _) => format!("job {name}: {message}"),
             (None, Some(node)) => format!("job {name}: runs on {node}"),
             (None, None) => format!("job {name}: is being scheduled"),
         }),
         (None, Some(last)) if last.revision == job.revision && last.outcome == Some(RunOutcome::Failed) => {
-            Err(format!("job {name}: {}", last.message))
+            Unfinished::Failed(format!("job {name}: {}", last.message))
         }
-        (None, _) => Ok(format!("job {name}: has not started")),
+        (None, _) => Unfinished::Waiting(format!("job {name}: has not started")),
     }
 }
 

@@ -189,7 +189,7 @@ impl Pipeline<'_> {
                 let is_new = is_rolling && replica.revision == Some(service.revision);
                 is_new && matches!(replica.state, ReplicaState::Failed | ReplicaState::CrashLoop)
             });
-            let is_failed = has_failed && matches!(service_progress(service, 0), Some(Err(_)));
+            let is_failed = has_failed && matches!(service_progress(service, 0), Some(Unfinished::Failed(_)));
             let worst = service.replicas.iter().min_by_key(|replica| replica.state == ReplicaState::Healthy);
             let replica = if is_failed { crashed.or(worst) } else { crashed };
             Some((&service.name, replica?.index, None))

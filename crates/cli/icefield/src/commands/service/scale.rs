@@ -1,7 +1,7 @@
 use clap::Args;
 use icefield_api::{RolloutState, ScaleRequest, ServiceStatus};
 use icefield_command::CommandError;
-use icefield_command::rollout::service_progress;
+use icefield_command::rollout::{Unfinished, service_progress};
 use icefield_spec::ServiceName;
 
 use crate::args::ClusterArgs;
@@ -75,7 +75,7 @@ fn scale_state(service: &ServiceStatus, allow_unplaced: bool) -> WaitState {
     match service_progress(service, without_place) {
         None => WaitState::Done(format!("{} of {} are healthy", service.healthy, service.name)),
         _ if is_over => WaitState::Done(format!("{} of {} are healthy", service.healthy, service.name)),
-        Some(Ok(line)) => WaitState::Waiting(line),
-        Some(Err(line)) => WaitState::Failed(line),
+        Some(Unfinished::Waiting(line)) => WaitState::Waiting(line),
+        Some(Unfinished::Failed(line)) => WaitState::Failed(line),
     }
 }
