@@ -116,7 +116,7 @@ impl Scenario {
             wait_for(&format!("the cron job's run of minute {}", self.next_tick), || {
                 let JobHistory { runs } = self.fleet.operator().query("job history shop/tick")?;
                 let mut succeeded = runs.iter().filter(|run| run.outcome.as_deref() == Some("succeeded"));
-                if succeeded.any(|run| run.asked / 60_000 == self.next_tick) {
+                if succeeded.any(|run| run.requested / 60_000 == self.next_tick) {
                     Ok(())
                 } else {
                     Err(format!("{runs:?}"))

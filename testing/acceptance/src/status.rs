@@ -102,7 +102,6 @@ pub(crate) struct Members {
 pub(crate) struct Member {
     pub(crate) api: String,
     pub(crate) voter: bool,
-    #[serde(rename = "reachable")]
     pub(crate) reachable: bool,
 }
 
@@ -128,6 +127,6 @@ pub(crate) struct JobHistory {
 #[derive(Debug, Deserialize)]
 pub(crate) struct JobRun {
     /// Unix time, in milliseconds.
-    pub(crate) asked: u64,
+    pub(crate) requested: u64,
     pub(crate) outcome: Option<String>,
 }

@@ -31,7 +31,7 @@ pub(super) fn rollback(Scenario { app, fleet, .. }: &mut Scenario) -> Expected {
     let endpoint = fleet.addresses()[0];
     let last_migration = || {
         let JobHistory { runs } = fleet.operator().query("job history shop/migrate").unwrap();
-        runs.iter().map(|run| run.asked).max()
+        runs.iter().map(|run| run.requested).max()
     };
     let before = last_migration();
     fleet.operator().run(&format!("ssh -p 7722 git@{endpoint} rollback shop; git -C shop reset --hard HEAD~"));
