@@ -85,7 +85,7 @@ pub struct Builds {
 /// A failed build.
 #[derive(Debug)]
 pub struct BuildFailure {
-    /// The reason.
+    /// The build error.
     pub error: CommandError,
     /// The source files that the build depends on: after a change to one of them it may succeed.
     pub watched: Vec<PathBuf>,
@@ -117,7 +117,7 @@ pub trait BuildListener: Sync {
     fn note(&self, line: &str);
     /// Receives a line of output from the build of an image.
     fn on_output(&self, _line: &str) {}
-    /// Returns the flag that stops all builds once it is set.
+    /// Returns the cancellation flag of all builds.
     fn stop(&self) -> &AtomicBool;
 }
 
@@ -320,7 +320,7 @@ fn extended_lock(current: &LockFile, used: &LockFile, sandboxed: bool, mut note:
     lock
 }
 
-/// Returns what a user can do about a failed build, if its cause is a known one.
+/// Returns a hint for a build failure with a known cause.
 pub fn hint_for(failure: &NixError) -> Option<&'static str> {
     if failure.needs_daemon() {
         Some("import from derivation requires the Nix daemon, or --impure for files that you trust")

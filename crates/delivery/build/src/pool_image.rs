@@ -1,4 +1,4 @@
-//! The image of a pool: built by Nix or from a root file system, or taken from an earlier build or a cache.
+//! Builds a pool's machine image with Nix or from a root file system, or reuses a cached one.
 
 use std::fs;
 use std::fs::{File, Permissions};
@@ -24,18 +24,18 @@ use crate::{BuildListener, BuildOptions, Scope};
 pub struct ImageOptions {
     /// The settings of the build.
     pub build: BuildOptions,
-    /// Further keys whose signatures are accepted on cached images.
+    /// Additional public keys trusted for cached images.
     pub trusted_key: Vec<PublicKey>,
 }
 
-/// An image on this computer.
+/// A machine image on the local disk.
 #[derive(Debug, Serialize)]
 pub struct PoolImage {
     /// Its name: the hash of its derivation, its pool and its format.
     pub name: String,
     /// The directory with its files.
     pub directory: PathBuf,
-    /// Its origin.
+    /// Tells if the image was built, reused or fetched.
     pub origin: ImageOrigin,
 }
 
@@ -43,20 +43,20 @@ pub struct PoolImage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ImageOrigin {
-    /// It was built now.
+    /// Built by this command.
     Built,
-    /// It was here already.
+    /// Reused from an earlier build.
     Unchanged,
-    /// It was fetched from the cache.
+    /// Fetched from the binary cache.
     Fetched,
 }
 
-/// Returns the directory with the newest image of each pool and format that was made of a root file system.
+/// Returns the cache directory for images built from a root file system. It holds the latest image per pool and format.
 pub fn image_directory() -> Result<PathBuf, CommandError> {
     Ok(std::path::absolute(home()?.join("pool-images"))?)
 }
 
-/// Returns a pool of a spec, or an error that suggests one.
+/// Looks up a pool. The error suggests a valid name.
 pub fn find_pool<'a>(spec: &'a Spec, name: &Name) -> Result<&'a Pool, CommandError> {
     spec.pools.get(name).ok_or_else(|| {
         if let Some((pool, declared)) =
@@ -77,7 +77,7 @@ pub fn find_pool<'a>(spec: &'a Spec, name: &Name) -> Result<&'a Pool, CommandErr
 }
 
 impl ImageOptions {
-    /// Returns the image of a pool. `directory` is that of the config file.
+    /// Builds or fetches the image of a pool. `directory` is the project directory.
     pub fn get(
         &self,
         spec: &Spec,
@@ -167,7 +167,7 @@ impl ImageOptions {
         fs::create_dir_all(&all)?;
         // An image has files that only root may read, and an unpacked one has programs that are setuid root.
         fs::set_permissions(&all, Permissions::from_mode(0o700))?;
-        // Two commands at once would build the same image twice, and delete each other's drafts.
+        // Concurrent commands would build the same image twice, and delete each other's temporary files.
         let lock = File::create(all.join(".lock"))?;
         if lock.try_lock().is_err() {
             listener.note("waiting for another image build to finish …");
@@ -233,7 +233,7 @@ impl ImageOptions {
     }
 }
 
-/// Deletes a directory, also one with read-only directories in it. What stays is deleted by the next build.
+/// Deletes a directory tree, including read-only directories. The next build cleans up any leftovers.
 fn delete(directory: &Path) {
     if fs::remove_dir_all(directory).is_err() && directory.exists() {
         let _ = std::process::Command::new("chmod").args(["-R", "u+rwX"]).arg(directory).output();

@@ -8,7 +8,7 @@ use crate::store_path::{InvalidStorePath, StoreDir};
 pub struct CacheInfo {
     /// The store directory of its paths.
     pub store_dir: StoreDir,
-    /// True if clients may ask for many paths at once.
+    /// True if clients may query paths in bulk (`WantMassQuery`).
     pub want_mass_query: bool,
     /// The substituter priority. Lower values are queried first; cache.nixos.org has 40.
     pub priority: u32,

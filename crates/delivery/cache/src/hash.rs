@@ -7,7 +7,7 @@ use ring::digest::{Context, SHA256};
 
 use crate::nix32;
 
-/// A SHA-256 hash. Its text is `sha256:` followed by Nix's base 32.
+/// A SHA-256 hash, formatted as `sha256:` followed by Nix base32.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Hash([u8; 32]);
 
@@ -24,7 +24,7 @@ impl Hash {
         hasher.finish()
     }
 
-    /// Returns the hash of everything that a reader returns.
+    /// Hashes a reader until EOF.
     ///
     /// # Errors
     /// It cannot be read.

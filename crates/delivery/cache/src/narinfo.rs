@@ -11,7 +11,7 @@ use crate::store_path::{InvalidStorePath, StoreDir, StorePath};
 pub struct NarInfo {
     /// The store directory of the path and its references.
     pub store_dir: StoreDir,
-    /// The path.
+    /// The store path that this narinfo describes.
     pub path: StorePath,
     /// The URL of its NAR file, relative to the cache.
     pub url: String,
@@ -52,13 +52,13 @@ pub enum InvalidNarInfo {
     /// A size is not a number.
     #[error("{0}: invalid size {1:?}")]
     Size(&'static str, String),
-    /// A path cannot be read.
+    /// A store path is malformed.
     #[error(transparent)]
     Path(#[from] InvalidStorePath),
-    /// A hash cannot be read.
+    /// A hash is malformed.
     #[error(transparent)]
     Hash(#[from] InvalidHash),
-    /// A signature cannot be read.
+    /// A signature is malformed.
     #[error(transparent)]
     Signature(#[from] InvalidKey),
     /// The NAR URL points outside the cache.

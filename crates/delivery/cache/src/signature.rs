@@ -93,7 +93,7 @@ impl PublicKey {
         &self.name
     }
 
-    /// True if this key has made `signature` for `message`.
+    /// Verifies `signature` over `message`.
     pub fn verifies(&self, message: &str, signature: &Signature) -> bool {
         self.name == signature.name
             && UnparsedPublicKey::new(&ED25519, &self.bytes).verify(message.as_bytes(), &signature.bytes).is_ok()
@@ -133,7 +133,7 @@ impl SecretKey {
         PublicKey { name: self.name.clone(), bytes: self.public_bytes() }
     }
 
-    /// Returns the key as text, to store it. Anyone who has the text can sign.
+    /// Serializes the secret key. Anyone who has the result can sign.
     pub fn reveal(&self) -> String {
         format!("{}:{}", self.name, BASE64.encode(&[self.seed, self.public_bytes()].concat()))
     }

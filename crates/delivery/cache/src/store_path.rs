@@ -36,7 +36,7 @@ impl Default for StoreDir {
 }
 
 impl StoreDir {
-    /// Returns the directory that is part of the paths of all packages.
+    /// Returns the logical store directory of packages.
     pub fn packages() -> Self {
         Self(icefield_spec::StorePath::PACKAGES.into())
     }
@@ -79,7 +79,7 @@ impl StorePath {
         Self(format!("{first}-{rest}"))
     }
 
-    /// Returns the hash at the beginning of the name.
+    /// Returns the hash part.
     pub fn hash(&self) -> PathHash {
         let mut letters = [0; 32];
         letters.copy_from_slice(&self.0.as_bytes()[..32]);

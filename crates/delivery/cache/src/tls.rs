@@ -4,7 +4,7 @@ use icefield_pki::rustls::crypto::ring::default_provider;
 use icefield_pki::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use icefield_pki::rustls::{ClientConfig, DEFAULT_VERSIONS, Error, RootCertStore, ServerConfig};
 
-/// The reasons why a certificate or its key cannot be used.
+/// An error loading a certificate or its key.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidCertificate {
     /// The text is not in PEM format.
@@ -13,7 +13,7 @@ pub enum InvalidCertificate {
     /// The PEM file lacks the named item.
     #[error("no {0} found in the PEM file")]
     Missing(&'static str),
-    /// TLS rejects it.
+    /// rustls rejected the certificate or key.
     #[error("invalid certificate or key: {0}")]
     Tls(#[from] Error),
 }

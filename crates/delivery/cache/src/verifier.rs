@@ -28,7 +28,7 @@ pub(crate) struct FileHashes {
 }
 
 impl FileHashes {
-    /// Returns the first difference from what the narinfo says, or `None` if there is none.
+    /// Returns the first mismatch with the narinfo, if any.
     pub(crate) fn mismatch(&self, info: &NarInfo) -> Option<String> {
         let file_hash = info.file_hash.unwrap_or(self.file_hash);
         let file_size = info.file_size.unwrap_or(self.file_size);

@@ -1,7 +1,7 @@
 //! Generates Starlark. To prevent injection, imported text reaches the output only through [`quote`], [`block`], [`comment`] and
 //! [`valid_name`].
 
-/// The width at which lists and comments are broken into lines.
+/// The line width for wrapping lists and comments.
 const WIDTH: usize = 100;
 
 /// The arguments of a call, or the entries of a dictionary, each as Starlark source.
@@ -9,7 +9,7 @@ const WIDTH: usize = 100;
 pub struct SourceList(pub Vec<String>);
 
 impl SourceList {
-    /// Adds a named argument.
+    /// Adds a keyword argument.
     pub fn set(&mut self, name: &str, value: impl std::fmt::Display) {
         self.0.push(format!("{name} = {value}"));
     }
@@ -52,7 +52,7 @@ pub fn quote(text: &str) -> String {
     literal + "\""
 }
 
-/// Writes a string literal that keeps the lines of a string. It must not be indented.
+/// Formats a multi-line string literal. It must not be indented.
 pub fn block(text: &str) -> String {
     let mut literal = String::from("\"\"\"\\\n");
     let mut characters = text.chars().peekable();
@@ -67,12 +67,12 @@ pub fn block(text: &str) -> String {
     literal + "\"\"\""
 }
 
-/// Replaces control characters, and cuts the text to a length that suits a message.
+/// Replaces control characters, and truncates the text for use in a message.
 pub fn one_line(text: &str) -> String {
     text.chars().take(400).map(|character| if character.is_control() { ' ' } else { character }).collect()
 }
 
-/// Writes a note as lines of comment.
+/// Formats a note as a wrapped comment.
 pub fn comment(note: &str) -> String {
     let mut lines = String::new();
     let mut line = String::from("# Note:");

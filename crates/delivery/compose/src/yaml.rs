@@ -20,7 +20,7 @@ pub enum Yaml {
     Map(Vec<(String, Yaml)>),
 }
 
-/// The parser's message about a string that is not YAML, or that exceeds its budget.
+/// A YAML syntax error, or an exceeded parser budget.
 #[derive(Debug)]
 pub struct SyntaxError(pub String);
 
@@ -52,7 +52,7 @@ impl Yaml {
         Ok(serde_saphyr::from_str_with_options(text, options(50_000))?)
     }
 
-    /// Parses all documents of a string, likewise.
+    /// Like [`Self::parse`], for a multi-document stream.
     pub fn parse_all(text: &str) -> Result<Vec<Self>, SyntaxError> {
         Ok(serde_saphyr::from_multiple_with_options(text, options((50_000 + text.len()).min(2_000_000)))?)
     }

@@ -4,18 +4,18 @@ use icefield_spec::{InvalidAttributePath, InvalidReference, Name, ServiceName, S
 
 use crate::Target;
 
-/// The reason why a target cannot express a cluster.
+/// An error generating files for a target.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EmitError {
     /// The target does not support this kind of service.
     #[error("service {service}: target {target} does not support kind {kind}; use target {instead}")]
     Unsupported {
-        /// The service.
+        /// The name of the affected service.
         service: ServiceName,
         /// The service's kind.
         kind: &'static str,
-        /// The target.
+        /// The output format.
         target: Target,
         /// A target that supports this kind.
         instead: Target,
@@ -32,7 +32,7 @@ pub enum EmitError {
          it on the nodes and remove package"
     )]
     OwnFiles {
-        /// The service.
+        /// The name of the affected service.
         service: ServiceName,
     },
     /// A container or virtual machine has a setting that files for Nix or systemd do not express.
@@ -40,9 +40,9 @@ pub enum EmitError {
         "service {service} has {setting}, which only cluster agents support; use `icefield apply`, or remove the setting"
     )]
     AgentsOnly {
-        /// The service.
+        /// The name of the affected service.
         service: ServiceName,
-        /// The setting, in words.
+        /// A description of the unsupported setting.
         setting: &'static str,
     },
     /// The content of a file depends on endpoints, which are only known while the cluster runs.
@@ -51,13 +51,13 @@ pub enum EmitError {
          update files; read {peer}.json in $ICEFIELD_ENDPOINTS (uses = [\"{peer}\"]), or use DNS"
     )]
     Peers {
-        /// The service.
+        /// The name of the affected service.
         service: ServiceName,
-        /// The file.
+        /// The path of the config file.
         file: String,
         /// The service whose endpoints the file contains.
         peer: ServiceRef,
-        /// The target.
+        /// The output format.
         target: Target,
     },
     /// A file would contain the value of a secret, but emitted files never contain secrets.
@@ -66,19 +66,19 @@ pub enum EmitError {
          pass the secret as a separate file (content = secret(\"{secret}\"))"
     )]
     SecretInTemplate {
-        /// The service.
+        /// The name of the affected service.
         service: ServiceName,
-        /// The file.
+        /// The path of the config file.
         file: String,
-        /// The secret.
+        /// The name of the referenced secret.
         secret: Name,
     },
     /// This kind of service cannot have files.
     #[error("service {service} of kind {kind} does not support files; define {file:?} in its modules")]
     File {
-        /// The service.
+        /// The name of the affected service.
         service: ServiceName,
-        /// The file.
+        /// The path of the config file.
         file: String,
         /// The service's kind.
         kind: &'static str,
@@ -86,9 +86,9 @@ pub enum EmitError {
     /// A template cannot be rendered.
     #[error("the file {file:?} of service {service}: {source}")]
     Template {
-        /// The service.
+        /// The name of the affected service.
         service: ServiceName,
-        /// The file.
+        /// The path of the config file.
         file: String,
         /// The error in the template.
         source: TemplateError,
@@ -96,7 +96,7 @@ pub enum EmitError {
     /// The target cannot pass secrets to this kind of service.
     #[error("service {service} of kind {kind} has secrets in env, which only processes and containers support")]
     Secrets {
-        /// The service.
+        /// The name of the affected service.
         service: ServiceName,
         /// The service's kind.
         kind: &'static str,
@@ -104,9 +104,9 @@ pub enum EmitError {
     /// A string refers to a variable that the replica does not have, or has a malformed reference.
     #[error("{place} of service {service}: {source}")]
     Reference {
-        /// The service.
+        /// The name of the affected service.
         service: ServiceName,
-        /// The part of the service that contains the text.
+        /// The setting that contains the reference.
         place: String,
         /// The error in the reference.
         source: InvalidReference,
@@ -114,9 +114,9 @@ pub enum EmitError {
     /// A string contains a character that its destination does not allow.
     #[error("{place} contains the character {character:?}, which is not allowed in {holder}; remove it")]
     Character {
-        /// A description of the text.
+        /// The setting that contains the character.
         place: String,
-        /// The character.
+        /// The invalid character.
         character: char,
         /// The destination that does not allow the character.
         holder: &'static str,
@@ -126,7 +126,7 @@ pub enum EmitError {
         "service {service} has workdir {workdir:?}, which only agents create; use a volume (\"$VOLUME_…\") or an absolute path"
     )]
     Workdir {
-        /// The service.
+        /// The name of the affected service.
         service: ServiceName,
         /// The working directory.
         workdir: String,
@@ -134,15 +134,15 @@ pub enum EmitError {
     /// A service has no command, although its kind needs one.
     #[error("service {service} has no command; specify the executable and its arguments")]
     NoCommand {
-        /// The service.
+        /// The name of the affected service.
         service: ServiceName,
     },
     /// A program cannot be started under its declared name.
     #[error("cannot start service {service}: executable {program:?} {reason}")]
     Program {
-        /// The service.
+        /// The name of the affected service.
         service: ServiceName,
-        /// The program.
+        /// The executable name.
         program: String,
         /// The reason, and what to write instead.
         reason: &'static str,
@@ -150,11 +150,11 @@ pub enum EmitError {
     /// A package is neither an attribute path nor a flake reference, or cannot be used.
     #[error("service {service}: invalid package {package:?}: {reason}")]
     Package {
-        /// The service.
+        /// The name of the affected service.
         service: ServiceName,
-        /// The package.
+        /// The invalid package reference.
         package: String,
-        /// The error in it.
+        /// The reason why it is invalid.
         reason: &'static str,
     },
     /// A base uses a flake path relative to `icefield.star`, which the emitted files cannot resolve.
@@ -162,7 +162,7 @@ pub enum EmitError {
         "base {base}: cannot resolve the relative flake {flake:?} from the generated files; use a URL or an absolute path"
     )]
     Flake {
-        /// The base.
+        /// The name of the base.
         base: Name,
         /// The base's flake.
         flake: String,
@@ -170,17 +170,17 @@ pub enum EmitError {
     /// The path of an option or a package is malformed.
     #[error("base {base}: {path:?} is not an attribute path: {source}")]
     AttributePath {
-        /// The base.
+        /// The name of the base.
         base: Name,
-        /// The path.
+        /// The malformed attribute path.
         path: String,
         /// The error in the path.
         source: InvalidAttributePath,
     },
-    /// The path is not one of a NixOS option.
+    /// The attribute path is not a NixOS option.
     #[error("base {base}: {option:?} is not a NixOS option; write imports, options and the like as a module")]
     Option {
-        /// The base.
+        /// The name of the base.
         base: Name,
         /// The option's path.
         option: String,
@@ -188,27 +188,27 @@ pub enum EmitError {
     /// A number is too large for an integer in Nix.
     #[error("base {base}: {number} in option {option:?} is too large for an integer in Nix")]
     Number {
-        /// The base.
+        /// The name of the base.
         base: Name,
-        /// The option.
+        /// The NixOS option that has the value.
         option: String,
-        /// The number.
+        /// The out-of-range value.
         number: String,
     },
     /// A node config contains a replica, but not the unit of its revision.
     #[error("the config of node {node} has replica {replica} but no unit for its revision; recompile the node config")]
     NoUnit {
-        /// The node.
+        /// The node name.
         node: Name,
-        /// The replica.
+        /// The replica whose unit is missing.
         replica: ReplicaId,
     },
     /// A node config refers to a base that the spec does not declare.
     #[error("node {node} is built from the base {base}, which is not declared")]
     NoBase {
-        /// The node.
+        /// The node name.
         node: Name,
-        /// The base.
+        /// The name of the base.
         base: Name,
     },
 }

@@ -2,8 +2,8 @@
 
 use icefield_spec::{Capability, ContainerMount, Limit, LimitedResource, ProcessSettings, Run, SystemUser, Unit};
 
-/// Returns the settings of systemd for a unit's process that are the same for all its replicas, by name. The working directory, the
-/// writable directories and the capabilities depend on the replica.
+/// Returns the systemd directives shared by all replicas of a unit. The working directory, writable directories and capabilities are per
+/// replica.
 pub(crate) fn settings(unit: &Unit) -> Vec<(String, String)> {
     let process = &unit.process;
     let mut settings = Vec::new();

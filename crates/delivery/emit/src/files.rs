@@ -14,7 +14,7 @@ pub(crate) fn emitted(service: &ServiceName, index: ReplicaIndex, path: &str) ->
     format!("{}-{index}/{}", service.file_name(), path.trim_start_matches('/'))
 }
 
-/// Returns the directory in which systemd puts the secret files while the replica runs.
+/// Returns the replica's systemd credentials directory.
 pub(crate) fn credentials(service: &ServiceName, index: ReplicaIndex) -> String {
     format!("/run/credentials/icefield-{}@{index}.service", service.file_name())
 }

@@ -12,7 +12,7 @@ pub(crate) enum Package<'a> {
     },
     /// An attribute path of nixpkgs.
     Nixpkgs {
-        /// The path's parts.
+        /// The components of the attribute path.
         attributes: Vec<&'a str>,
     },
     /// An output of a flake.

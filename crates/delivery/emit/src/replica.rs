@@ -70,7 +70,7 @@ impl<'a> Replica<'a> {
         }
     }
 
-    /// True if the replica listens on a port below 1024, which normally only root may do.
+    /// True if the replica listens on a privileged port (below 1024).
     pub(crate) fn has_low_ports(&self) -> bool {
         self.ports.values().any(|port| *port < 1024)
     }

@@ -12,7 +12,7 @@ pub(crate) fn image(container: &Container) -> String {
     }
 }
 
-/// Returns the volumes that a container has at paths of its own, with those paths.
+/// Returns a container's explicitly mounted volumes, with their mount points.
 pub(crate) fn mounted_volumes(unit: &Unit) -> Vec<(&Name, &str)> {
     let Run::Container(container) = &unit.run else { return Vec::new() };
     let volumes = container.mounts.iter().filter_map(|(path, mount)| match mount {

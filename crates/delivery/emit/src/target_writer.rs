@@ -3,7 +3,7 @@ use icefield_tsn::NodeSetup;
 
 use crate::{EmitError, File};
 
-/// The interface of the module for a target.
+/// The file generator for one output format.
 pub(crate) trait TargetWriter {
     /// Returns the files that do not belong to a single node.
     fn shared(&self) -> Result<Vec<File>, EmitError>;

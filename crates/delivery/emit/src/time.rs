@@ -7,7 +7,7 @@ use icefield_spec::{Gps, MAX_DRIFT_PPM, Millis, Ptp, Pulse, TimeSync};
 /// The refclock socket on which the agent sends GPS samples to chrony. chrony's AppArmor profile allows this path.
 pub const CHRONY_SOCKET: &str = "/run/chrony/icefield.sock";
 
-/// The segment of shared memory by which linuxptp gives samples. gpsd uses 0 and 1.
+/// The SHM segment through which linuxptp passes samples to chrony. gpsd uses 0 and 1.
 const PTP_SEGMENT: u8 = 2;
 
 /// The options of `ptp4l` for the profile of IEEE 802.1AS.
@@ -19,10 +19,10 @@ const GPTP: &str = " --network_transport=L2 --delay_mechanism=P2P --ptp_dst_mac=
 pub(crate) struct TimeDaemon {
     /// The program, which the unit is named after.
     pub(crate) program: &'static str,
-    /// The package that has it.
+    /// The package that provides the executable.
     pub(crate) package: &'static str,
     pub(crate) description: &'static str,
-    /// The arguments. No word in them needs quotes.
+    /// The command-line arguments. None needs quoting.
     pub(crate) arguments: String,
     /// True if it serves time to others, and so must wait until the clock is synchronized.
     pub(crate) serves: bool,
@@ -88,7 +88,7 @@ fn write_receiver(out: &mut String, gps: &Gps) {
     }
 }
 
-/// Returns the programs that run beside chrony.
+/// Returns the daemons that run alongside chrony.
 pub(crate) fn daemons(time: &TimeSync) -> Vec<TimeDaemon> {
     match time {
         TimeSync::Ntp { .. } => Vec::new(),
@@ -106,7 +106,7 @@ pub(crate) fn daemons(time: &TimeSync) -> Vec<TimeDaemon> {
     }
 }
 
-/// Returns the programs of a grandmaster if it `serves`, and else those of its client. Neither sets the system's clock.
+/// Returns the linuxptp daemons: for a grandmaster if `serves`, otherwise for a client. Neither sets the system clock.
 fn linuxptp(Ptp { interface, domain, hardware, gptp, .. }: &Ptp, serves: bool) -> Vec<TimeDaemon> {
     let common = format!("--domainNumber={domain}{}", if *gptp { " --transportSpecific=1" } else { "" });
     let to_chrony = format!("--clock_servo=ntpshm --ntpshm_segment={PTP_SEGMENT}");

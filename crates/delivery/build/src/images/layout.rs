@@ -15,7 +15,7 @@ use serde::Deserialize;
 use super::manifest::{Blobs, Descriptor, MAX_DOCUMENT_SIZE, digest_of, store_image, suits};
 use super::store::ImageStore;
 
-/// The maximum number of bytes in an archive when it is decompressed.
+/// The maximum decompressed size of an archive, in bytes.
 const MAX_ARCHIVE_SIZE: u64 = 16 << 30;
 
 /// An image in the `manifest.json` of `docker save`.
@@ -26,7 +26,7 @@ struct DockerImage {
     layers: Vec<String>,
 }
 
-/// Stores the image in an archive. Of several, it takes the first.
+/// Imports the first image of an archive.
 pub(super) fn read_archive(store: &ImageStore<'_>, archive: &Path) -> Result<StoredImage, CommandError> {
     let read = || {
         let found = fs::metadata(archive)?;
@@ -48,13 +48,13 @@ pub(super) fn read_archive(store: &ImageStore<'_>, archive: &Path) -> Result<Sto
     read().map_err(|error| CommandError::caused_by(format!("cannot use the image in {}", archive.display()), &error))
 }
 
-/// Stores the image in a directory with an OCI image layout. The directory must have no links.
+/// Imports the image from an OCI layout directory, which must not contain symlinks.
 pub(super) fn read_layout(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
     let image = store_image(store, &mut LayoutDirectory(directory), &read_document(&directory.join("index.json"))?)?;
     Ok(named_by_content(image))
 }
 
-/// Gives an image a digest that depends on nothing but its files. An index also has names and times.
+/// Gives an image a digest derived only from its files. The index digest would also cover names and timestamps.
 fn named_by_content(image: StoredImage) -> StoredImage {
     let files = serde_json::to_vec(&image.systems).unwrap_or_default();
     StoredImage { digest: digest_of(Hash::of(&files)), ..image }

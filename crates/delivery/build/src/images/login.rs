@@ -6,11 +6,10 @@ use icefield_spec::Name;
 
 use super::ImageSources;
 
-/// A secret with logins, and its namespace.
+/// The name and namespace of an image pull secret.
 pub(super) type LoginSecret<'a> = (&'a Name, Option<&'a Name>);
 
-/// Returns the login for a registry: from the secret that the service names, if there is a cluster to ask, and else from this user's
-/// own logins.
+/// Returns registry credentials: from the service's pull secret if a cluster is available, otherwise from the user's auth files.
 pub(super) fn find(
     registry: &str,
     secret: Option<LoginSecret<'_>>,

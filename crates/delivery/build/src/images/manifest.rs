@@ -10,16 +10,16 @@ use serde::Deserialize;
 
 use super::store::ImageStore;
 
-/// The largest manifest or configuration, in bytes.
+/// The maximum size of a manifest or image config, in bytes.
 pub(super) const MAX_DOCUMENT_SIZE: u64 = 4 << 20;
-/// The deepest nesting of indexes.
+/// The maximum nesting depth of image indexes.
 const MAX_INDEX_DEPTH: u32 = 3;
 
 /// An untrusted source of image blobs: a registry or a directory.
 pub(super) trait Blobs {
     /// Returns the manifest or the index with this digest.
     fn manifest(&mut self, digest: &str) -> io::Result<Vec<u8>>;
-    /// Writes a layer or a configuration to a new file. It stops after the size that `blob` has.
+    /// Writes a blob to a new file, reading no more than its declared size.
     fn copy(&mut self, blob: &Descriptor, to: &Path) -> io::Result<()>;
 }
 
@@ -46,7 +46,7 @@ enum Document {
 }
 
 impl ImagePlatform {
-    /// True if nodes with this system type of Nix can run the image.
+    /// True if the platform matches this Nix system type.
     pub(super) fn suits(&self, system: &str) -> bool {
         self.os == "linux" && self.architecture == architecture(system)
     }
@@ -68,7 +68,7 @@ pub(super) fn digest_of(hash: Hash) -> String {
     format!("sha256:{}", hash.hex())
 }
 
-/// Stores the image whose index or manifest is `top`, for each system of the cluster that it has.
+/// Stores the image whose index or manifest is `top`, for every cluster platform that it supports.
 pub(super) fn store_image(store: &ImageStore<'_>, blobs: &mut dyn Blobs, top: &[u8]) -> io::Result<StoredImage> {
     let mut systems = BTreeMap::new();
     for system in store.systems {
@@ -118,14 +118,14 @@ fn store_for(
     }
 }
 
-/// True if the configuration in a file is that of an image for `system`.
+/// True if the image config file targets `system`.
 pub(super) fn suits(config: &Path, system: &str) -> io::Result<bool> {
     let text = super::layout::read_document(config)?;
     let platform = serde_json::from_slice::<ImagePlatform>(&text);
     Ok(platform.map_err(|_| io::Error::other("not a container image"))?.suits(system))
 }
 
-/// Checks that a digest can be a part of a path, and that the size is at most `largest`.
+/// Checks that the digest is safe to use in a path, and that the size is at most `largest`.
 fn check(descriptor: &Descriptor, largest: u64) -> io::Result<()> {
     if !ImageReference::is_digest(&descriptor.digest) {
         return Err(io::Error::other("the manifest has a digest that is not SHA-256"));

@@ -1,4 +1,4 @@
-//! The images of containers: pulled, built or read here, and packed for the cluster.
+//! Pulls, builds or imports container images, and packages them for the cluster.
 //!
 //! Each layer becomes a package, so it is sent once, whichever images have it, and nodes get it from each other. Nodes never talk to
 //! a registry, and need no login for one.
@@ -23,7 +23,7 @@ use self::store::ImageStore;
 pub(crate) use self::store::recently_used;
 use crate::{BuildFailure, BuildListener};
 
-/// The settings for getting images.
+/// The options for pulling and building images.
 pub(crate) struct ImageSources<'a> {
     /// The directory of the source file.
     pub(crate) directory: &'a Path,
@@ -38,7 +38,7 @@ pub(crate) struct ImageSources<'a> {
     pub(crate) listener: &'a dyn BuildListener,
 }
 
-/// Gets the images that `spec` names, and writes their digests and packages into it. Returns the files that they depend on.
+/// Resolves the images of `spec`, and pins their digests and packages in it. Returns their source files.
 pub(crate) fn pin(spec: &mut Spec, sources: &ImageSources<'_>) -> Result<Vec<PathBuf>, BuildFailure> {
     let machines = spec.nodes.values().map(|node| &node.machine).chain(spec.pools.values().map(|pool| &pool.machine));
     let systems: BTreeSet<String> = machines.map(|machine| machine.system.clone()).collect();

@@ -1,4 +1,4 @@
-//! Images from this user's own Podman: those that it builds, and those named `localhost/…`.
+//! Builds images with the user's Podman, and imports its `localhost/…` images.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -19,7 +19,7 @@ use super::manifest::architecture;
 use super::store::ImageStore;
 use crate::packages::within;
 
-/// The number of Podman's last lines that an error shows.
+/// The number of trailing lines of Podman output included in an error.
 const MAX_ERROR_LINES: usize = 12;
 /// The maximum number of files of a build that `icefield dev` watches.
 const MAX_WATCHED_FILES: usize = 5_000;
@@ -57,7 +57,7 @@ pub(super) fn build(
     built.map_err(|error| failure(format!("cannot build the image of {}", dockerfile.context), &error))
 }
 
-/// Stores an image that this user's Podman has.
+/// Imports an image from the user's Podman storage.
 pub(super) fn take_local(
     store: &ImageStore<'_>,
     name: &str,
@@ -87,7 +87,7 @@ fn export(store: &ImageStore<'_>, id: &str, sources: &ImageSources<'_>) -> io::R
     })
 }
 
-/// Runs Podman, and returns its last line. An error has its last lines.
+/// Runs Podman, and returns the last line of output. Errors include the tail of the output.
 fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> {
     let (output, input) = io::pipe()?;
     let spawned = command.stdin(Stdio::null()).stdout(input.try_clone()?).stderr(input).spawn();
@@ -129,7 +129,7 @@ fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> 
     }
 }
 
-/// Returns the files and directories below `top`, outer ones first, without hidden ones.
+/// Lists the non-hidden entries under `top`, breadth first.
 fn files_under(top: &Path) -> Vec<PathBuf> {
     let mut found = vec![top.to_owned()];
     let mut at = 0;

@@ -13,10 +13,10 @@ use tempfile::TempDir;
 
 use super::manifest::verify;
 
-/// The time for which an image is kept on this machine after its last use.
+/// The retention period of an unused local image.
 const RETENTION: Duration = Duration::from_secs(14 * 24 * 3600);
 
-/// The images and layers that this user's commands have packed, so that none is pulled twice.
+/// The per-user cache of packaged images and layers.
 pub(super) struct ImageStore<'a> {
     packages: Packages,
     /// The directory with a record for each image and each layer.
@@ -29,7 +29,7 @@ fn records() -> Result<PathBuf, CommandError> {
     Ok(home()?.join("packages/images"))
 }
 
-/// Returns the packages of the images that were used recently, and forgets all others.
+/// Returns the packages of recently used images, and evicts the other records.
 pub(crate) fn recently_used() -> Vec<icefield_cache::StorePath> {
     let mut used = Vec::new();
     for entry in records().into_iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten().flatten() {
@@ -61,7 +61,7 @@ impl<'a> ImageStore<'a> {
         tempfile::tempdir_in(&self.records)
     }
 
-    /// Returns the image that was stored for `key` if all its packages are still here, and else has `get` store it.
+    /// Returns the cached image for `key` if all its packages still exist; otherwise calls `get`.
     pub(super) fn image(
         &self,
         key: &impl Serialize,
@@ -80,7 +80,7 @@ impl<'a> ImageStore<'a> {
         Ok(image)
     }
 
-    /// Returns the package with a layer or a configuration. `write` creates its file, unless one with `digest` is here.
+    /// Returns the package of a blob. On a cache miss for `digest`, `write` creates the file.
     pub(super) fn blob(
         &self,
         digest: Option<&str>,
@@ -104,7 +104,7 @@ impl<'a> ImageStore<'a> {
         Ok(path)
     }
 
-    /// Returns an image with these files, unless no node can run it.
+    /// Assembles a multi-platform image. Fails if no node can run it.
     pub(super) fn whole(&self, digest: String, systems: BTreeMap<String, ImageFiles>) -> io::Result<StoredImage> {
         if systems.is_empty() && !self.systems.is_empty() {
             let wanted: Vec<&str> = self.systems.iter().map(String::as_str).collect();

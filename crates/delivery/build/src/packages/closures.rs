@@ -18,7 +18,7 @@ use super::{path_in_cluster, send_from};
 /// Most store paths are small, so round trips dominate.
 const CONCURRENT_UPLOADS: usize = 4;
 
-/// Returns the closures that a spec names.
+/// Returns the closures that a spec references.
 pub fn closures_of(spec: &Spec) -> BTreeSet<&StorePath> {
     let of_units = spec.units().filter_map(|(_, unit)| unit.run.closures()).flat_map(|closures| closures.values());
     of_units.chain(spec.bases.values().flat_map(|base| &base.system)).collect()
@@ -42,7 +42,7 @@ pub fn local_manifest(nix: &Nix, root: &StorePath, is_system: bool) -> Result<Op
     }))
 }
 
-/// Publishes those closures of `spec` that the store of `nix` has. The paths that the cluster lacks pass through `packages`.
+/// Uploads the closures of `spec` that exist in the local store. Paths that the cluster lacks are staged in `packages`.
 pub async fn publish(
     client: &Client,
     (nix, packages): (&Nix, &Packages),

@@ -9,7 +9,7 @@ use icefield_command::CommandError;
 /// does not create a new revision.
 const DEFAULT_EXCLUDES: [&str; 7] = [".git", ".hg", ".jj", ".svn", "__pycache__", ".DS_Store", "*.star"];
 
-/// Packs the directory `path` below `base`, without what `exclude` names. `watched` receives everything that was packed.
+/// Packs the directory `path` under `base`, skipping `exclude` patterns. Adds the packed paths to `watched`.
 pub(super) fn pack(
     packages: &Packages,
     base: &Path,
@@ -69,7 +69,7 @@ pub fn within(base: &Path, path: &str) -> Result<PathBuf, CommandError> {
     Ok(found)
 }
 
-/// The files of a directory that are packed.
+/// The exclude patterns for packing a directory.
 struct FileSelection {
     /// The names excluded at any depth.
     names: Vec<Pattern>,
@@ -92,7 +92,7 @@ impl FileSelection {
         Ok(Self { names, paths })
     }
 
-    /// True if the entry `below` the directory is packed, as long as the directories above it are.
+    /// True if the relative path `below` is not excluded. Its ancestors are not checked.
     fn has(&self, below: &Path) -> bool {
         let options = MatchOptions { require_literal_separator: true, ..MatchOptions::default() };
         let name = Path::new(below.file_name().unwrap_or(OsStr::new("")));

@@ -17,13 +17,12 @@ use tokio::time::timeout;
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Packs the files of the archive or the program at `url`, whose hash must be `sha256`. It is downloaded only if no earlier command
-/// has packed it.
+/// Downloads and packs the archive or executable at `url`, unless it is cached. Its hash must be `sha256`.
 pub(super) fn pack(packages: &Packages, url: &str, sha256: Option<&str>) -> Result<StorePath, CommandError> {
     let failed =
         |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot pack the files from {url}"), error);
     let declared = sha256.map(parse).transpose()?;
-    // The record of a hash names the package that was made of the file.
+    // Each record maps a download's hash to its package.
     let records = home()?.join("packages/downloads");
     let record = |hash: Hash| records.join(hash.base32());
     if let Some(hash) = declared

@@ -18,17 +18,17 @@ pub use self::directory::within;
 pub use self::send::{SendError, send, send_from};
 use crate::BuildFailure;
 
-/// The time for which packed files are kept after their last use.
+/// The retention period of an unused local package.
 const RETENTION: Duration = Duration::from_secs(3600);
 
-/// Opens the packages that this user's commands have packed.
+/// Opens the per-user package cache.
 pub fn open() -> Result<Packages, CommandError> {
     let directory = home()?.join("packages");
     Packages::open(directory).map_err(|error| CommandError::caused_by("cannot open the local package store", &error))
 }
 
-/// Packs the directories and downloads that `spec` names, and replaces them by the paths of their contents. `directory` is that of the
-/// source file. Returns the files and directories that were packed.
+/// Packs the directories and downloads of `spec`, and replaces them with content-addressed paths. `directory` is the project directory.
+/// Returns the packed source paths.
 pub fn pack(spec: &mut Spec, directory: &Path) -> Result<Vec<PathBuf>, BuildFailure> {
     let services = spec.services.iter_mut().map(|(name, service)| (name, &mut service.unit));
     let units = services.chain(spec.jobs.iter_mut().map(|(name, job)| (name, &mut job.unit)));

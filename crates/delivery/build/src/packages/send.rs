@@ -18,10 +18,10 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(300);
 /// The poll interval for replication.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The reason why a package could not be sent.
+/// An error uploading a package.
 #[derive(Debug)]
 pub enum SendError {
-    /// The cluster did not accept it.
+    /// The API request failed.
     Client(ClientError),
     /// The package is unreadable, or did not reach a quorum in time.
     Other(CommandError),
@@ -36,7 +36,7 @@ impl From<SendError> for CommandError {
     }
 }
 
-/// Sends the packages of `spec` that were packed here, unless the cluster has them. `report` receives a line for each that is sent.
+/// Uploads the local packages of `spec` that the cluster lacks. `report` receives a progress line for each.
 pub async fn send(client: &Client, spec: &Spec, report: impl FnMut(&str)) -> Result<(), SendError> {
     let paths = packages_of(spec);
     if paths.is_empty() {
@@ -45,7 +45,7 @@ pub async fn send(client: &Client, spec: &Spec, report: impl FnMut(&str)) -> Res
     send_from(&open().map_err(SendError::Other)?, client, paths, report).await
 }
 
-/// Does the same for those of `paths` that are among `packages`.
+/// Like [`send`], for the `paths` that exist in `packages`.
 pub async fn send_from(
     packages: &Packages,
     client: &Client,
@@ -58,7 +58,7 @@ pub async fn send_from(
             SendError::Other(CommandError::caused_by(format!("cannot read package {}", path.short()), &error))
         };
         let parsed = name.parse().map_err(|error| unreadable(io::Error::other(error)))?;
-        // Without it, the package was sent before, maybe by somebody else. If not, the servers say so.
+        // A package that is missing locally was presumably uploaded earlier. If not, the servers report it.
         if let Some((file, size)) = packages.open_nar(&parsed).map_err(unreadable)? {
             send_one(client, path, (&file, size), &mut report).await?;
         }
@@ -99,7 +99,7 @@ async fn send_one(
     }
 }
 
-/// Reads the next part of a package.
+/// Reads the next chunk of a package.
 fn read(file: &File, at: u64, size: u64) -> io::Result<Bytes> {
     let length = usize::try_from(size.saturating_sub(at)).unwrap_or(usize::MAX).min(FilePart::MAX_BYTES);
     let mut part = vec![0; length];

@@ -26,7 +26,7 @@ pub struct GcOptions {
 pub struct GcReport {
     /// The removed paths, without their store directory.
     pub removed: Vec<String>,
-    /// The number of paths that stay.
+    /// The number of retained paths.
     pub kept: usize,
     /// The number of bytes that were freed.
     pub freed_bytes: u64,

@@ -41,7 +41,7 @@ use crate::store_path::{PathHash, StoreDir, StorePath};
 
 /// The number of narinfos that are kept in memory.
 const NARINFO_CACHE_SIZE: usize = 20_000;
-/// The time for which an uploaded NAR is kept without a narinfo.
+/// The TTL of an uploaded NAR that has no narinfo yet.
 const PENDING_UPLOAD_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// An on-disk binary cache. Its methods do blocking I/O.
@@ -73,7 +73,7 @@ pub(crate) struct NarInfoResponse {
     pub(crate) etag: HeaderValue,
 }
 
-/// An open file of a NAR.
+/// An open NAR file.
 #[derive(Debug)]
 pub(crate) struct NarFile {
     pub(crate) file: File,
@@ -81,10 +81,10 @@ pub(crate) struct NarFile {
     pub(crate) stamp: FileStamp,
 }
 
-/// Something that a path needs before it can be published.
+/// A missing dependency that prevents publishing a path.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MissingDependency {
-    /// A path that it refers to.
+    /// A referenced store path.
     #[error("reference {0} is not in the cache; upload it first")]
     Reference(StorePath),
     /// Its NAR, which may have been removed since it was uploaded.
@@ -95,7 +95,7 @@ pub(crate) enum MissingDependency {
 /// An error opening a cache directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    /// It cannot be read or written.
+    /// An I/O error.
     #[error("cannot access {path}: {source}")]
     Io {
         /// The file or directory.
@@ -104,14 +104,14 @@ pub enum DirectoryError {
         #[source]
         source: io::Error,
     },
-    /// It is a cache of another store.
+    /// The cache belongs to a different store directory.
     #[error("{path} is a cache for store {is}, not {wanted}; use another directory, or specify that store")]
     OtherStore {
         /// The directory.
         path: PathBuf,
-        /// The store of its paths.
+        /// The cache's actual store directory.
         is: StoreDir,
-        /// The requested store.
+        /// The expected store directory.
         wanted: StoreDir,
     },
     /// Its `nix-cache-info` cannot be read.
@@ -285,7 +285,7 @@ impl Directory {
         verified.insert(name.to_owned(), stamp);
     }
 
-    /// Reads another file, such as a listing or a build log. Returns `None` if it does not exist.
+    /// Reads an auxiliary file, such as a listing or a build log. Returns `None` if it does not exist.
     pub(crate) fn extra(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         match fs::read(self.path.join(name)) {
             Ok(bytes) => Ok(Some(bytes)),

@@ -30,7 +30,7 @@ pub struct Verification {
 pub struct CorruptFile {
     /// The file's path within the directory.
     pub file: String,
-    /// The problem.
+    /// A description of the corruption.
     pub problem: String,
     /// True if the file was moved to `.quarantine`.
     pub quarantined: bool,

@@ -18,7 +18,7 @@ use crate::verifier::{FileHashes, NarVerifier};
 
 /// The maximum number of attempts per source when the connection drops.
 const MAX_ATTEMPTS: usize = 3;
-/// The time for which busy peers are retried before failing over to other sources.
+/// The retry window for busy peers, before failing over to other sources.
 const BUSY_RETRY_WINDOW: Duration = Duration::from_secs(60);
 /// The read size for a client, in bytes. Up to `BUFFERED_CHUNKS` chunks are buffered.
 const CHUNK_SIZE: u64 = 256 << 10;
@@ -94,7 +94,7 @@ enum Interrupted {
     Disconnected(Box<Partial>, String),
     /// The source is busy.
     Busy(Box<Partial>, Duration),
-    /// The received data is wrong.
+    /// The received data is corrupt.
     BadData(String),
     /// This machine could not store the data.
     LocalFailure(io::Error),
@@ -118,7 +118,7 @@ enum SourceOutcome {
     Complete,
     /// The source is busy; retry after this delay.
     Busy(Duration),
-    /// The source cannot deliver it.
+    /// The source cannot serve the NAR.
     Failed,
     /// The source has bad data.
     BadData,

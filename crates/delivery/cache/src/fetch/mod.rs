@@ -95,24 +95,24 @@ struct LocatedPath {
     source: Arc<Source>,
 }
 
-/// The reasons why a path cannot be fetched.
+/// An error fetching a store path.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum FetchError {
     /// No source was reachable, or the last one failed.
     #[error("{0}")]
     Sources(String),
-    /// Every source has sent wrong data.
+    /// Every source sent corrupt data.
     #[error("cannot fetch {path}: {problem}")]
     BadData {
-        /// The path.
+        /// The store path being fetched.
         path: String,
-        /// The problem with the data.
+        /// The verification error.
         problem: String,
     },
     /// This machine cannot store the path, whichever source sends it.
     #[error("cannot store {path}: {source}")]
     Store {
-        /// The path.
+        /// The store path being fetched.
         path: String,
         /// The cause.
         #[source]
@@ -298,7 +298,7 @@ impl Fetcher {
         failed.map_or(Ok(None), |problem| Err(FetchError::Sources(problem)))
     }
 
-    /// Fails like a full disk if `size` more bytes do not leave enough free space.
+    /// Returns a disk-full error if writing `size` bytes would use the reserved space.
     fn check_space(&self, size: u64) -> io::Result<()> {
         match self.reserve > 0 && self.directory.free()? < size.saturating_add(self.reserve) {
             true => Err(rustix::io::Errno::NOSPC.into()),

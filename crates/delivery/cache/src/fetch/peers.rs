@@ -40,7 +40,7 @@ pub struct Peers {
 enum PeerSources {
     /// All peers, and a factory for their HTTP clients, which are created lazily.
     Tree(Vec<(Peer, OnceLock<Arc<Source>>)>, ClientFactory),
-    /// The peers to ask for any path, nearest first.
+    /// A fixed list of peers for all paths, nearest first.
     Fixed(Vec<Arc<Source>>),
 }
 
@@ -59,7 +59,7 @@ impl Peers {
         Self { own: (name, zone), sources }
     }
 
-    /// Creates the peers of the node `name`, which asks these sources for every path, nearest first.
+    /// Creates a fixed peer list for the node `name`, nearest first.
     pub fn given(name: impl Into<String>, sources: impl IntoIterator<Item = Source>) -> Self {
         let sources = sources.into_iter().map(Arc::new).collect();
         Self { own: (name.into(), String::new()), sources: PeerSources::Fixed(sources) }

@@ -26,7 +26,7 @@ const MAX_WAITING: usize = 6;
 pub struct Source {
     url: String,
     http: Http,
-    /// True if it is another node, which other nodes can replace.
+    /// True for a peer node, false for an upstream.
     peer: bool,
     /// The closure that all requested paths belong to.
     closure: Option<PathHash>,
@@ -87,7 +87,7 @@ impl Source {
         Self { by_content: true, ..self }
     }
 
-    /// Returns the hash under which it has the NAR that `info` describes.
+    /// Returns this source's lookup key for the NAR that `info` describes.
     pub(super) fn key_of(&self, info: &NarInfo) -> PathHash {
         if self.by_content { info.package().hash() } else { info.path.hash() }
     }
@@ -185,8 +185,8 @@ impl Source {
         SourceError::TimedOut
     }
 
-    /// Starts to download a NAR from the byte `from` on. Returns the response, and the position of its first byte: 0 if
-    /// the source does not support ranges.
+    /// Starts a NAR download at offset `from`. Returns the response and its actual offset, which is 0 if the source does not support
+    /// ranges.
     pub(super) async fn nar(&self, url: &str, via: Option<&str>, from: u64) -> Result<(Response, u64), NarUnavailable> {
         let pending = tokio::time::timeout(self.request_timeout(STALL_TIMEOUT, via), self.get(url, via, from));
         let response = pending.await.unwrap_or_else(|_| Err(self.on_timeout())).map_err(NarUnavailable::Other)?;
@@ -221,7 +221,7 @@ impl std::fmt::Debug for Source {
     }
 }
 
-/// Returns the message of a request's error, followed by those of its causes.
+/// Formats a request error with its source chain.
 pub(crate) fn with_causes(error: &reqwest::Error) -> String {
     let mut text = error.to_string();
     let mut cause = std::error::Error::source(error);

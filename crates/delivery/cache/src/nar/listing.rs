@@ -17,7 +17,7 @@ impl<W: Write> Listing<W> {
         Ok(Self { out, open: Vec::new() })
     }
 
-    /// Takes the next event of the parser.
+    /// Handles the next parser event.
     pub(crate) fn record(&mut self, event: Event<'_>) -> io::Result<()> {
         match event {
             Event::Directory => {

@@ -7,9 +7,9 @@ use std::path::Path;
 /// The read buffer size, in bytes.
 const CHUNK_SIZE: usize = 256 << 10;
 
-/// A receiver of a NAR.
+/// A sink for a serialized NAR.
 pub trait Sink {
-    /// Takes the next bytes.
+    /// Writes the next chunk.
     ///
     /// # Errors
     /// They cannot be written, or the receiver wants no more.

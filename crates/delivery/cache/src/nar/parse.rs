@@ -1,6 +1,6 @@
 use std::io;
 
-/// A part of a NAR's contents.
+/// An event emitted by the NAR parser.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event<'a> {
     /// A directory begins. Its entries follow.
@@ -17,20 +17,20 @@ pub enum Event<'a> {
         executable: bool,
         /// The file's size in bytes.
         size: u64,
-        /// The position of its contents in the NAR, in bytes.
+        /// The byte offset of its contents in the NAR.
         offset: u64,
     },
     /// The next bytes of the file's contents.
     Contents(&'a [u8]),
 }
 
-/// The error for bytes that are not a NAR.
+/// An error parsing a NAR.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid NAR at byte {offset}: {problem}")]
 pub struct InvalidNar {
-    /// The position of the error, in bytes.
+    /// The byte offset of the error.
     pub offset: u64,
-    /// The problem.
+    /// The error message.
     pub problem: &'static str,
 }
 

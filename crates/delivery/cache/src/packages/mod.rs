@@ -40,7 +40,7 @@ const MAX_ENTRIES: usize = 250_000;
 #[derive(Debug, Clone)]
 pub struct Packages {
     directory: Arc<Directory>,
-    /// Locked while a part of a package is written.
+    /// Serializes writes of upload chunks.
     receiving: Arc<Mutex<()>>,
 }
 
@@ -56,7 +56,7 @@ impl Packages {
         Ok(Self::over(Arc::new(directory)))
     }
 
-    /// Uses a directory that is open already. It must be a cache of packages.
+    /// Wraps an open cache directory, which must hold packages.
     pub fn over(directory: Arc<Directory>) -> Self {
         Self { directory, receiving: Arc::default() }
     }
@@ -96,7 +96,7 @@ impl Packages {
         Ok(info.path)
     }
 
-    /// Fetches a package from the first of `sources` that has it, unless it is here. Returns false if none has it.
+    /// Fetches a package from the first of `sources` that has it, unless it exists locally. Returns false if none has it.
     ///
     /// # Errors
     /// It cannot be fetched or stored.

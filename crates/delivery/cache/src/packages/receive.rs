@@ -10,7 +10,7 @@ use crate::compression::Compression;
 use crate::directory::check_file;
 use crate::store_path::StorePath;
 
-/// The time for which an incomplete upload is kept.
+/// The TTL of an incomplete upload.
 pub(super) const PARTIAL_UPLOAD_TTL: Duration = Duration::from_secs(24 * 3600);
 /// The file name suffix of incomplete uploads.
 pub(super) const SUFFIX: &str = ".package";
@@ -34,7 +34,7 @@ pub enum ReceiveError {
         /// The free space on the disk.
         free: u64,
     },
-    /// The part cannot be written.
+    /// The chunk cannot be written.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -100,7 +100,7 @@ impl Packages {
         Ok(after)
     }
 
-    /// Checks a package that has arrived, and moves it to its place.
+    /// Verifies a complete upload, and moves it into place.
     fn complete(&self, path: &StorePath, file: &File, name: &Path) -> Result<(), ReceiveError> {
         let hashes = check_file(file, &Compression::None, MAX_PACKAGE_SIZE);
         let hashes = hashes.map_err(|error| match error.raw_os_error() {

@@ -48,7 +48,7 @@ struct Unpacker {
 struct OpenFile {
     file: File,
     mode: u32,
-    /// The number of bytes that are still to come.
+    /// The number of bytes remaining.
     left: u64,
 }
 
@@ -95,7 +95,7 @@ impl Unpacker {
         Ok(())
     }
 
-    /// Closes the open file if nothing of it is missing.
+    /// Closes the open file if it is complete.
     fn end_file(&mut self) -> io::Result<()> {
         if let Some(OpenFile { file, mode, .. }) = self.file.take_if(|file| file.left == 0) {
             file.set_permissions(Permissions::from_mode(mode))?;

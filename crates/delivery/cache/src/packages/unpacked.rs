@@ -26,7 +26,7 @@ impl UnpackedPackages {
         &self.directory
     }
 
-    /// Returns the directory of the package with this name, whether it is here or not.
+    /// Returns the directory of a package, which may not exist.
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }

@@ -26,7 +26,7 @@ pub enum Destination {
     Url {
         /// The cache's URL.
         url: String,
-        /// The HTTP client that reaches it.
+        /// The HTTP client for the cache.
         http: Http,
         /// The token for uploads, if the cache requires one.
         token: Option<String>,

@@ -22,9 +22,9 @@ const CONCURRENCY: usize = 4;
 /// The options for copying paths into a cache.
 #[derive(Debug)]
 pub struct Push {
-    /// The store that has the paths.
+    /// The source store.
     pub store: Arc<NixStore>,
-    /// The cache that gets them.
+    /// The destination cache.
     pub to: Destination,
     /// The keys that sign the paths. Existing signatures are kept.
     pub keys: Vec<SecretKey>,
@@ -37,11 +37,11 @@ pub struct Push {
 pub enum Pushed {
     /// The cache already had the path.
     AlreadyPresent(StorePath),
-    /// The path was sent. Its file has this many bytes.
+    /// The path was uploaded. Holds the file size in bytes.
     Sent(StorePath, u64),
 }
 
-/// The reasons why paths cannot be copied into a cache.
+/// An error pushing paths to a cache.
 #[derive(Debug, thiserror::Error)]
 pub enum PushError {
     /// The store cannot be queried.
@@ -53,7 +53,7 @@ pub enum PushError {
     /// A path cannot be packed.
     #[error("cannot pack {path}: {source}")]
     Pack {
-        /// The path.
+        /// The store path being packed.
         path: StorePath,
         /// The cause.
         #[source]
@@ -62,7 +62,7 @@ pub enum PushError {
     /// The cache rejects a file.
     #[error("the cache rejected {path}: {problem}")]
     Refused {
-        /// The file.
+        /// The rejected file.
         path: String,
         /// The cache's response.
         problem: String,

@@ -21,7 +21,7 @@ use crate::store::Part;
 pub(crate) enum Body {
     /// Bytes in memory.
     Whole(Bytes),
-    /// A part of a file.
+    /// A byte range of a file.
     File(FilePart),
     /// A NAR that is read from a store.
     Store(StoreNar),
@@ -42,7 +42,7 @@ pub(crate) struct StoreNar {
     buffers: Buffers,
 }
 
-/// A part of a file.
+/// A byte range of a file.
 pub(crate) struct FilePart {
     file: Arc<File>,
     at: u64,

@@ -15,7 +15,7 @@ pub(super) struct ClientLimits {
     pub(super) reading: Arc<Semaphore>,
 }
 
-/// The clients that have connections.
+/// The concurrency limits of connected clients.
 #[derive(Debug)]
 pub(super) struct ClientLimitTable {
     sending: usize,

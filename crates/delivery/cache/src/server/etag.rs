@@ -1,12 +1,12 @@
 use hyper::HeaderMap;
 use hyper::header::{HeaderValue, IF_NONE_MATCH, IF_RANGE};
 
-/// Returns the ETag of a string, which is made from its hash.
+/// Returns a content-hash ETag.
 pub(crate) fn etag(text: &[u8]) -> HeaderValue {
     quoted(&crate::Hash::of(text).base32()[..26])
 }
 
-/// Returns an ETag of characters that need no escaping.
+/// Quotes an ETag value, which must not need escaping.
 pub(super) fn quoted(text: &str) -> HeaderValue {
     HeaderValue::try_from(format!("\"{text}\"")).unwrap_or_else(|_| HeaderValue::from_static("\"\""))
 }

@@ -10,7 +10,7 @@ use super::route::Target;
 const KINDS: [&str; 4] = ["narinfo", "nar", "upload", "other"];
 const OUTCOMES: [&str; 4] = ["done", "missing", "refused", "failed"];
 
-/// The numbers of requests, by kind and by outcome.
+/// Request counters, by kind and outcome.
 #[derive(Debug, Default)]
 pub(super) struct RequestCounts([[AtomicU64; 4]; 4]);
 

@@ -39,13 +39,13 @@ pub struct Cache {
     pub directory: Option<Arc<Directory>>,
     /// The Nix store that it serves.
     pub store: Option<Arc<NixStore>>,
-    /// Fetches paths that are in neither of them from other caches.
+    /// The pull-through fetcher for paths that are missing locally.
     pub fetcher: Option<Arc<Fetcher>>,
-    /// Fetches such paths if they belong to a closure that the request names.
+    /// The per-closure fetchers, for requests that name a closure.
     pub closures: Option<Arc<dyn Closures>>,
     /// The keys that sign every path it serves.
     pub keys: Vec<SecretKey>,
-    /// The keys of which one must have signed each upload. If there are none, uploads need no signature.
+    /// The trusted keys for uploads. If empty, uploads need no signature.
     pub trusted: Vec<PublicKey>,
     /// The tokens that allow uploads.
     pub tokens: Tokens,
@@ -62,11 +62,11 @@ pub trait Closures: std::fmt::Debug + Send + Sync {
 
 /// The transport security and client authentication mode.
 pub enum Security {
-    /// Plain HTTP for everyone.
+    /// Unauthenticated plain HTTP.
     Plain,
     /// Plain HTTP on this machine only, with a local cluster's token in every request.
     Local(icefield_pki::LocalToken),
-    /// TLS with the keyring of a machine of a cluster.
+    /// TLS with a cluster member's certificate.
     Keyring(icefield_client::Keyring),
     /// mTLS, restricted to the nodes and servers of the cluster.
     Members(icefield_client::Keyring),

@@ -1,11 +1,11 @@
 use std::ops::Range;
 
-/// The part of a body that a request asks for.
+/// A parsed `Range` header.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RequestedRange {
     /// The whole body.
     Whole,
-    /// These bytes.
+    /// A single byte range.
     Bytes(Range<u64>),
     /// A range outside the body.
     Unsatisfiable,

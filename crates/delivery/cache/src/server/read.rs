@@ -252,7 +252,7 @@ impl Service {
     }
 }
 
-/// Sends a whole NAR, or the part of it that the client asks for.
+/// Sends a NAR, honoring the `Range` header.
 fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) -> Body) -> HttpResponse {
     // The name of a NAR contains its hash, so the contents for a name never change.
     let tag = quoted(name);
@@ -283,7 +283,7 @@ fn send(name: &str, size: u64, headers: &HeaderMap, body: impl FnOnce(u64, u64) 
     sent
 }
 
-/// Returns a part of a file that another thread reads while it is sent.
+/// Streams a byte range of a file, reading ahead on another thread.
 fn read_ahead(file: File, range: Range<u64>, permit: BlockingPermit) -> Body {
     let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS);
     let length = range.end - range.start;

@@ -64,7 +64,7 @@ impl Rejection {
     }
 }
 
-/// The reason why a request is not authorized.
+/// Converts an authorization error.
 impl From<ErrorBody> for Rejection {
     fn from(body: ErrorBody) -> Self {
         let status = StatusCode::from_u16(body.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

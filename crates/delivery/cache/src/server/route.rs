@@ -48,11 +48,11 @@ pub(super) enum Target<'a> {
     Listing(PathHash),
     /// A NAR, and the path that it is requested for.
     Nar(&'a str, Option<PathHash>),
-    /// Another file that Nix uploads to a cache.
+    /// An auxiliary file, such as a build log or a realisation.
     Extra(&'a str),
 }
 
-/// The directories of other files that Nix uploads to a cache.
+/// The path prefixes of auxiliary files that Nix uploads.
 const EXTRAS: [&str; 4] = ["log/", "realisations/", "build-trace-v2/", "debuginfo/"];
 
 impl<'a> Target<'a> {

@@ -29,7 +29,7 @@ use crate::verifier::NarVerifier;
 
 /// The number of paths whose narinfos are kept in memory.
 const NARINFO_CACHE_SIZE: usize = 20_000;
-/// The number of bytes of a NAR that are sent at a time.
+/// The chunk size for streaming a NAR, in bytes.
 const CHUNK_SIZE: usize = 256 << 10;
 /// The number of chunks buffered for a client that is slower than the disk.
 const BUFFERED_CHUNKS: usize = 2;
@@ -47,7 +47,7 @@ pub struct NixStore {
     narinfo_cache: Mutex<HashMap<PathHash, Arc<StoreEntry>>>,
 }
 
-/// A path of the store.
+/// The cached metadata of a store path.
 #[derive(Debug)]
 pub(crate) struct StoreEntry {
     pub(crate) info: Arc<NarInfo>,
@@ -280,7 +280,7 @@ impl<'a> Sender<'a> {
         self.permit.send(self.parts, Ok(part))
     }
 
-    /// Sends the last chunk if the NAR is right.
+    /// Verifies the NAR hash, then sends the last chunk.
     fn finish(mut self, found: &StoreEntry) -> io::Result<()> {
         match self.hasher.take() {
             Some(hasher) => found.compare(hasher.finish(), self.at)?,

@@ -72,7 +72,7 @@ struct PathInfo {
 }
 
 impl Nix {
-    /// Uses this program (`nix`), with `store` as the value of its `--store` option if that is given.
+    /// Wraps a `nix` executable. `store`, if given, is passed as `--store`.
     pub fn new(program: impl Into<OsString>, store: Option<String>) -> Self {
         Self { program: program.into(), store, waiting: Mutex::default(), query_lock: Semaphore::new(1) }
     }

@@ -29,9 +29,9 @@ pub trait ProjectFiles {
 /// The file type at a project path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProjectEntry {
-    /// Nothing, or a directory without entries.
+    /// A missing path or an empty directory.
     Empty,
-    /// A directory with entries.
+    /// A non-empty directory.
     Directory,
     /// A file that is not executable.
     File,
@@ -72,7 +72,7 @@ pub enum ComposeError {
     /// The text is not YAML, or its aliases or its depth exceed the parser's budget.
     #[error("invalid YAML: {0}")]
     Syntax(String),
-    /// No service can be declared.
+    /// The file has no convertible service.
     #[error("no services with an image or a build found")]
     NoServices,
     /// The file exceeds a limit of the conversion.

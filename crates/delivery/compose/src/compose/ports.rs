@@ -29,10 +29,10 @@ const WELL_KNOWN: [(u16, &str, &[&str]); 14] = [
     (27017, "mongo", &["mongo"]),
 ];
 
-/// A port of a container and its number on the node.
+/// A mapping from a host port to a container port.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) struct PortMapping {
-    /// `None` if the cluster chooses the number.
+    /// The host port; `None` if it is allocated dynamically.
     node: Option<u16>,
     inner: u16,
     is_udp: bool,
@@ -183,7 +183,7 @@ impl ServiceDraft {
     }
 }
 
-/// Returns a number of nodes on which all replicas fit without two of them having the same fixed port.
+/// Returns a node count that fits all replicas without host port conflicts.
 pub(crate) fn nodes_needed(drafts: &[ServiceDraft]) -> u64 {
     // Each service takes the nodes after the last one on which any of its ports is taken.
     let mut taken = BTreeMap::<u16, u64>::new();

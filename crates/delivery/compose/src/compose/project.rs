@@ -174,7 +174,7 @@ fn machines(drafts: &[ServiceDraft], notes: &mut Vec<String>) -> String {
     }
 }
 
-/// Writes the call of `service()` or `job()`.
+/// Generates the `service()` or `job()` call.
 fn call(draft: &mut ServiceDraft, jobs: &BTreeSet<String>) -> String {
     let is_job = jobs.contains(&draft.name);
     let mut arguments = vec![format!("run = {}", enclose("container(", &draft.container.0, ")"))];

@@ -42,7 +42,7 @@ pub(crate) struct ServiceDraft {
     pub(crate) notes: Vec<String>,
 }
 
-/// The state while one service is read.
+/// The parser state for one service.
 pub(crate) struct ServiceReader<'a> {
     pub(crate) files: &'a dyn ProjectFiles,
     pub(crate) variables: &'a mut ComposeVariables,
@@ -86,7 +86,7 @@ impl ServiceReader<'_> {
         }
     }
 
-    /// Returns a scalar with its variables marked. Other values get a note.
+    /// Returns a scalar with placeholders for its variables. Adds a note for a non-scalar.
     pub(crate) fn marked(&mut self, value: Yaml, key: &str) -> Option<String> {
         match value {
             Yaml::Text(text) => return Some(text),
@@ -96,7 +96,7 @@ impl ServiceReader<'_> {
         None
     }
 
-    /// Returns a scalar with the current values of its variables.
+    /// Returns a scalar with its variables interpolated.
     pub(crate) fn text(&mut self, value: Yaml, key: &str) -> Option<String> {
         self.marked(value, key).map(|marked| self.variables.fix(&marked))
     }
@@ -168,7 +168,7 @@ impl ServiceReader<'_> {
         found
     }
 
-    /// Writes variables as the entries of a dictionary. The last value of a name counts.
+    /// Formats variables as dictionary entries. For duplicate names, the last value wins.
     fn dictionary(&mut self, pairs: &[(String, String)], dollar: &str) -> Vec<String> {
         let mut entries = SourceList::default();
         let mut seen = BTreeSet::new();
@@ -215,7 +215,7 @@ impl ServiceReader<'_> {
         Some(enclose("dockerfile(", &build.0, ")"))
     }
 
-    /// Writes marked words as the items of a command.
+    /// Converts command arguments with placeholders to Starlark expressions.
     pub(crate) fn words(&mut self, words: &[String]) -> Vec<String> {
         self.draft.texts.push(self.variables.current(&words.join(" ")));
         words.iter().map(|word| self.variables.expression(word, "$$")).collect()
@@ -294,7 +294,7 @@ pub(crate) fn unsupported_note(key: &str) -> String {
     format!("{key} is not converted{consequence}")
 }
 
-/// Returns a path without `.` and `..`; `None` if it leaves the project's directory. The directory itself is `.`.
+/// Normalizes a relative path; `None` if it escapes the project directory. The directory itself is `.`.
 pub(crate) fn project_path(path: &str) -> Option<String> {
     if path.starts_with(['/', '~']) {
         return None;

@@ -4,7 +4,7 @@ use super::service::ServiceReader;
 use crate::starlark::{SourceList, enclose, quote};
 use crate::yaml::Yaml;
 
-/// The memory of a service for which the file gives none, in MiB.
+/// The default memory of a service, in MiB.
 pub(crate) const DEFAULT_MEMORY: u64 = 512;
 const MAX_REPLICAS: u64 = 1_000;
 const SIGNALS: [&str; 7] = ["TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH"];
@@ -160,7 +160,7 @@ fn mebibytes(text: &str) -> Option<u64> {
     (1..=1 << 24).contains(&size).then_some(size.max(16))
 }
 
-/// Parses a time like `1m30s`, of at most a day.
+/// Parses a duration like `1m30s`, of at most a day.
 fn milliseconds(mut text: &str) -> Option<u64> {
     let units = [("us", 0.001), ("ms", 1.0), ("s", 1e3), ("m", 6e4), ("h", 3.6e6)];
     let mut total = 0.0;

@@ -33,7 +33,7 @@ pub(crate) struct ComposeVariables {
 }
 
 impl ComposeVariables {
-    /// Takes the values of a `.env` file. Each may refer to earlier ones.
+    /// Loads a `.env` file. Values may refer to earlier ones.
     pub(crate) fn load(&mut self, dotenv: &str) -> Result<(), ComposeError> {
         for (name, value) in assignments(dotenv) {
             let marked = self.mark(&value, 0)?;
@@ -44,13 +44,13 @@ impl ComposeVariables {
         Ok(())
     }
 
-    /// Counts handled text against the limit.
+    /// Charges `bytes` against the expansion budget.
     pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), ComposeError> {
         self.spent_bytes = self.spent_bytes.saturating_add(bytes);
         if self.spent_bytes > MAX_BYTES { Err(ComposeError::TooLarge) } else { Ok(()) }
     }
 
-    /// Marks the references in all values of a tree.
+    /// Replaces variable references with placeholders throughout a YAML tree.
     pub(crate) fn mark_tree(&mut self, tree: &mut Yaml) -> Result<(), ComposeError> {
         match tree {
             Yaml::Null => Ok(()),
@@ -63,7 +63,7 @@ impl ComposeVariables {
         }
     }
 
-    /// Marks the references in a string. `depth` is the number of defaults that enclose it.
+    /// Replaces variable references with placeholders. `depth` is the nesting depth of default values.
     pub(crate) fn mark(&mut self, text: &str, depth: usize) -> Result<String, ComposeError> {
         let malformed = || ComposeError::Interpolation(one_line(text));
         if text.contains('\0') || depth > MAX_DEFAULT_DEPTH {
@@ -93,7 +93,7 @@ impl ComposeVariables {
         Ok(marked + rest)
     }
 
-    /// Marks one reference, given without `${` and `}`.
+    /// Converts one reference, given without `${` and `}`, to a placeholder.
     fn reference(&mut self, reference: &str, depth: usize) -> Result<String, ComposeError> {
         let (name, modifier) = reference.split_at(name_length(reference));
         let given = self.dotenv.get(name).filter(|value| !(value.is_empty() && modifier.starts_with(':'))).cloned();
@@ -123,7 +123,7 @@ impl ComposeVariables {
         Ok(format!("\0{index}\0"))
     }
 
-    /// Returns a marked string with the values that its variables have now.
+    /// Substitutes the current variable values for the placeholders.
     pub(crate) fn current(&self, marked: &str) -> String {
         let value = |index: usize| self.all.get(index).and_then(|variable| variable.value.as_deref());
         pieces(marked).map(|(text, index)| index.and_then(value).unwrap_or(text)).collect()
@@ -137,7 +137,7 @@ impl ComposeVariables {
         self.current(marked)
     }
 
-    /// True if each variable of a marked string has a value that is one word for a shell.
+    /// True if every placeholder expands to a single shell word.
     pub(crate) fn are_words(&self, marked: &str) -> bool {
         let is_word = |value: &String| !value.is_empty() && !value.contains([' ', '\t', '\n', '"', '\'', '\\']);
         pieces(marked).filter_map(|(_, index)| self.all.get(index?)).all(|one| one.value.as_ref().is_none_or(is_word))

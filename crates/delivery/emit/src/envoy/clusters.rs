@@ -22,7 +22,7 @@ impl EnvoyGateway<'_> {
     }
 
     fn cluster(&self, name: &str, backend: &Backend, is_http2: bool, delivery: Delivery) -> (Value, Value) {
-        // Envoy looks up host names only in a static configuration.
+        // Envoy resolves hostnames only in a static configuration.
         let usable = self
             .replicas(backend)
             .filter(|(one, _)| delivery == Delivery::Inline || one.address.parse::<IpAddr>().is_ok());

@@ -47,7 +47,7 @@ impl EnvoyGateway<'_> {
         self.ports.iter().filter_map(listener).collect()
     }
 
-    /// Returns the one backend of a route for UDP; `None` if Envoy cannot express the route.
+    /// Returns the single backend of a UDP route; `None` if Envoy cannot express the route.
     pub(super) fn udp_backend(&self, port: &Name) -> Option<&Backend> {
         self.gateway.streams.get(port).filter(|route| route.clients.is_open() && route.to.len() == 1)?.to.first()
     }

@@ -1,5 +1,4 @@
-//! A gateway as resources of Envoy's API (version 3), in their JSON form. The same resources make a static file, and the responses of an
-//! xDS server.
+//! Converts a gateway to Envoy v3 API resources in JSON, for both static config files and xDS responses.
 
 mod clusters;
 mod listeners;
@@ -22,7 +21,7 @@ pub struct EnvoyGateway<'a> {
     pub gateway: &'a Gateway,
     /// The gateway's ports.
     pub ports: &'a BTreeMap<Name, Port>,
-    /// The address that Envoy listens at.
+    /// Envoy's listen address.
     pub address: IpAddr,
     /// The healthy replicas of services.
     pub endpoints: &'a BTreeMap<ServiceName, Vec<Endpoint>>,
@@ -49,7 +48,7 @@ enum Delivery {
 }
 
 impl EnvoyGateway<'_> {
-    /// Returns a whole configuration for `envoy -c`, with the endpoints as they are now.
+    /// Returns a static config for `envoy -c`, with a snapshot of the endpoints.
     pub fn static_config(&self) -> Value {
         let EnvoyResources { listeners, clusters, .. } = self.resources_for(Delivery::Inline);
         json!({"static_resources": {"listeners": listeners, "clusters": clusters}})
@@ -60,7 +59,7 @@ impl EnvoyGateway<'_> {
         self.resources_for(Delivery::Xds)
     }
 
-    /// Returns the configuration for `envoy -c` that gets everything from the xDS server at `server`.
+    /// Returns the bootstrap config for `envoy -c` that points to the xDS server at `server`.
     pub fn bootstrap(server: SocketAddr) -> Value {
         let endpoints =
             json!([{"lb_endpoints": [{"endpoint": {"address": socket(&server.ip().to_string(), server.port())}}]}]);
@@ -136,7 +135,7 @@ fn xds_source() -> Value {
     json!({"api_config_source": api})
 }
 
-/// Returns `value` as the content of an `Any` of an extension.
+/// Wraps `value` in a protobuf `Any` with the extension's type URL.
 fn typed(extension: &str, mut value: Value) -> Value {
     value["@type"] = format!("type.googleapis.com/envoy.extensions.{extension}").into();
     value
@@ -150,7 +149,7 @@ fn seconds(time: Millis) -> String {
     format!("{}.{:03}s", time.get() / 1_000, time.get() % 1_000)
 }
 
-/// Returns the RBAC rules that admit the same clients.
+/// Converts IP allow and deny lists to RBAC rules.
 fn client_rules(rules: &IpRules) -> Value {
     let among = |ranges: &[IpRange]| {
         let one = |range: &IpRange| json!({"direct_remote_ip": {"address_prefix": range.network(), "prefix_len": range.prefix_len()}});

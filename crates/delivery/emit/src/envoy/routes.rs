@@ -61,7 +61,7 @@ impl EnvoyGateway<'_> {
         })
     }
 
-    /// Returns the routes of Envoy for one route. Calls of gRPC need another cluster than other requests.
+    /// Converts a route to Envoy routes. gRPC requests need a separate cluster.
     fn variants(&self, route: &Route) -> Vec<Value> {
         let mut own = json!({"name": route.pattern(), "match": matcher(route), "typed_per_filter_config": filter_settings(route)});
         let mut request = route.request_headers.clone();
@@ -133,7 +133,7 @@ fn matcher(route: &Route) -> Value {
         Some(prefix) => json!({"path_separated_prefix": prefix}),
         None => json!({"path": route.path}),
     };
-    // A wildcard of Envoy stands for any number of labels.
+    // An Envoy wildcard matches any number of labels.
     let deeper = format!(r"([^.]*\.){{{}}}.*", route.host.split('.').count());
     let one_label =
         json!({"name": ":authority", "invert_match": true, "string_match": {"safe_regex": {"regex": deeper}}});
@@ -154,7 +154,7 @@ fn header(name: &str, value: &str) -> Value {
     json!({"header": {"key": name, "value": value}, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"})
 }
 
-/// Returns the settings that switch on the filters of a route.
+/// Returns the per-route config that enables a route's filters.
 fn filter_settings(route: &Route) -> Map<String, Value> {
     let mut all = Map::new();
     let mut add = |name: &str, extension: &str, settings| {

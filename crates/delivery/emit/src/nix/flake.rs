@@ -135,7 +135,7 @@ pub(super) fn text(cluster: &Name, inputs: &Inputs<'_>) -> String {
     out
 }
 
-/// The part of the flake before the systems.
+/// The part of the flake template that precedes the NixOS configurations.
 const OUTPUTS: &str = r#"  };
 
   outputs =
@@ -159,7 +159,7 @@ const PLAIN: &str = r#"(
         }
       )"#;
 
-/// The text before the configurations that bases start from.
+/// The part of the flake template that precedes the bases' imported configurations.
 const CONFIGURED_HEAD: &str = "
       # The bases that start from a configuration of another flake.
       configured = {

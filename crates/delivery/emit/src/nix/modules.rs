@@ -9,7 +9,7 @@ use crate::File;
 /// The subdirectory of a base's or service's modules that mirrors the project directory.
 pub const MODULE_SOURCES: &str = "source";
 
-/// Returns the module's own path, unless that leaves its directory or is no path literal of Nix.
+/// Returns the module's source path, unless it escapes its directory or is not a valid Nix path literal.
 fn source_path(module: &NixModule) -> Option<&str> {
     let is_plain = |part: &str| {
         !matches!(part, "" | "." | "..")
@@ -18,7 +18,7 @@ fn source_path(module: &NixModule) -> Option<&str> {
     module.path.as_deref().filter(|path| path.split('/').all(is_plain))
 }
 
-/// Returns a file name for each module: the module's own name as far as it is valid, and unique.
+/// Returns a sanitized, unique file name for each module.
 pub(super) fn file_names(modules: &[NixModule]) -> Vec<String> {
     let mut taken = BTreeSet::new();
     let name = |module: &NixModule| {
@@ -47,7 +47,7 @@ pub fn files(directory: &str, modules: &[NixModule]) -> Vec<File> {
         .collect()
 }
 
-/// Returns the last part of a path without `.nix`, with only those characters that a Nix path can contain.
+/// Returns the file stem, sanitized for use in a Nix path.
 fn stem(name: &str) -> String {
     let last = name.rsplit('/').next().unwrap_or(name);
     let kept = |c: char| if c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-') { c } else { '-' };

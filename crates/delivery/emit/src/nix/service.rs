@@ -178,7 +178,7 @@ fn restart(out: &mut String, policy: &RestartPolicy) {
     out.push_str("    };\n");
 }
 
-/// Writes the services that the unit uses, with the environment variables that say where they are.
+/// Writes the unit's dependencies and their service discovery environment variables.
 fn discovery(out: &mut String, cluster: &Name, service: &ServiceRevision<'_>) {
     let unit = service.unit;
     if unit.uses.is_empty() {

@@ -2,7 +2,7 @@
 
 use icefield_spec::{InvalidReference, Piece, pieces};
 
-/// Words that must be quoted when they are names of attributes.
+/// Nix keywords, which must be quoted as attribute names.
 const KEYWORDS: [&str; 10] = ["assert", "else", "if", "in", "inherit", "let", "or", "rec", "then", "with"];
 
 /// Appends `text` as a string literal.

@@ -6,7 +6,7 @@ use serde_json::{Number, Value};
 
 use super::text;
 
-/// The greatest length of a list that is written on one line.
+/// The maximum width of a single-line list.
 const LINE: usize = 80;
 
 /// An integer that is too large for Nix.

@@ -16,9 +16,9 @@ use crate::{exec_context, files, sandbox, secrets, volumes};
 pub(super) const NIX_PATH: &str =
     "/nix/var/nix/profiles/default/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The way in which a replica is started.
+/// The start command of a replica.
 pub(super) enum Start {
-    /// A program with its arguments.
+    /// An executable and its arguments.
     Program(Vec<String>),
     Container(PodmanRun),
 }

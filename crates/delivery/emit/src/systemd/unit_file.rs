@@ -97,7 +97,7 @@ pub(super) fn text(
     Ok(out)
 }
 
-/// Begins the section `[Service]`, and writes all that starts the replica.
+/// Opens the `[Service]` section, and writes the start commands.
 fn commands(out: &mut String, service: &ServiceRevision<'_>, index: ReplicaIndex, start: &Start) {
     let ServiceRevision { service: name, unit, .. } = *service;
     match start {

@@ -2,12 +2,12 @@
 
 use std::fmt::Write;
 
-/// Appends a word of a command line.
+/// Appends an escaped command-line argument.
 pub fn argument(out: &mut String, text: &str) {
     if is_plain(text) { out.push_str(text) } else { quoted(out, text, true) }
 }
 
-/// Appends the words of a command line, and ends the line.
+/// Appends escaped command-line arguments and a newline.
 pub(super) fn arguments(out: &mut String, words: &[String]) {
     for (at, text) in words.iter().enumerate() {
         if at > 0 {
