@@ -12,13 +12,13 @@ use crate::{ApiError, Kubernetes};
 
 /// The name of the PriorityClass of placeholders, and the label of their pods.
 const RESERVATION: &str = "icefield-reservation";
-/// Its priority. It is the lowest for which the cluster autoscaler still adds nodes.
+/// The placeholder priority: the lowest that still triggers a cluster autoscaler scale-up.
 const PRIORITY: i32 = -10;
 
 /// Node risks and load forecasts from an Icefield cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Advice {
-    /// The level of risk (`raised` or `high`) of each node that it knows, or `None` if the node has none.
+    /// The risk level (`raised` or `high`) by node name; `None` if the node is not at risk.
     pub risks: BTreeMap<String, Option<&'static str>>,
     /// The maximum number of replicas that each service is expected to need soon.
     pub replicas: BTreeMap<ServiceName, u32>,

@@ -17,7 +17,7 @@ pub(crate) const MAX_CONCURRENCY: usize = 16;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
-/// The error of a request to Kubernetes.
+/// A Kubernetes API error.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
     /// Neither a kubeconfig nor an in-cluster service account token was found.
@@ -125,7 +125,7 @@ impl Kubernetes {
         serde_json::from_str(&text).map_err(|error| ApiError::Unreachable(format!("invalid JSON in response: {error}")))
     }
 
-    /// Returns the release of the server, such as `v1.34.3`.
+    /// Returns the server version, such as `v1.34.3`.
     pub async fn version(&self) -> Result<String, ApiError> {
         Ok(self.send(Method::GET, "/version", None).await?.text("/gitVersion").to_owned())
     }
@@ -140,7 +140,7 @@ impl Kubernetes {
         Ok(date.and_then(|date| jiff::Timestamp::try_from(date).ok()).unwrap_or_else(jiff::Timestamp::now).as_second())
     }
 
-    /// Returns the kinds that the server has, among those that Icefield knows.
+    /// Discovers which of the supported kinds the API server serves.
     pub async fn kinds(&self) -> Result<BTreeSet<&'static str>, ApiError> {
         let roots: BTreeSet<String> = KINDS.iter().map(|kind| kind.root()).collect();
         let responses = roots.iter().map(|root| async move {
@@ -221,7 +221,7 @@ impl Kubernetes {
         self.send(Method::POST, &path, Some(("application/json", &object.0))).await
     }
 
-    /// Changes an object by a merge patch (RFC 7386).
+    /// Applies a JSON merge patch (RFC 7386).
     pub(crate) async fn patch(&self, id: &ObjectId, patch: &Value) -> Result<Object, ApiError> {
         let path = format!("{}?fieldManager={MANAGER}-scheduler", path(id)?);
         self.send(Method::PATCH, &path, Some(("application/merge-patch+json", patch))).await

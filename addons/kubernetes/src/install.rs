@@ -1,4 +1,4 @@
-//! The objects of the Icefield scheduler itself.
+//! The manifests that install the Icefield scheduler.
 
 use data_encoding::BASE64;
 use icefield_spec::Revision;
@@ -13,7 +13,7 @@ use crate::{ApiError, Kubernetes};
 pub const NAMESPACE: &str = "icefield-system";
 /// The name of all its objects.
 pub const NAME: &str = "icefield-scheduler";
-/// The port of its webhook in its pods.
+/// The webhook's container port.
 pub const PORT: u16 = 8443;
 
 /// The scheduler's ClusterRole rules, as (kinds, verbs). It cannot read Secrets or ConfigMaps, or modify nodes.
@@ -158,7 +158,7 @@ pub fn objects(location: &Location) -> Result<Vec<Object>, rcgen::Error> {
     Ok(objects)
 }
 
-/// Removes the Icefield scheduler, and removes the gates that are left. Returns their number. The namespace stays.
+/// Uninstalls the scheduler, keeping its namespace. Returns the number of pods that were ungated.
 pub async fn uninstall(api: &Kubernetes) -> Result<usize, ApiError> {
     let kinds = [
         "MutatingWebhookConfiguration",

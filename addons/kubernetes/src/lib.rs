@@ -14,15 +14,14 @@
 //!
 //! # Terms
 //!
-//! - **scheduler**: the controller that has the placement engine choose the nodes of pods in a Kubernetes cluster.
+//! - **scheduler**: the controller that assigns Kubernetes pods to nodes using Icefield's placement engine.
 //!
 //! # Invariants
 //!
-//! - Only objects that Icefield has applied for the same stack are pruned, and none with data.
-//! - The state of a rollout on Kubernetes is an annotation of its workload. Each write names the version that it has read, so the Icefield
-//!   scheduler
-//!   and any number of commands may take steps at once.
-//! - The Icefield scheduler never binds a pod, and gives a gate only while an instance is the leader.
+//! - Only objects that Icefield applied for the same stack are pruned, and never those that hold data.
+//! - Rollout state is stored in a workload annotation. Writes are conditional on `resourceVersion`, so the scheduler and any number of
+//!   commands can reconcile concurrently.
+//! - The scheduler never binds a pod, and only gates pods while there is a leader.
 
 pub mod advice;
 mod api;

@@ -51,7 +51,7 @@ pub async fn execute(api: &Kubernetes, Move { pod, to, .. }: &Move) -> Result<()
 async fn evict(api: &Kubernetes, pod: &str, eviction: &Value) -> Result<(), ApiError> {
     loop {
         match api.send(Method::POST, &format!("{pod}/eviction"), Some(("application/json", eviction))).await {
-            // The client repeats a request that a budget rejects, so that may also end as a timeout.
+            // The client retries evictions that a PodDisruptionBudget blocks, so this can also surface as a timeout.
             Err(ApiError::Refused { status: 429, .. } | ApiError::Unreachable(_)) => {
                 tokio::time::sleep(POLL_INTERVAL).await
             }

@@ -79,7 +79,7 @@ pub(crate) async fn active_scopes(api: &Kubernetes) -> Result<Vec<Scope>, ApiErr
     Ok(stacks.into_iter().map(|name| Scope { stack: Some(name), namespaces: Vec::new() }).collect())
 }
 
-/// Takes one step of each rollout. Returns them as they were before it, each with the error of its step.
+/// Reconciles each rollout once. Returns its previous state and any error.
 pub async fn advance(api: &Kubernetes, scope: &Scope) -> Result<Vec<(Rollout, Option<ApiError>)>, ApiError> {
     let rollouts = read(api, scope).await?;
     let now = api.now().await?;
@@ -96,12 +96,12 @@ pub async fn advance(api: &Kubernetes, scope: &Scope) -> Result<Vec<(Rollout, Op
 }
 
 impl Rollout {
-    /// Returns the numbers of its own pods.
+    /// Returns the stable pod counts.
     pub fn counts(&self) -> ReplicaCounts {
         ReplicaCounts::of(&self.live)
     }
 
-    /// Returns the numbers of its candidate pods.
+    /// Returns the candidate pod counts.
     pub fn trial_counts(&self) -> Option<ReplicaCounts> {
         self.next.as_ref().map(ReplicaCounts::of)
     }
@@ -165,7 +165,7 @@ impl Rollout {
         }
     }
 
-    /// Returns what keeps a pod of the target from being healthy.
+    /// Diagnoses why a pod of the target revision is unhealthy.
     pub async fn diagnose(&self, api: &Kubernetes) -> Result<Option<String>, ApiError> {
         let selector = format!(
             "{}={},{}={}",

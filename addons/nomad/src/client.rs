@@ -9,7 +9,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
 use serde_json::Value;
 
-/// The largest response, in bytes.
+/// The response size limit in bytes.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// A Nomad HTTP API client, configured by the same environment variables as the Nomad CLI.
@@ -44,7 +44,7 @@ impl Nomad {
         Ok(Self { http, url, namespace: namespace.unwrap_or_else(|| "default".into()), token: text("NOMAD_TOKEN") })
     }
 
-    /// Returns what is at a path below `/v1/`; `Null` if there is nothing.
+    /// Sends a GET request for a path under `/v1/`. Returns `Null` if it is not found.
     pub(super) async fn get(&self, path: &str) -> Result<Value, CommandError> {
         self.send(Method::GET, path, None).await
     }

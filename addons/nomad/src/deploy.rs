@@ -61,7 +61,7 @@ async fn plan_job<'a>(
     Ok(PlannedJob { declared, check_index, is_new: live.is_null(), obstacles })
 }
 
-/// Returns the jobs that Icefield has registered and that are not stopped, without the runs of scheduled ones.
+/// Lists the Icefield-managed jobs, excluding stopped jobs and children of periodic jobs.
 async fn own_jobs(nomad: &Nomad) -> Result<Vec<Value>, CommandError> {
     let mut jobs = nomad.list("jobs?meta=true").await?;
     jobs.retain(|job| job["Meta"][STACK].is_string() && text(&job["ParentID"]).is_empty() && job["Stop"] != true);
@@ -228,7 +228,7 @@ async fn state(nomad: &Nomad, job: &Value) -> Result<JobState, CommandError> {
     })
 }
 
-/// Returns the job of a service, or that with this id.
+/// Looks up a job by service name or job ID.
 async fn named(nomad: &Nomad, service: &ServiceName) -> Result<Value, CommandError> {
     let all = own_jobs(nomad).await?;
     let own: Vec<&str> = all

@@ -21,7 +21,7 @@ pub struct PackageFile {
     pub is_executable: bool,
 }
 
-/// The files of packages, sorted by path. A package that is too large to travel in a manifest is absent.
+/// The files of each package, sorted by path. Packages too large to embed in a manifest are omitted.
 pub type PackageFiles = BTreeMap<StorePath, Vec<PackageFile>>;
 
 impl PackageFile {
@@ -106,7 +106,7 @@ pub struct Directories {
 
 /// The variables of a replica, in the notation of a platform.
 pub struct Variables {
-    /// The values, in which the platform may still have to replace references.
+    /// The values, which may contain references for the platform to interpolate.
     pub values: BTreeMap<String, String>,
     /// Escapes a string against the platform's variable interpolation.
     escape: fn(&str) -> String,
@@ -173,13 +173,13 @@ impl Variables {
     }
 }
 
-/// The facts about a replica that differ from one to the next, or between platforms.
+/// The replica-specific and platform-specific inputs to variables and templates.
 pub struct ReplicaFacts {
     /// The index within its service.
     pub index: ReplicaIndex,
     /// The node that it runs on.
     pub node: Name,
-    /// The address at which others reach it.
+    /// The advertised address.
     pub address: &'static str,
     /// The port numbers by name.
     pub ports: BTreeMap<Name, u16>,

@@ -1,4 +1,4 @@
-//! The output for a declaration with nearly everything, and properties over many others.
+//! Snapshot tests for a spec that uses nearly every feature, and property tests.
 
 use std::collections::BTreeMap;
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use crate::gang::Links;
 
-/// The bytes in each message of a copy.
+/// The transfer chunk size in bytes.
 const CHUNK: usize = 1 << 20;
 
 /// The maximum number of files that a replica reports.
@@ -169,7 +169,7 @@ impl<'a> Checkpoints<'a> {
     }
 }
 
-/// Returns the newest step of which each shard is held, with the deliveries to the replicas that lack their own.
+/// Returns the latest step for which all shards exist, and the transfers needed to restore it.
 fn newest_complete(held: &[Vec<Part>]) -> Option<(u64, Vec<Delivery>)> {
     let mut steps: Vec<u64> = held.iter().flatten().map(|[step, _]| *step).collect();
     steps.sort_unstable();

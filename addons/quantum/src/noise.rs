@@ -12,7 +12,7 @@ pub struct Noise {
     pub damping: f64,
     /// The loss of the phase of each qubit of a gate, after the gate (phase damping).
     pub dephasing: f64,
-    /// A measured bit is recorded as its opposite.
+    /// The probability that a measured bit is flipped.
     pub readout: f64,
 }
 

@@ -19,7 +19,7 @@ pub enum RunState {
 }
 
 impl RunState {
-    /// True if it will not change any more.
+    /// True if this is a terminal state.
     pub const fn is_final(&self) -> bool {
         matches!(self, Self::Done(_) | Self::Failed(_))
     }
@@ -31,11 +31,11 @@ impl RunState {
 pub enum Stage {
     /// The simulation has not begun.
     Starting,
-    /// This share of the work is done.
+    /// In progress, with the completed fraction.
     Running(f64),
     /// The results can be fetched.
     Done,
-    /// The reason of its failure can be fetched.
+    /// The run failed, and its error can be fetched.
     Failed,
 }
 
@@ -44,9 +44,9 @@ pub enum Stage {
 pub struct Progress {
     /// The fraction of the work that is done, from 0 to 1.
     pub done: f64,
-    /// The seconds that the rest will take at the speed so far; `None` before the first step has ended.
+    /// The estimated time remaining, in seconds; `None` until the first step completes.
     pub seconds_left: Option<f64>,
-    /// The fraction that the newest checkpoint has.
+    /// The completed fraction at the latest checkpoint.
     pub saved: Option<f64>,
     /// The fraction of the checkpoint that the simulation resumed from.
     pub resumed: Option<f64>,
@@ -59,11 +59,11 @@ pub struct Progress {
 pub struct Outcome {
     /// The number of qubits.
     pub qubits: usize,
-    /// The method.
+    /// The simulation method.
     pub method: Method,
     /// The number of replicas that the state was split over.
     pub replicas: usize,
-    /// The seed.
+    /// The RNG seed.
     pub seed: u64,
     /// The number of shots.
     pub shots: u32,
@@ -71,9 +71,9 @@ pub struct Outcome {
     pub registers: Vec<String>,
     /// The results.
     pub results: Results,
-    /// The seconds of the simulation, since its last interruption.
+    /// The elapsed time since the last interruption, in seconds.
     pub seconds: f64,
-    /// The part of these that the first replica spent on exchanges, with its waits for the others.
+    /// The time that the first replica spent exchanging data or waiting for peers, in seconds.
     pub exchange_seconds: f64,
     /// The bytes that the first replica sent in these exchanges.
     pub exchange_bytes: u64,
@@ -81,7 +81,7 @@ pub struct Outcome {
     pub resumed: Option<f64>,
 }
 
-/// The numbers that a simulation finds.
+/// The measurement counts, amplitudes and expectation values of a simulation.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Results {
     /// The number of shots with each result. A key has the last register first, and the highest bit of each first.
@@ -112,6 +112,6 @@ pub struct Amplitude {
 pub struct Expectation {
     /// The observable, as it was written.
     pub observable: String,
-    /// The value.
+    /// The expectation value.
     pub value: f64,
 }

@@ -38,7 +38,7 @@ pub struct Register {
     pub name: String,
     /// The index of its first bit among all bits of the program.
     pub offset: usize,
-    /// The number of its bits.
+    /// The width in bits.
     pub width: usize,
 }
 
@@ -54,7 +54,7 @@ pub enum ControlFlow {
     Dynamic,
 }
 
-/// A program as the library runs it.
+/// A program compiled for `prism-q`.
 #[derive(Debug)]
 pub(crate) enum Compiled {
     Circuit(Circuit),

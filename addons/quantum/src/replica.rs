@@ -24,9 +24,9 @@ const MAX_INTERRUPTIONS: u32 = 20;
 pub struct Replica {
     /// The task.
     pub task: Task,
-    /// The replica's own directory. What an earlier process has left there is used.
+    /// The replica's state directory, reused across restarts.
     pub directory: PathBuf,
-    /// Its place among the others; `None` if it is the only one.
+    /// The gang membership; `None` for a single-replica run.
     pub gang: Option<Gang>,
 }
 

@@ -28,7 +28,7 @@ impl Method {
     pub const ALL: [Self; 6] =
         [Self::Statevector, Self::Clifford, Self::Mps, Self::TensorNetwork, Self::Sparse, Self::DensityMatrix];
 
-    /// Returns the word for it.
+    /// Returns the method's name.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Statevector => "statevector",
@@ -47,7 +47,7 @@ impl fmt::Display for Method {
     }
 }
 
-/// The results that a user asks for, and the way to get them.
+/// The simulation options and requested outputs.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Settings {
     /// The method; `None` for the cheapest exact one of `clifford`, `statevector` and `density-matrix`.
@@ -60,15 +60,15 @@ pub struct Settings {
     pub amplitudes: u32,
     /// The observables whose expectation values are reported.
     pub observables: Vec<Observable>,
-    /// The errors of the simulated device.
+    /// The noise model.
     pub noise: Option<Noise>,
     /// The largest bond dimension of a matrix product state.
     pub bond_dimension: u32,
-    /// The bytes for the state with the methods whose need is not known in advance.
+    /// The state memory budget in bytes, for methods whose usage is unpredictable.
     pub memory: u64,
     /// The time between checkpoints.
     pub checkpoint: Duration,
-    /// The maximum time that the simulation may take.
+    /// The simulation timeout.
     pub timeout: Duration,
 }
 
@@ -89,7 +89,7 @@ impl Default for Settings {
     }
 }
 
-/// A program with settings that suit it.
+/// A program with validated settings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Task {
     pub(crate) program: Program,
@@ -105,13 +105,13 @@ pub enum InvalidTask {
         "amplitudes and expectation values need a circuit whose measurements come last; this one gives only counts"
     )]
     NoFinalState,
-    /// Amplitudes are asked for with noise, or of another method.
+    /// Amplitudes were requested with noise or an unsupported method.
     #[error("amplitudes need the method statevector, and no noise")]
     NoAmplitudes,
-    /// Expectation values with noise are asked of another method.
+    /// The method does not support expectation values with noise.
     #[error("expectation values with noise need the method density-matrix")]
     NoisyExpectation,
-    /// The Clifford method is asked for with other gates or noise.
+    /// The Clifford method was requested with unsupported gates or noise.
     #[error("the method clifford needs Clifford gates, such as h, s and cx, and no damping or dephasing")]
     NotClifford,
     /// An observable names a qubit that does not exist.
@@ -119,9 +119,9 @@ pub enum InvalidTask {
     NoSuchQubit {
         /// The observable.
         observable: String,
-        /// The qubit.
+        /// The out-of-range qubit index.
         qubit: usize,
-        /// The last qubit that exists.
+        /// The highest valid qubit index.
         last: usize,
     },
     /// The counts could be too large.
@@ -132,7 +132,7 @@ pub enum InvalidTask {
 /// The maximum number of bytes of counts as text.
 const MAX_COUNTS: u64 = 32 << 20;
 
-/// The bytes of an amplitude.
+/// The size of an amplitude in bytes.
 const AMPLITUDE: u128 = 16;
 
 /// The minimum number of qubits within a shard, as the library demands.
@@ -148,10 +148,10 @@ impl Task {
     /// The maximum number of replicas that a state is split over.
     pub const MAX_REPLICAS: u32 = 256;
 
-    /// Chooses the method, and checks that it can give what is asked for.
+    /// Selects the simulation method, and validates the settings against it.
     ///
     /// # Errors
-    /// It cannot.
+    /// The settings are incompatible with the program or the method.
     pub fn new(program: Program, settings: Settings) -> Result<Self, InvalidTask> {
         let has_observables = !settings.observables.is_empty();
         let is_clifford = program.is_clifford && settings.noise.is_none_or(|noise| noise.is_pauli());

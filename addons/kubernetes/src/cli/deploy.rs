@@ -219,7 +219,7 @@ async fn follow_rollouts(
 fn named(mut all: Vec<Rollout>, service: &ServiceName) -> Result<Rollout, CommandError> {
     let (mut own, others): (Vec<_>, Vec<_>) =
         all.drain(..).partition(|rollout| rollout.record.policy.service == *service);
-    // While a workload of another kind replaces one, the newer counts.
+    // If the workload is changing kind, use the newer object.
     own.sort_by_key(|own| {
         (own.live.id().namespace, std::cmp::Reverse(own.live.text("/metadata/creationTimestamp").to_owned()))
     });

@@ -31,7 +31,7 @@ pub(super) struct WorkloadRow {
     note: String,
 }
 
-/// Describes workloads. `all` has their dependencies.
+/// Builds a status row per workload. Dependencies are looked up in `all`.
 pub(super) async fn rows(api: &Kubernetes, shown: &[Rollout], all: &[Rollout]) -> Vec<WorkloadRow> {
     let mut rows = Vec::new();
     let mut examined = 0;
@@ -119,7 +119,7 @@ pub(super) fn table(rows: &[WorkloadRow]) -> String {
     table.render()
 }
 
-/// Returns the progress of the workloads in `revisions` towards those, or away from them if `is_undo`.
+/// Returns the progress of the rollout to `revisions`, or of the rollback if `is_undo`.
 pub(super) async fn view(
     api: &Kubernetes,
     stepped: Vec<(Rollout, Option<ApiError>)>,

@@ -41,7 +41,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SyncArgs) -> Result<u8, Com
     Ok(0)
 }
 
-/// Returns the name of an Icefield cluster, and what it expects within `ahead`.
+/// Fetches an Icefield cluster's name and its predictions for the horizon `ahead`.
 async fn advice(client: &Client, ahead: Millis) -> Result<(Option<Name>, Advice), CommandError> {
     let status = client.status(None, connect::NO_WAIT).await?;
     let mut advice = Advice::default();

@@ -21,7 +21,7 @@ const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 struct Store<T> {
     /// `None` until the first list is complete.
     known: Option<HashMap<String, Arc<T>>>,
-    /// The list that is being received.
+    /// The buffer for a relist in progress.
     listed: HashMap<String, Arc<T>>,
 }
 
@@ -121,13 +121,13 @@ impl Cache {
         });
     }
 
-    /// True once all nodes and pods are known.
+    /// True once the node and pod caches have synced.
     pub(super) fn is_complete(&self) -> bool {
         let contents = self.lock();
         contents.nodes.known.is_some() && contents.pods.known.is_some()
     }
 
-    /// Returns the nodes and pods, if a pod has no node yet.
+    /// Returns a snapshot, or `None` if no pod is pending.
     pub(super) fn snapshot(&self) -> Option<Snapshot> {
         let contents = self.lock();
         let nodes = contents.nodes.known.as_ref()?;

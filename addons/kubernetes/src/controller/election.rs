@@ -49,7 +49,7 @@ impl LeaseHolder {
     }
 }
 
-/// True if an instance of the bridge has renewed its Lease recently, as far as this user can tell.
+/// True if a scheduler instance has renewed the Lease recently, and this user can read it.
 pub async fn has_leader(api: &Kubernetes) -> bool {
     let Ok(Some(holder)) = LeaseHolder::fetch(api).await else { return false };
     api.now().await.is_ok_and(|now| now - holder.renewed.as_second() < 30)
@@ -97,7 +97,7 @@ impl Bridge {
     async fn lease_manager(&self) -> Result<LeaseManager, LeaseManagerError> {
         let grace = LEASE_DURATION - RENEW_INTERVAL;
         let parameters = LeaseParams::new(&self.election.identity, LEASE_DURATION.as_secs(), grace.as_secs());
-        // The bridge's Role may not create Leases.
+        // The scheduler's Role does not allow creating Leases.
         LeaseManager::new(self.api.client.clone(), NAME, NAMESPACE, parameters, LeaseCreateMode::UseExistent).await
     }
 

@@ -27,12 +27,12 @@ use self::metrics::Metrics;
 pub(crate) use self::placer::ungate_pods;
 use crate::{ApiError, Kubernetes, rollouts};
 
-/// The label of pods with the gate, by which they can be found without a watch.
+/// The label on gated pods, so that they can be listed without a watch.
 const GATED: &str = "icefield.dev/gated";
 /// The age in seconds after which any instance removes a scheduling gate.
 const MAX_GATE_WAIT: i64 = 30;
 
-/// The state that the tasks of an instance share.
+/// The shared state of one scheduler instance.
 struct Bridge {
     api: Kubernetes,
     cache: Cache,

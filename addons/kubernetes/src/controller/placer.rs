@@ -30,7 +30,7 @@ struct Timers {
     waiting: HashMap<String, Instant>,
     /// The first time at which kube-scheduler rejected a pod's node, by UID.
     refused: HashMap<String, Instant>,
-    /// The last time at which a pod was replaced for that, by the UID of its controller.
+    /// The last time a rejected pod was recreated, by controller UID.
     delegated: HashMap<String, Instant>,
 }
 

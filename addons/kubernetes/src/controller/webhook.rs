@@ -21,7 +21,7 @@ use crate::install::{NAME, NAMESPACE};
 use crate::manifests::{Object, ObjectId, keys};
 use crate::{ApiError, Kubernetes};
 
-/// The largest request in bytes. A pod that is larger gets no gate.
+/// The AdmissionReview size limit in bytes. Larger pods are not gated.
 const MAX_REVIEW: usize = 512 << 10;
 
 /// Loads the webhook certificate generated at install time.

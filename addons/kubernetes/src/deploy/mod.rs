@@ -21,7 +21,7 @@ use crate::{ApiError, Kubernetes};
 /// The reason why a spec cannot be applied.
 #[derive(Debug, thiserror::Error)]
 pub enum DeployError {
-    /// It cannot be compiled.
+    /// The spec failed to compile.
     #[error(transparent)]
     Rejected(#[from] Rejected),
     /// A request has failed.
@@ -42,15 +42,15 @@ pub enum DeployError {
     /// These Secrets do not exist and no value was provided, as (namespace, name).
     #[error("secrets are missing")]
     Secrets(Vec<(String, Name)>),
-    /// The cluster lacks a kind that the mesh needs.
+    /// A CRD required by the mesh is not installed.
     #[error("the cluster has no CRD for {0}; are Istio and the Gateway API installed?")]
     Missing(String),
-    /// A workload is too large for the annotation with its rollout.
+    /// The rollout record exceeds the annotation size limit.
     #[error("{0} is too large; move long variables and arguments into files")]
     TooLarge(ObjectId),
 }
 
-/// The change of one object.
+/// The planned action for one object.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
@@ -80,16 +80,16 @@ pub struct Plan {
     policies: BTreeMap<ObjectId, Policy>,
     /// The objects to delete, with their UIDs.
     pruned: Vec<(ObjectId, String)>,
-    /// The same for those that are deleted last.
+    /// The replaced workloads and their UIDs, deleted after the rollout.
     replaced: Vec<(ObjectId, String)>,
 }
 
-/// The input of a plan besides the spec.
+/// The parameters for planning a spec.
 #[derive(Debug)]
 pub struct Request {
-    /// The options of the compilation.
+    /// The compiler options.
     pub options: Options,
-    /// The values of those secrets that are to be set.
+    /// The secret values to set, by name.
     pub secrets: BTreeMap<Name, Vec<u8>>,
     /// True to adopt existing unmanaged objects into the stack.
     pub take_over: bool,
@@ -168,7 +168,7 @@ struct Comparison {
     action: Option<Action>,
     /// The rollout of a workload.
     record: Option<Record>,
-    /// True if its pods get a proxy that the running ones lack.
+    /// True if the update adds the pods to the mesh.
     joins_mesh: bool,
 }
 
@@ -287,7 +287,8 @@ impl Plan {
         prune::delete(api, &self.pruned).await
     }
 
-    /// Deletes the workloads that others of another kind have replaced. To be called once all rollouts are done.
+    /// Deletes the old objects of workloads that changed kind. Call this after all rollouts complete.
+    /// @lxzugl x
     pub async fn finish(&self, api: &Kubernetes) -> Result<(), DeployError> {
         prune::delete(api, &self.replaced).await
     }

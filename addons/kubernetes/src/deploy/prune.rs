@@ -64,7 +64,7 @@ pub(super) fn referred_to(workload: &Object) -> Vec<ObjectId> {
     maps.map(|name| ObjectId::new("ConfigMap", namespace, name)).chain(classes).collect()
 }
 
-/// Deletes objects, each with its UID.
+/// Deletes objects, using UID preconditions.
 pub(super) async fn delete(api: &Kubernetes, objects: &[(ObjectId, String)]) -> Result<(), DeployError> {
     let deletions = objects.iter().map(|(id, uid)| async move {
         api.delete(id, uid).await.map_err(|error| DeployError::Object(id.clone(), error))

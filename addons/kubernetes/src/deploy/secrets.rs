@@ -8,7 +8,7 @@ use super::{DeployError, Request};
 use crate::Kubernetes;
 use crate::manifests::{Object, ObjectId, SecretKind, keys};
 
-/// Returns the Secrets for which the request has values, and puts the versions of all into its options.
+/// Builds the Secrets for the provided values, and records every Secret's version in the request's options.
 pub(super) async fn prepare(
     api: &Kubernetes,
     needed: &BTreeMap<(String, Name), SecretKind>,

@@ -12,7 +12,7 @@ use super::{Imported, Project};
 /// The maximum length of an expanded value, which is Linux's limit for `execve`.
 const MAX_VALUE_LEN: usize = 128 << 10;
 
-/// The text that `$(NAME)` stands for; `None` for a secret.
+/// The values for `$(NAME)` expansion; `None` for a secret.
 pub(super) type KnownVariables = BTreeMap<String, Option<String>>;
 
 /// Escapes a string so that Icefield does not expand variables in it.
@@ -28,7 +28,7 @@ fn is_variable(name: &str) -> bool {
 }
 
 impl Project<'_> {
-    /// Splits a string into the host names of Services, each with its workload, and what is between them.
+    /// Splits a string into literal segments and Service hostnames, each resolved to its workload.
     ///
     /// A bare name may be any word, so it counts only in a URL, before a port, or in a variable whose name says so.
     pub(super) fn hosts<'t>(
@@ -68,7 +68,7 @@ impl Project<'_> {
         self.called.contains(&(workload.manifest.namespace.clone(), workload.name.clone()))
     }
 
-    /// Finds the workloads that variables, arguments and ConfigMaps name.
+    /// Finds the workloads referenced by environment variables, arguments and ConfigMaps.
     pub(super) fn find_called(&mut self) {
         let maps = self
             .all("ConfigMap")
@@ -114,7 +114,7 @@ impl WorkloadReader<'_, '_> {
             };
             let name = self.project.reference(workload, self.namespace());
             let host = format!("{}_HOST", name.replace(['-', '/'], "_").to_uppercase());
-            // A variable of this name that the workload declares hides the given one, except in its own value.
+            // A user-defined variable shadows the built-in one, except in its own value.
             let is_hidden = host != variable
                 && self.container.at("env").as_list().iter().any(|own| own.at("name").as_text() == host);
             result += &if is_hidden { workload.name.clone() } else { format!("${{{host}}}") };
@@ -213,7 +213,7 @@ impl WorkloadReader<'_, '_> {
         known
     }
 
-    /// Returns the source of a variable's value, and its text unless it is a secret.
+    /// Returns a variable's Starlark expression and, unless it is a secret, its value.
     fn variable(&mut self, name: &str, entry: &Yaml, known: &KnownVariables) -> Option<(String, Option<String>)> {
         let from = entry.at("valueFrom");
         let named = |field: &str| from.get(field).map(|own| (own.at("name").as_text(), own.at("key").as_text()));

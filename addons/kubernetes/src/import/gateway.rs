@@ -91,7 +91,7 @@ impl<'a> Project<'a> {
         self.routed.contains(&(workload.manifest.namespace.clone(), workload.name.clone()))
     }
 
-    /// Returns the source of a route's `to`.
+    /// Returns the Starlark expression for a route's `to`.
     fn target(&self, rule: &RouteRule<'_>) -> Option<String> {
         let mut targets = BTreeMap::new();
         for (service, port, weight) in rule.backends.iter().filter(|(.., weight)| *weight > 0) {

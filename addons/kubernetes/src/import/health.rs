@@ -24,7 +24,7 @@ impl WorkloadReader<'_, '_> {
         }
     }
 
-    /// Returns the call that declares `probe`, with the grace that the slowest of `probes` gives; `None` if its port is unknown.
+    /// Converts `probe` to a Starlark call, using the longest grace period of `probes`; `None` if its port is unknown.
     fn check(&self, probe: &Yaml, probes: &[&Yaml]) -> Option<String> {
         let port = |path: &str| {
             let wanted = probe.at(path).as_text();
@@ -81,7 +81,7 @@ impl WorkloadReader<'_, '_> {
         Some(enclose(function, &arguments.0, ")"))
     }
 
-    /// Returns the time for which the hook `preStop` sleeps.
+    /// Returns the sleep duration of the `preStop` hook.
     pub(super) fn drain_seconds(&self) -> Option<u32> {
         let stop = self.container.at("lifecycle.preStop");
         let command = stop.at("exec.command").as_list().iter().map(Yaml::as_text).collect::<Vec<_>>().join(" ");

@@ -99,7 +99,7 @@ pub enum ManifestError {
     TooLarge,
 }
 
-/// An object of the input.
+/// A parsed input manifest.
 struct Manifest {
     kind: String,
     namespace: String,
@@ -124,16 +124,16 @@ struct Project<'a> {
     has_namespaces: bool,
     /// The workload behind each Service, by the Service's namespace and name.
     services: BTreeMap<(&'a str, &'a str), usize>,
-    /// The namespace and the name of each workload that another one names.
+    /// The workloads referenced by other workloads, as (namespace, name).
     called: BTreeSet<(String, String)>,
-    /// The same for those that routes lead to.
+    /// The workloads that are route backends, as (namespace, name).
     routed: BTreeSet<(String, String)>,
 }
 
 /// Definitions shared by several services in the generated file.
 #[derive(Default)]
 struct SharedParts {
-    /// The name and the source of each constant, by what it is made of.
+    /// The name and Starlark expression of each constant, by deduplication key.
     constants: BTreeMap<String, (String, String)>,
     /// The command that sets each secret, with the origin of its value.
     secrets: BTreeSet<String>,
@@ -191,7 +191,7 @@ fn manifests(texts: &[String]) -> Result<Vec<Manifest>, ManifestError> {
     Ok(manifests)
 }
 
-/// Converts the objects in `strings`. The cluster is called `cluster`, else like their namespace, else like `origin`.
+/// Converts the manifests in `texts`. The cluster name is `cluster`, falling back to their namespace, then to `origin`.
 pub fn convert(texts: &[String], origin: &str, cluster: Option<&str>) -> Result<ManifestConversion, ManifestError> {
     let manifests = manifests(texts)?;
     let project = Project::new(&manifests);
@@ -396,7 +396,7 @@ fn size(text: &str) -> Option<String> {
     parse_whole(text).filter(|bytes| *bytes > 0).map(|bytes| quote(&Bytes::new(bytes).to_string()))
 }
 
-/// Reads a count.
+/// Parses an unsigned integer.
 fn number(value: &Yaml) -> Option<u32> {
     value.as_text().parse().ok()
 }

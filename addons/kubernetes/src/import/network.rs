@@ -15,7 +15,7 @@ pub(super) struct ImportedPort {
     /// The port that clients connect to, if it is exposed.
     pub(super) outer: Option<u32>,
     pub(super) is_udp: bool,
-    /// The names and numbers by which routes may mean it.
+    /// The names and numbers that routes can use to refer to this port.
     pub(super) aliases: Vec<String>,
 }
 

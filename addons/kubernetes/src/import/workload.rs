@@ -16,10 +16,10 @@ const POD_FIELDS: &str = "affinity automountServiceAccountToken containers dnsPo
     imagePullSecrets initContainers nodeSelector preemptionPolicy priority priorityClassName restartPolicy runtimeClassName \
     schedulerName securityContext serviceAccount serviceAccountName shareProcessNamespace terminationGracePeriodSeconds \
     tolerations topologySpreadConstraints volumes";
-/// The same for a container.
+/// Container fields that are imported or can be ignored.
 const CONTAINER_FIELDS: &str = "args command env envFrom image imagePullPolicy lifecycle livenessProbe name ports readinessProbe \
     resources securityContext startupProbe terminationMessagePath terminationMessagePolicy volumeMounts workingDir";
-/// The same for the security context of both.
+/// Pod and container `securityContext` fields that are imported or can be ignored.
 const SECURITY_FIELDS: &str = "allowPrivilegeEscalation capabilities fsGroup fsGroupChangePolicy readOnlyRootFilesystem runAsGroup \
     runAsNonRoot runAsUser seccompProfile";
 

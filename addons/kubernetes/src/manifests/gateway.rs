@@ -1,4 +1,4 @@
-//! Gateways as objects of the Gateway API, with certificates by cert-manager.
+//! Compiles gateways to Gateway API and cert-manager resources.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The mesh as objects of Istio.
+//! Compiles the mesh to Istio resources.
 //!
 //! All authorization policies are ALLOW, which rejects whatever it does not name. There is never a DENY: in ambient mode, ztunnel skips one
 //! that has only attributes of HTTP, and the call passes. Rules for methods and paths go to a waypoint there, and the pods reject their
@@ -133,7 +133,7 @@ impl Compiler<'_> {
         rules
     }
 
-    /// Converts a pattern. Istio's `/a/*` does not cover `/a`, and its other wildcards must not come about by chance.
+    /// Converts a path pattern. Istio's `/a/*` does not match `/a`, and literals must not turn into wildcards.
     fn paths(&mut self, pattern: &str) -> Vec<String> {
         let prefix = pattern.strip_suffix("/*");
         if prefix.unwrap_or(pattern).contains(['*', '{', '}']) {

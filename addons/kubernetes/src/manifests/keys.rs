@@ -14,7 +14,7 @@ pub const SERVICE: &str = "icefield.dev/service";
 pub const REVISION: &str = "icefield.dev/revision";
 /// The label that distinguishes stable pods ([`MAIN`]) from candidate pods ([`NEXT`]).
 pub const TRACK: &str = "icefield.dev/track";
-/// The track of a service's own pods.
+/// The track of stable pods.
 pub const MAIN: &str = "main";
 /// The track of candidate pods (canaries, or the new blue/green set), and the suffix of their Deployment's name.
 pub const NEXT: &str = "next";
@@ -29,7 +29,7 @@ pub const ENGINE: &str = "engine";
 pub const SECRET_VALUE: &str = "value";
 /// The annotation of a Secret with its version, and of a pod with the versions of its Secrets.
 pub const SECRET_VERSION: &str = "icefield.dev/secret-version";
-/// The labels that give a pod a proxy of Istio, in sidecar and in ambient mode.
+/// The pod labels that enable Istio, in sidecar and ambient mode.
 pub const MESH: [&str; 2] = ["sidecar.istio.io/inject", "istio.io/dataplane-mode"];
 /// The label with the name of a node.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";

@@ -34,7 +34,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 pub use self::object::{Object, ObjectId, yaml};
 pub use self::scheduling::PlacementHints;
 
-/// The image of a container that does nothing. Every node has it.
+/// The pause image, which is present on every node.
 pub const PAUSE_IMAGE: &str = "registry.k8s.io/pause:3.10";
 
 /// A Kubernetes minor version: 34 for 1.34.
@@ -74,7 +74,7 @@ pub enum IstioMode {
 /// Settings of the target cluster that are not part of the spec.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The release of the cluster.
+    /// The Kubernetes version.
     pub version: Version,
     /// The namespace for services without one. Icefield's namespace `shop` becomes this name with `-shop`.
     pub namespace: Name,
@@ -126,7 +126,7 @@ pub enum SecretKind {
 pub struct Manifests {
     /// The objects by output path, without the file extension.
     pub objects: BTreeMap<String, Vec<Object>>,
-    /// The settings for updating the objects that run pods.
+    /// The rollout policy of each workload.
     pub rollouts: BTreeMap<ObjectId, rollout::Policy>,
     /// The Secrets that the objects need, by namespace and name. A spec has no values for them.
     pub secrets: BTreeMap<(String, Name), SecretKind>,
@@ -181,7 +181,7 @@ struct Compiler<'a> {
     options: &'a Options,
     findings: Findings,
     manifests: Manifests,
-    /// The file that objects go to.
+    /// The current output file.
     file: String,
     emitted: BTreeSet<ObjectId>,
 }
@@ -278,7 +278,7 @@ impl Compiler<'_> {
     }
 }
 
-/// Returns `None` for an empty list, which then is not written.
+/// Returns `None` for an empty list, so that the field is omitted.
 fn unless_empty<T>(items: Vec<T>) -> Option<Vec<T>> {
     (!items.is_empty()).then_some(items)
 }
@@ -288,7 +288,7 @@ fn seconds(time: icefield_spec::Millis) -> i32 {
     i32::try_from(time.get().div_ceil(1000)).unwrap_or(i32::MAX)
 }
 
-/// Returns a count as the API's type.
+/// Converts a count to the API's `int32`.
 fn int(count: u32) -> i32 {
     i32::try_from(count).unwrap_or(i32::MAX)
 }

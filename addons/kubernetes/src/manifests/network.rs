@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::controller::{is_stateful, short_hash};
 use super::{Compiler, Object, keys};
 
-/// Returns the numbers at which others reach the ports of a service.
+/// Returns the Service port numbers by name.
 pub(super) fn service_ports(unit: &Unit) -> BTreeMap<Name, u16> {
     let mut ports = listening_ports(unit);
     ports.extend(unit.ports.iter().filter_map(|(name, port)| Some((name.clone(), port.number()?))));

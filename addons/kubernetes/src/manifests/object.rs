@@ -16,7 +16,7 @@ pub struct ObjectId {
     pub kind: String,
     /// The namespace; empty for cluster-scoped objects.
     pub namespace: String,
-    /// The name.
+    /// The object's `metadata.name`.
     pub name: String,
 }
 

@@ -1,4 +1,4 @@
-//! Quantities in the notation of Kubernetes, such as `250m`, `1.5Gi` and `2e3`.
+//! Kubernetes resource quantities, such as `250m`, `1.5Gi` and `2e3`.
 
 use icefield_spec::{Amount, Bytes, Cpu};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -7,7 +7,7 @@ const BINARY: [&str; 6] = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
 const DECIMAL: [(&str, i32); 9] =
     [("n", -9), ("u", -6), ("m", -3), ("k", 3), ("M", 6), ("G", 9), ("T", 12), ("P", 15), ("E", 18)];
 
-/// Writes CPU time as the API server does.
+/// Formats a CPU quantity in canonical form.
 pub fn cpu(cpu: Cpu) -> Quantity {
     let millis = cpu.millis();
     Quantity(if millis.is_multiple_of(1000) { (millis / 1000).to_string() } else { format!("{millis}m") })
@@ -29,7 +29,7 @@ pub(super) fn amount(amount: Amount) -> Quantity {
     }
 }
 
-/// Reads CPU time, rounded up to a thousandth of a core.
+/// Parses a CPU quantity, rounding up to a millicore.
 pub fn parse_cpu(text: &str) -> Option<Cpu> {
     scaled(text, 3).map(|millis| Cpu::from_millis(millis).min(Cpu::MAX))
 }

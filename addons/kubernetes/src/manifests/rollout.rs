@@ -81,13 +81,13 @@ pub enum Phase {
 /// The state of a workload's newest rollout.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Record {
-    /// The settings.
+    /// The rollout policy.
     pub policy: Policy,
     /// The declared workload.
     pub target: Object,
     /// The last successfully rolled-out workload.
     pub good: Option<Object>,
-    /// The step.
+    /// The current phase.
     pub phase: Phase,
     /// The time of the last progress by the API server's clock, in seconds since the Unix epoch.
     pub since: i64,
@@ -99,13 +99,13 @@ pub struct Record {
     pub pin: Option<String>,
     /// True if the workload did not exist before, and so has no pods while it waits.
     pub is_first: bool,
-    /// True if the rollout was done without any replica, which proves nothing about the target.
+    /// True if the rollout completed with zero replicas, so the target revision is untested.
     pub is_untried: bool,
     /// True if an operator has promoted the candidate pods.
     pub is_promoted: bool,
     /// The reason for a failure or a rollback.
     pub reason: String,
-    /// A blue/green rollout that had switched when this one was applied. It is finished first, because its pods have the requests.
+    /// The previous blue/green rollout, if it had already switched traffic. It must finish first, because its pods are serving.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier: Option<Box<Self>>,
 }
@@ -115,18 +115,18 @@ pub struct Record {
 pub struct Observed {
     /// The time by the API server's clock, in seconds since the Unix epoch.
     pub now: i64,
-    /// The pods of the workload.
+    /// The stable pod counts.
     pub main: ReplicaCounts,
     /// The candidate pods, if their Deployment exists.
     pub next: Option<ReplicaCounts>,
-    /// True if the Service selects what the record says, or does not exist.
+    /// True if the Service selector matches the record, or there is no Service.
     pub is_pinned: bool,
     /// True if all dependencies are done.
     pub may_start: bool,
 }
 
 impl Record {
-    /// The largest record in bytes. All annotations of an object can have 256 KiB.
+    /// The record size limit in bytes. Kubernetes limits an object's annotations to 256 KiB in total.
     pub const MAX_LEN: usize = 240 << 10;
 
     /// Reads the record of a workload.
@@ -296,7 +296,7 @@ impl Record {
                 self.pin = None;
                 return self.enter(Phase::Rolling, now);
             }
-            // An earlier rollout has left pods that would get requests, or hide that the trial fails.
+            // Leftover pods from an earlier rollout would receive traffic or mask failing candidate pods.
             _ if !main.is_uniform() && !is_late => return,
             Strategy::Canary { share, .. } => Some(share.of(main.desired)),
             Strategy::BlueGreen { .. } => {
@@ -335,7 +335,7 @@ impl Record {
         }
     }
 
-    /// Returns to the good revision. Returns false if there is none.
+    /// Rolls back to the last good revision. Returns false if there is none.
     pub fn roll_back(&mut self, reason: &str, now: i64) -> bool {
         let Some(good) = &self.good else { return false };
         if !matches!(self.phase, Phase::RollingBack | Phase::RolledBack) {

@@ -16,13 +16,13 @@ use super::{Compiler, Object, int, keys, unless_empty};
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlacementHints {
-    /// The way in which replicas fill nodes.
+    /// The strategy for packing replicas onto nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub layout: Option<Layout>,
     /// The cost of moving a replica, in points.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub move_cost: Option<u32>,
-    /// All spreads in their order, by the labels of Kubernetes.
+    /// The spread constraints in order, using Kubernetes label keys.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub spread: Vec<Spread>,
 }
@@ -51,7 +51,7 @@ fn term(requirements: Vec<core::NodeSelectorRequirement>) -> core::NodeSelectorT
     core::NodeSelectorTerm { match_expressions: Some(requirements), match_fields: None }
 }
 
-/// Converts a preference. Weights are positive there, so avoiding a value is preferring all others.
+/// Converts a preference. Kubernetes weights must be positive, so a negative one becomes a preference for all other values.
 fn preference(Prefer { label, value, weight }: &Prefer) -> core::PreferredSchedulingTerm {
     let operator = if *weight > 0 { "In" } else { "NotIn" };
     core::PreferredSchedulingTerm {

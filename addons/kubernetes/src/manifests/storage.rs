@@ -229,7 +229,7 @@ impl Compiler<'_> {
     }
 }
 
-/// Returns a valid key of a ConfigMap that no other path has.
+/// Derives a unique, valid ConfigMap key from a path.
 fn config_key(path: &str) -> String {
     let is_allowed = |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
     if path.len() <= 200 && path.chars().all(is_allowed) && !path.starts_with("..") {

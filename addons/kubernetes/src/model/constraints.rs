@@ -1,4 +1,4 @@
-//! The scheduling fields of a pod as rules of the engine.
+//! Converts a pod's scheduling constraints to placement rules.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use crate::manifests::{PlacementHints, keys};
 
-/// The maximum number of rules per pod. They are untrusted input, and each is evaluated forevery node.
+/// The maximum number of rules per pod. They are untrusted input, and each is evaluated for every node.
 const MAX_RULES: usize = 64;
 
 /// The rules of a pod.
@@ -21,7 +21,7 @@ pub(super) struct Constraints {
     pub(super) far: Vec<PodTerm>,
     /// The pod selector of each `maxSkew` constraint.
     pub(super) counted: Vec<LabelSelector>,
-    /// The reason why only kube-scheduler can tell where the pod fits.
+    /// The reason the pod must be delegated to kube-scheduler, if any.
     pub(super) unsupported: Option<&'static str>,
 }
 
@@ -33,7 +33,7 @@ pub(super) struct PodTerm {
     pub(super) label: String,
 }
 
-/// True if a selector selects these labels. No selector selects nothing.
+/// True if the selector matches these labels. `None` matches nothing.
 pub(super) fn selects(selector: Option<&LabelSelector>, labels: &BTreeMap<String, String>) -> bool {
     selector.is_some_and(|selector| {
         selector.match_labels.iter().flatten().all(|(key, value)| labels.get(key) == Some(value))
@@ -57,7 +57,7 @@ pub(super) fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
         && (text(&toleration.operator) == "Exists" || text(&toleration.value) == text(&taint.value))
 }
 
-/// Returns the engine's name for a label of nodes. It keeps `node` for their names.
+/// Maps a node label key to the engine's, where `node` is reserved for the node name.
 pub(super) fn label(key: &str) -> String {
     if key == "node" { "label/node".into() } else { key.into() }
 }

@@ -62,19 +62,19 @@ pub(crate) struct Decision {
 /// The move of a pod to a better node.
 #[derive(Debug, Clone)]
 pub struct Move {
-    /// The pod.
+    /// The pod to evict.
     pub pod: Arc<PodFacts>,
-    /// The name of the node.
+    /// The target node.
     pub to: String,
-    /// The reason.
+    /// The human-readable reason for the move.
     pub reason: String,
 }
 
-/// An engine that was fed with a snapshot.
+/// A placement engine loaded with a snapshot.
 struct LoadedEngine {
     engine: Engine,
     pods: BTreeMap<ReplicaId, Arc<PodFacts>>,
-    /// The names of nodes in Kubernetes, by those in the engine.
+    /// Maps engine node names to Kubernetes node names.
     nodes: BTreeMap<Name, String>,
 }
 
@@ -121,7 +121,7 @@ fn host(node: &NodeFacts, may_empty: bool) -> Host {
     Host { resources, labels, taints, schedulability, ..Host::new(name, cpu, memory) }
 }
 
-/// The facts about a whole snapshot that the demand of each pod depends on.
+/// The cluster-wide context needed to compute each pod's demand.
 struct SnapshotContext<'a> {
     taints: BTreeMap<String, &'a Taint>,
     has_avoided_nodes: bool,

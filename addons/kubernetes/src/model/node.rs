@@ -8,7 +8,7 @@ use super::pod::{Amounts, amounts};
 /// and a rebalancing empties it.
 pub const RISK: &str = "icefield.dev/risk";
 
-/// The facts about a node that placement depends on.
+/// The node fields relevant to scheduling.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeFacts {
     pub(crate) name: String,

@@ -11,7 +11,7 @@ use crate::manifests::{ObjectId, keys};
 /// Quantities by resource name: millicores for `cpu`, otherwise bytes or a count.
 pub(super) type Amounts = BTreeMap<String, u64>;
 
-/// The facts about a pod that placement depends on.
+/// The pod fields relevant to scheduling.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PodFacts {
     /// The kind, the namespace and the name.
@@ -22,9 +22,9 @@ pub struct PodFacts {
     pub(crate) owner: Option<(String, String)>,
     /// The node that it is bound to.
     pub(crate) node: Option<String>,
-    /// The node that it will be bound to, as far as that is decided.
+    /// The node chosen for the pod before binding, if any.
     pub(crate) chosen: Option<String>,
-    /// The node that a rebalancing wants its replacement on.
+    /// The rebalancing target node for the pod's replacement.
     pub(crate) move_to: Option<String>,
     /// The reason that the Icefield scheduler gave for its node.
     pub reason: Option<String>,

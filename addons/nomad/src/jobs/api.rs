@@ -1,4 +1,4 @@
-//! The part of Nomad's HTTP API that jobs are written in. Durations are nanoseconds.
+//! The job types of Nomad's HTTP API. Durations are in nanoseconds.
 
 use std::collections::BTreeMap;
 

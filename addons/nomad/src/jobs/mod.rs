@@ -27,14 +27,14 @@ pub struct Jobs {
     pub differences: Vec<Difference>,
 }
 
-/// A job of Nomad with its origin.
+/// A Nomad job and the workload it was compiled from.
 #[derive(Debug, Clone)]
 pub struct DeclaredJob {
     /// The name of the service or job.
     pub name: ServiceName,
     /// The services and jobs that must be done first.
     pub after: Vec<ServiceName>,
-    /// The job.
+    /// The Nomad job specification.
     pub job: Job,
 }
 
@@ -254,7 +254,7 @@ impl JobWriter<'_> {
         ]);
     }
 
-    /// Asks for the ports, and registers each as a service with the checks that are for it.
+    /// Allocates the ports, and registers each as a Nomad service with its health checks.
     fn ports(&mut self, workload: &Workload<'_>, group: &mut api::TaskGroup) {
         let unit = workload.unit;
         let inner = has_own_network(&unit.run).then(|| listening_ports(unit));

@@ -98,7 +98,7 @@ impl JobWriter<'_> {
         group.tasks.push(task);
     }
 
-    /// Returns the facts of a synthetic replica. All that Nomad decides differs with `index`.
+    /// Returns a synthetic replica in which every Nomad-assigned value varies with `index`.
     fn facts(&self, workload: &Workload<'_>, index: u16) -> ReplicaFacts {
         let node = Name::new(&format!("node-{index}")).unwrap_or_else(|_| self.spec.cluster.clone());
         let is_inside = has_own_network(&workload.unit.run);

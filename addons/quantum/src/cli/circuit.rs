@@ -16,7 +16,7 @@ use crate::{Method, Noise, Observable, Program, QasmError, QasmFile, Settings, T
 /// The limits of the process that reads a circuit. A few lines with loops can unroll to any length.
 const PARSE_LIMITS: Limits = Limits { memory: 3 << 30, time: Duration::from_secs(120), answer: 256 << 20 };
 
-/// A circuit, and the results that are asked for.
+/// The circuit and simulation options.
 #[derive(Debug, Args)]
 pub(super) struct CircuitArgs {
     /// The circuit, in OpenQASM 2 or 3
@@ -117,7 +117,7 @@ fn read(file: &QasmFile) -> Result<Program, CommandError> {
     program.map_err(|error| error.hint.iter().fold(CommandError::new(error.to_string()), CommandError::hint))
 }
 
-/// Does the work of the process that [`read`] starts.
+/// The entry point of the worker process that [`read`] spawns.
 pub(super) fn read_for_parent() -> Result<u8, CommandError> {
     let file: QasmFile = serde_json::from_reader(std::io::stdin().lock()).map_err(std::io::Error::from)?;
     serde_json::to_writer(std::io::BufWriter::new(std::io::stdout().lock()), &Program::read(&file))

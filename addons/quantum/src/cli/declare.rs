@@ -33,7 +33,7 @@ pub(super) const KEY: &str = "key.pem";
 #[derive(Debug, Clone)]
 pub(super) struct Shape {
     pub(super) replicas: u32,
-    /// The memory of each.
+    /// The memory per replica.
     pub(super) memory: Bytes,
     pub(super) locality: Locality,
 }

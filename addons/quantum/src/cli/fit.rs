@@ -1,4 +1,4 @@
-//! The choice of a run's replicas. The nodes' free memory rules out most shapes, and the servers' plan decides about the rest.
+//! Sizes a run: filters candidate shapes by free node memory, then checks the rest with a server-side plan.
 
 use icefield::render::count;
 use icefield::{CommandError, connect};
@@ -21,9 +21,9 @@ struct ShapeSearch<'a> {
     nodes: Vec<NodeStatus>,
     /// The labels to try in turn; `None` stands for any nodes.
     labels: Vec<Option<String>>,
-    /// True if the user demands the label.
+    /// True if the locality label is a hard requirement.
     is_demanded: bool,
-    /// The memory that the namespace may have in all. The servers reject a larger replica without a plan.
+    /// The namespace's memory quota. The servers reject a larger replica without planning.
     quota: Option<Bytes>,
     /// The rules that have rejected the first shape that was planned.
     obstacles: Vec<UnplacedReason>,

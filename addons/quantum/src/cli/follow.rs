@@ -18,7 +18,7 @@ use super::package::PROGRAM;
 use super::render;
 use crate::{RunState, Stage};
 
-/// The longest line with a state.
+/// The size limit of one serialized state, in bytes.
 const MAX_LINE: usize = 128 << 20;
 
 /// The number of restarts of one replica after which a run has failed.
@@ -34,7 +34,7 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(30);
 /// unplaced.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// The known facts about a run, and their display.
+/// The progress display of a run.
 struct Display {
     live: LiveText,
     state: RunState,

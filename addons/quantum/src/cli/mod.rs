@@ -217,7 +217,7 @@ async fn start(client: &Client, task: &Task, arguments: &RunArgs) -> Result<u8, 
     }
 }
 
-/// Prints the end of a run, and only then removes it: results that cannot be printed can be fetched again.
+/// Prints a run's outcome before removing it, so that the results survive an output error.
 async fn conclude(client: &Client, run: &ServiceName, end: RunState, json: bool) -> Result<u8, CommandError> {
     let result = match end {
         RunState::Done(outcome) => print(&outcome, json).map(|()| Ok(0))?,

@@ -50,7 +50,7 @@ pub(super) fn started(run: &ServiceName, task: &Task, each: Bytes, nodes: &[Name
     format!("{run}: {}, method {}; {replicas} of {} on {on}\n", size(task), task.method(), memory(each.get().into()))
 }
 
-/// Returns a line about a run that has not ended.
+/// Formats the progress line of an active run.
 pub(super) fn progress(state: &RunState, waiting: Option<&str>) -> String {
     let percent = |share: f64| format!("{:.0} %", (100.0 * share).floor());
     let mut parts = Vec::new();

@@ -60,7 +60,7 @@ impl IncomingConnections {
         Ok(())
     }
 
-    /// Waits until all of `ranks` have called for `attempt`, and takes their connections.
+    /// Waits until all `ranks` have connected for `attempt`, and returns their connections.
     pub(super) async fn take(&self, ranks: Range<usize>, attempt: u64) -> Vec<Stream> {
         loop {
             {

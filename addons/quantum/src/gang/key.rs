@@ -18,7 +18,7 @@ pub struct RunKey {
     pub(super) name: ServerName<'static>,
 }
 
-/// The error for a key that cannot be made or read.
+/// An error generating or parsing a key.
 #[derive(Debug, thiserror::Error)]
 #[error("the run has no valid key: {0}")]
 pub struct InvalidKey(Box<dyn std::error::Error + Send + Sync>);
@@ -27,7 +27,7 @@ impl RunKey {
     /// Returns a new key with its certificate, as PEM.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system's random number generator failed.
     pub fn generate() -> Result<String, InvalidKey> {
         let made = rcgen::generate_simple_self_signed([NAME.to_owned()]).map_err(|error| InvalidKey(error.into()))?;
         Ok(made.cert.pem() + &made.signing_key.serialize_pem())
@@ -36,7 +36,7 @@ impl RunKey {
     /// Reads the result of [`Self::generate`].
     ///
     /// # Errors
-    /// It is something else.
+    /// The PEM data is not a valid key and certificate.
     pub fn from_pem(pem: &[u8]) -> Result<Self, InvalidKey> {
         Self::configure(pem).map_err(InvalidKey)
     }

@@ -10,7 +10,7 @@ use tokio::sync::{Mutex, watch};
 
 use super::arrivals::Stream;
 
-/// The two directions of a connection, which two threads can use at once.
+/// The read and write halves of a connection, usable concurrently.
 type Link = (Mutex<ReadHalf<Stream>>, Mutex<WriteHalf<Stream>>);
 
 /// The connections of one replica to all others. Its methods block, and must not be called on the thread of the runtime.
@@ -23,7 +23,7 @@ pub(crate) struct Links {
     node: u64,
     /// The connections by rank, without an entry for this replica.
     others: Vec<Link>,
-    /// The runtime, and the reason to give up once there is one; `None` for a single replica.
+    /// The runtime handle and the abort channel; `None` for a single replica.
     driver: Option<(Handle, watch::Sender<Option<String>>)>,
     watcher: Option<tokio::task::AbortHandle>,
     sent: AtomicU64,
@@ -68,7 +68,7 @@ impl Links {
         self.others.len() + 1
     }
 
-    /// Returns a number that is equal for the replicas of one node.
+    /// Returns the hash that identifies this replica's node.
     pub(crate) const fn node(&self) -> u64 {
         self.node
     }

@@ -1,8 +1,8 @@
 //! Establishes the full mesh of connections, in *attempts*.
 //!
-//! 1. Every replica calls replica 0, and waits.
-//! 2. When all have called, replica 0 answers with a random number for the attempt.
-//! 3. Every replica calls those below it with this number, and tells replica 0 when it has all its connections.
+//! 1. Every replica connects to replica 0, and waits.
+//! 2. Once all have connected, replica 0 responds with a random attempt ID.
+//! 3. Every replica connects to the lower ranks with this ID, and notifies replica 0 once it is fully connected.
 //!
 //! After any failure, a replica closes all its connections and returns to step 1. A replica that waits there closes nothing, so
 //! one failure costs one attempt, and the replicas cannot keep interrupting each other.
@@ -19,16 +19,16 @@ use super::arrivals::{HANDSHAKE_TIMEOUT, IncomingConnections, Stream, configure}
 use super::peers::{self, Peer};
 use super::{Gang, Links};
 
-/// The number of the attempt in a call to replica 0, which has yet to choose one.
+/// The placeholder attempt ID, used until replica 0 assigns one.
 const NO_ATTEMPT: u64 = 0;
 
-/// The maximum time for step 3.
+/// The timeout for step 3.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The pause after a failed attempt.
+/// The delay before retrying a failed attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A replica's listener, and its means to reach the others.
+/// Accepts and opens a replica's peer connections.
 #[derive(Debug)]
 pub(crate) struct Network {
     gang: Gang,

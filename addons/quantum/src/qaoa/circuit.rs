@@ -5,7 +5,7 @@ use prism_q::{Circuit, Gate, StatevectorBackend};
 
 /// The scale of the first angles, in radians. It is the time step of the annealing that they imitate.
 const RAMP: f64 = 0.75;
-/// The first change of an angle that the optimiser tries, in radians.
+/// The optimiser's initial step size, in radians.
 const FIRST_STRIDE: f64 = 0.2;
 
 /// The quantum approximate optimisation algorithm (Farhi, Goldstone and Gutmann 2014), run on a simulated state vector.

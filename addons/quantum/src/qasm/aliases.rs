@@ -13,17 +13,17 @@ use super::declarations::Symbol;
 use super::lexer::{Token, find, group, items};
 use super::lower::{Lowering, Scope};
 
-/// The number that is added to an index beyond an alias, so that it is beyond the register too.
+/// The offset added to an out-of-bounds alias index, so that it is also out of bounds for the register.
 pub(super) const BEYOND: usize = 1 << 30;
 
 /// The maximum number of tokens in a statement once its aliases are replaced.
 const MAX_LEN: usize = 1 << 20;
 
-/// A part of a register.
+/// A slice of a register.
 #[derive(Debug, Clone)]
 pub(super) struct Alias {
     register: Token,
-    /// The whole part, as it is written between brackets.
+    /// The index expression for the whole slice.
     whole: Vec<Token>,
     length: Vec<Token>,
     positions: Positions,

@@ -34,12 +34,12 @@ impl Subroutine {
     }
 }
 
-/// The facts about a call that a `return` needs.
+/// The call-site context needed to lower a `return`.
 #[derive(Debug, Clone)]
 pub(super) struct Caller {
     /// The variable that takes the result.
     target: Option<Vec<Token>>,
-    /// True if the body is in a loop of one pass, which `return` leaves.
+    /// True if the body is wrapped in a single-iteration loop, so that `return` becomes `break`.
     breaks: bool,
     /// True within a loop of the body.
     is_in_loop: bool,

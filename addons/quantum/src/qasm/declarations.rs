@@ -13,7 +13,7 @@ const TYPES: [&str; 14] = [
     "let",
 ];
 
-/// The facts about a declared name that rewriting needs.
+/// A symbol table entry.
 #[derive(Debug, Clone)]
 pub(super) enum Symbol {
     /// A `bool`, or a single `bit`.
@@ -45,7 +45,7 @@ pub(super) struct Declaration {
 }
 
 impl Declaration {
-    /// Returns `None` if the tokens are something else.
+    /// Parses a declaration; `None` if the tokens are not one.
     pub(super) fn parse(tokens: &[Token]) -> Option<Self> {
         let modifier = tokens.first().filter(|first| first.is_any(&MODIFIERS)).cloned();
         let tokens = &tokens[usize::from(modifier.is_some())..];

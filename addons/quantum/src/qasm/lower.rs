@@ -53,7 +53,7 @@ pub(crate) fn lower(file: &QasmFile) -> Result<Lowered, QasmError> {
     Ok(Lowered::new(&file.path, &tokens, &constants, registers, warnings))
 }
 
-/// The state of a rewriting.
+/// The state of the lowering pass.
 pub(super) struct Lowering<'a> {
     pub(super) file: &'a QasmFile,
     /// The variables whose bits are the target of a measurement.
@@ -64,7 +64,7 @@ pub(super) struct Lowering<'a> {
     pub(super) hoisted: Vec<Token>,
     /// The number of tokens that were read or written.
     work: usize,
-    /// The number in the last name that was made.
+    /// The counter for generating unique names.
     serial: u64,
     pub(super) symbols: BTreeMap<Rc<str>, Symbol>,
     pub(super) aliases: BTreeMap<Rc<str>, Alias>,
@@ -250,7 +250,7 @@ impl Lowering<'_> {
         unique
     }
 
-    /// Returns a name that nothing else has. Messages omit what is added.
+    /// Generates a unique name. Diagnostics strip the suffix.
     pub(super) fn unique(&mut self, name: &Token) -> Token {
         self.serial += 1;
         name.with(format!("{}{}{}", name.text, super::text::LOCAL, self.serial))

@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::lower::lower;
 pub(crate) use self::text::Lowered;
 
-/// An OpenQASM file, and the way to read it.
+/// An OpenQASM file and its parse options.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct QasmFile {
     /// The file. It may include files of its directory and below.

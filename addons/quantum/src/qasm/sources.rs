@@ -8,7 +8,7 @@ use super::lexer::{Token, scan};
 /// The maximum number of bytes in a file and all that it includes.
 const MAX_BYTES: u64 = 16 << 20;
 
-/// The longest chain of files that include each other.
+/// The maximum include depth.
 const MAX_DEPTH: usize = 16;
 
 /// The files whose gates are built in.
@@ -26,7 +26,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Token>, QasmError> {
 }
 
 struct Sources {
-    /// The directory that no include may lead out of.
+    /// The root directory, which includes must not escape.
     root: PathBuf,
     bytes_left: u64,
     tokens: Vec<Token>,

@@ -9,7 +9,7 @@ use super::aliases::BEYOND;
 use super::lexer::{Position, Token, spell};
 use crate::Register;
 
-/// The text between the name of a local variable and the number that makes it unique.
+/// The separator between a local variable's name and its unique suffix.
 pub(super) const LOCAL: &str = "__local";
 
 /// The name of the subroutine that checks the width of an argument.
@@ -160,14 +160,14 @@ fn is_wrong_width(message: &str) -> bool {
     message.contains(WIDTH_CHECK) || message.contains("- 1:-1]")
 }
 
-/// Removes from the names in a message what made them unique.
+/// Strips the generated suffixes from the names in a message.
 fn with_own_names(message: &str) -> String {
     let mut parts = message.split(LOCAL);
     let first = parts.next();
     first.into_iter().chain(parts.map(|part| part.trim_start_matches(|c: char| c.is_ascii_digit()))).collect()
 }
 
-/// Removes a line of the rewritten text from a message.
+/// Strips the line number of the lowered source from a message.
 fn without_line(message: &str) -> String {
     match message.split_once(" at line ") {
         Some((before, after)) => format!("{before}{}", after.trim_start_matches(|c: char| c.is_ascii_digit())),

@@ -29,19 +29,19 @@ pub enum SimulationError {
     /// A shot did not end.
     #[error("{place} did not terminate within {} steps of one shot; assuming an infinite loop", shots::MAX_STEPS)]
     InfiniteLoop {
-        /// The loop.
+        /// The source location of the loop.
         place: String,
     },
-    /// The state has outgrown its memory.
+    /// The state exceeded the memory limit.
     #[error("the state does not fit in memory: {operation} needs {required} {unit}, but the limit is {limit}")]
     TooLarge {
         /// The operation of the library.
         operation: String,
-        /// The amount that it needs.
+        /// The required amount.
         required: u128,
-        /// The amount that it may have.
+        /// The maximum allowed amount.
         limit: u128,
-        /// The unit of both.
+        /// The unit of `required` and `limit`.
         unit: String,
     },
     /// The library has rejected the circuit.
@@ -68,9 +68,9 @@ impl From<PrismError> for SimulationError {
 trait Work {
     /// Returns the number of steps.
     fn steps(&self) -> u64;
-    /// Returns the fraction of the work that the first `steps` steps are.
+    /// Returns the completed fraction after `steps` steps.
     fn share(&self, steps: u64) -> f64;
-    /// Sets the state to that before the first step, or to one that [`Self::save`] has written.
+    /// Initializes the state, or restores a checkpoint written by [`Self::save`].
     fn start(&mut self, saved: Option<&mut dyn Read>) -> Result<(), SimulationError>;
     fn step(&mut self, step: u64) -> Result<(), SimulationError>;
     fn save(&mut self, file: &mut dyn Write) -> io::Result<()>;

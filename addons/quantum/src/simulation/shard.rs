@@ -39,7 +39,7 @@ impl Shard {
         }
     }
 
-    /// Sets the state to one whose amplitudes [`Self::read`] has passed on.
+    /// Restores the amplitudes produced by [`Self::read`].
     pub(super) fn load(&mut self, qubits: usize, saved: &mut dyn Read) -> Result<(), SimulationError> {
         match self {
             Self::Whole(backend) => {

@@ -15,7 +15,7 @@ use crate::gang::Links;
 #[derive(Debug)]
 pub(super) struct Transport {
     links: Arc<Links>,
-    /// The way to the visitor of [`Self::divert`] and back, while there is one.
+    /// The channels to and from the visitor while [`Self::divert`] is active.
     diversion: Mutex<Option<Diversion>>,
 }
 
@@ -26,8 +26,7 @@ impl Transport {
         Arc::new(Self { links: Arc::clone(links), diversion: Mutex::default() })
     }
 
-    /// Runs `exchange` with `visit` in the place of the other replica: it gets each block that is sent, and what it makes of the
-    /// block is received.
+    /// Runs `exchange` with `visit` standing in for the peer: it transforms each sent block into the received one.
     pub(super) fn divert<T: Send>(
         &self,
         exchange: impl FnOnce() -> T + Send,

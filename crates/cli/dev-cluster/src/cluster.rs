@@ -203,7 +203,7 @@ impl DevCluster {
         self.nodes.values().map(|(dns, _)| *dns).next()
     }
 
-    /// Returns the list of everything that runs now.
+    /// Returns the cluster's running processes.
     pub fn running(&self) -> Running {
         let servers = self.servers.iter().map(|(name, (api, server))| RunningServer {
             name: name.clone(),
@@ -236,7 +236,7 @@ impl DevCluster {
     }
 }
 
-/// Shuts processes down, all at the same time.
+/// Stops processes concurrently.
 async fn stop_all(processes: impl Iterator<Item = Supervised>) {
     let tasks: Vec<_> = processes.map(|process| tokio::spawn(process.stop())).collect();
     for task in tasks {

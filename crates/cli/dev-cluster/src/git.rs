@@ -93,7 +93,7 @@ impl DevGit {
 }
 
 impl RunningGit {
-    /// Returns the lines that say how to push.
+    /// Returns the instructions for pushing to this endpoint.
     pub fn advice(self) -> String {
         format!(
             "deploy a repository:  git remote add icefield ssh://git@127.0.0.1:{}/app && git push icefield HEAD:main\n\

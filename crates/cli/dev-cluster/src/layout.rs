@@ -190,7 +190,7 @@ impl Layout {
         Ok(Self::new(root))
     }
 
-    /// Creates the directories in it.
+    /// Creates the subdirectories.
     pub fn create(&self) -> Result<(), CommandError> {
         for (directory, mode) in [("logs", 0o700), ("servers", 0o700), ("nodes", 0o711), ("unplugged", 0o700)] {
             let directory = self.root.join(directory);

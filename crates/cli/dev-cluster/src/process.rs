@@ -23,15 +23,15 @@ pub(super) struct Supervised {
 /// The description of a supervised process.
 #[derive(Debug, Clone)]
 pub(super) struct ProcessSpec {
-    /// Its name in messages: `"server s1"`.
+    /// The display name, such as `"server s1"`.
     pub(super) title: String,
     /// The arguments after the binary's name.
     pub(super) arguments: Vec<OsString>,
-    /// The file for its output.
+    /// The log file.
     pub(super) log: PathBuf,
     /// The marker file of a powered-off node. While it exists, the process is not started.
     pub(super) power_off_marker: Option<PathBuf>,
-    /// The signal that asks it to shut down.
+    /// The signal for graceful shutdown.
     pub(super) end: Signal,
     /// The grace period before it is killed.
     pub(super) shutdown_timeout: Duration,
@@ -39,7 +39,7 @@ pub(super) struct ProcessSpec {
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// A process that ran longer than this has started well, which resets the backoff.
+/// The uptime after which the restart backoff resets.
 const BACKOFF_RESET: Duration = Duration::from_secs(5);
 /// The poll interval for the power-off marker.
 const POWER_POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -23,7 +23,7 @@ pub fn nodes_to_start(spec: &Spec, sample: Option<u32>) -> Result<Vec<Name>, Com
     Ok(pick(spec, usize::try_from(wanted).unwrap_or(usize::MAX)))
 }
 
-/// Returns `count` nodes, taken in turn from the named ones and from each pool, so that every kind is represented.
+/// Picks `count` nodes round-robin from the named nodes and the pools, so that every kind is represented.
 fn pick(spec: &Spec, count: usize) -> Vec<Name> {
     let mut kinds: BTreeMap<Option<&Name>, Vec<Name>> = BTreeMap::new();
     for node in spec.fleet() {

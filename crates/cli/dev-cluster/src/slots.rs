@@ -52,7 +52,7 @@ impl Slots {
         }
     }
 
-    /// Creates an empty value. Another `seed` most likely leads to other addresses.
+    /// Creates an empty allocation table, with a subnet derived from `seed`.
     fn new(seed: &str) -> Self {
         let digits = Revision::of(seed).to_string();
         let byte = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).unwrap_or_default();

@@ -13,7 +13,7 @@ pub struct WatchedFiles {
     next: Instant,
 }
 
-/// The share of the time that checks may take, as a divisor.
+/// Limits polling to 1/N of the elapsed time.
 const TIME_BUDGET_DIVISOR: u32 = 20;
 /// The time budget that every poll gets.
 const MIN_TIME_BUDGET: Duration = Duration::from_millis(10);
@@ -67,7 +67,7 @@ impl WatchedFiles {
     }
 }
 
-/// Returns the modification time and the length of a file, which can be had without reading it.
+/// Returns a file's mtime and size.
 fn time_and_length(file: &Path) -> Option<(SystemTime, u64)> {
     let metadata = fs::metadata(file).ok()?;
     Some((metadata.modified().ok()?, metadata.len()))

@@ -19,7 +19,7 @@ pub(crate) struct BuildView {
 
 struct LiveProgress {
     text: LiveText,
-    /// The running builds by title, with their start times and their last lines of output.
+    /// The running builds by title, with their start time and latest output line.
     now: BTreeMap<String, (Instant, String)>,
 }
 

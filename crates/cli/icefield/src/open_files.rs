@@ -2,7 +2,7 @@
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-/// Raises this process's limit of open files to the maximum that the system allows: each connection needs some.
+/// Raises the soft `RLIMIT_NOFILE` to the hard limit, since every connection uses file descriptors.
 pub fn raise_file_limit() {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;

@@ -1,4 +1,4 @@
-//! The output of commands. Nothing in it can control a terminal; see the module `paint`.
+//! Command output, sanitized against terminal escape injection; see the `paint` module.
 
 use std::io::{IsTerminal as _, Write};
 

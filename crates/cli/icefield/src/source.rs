@@ -77,7 +77,7 @@ impl Source {
         Ok(Self { path, variables: variables(&arguments.define)?, team: None, text: None })
     }
 
-    /// Creates the source of a commit's directory. With `text`, that stands for its file.
+    /// Creates a source from a checked-out commit. `text`, if given, replaces the config file's contents.
     pub(crate) fn of_commit(directory: &Path, text: Option<String>, variables: BTreeMap<String, String>) -> Self {
         Self { path: directory.join(ROOT_FILE), variables, team: None, text }
     }
@@ -88,7 +88,7 @@ impl Source {
         self
     }
 
-    /// Makes it the file of a team, if there is one.
+    /// Sets the team context for evaluation.
     pub(crate) fn of_team(self, team: Option<TeamContext>) -> Self {
         Self { team, ..self }
     }
@@ -129,7 +129,7 @@ impl Source {
         let rendered = diagnostics.iter().map(|diagnostic| mark_colours(&diagnostic.render(colour)));
         let text = rendered.collect::<Vec<_>>().join("\n");
         let Some(spec) = spec else { return Ok(Err(SourceErrors { text, count: diagnostics.len(), files })) };
-        // With a spec, they are all warnings.
+        // Evaluation succeeded, so all diagnostics are warnings.
         if !text.is_empty() {
             output::print_to_stderr(&format!("{}\n", text.trim_end()));
         }

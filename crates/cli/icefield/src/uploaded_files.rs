@@ -12,7 +12,7 @@ use icefield_spec::Spec;
 /// The maximum number of files of one request.
 const MAX_FILES: usize = 100;
 
-/// Evaluates files in a directory of their own and in a process with limits, as the command line does.
+/// Evaluates files in a private directory and a resource-limited worker, like the CLI.
 pub(crate) fn evaluate(request: EvaluateRequest, applied_spec: Option<Spec>) -> EvaluateResponse {
     try_evaluate(request, applied_spec)
         .unwrap_or_else(|error| EvaluateResponse { spec: None, messages: error.lines().collect::<Vec<_>>().join("\n") })

@@ -18,7 +18,7 @@ use crate::document::{Documents, position};
 use crate::server::send;
 
 const ROOT_FILE: &str = "icefield.star";
-/// The pause in typing that starts an evaluation.
+/// The debounce delay between an edit and its evaluation.
 const DEBOUNCE: Duration = Duration::from_millis(150);
 
 pub(crate) struct Checker {

@@ -11,7 +11,7 @@ impl Record {
         [&self.target].into_iter().chain(&self.good).chain(self.earlier.iter().map(|earlier| &earlier.target))
     }
 
-    /// Returns the one whose template the workload must have now.
+    /// Returns the workload whose pod template applies in the current phase.
     fn applied(&self) -> &Object {
         match &self.earlier {
             _ if self.runs_target() => &self.target,
@@ -20,7 +20,7 @@ impl Record {
         }
     }
 
-    /// Returns the workload as it must be now, with this record. `live` is the one that exists.
+    /// Returns the desired workload, annotated with this record. `live` is the existing object.
     ///
     /// Its kind and name are those of `live`: whoever can write a record must not make the controller write anything else.
     pub fn main(&self, live: Option<&Object>) -> Object {

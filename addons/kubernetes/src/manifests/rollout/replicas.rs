@@ -14,7 +14,7 @@ pub struct ReplicaCounts {
     pub is_current: bool,
     /// True if it is a Job. Its one replica is available once it has succeeded.
     pub is_job: bool,
-    /// The number of pods that it should have.
+    /// The desired pod count.
     pub desired: u32,
     /// The number of pods of any revision.
     pub present: u32,
@@ -62,12 +62,12 @@ impl ReplicaCounts {
         Self { revision, is_current, is_job: false, desired, present, updated, available, failure: None }
     }
 
-    /// True if it has just the desired pods, all with its current template.
+    /// True if exactly the desired number of pods exist, and all are up to date.
     pub const fn is_uniform(&self) -> bool {
         self.is_current && self.updated == self.desired && self.present == self.desired
     }
 
-    /// True if these are all healthy, too.
+    /// True if exactly the desired number of pods exist, and all are up to date and available.
     pub const fn is_complete(&self) -> bool {
         self.is_uniform() && self.available >= self.desired
     }

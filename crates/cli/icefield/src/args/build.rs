@@ -117,7 +117,7 @@ pub(crate) fn build_closures(spec: &mut Spec, directory: &Path, build: &BuildOpt
     Ok(())
 }
 
-/// The options for getting an image.
+/// The options for building or fetching an image.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ImageBuildArgs {
     #[command(flatten)]

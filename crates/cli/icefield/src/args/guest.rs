@@ -21,7 +21,7 @@ pub(crate) struct GuestArgs {
 }
 
 impl GuestArgs {
-    /// Returns the kernel that the agents of a dev cluster get by their environment.
+    /// Reads the guest kernel options that dev cluster agents inherit from the environment.
     pub(crate) fn from_environment() -> Self {
         let file = |name: &str| variable(name).map(PathBuf::from);
         Self { guest_kernel: file("ICEFIELD_GUEST_KERNEL"), guest_initrd: file("ICEFIELD_GUEST_INITRD"), no_kvm: false }

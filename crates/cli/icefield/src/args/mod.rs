@@ -48,7 +48,7 @@ pub struct JsonArgs {
     pub json: bool,
 }
 
-/// The option to accept a possibly outdated response.
+/// The option that allows stale reads.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct StaleArgs {
     /// Allow a stale read from a single server, which works without quorum and reports its age. By default, reads are linearizable: they

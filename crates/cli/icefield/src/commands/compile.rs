@@ -303,7 +303,7 @@ fn warn(text: &str) {
     output::print_to_stderr(&format!("{} {text}\n", style("!").yellow()));
 }
 
-/// Writes the files that the calls of `function` give.
+/// Writes the files generated from calls to `function`.
 pub(crate) fn write_texts(files: Vec<NamedText>, directory: &Path, function: &str) -> Result<(), CommandError> {
     let mut artefacts = OutputDirectory::open(directory)?;
     artefacts.write(files.into_iter().map(|(path, text)| File { path, text }).collect())?;

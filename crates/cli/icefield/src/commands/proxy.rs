@@ -18,7 +18,7 @@ pub(crate) struct ProxyArgs {
     address: Option<String>,
     /// The ports, like https=443/tcp
     ports: Vec<ListeningPort>,
-    /// The memory that a gateway stays below by evicting clients
+    /// The gateway's memory limit, enforced by evicting clients
     #[arg(long, value_name = "BYTES")]
     memory: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! The life of the processes that run until they are ended: servers, agents and caches.
+//! Process lifecycle for the daemons: servers, agents and caches.
 
 mod logging;
 
@@ -23,7 +23,7 @@ pub async fn shutdown_signal() -> Shutdown {
     }
 }
 
-/// Makes this process end with its parent, so that no process of a dev cluster is left when `dev` itself is killed.
+/// Sets the parent-death signal, so that killing `dev` leaves no orphaned processes.
 pub(crate) fn die_with_parent(parent: i32) -> Result<(), CommandError> {
     set_parent_process_death_signal(Some(Signal::TERM)).map_err(|error| CommandError::new(error.to_string()))?;
     // The parent may have ended before the call above.

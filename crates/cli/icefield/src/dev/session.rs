@@ -49,7 +49,7 @@ pub(crate) struct Options {
     pub(crate) git: Option<DevGit>,
 }
 
-/// The interval for checks of files and processes.
+/// The poll interval for files and processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The long-poll timeout.
 const MAX_WAIT: Duration = Duration::from_secs(5);

@@ -18,7 +18,7 @@ const AUTHENTICATED: [u16; 6] = [22, SERVER_PORT, AGENT_PORT, AGENT_PORT + 1, GI
 /// The listening TCP sockets of a machine, and the agent's firewall.
 #[derive(Debug)]
 pub(crate) struct Exposure {
-    /// Each socket's address, and the ID of its user.
+    /// Each socket's address and owner UID.
     listeners: Vec<(SocketAddr, u32)>,
     /// The ports that the firewall closes or deliberately leaves open, or the reason why it cannot be read.
     managed_ports: Result<BTreeSet<u16>, String>,

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use super::program::Role;
 use super::{Daemon, Finding, Outcome};
 
-/// The permissions of everybody except the owner.
+/// The group and other permission bits.
 const NON_OWNER_BITS: u32 = 0o077;
-/// The permission to reach a file in a directory by its name, without listing the directory. Services need it for their own files.
+/// The group and other execute bits, which services need to traverse to their own files.
 const TRAVERSE_BITS: u32 = 0o011;
 
 /// Checks the files of `programs`, the data directories `also`, and this user's login file.

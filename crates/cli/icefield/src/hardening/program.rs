@@ -118,7 +118,7 @@ impl Daemon {
         apart.chain(joined)
     }
 
-    /// Returns the directory with its state.
+    /// Returns the daemon's data directory.
     pub(crate) fn data(&self) -> Option<PathBuf> {
         self.option("--data").next().map(PathBuf::from)
     }

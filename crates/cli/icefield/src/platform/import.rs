@@ -13,7 +13,7 @@ use crate::commands::find_compose_file;
 /// The limit on the total size of imported manifests, in bytes.
 pub const MAX_INPUT_SIZE: usize = 32 << 20;
 
-/// The maximum number of levels of directories that are searched for manifests.
+/// The maximum directory depth to search for manifests.
 const MAX_DEPTH: usize = 3;
 
 /// The options of `import`.
@@ -64,7 +64,7 @@ impl ManifestImport<'_> {
     }
 }
 
-/// True if a text looks like objects of Kubernetes, and not like a Compose file.
+/// True if the input looks like Kubernetes manifests rather than a Compose file.
 fn is_manifest(text: &str) -> bool {
     text.lines().any(|line| line.starts_with("apiVersion:"))
         || text.trim_start().starts_with('{') && text.contains("\"apiVersion\"")

@@ -82,7 +82,7 @@ pub enum IstioChoice {
     Off,
 }
 
-/// The facts about a Kubernetes cluster that a file does not have.
+/// The Kubernetes settings that are not part of the config file.
 #[derive(Debug, Args)]
 pub struct KubernetesArgs {
     /// The Istio data plane mode that implements mesh() and allow()

@@ -15,7 +15,7 @@ pub enum Task<'a> {
     Deploy(DeployTask<'a>),
     /// `status` or `rollout status`.
     Status {
-        /// The cluster.
+        /// The target cluster.
         on: &'a OnArgs,
         /// The only service to show.
         service: Option<ServiceName>,
@@ -24,18 +24,18 @@ pub enum Task<'a> {
     },
     /// `rollout undo`, `retry` or `promote`.
     Steer {
-        /// The cluster.
+        /// The target cluster.
         on: &'a OnArgs,
         /// The service whose rollout is changed.
         service: &'a ServiceName,
-        /// The change.
+        /// The requested action.
         steering: RolloutRequest,
         /// The timeout for following the rollout; `None` for `--no-wait`.
         timeout: Option<Duration>,
     },
     /// `explain`.
     Explain {
-        /// The cluster.
+        /// The target cluster.
         on: &'a OnArgs,
         /// The service.
         service: ServiceName,
@@ -46,13 +46,13 @@ pub enum Task<'a> {
     },
     /// `cluster rebalance`.
     Rebalance {
-        /// The cluster.
+        /// The target cluster.
         on: &'a OnArgs,
         /// The time to search for a better placement.
         search_time: Duration,
         /// The limit on the number of moved replicas.
         max_moves: Option<u32>,
-        /// The choice between showing and making the moves.
+        /// Selects between planning and applying the moves.
         intent: Intent,
     },
     /// `compile`.
@@ -77,7 +77,7 @@ pub struct DeployTask<'a> {
     pub take_over: bool,
     /// True to continue if some replicas are unschedulable.
     pub allow_unplaced: bool,
-    /// The choice between showing and making the changes.
+    /// Selects between planning and applying the changes.
     pub intent: Intent,
 }
 

@@ -6,7 +6,7 @@ use super::slo::seconds;
 use super::table::Table;
 use super::{count, time};
 
-/// The lines of the chart.
+/// The chart height in rows.
 const CHART_HEIGHT: u32 = 10;
 
 /// Returns the state of a service's autoscaler, its chart, and the changes to come.
@@ -49,7 +49,7 @@ pub(crate) fn forecast(forecast: &Forecast) -> String {
     text
 }
 
-/// Draws the last day and the next one. Each value is shown in the line that it is nearest to.
+/// Plots the past day and the next day's forecast, rounding values to the nearest row.
 fn chart(Forecast { past, expected, autoscale, .. }: &Forecast) -> String {
     let values = past
         .iter()
@@ -83,7 +83,7 @@ fn chart(Forecast { past, expected, autoscale, .. }: &Forecast) -> String {
     format!("{text}{}\n{}\n", style(axis.trim_end()).dim(), style(key).dim())
 }
 
-/// Returns what each rule would have cost and lost, and the config file for the best one.
+/// Renders each policy's backtest results, and the config for the best one.
 pub(crate) fn replay(replay: &Replay) -> String {
     let Replay { service, autoscale, fixed, measured, start, budget, outcomes, proposed, .. } = replay;
     if measured.get() == 0 {

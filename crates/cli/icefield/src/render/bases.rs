@@ -7,7 +7,7 @@ use crate::render::rollout_state::rollout_state;
 use crate::render::{Table, count, time};
 use crate::system_changes::SystemChange;
 
-/// Returns a line for each base whose nodes are to run a NixOS system.
+/// Renders the table of NixOS bases.
 pub(crate) fn bases(bases: &[BaseStatus]) -> String {
     if bases.is_empty() {
         return String::new();
@@ -43,7 +43,7 @@ pub(crate) fn system_changes(changes: &[SystemChange]) -> String {
     text
 }
 
-/// Returns a line for each of a base's last rollouts.
+/// Renders a base's rollout history.
 pub(crate) fn base_history(history: &BaseHistory) -> String {
     let mut table = Table::new(["STARTED", "DURATION", "FROM", "TO", "OUTCOME", "REASON"]);
     let short = |revision: &Revision| history.systems.get(revision).map_or_else(|| revision.short(), StorePath::short);

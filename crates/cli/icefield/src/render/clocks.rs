@@ -7,7 +7,7 @@ use icefield_tsn::{Schedule, ScheduledFlow};
 
 use super::{Table, conditions, count};
 
-/// Returns a line for the clock of each node.
+/// Renders the table of node clocks.
 pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Condition]) -> String {
     let mut table = Table::new(["NODE", "CLOCK", "SOURCE", "OFFSET", "ERROR", "GRADE", "NOTE"]);
     for node in nodes {
@@ -39,7 +39,7 @@ pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Condition]) -> String {
     if nodes.is_empty() { String::new() } else { table.render() }
 }
 
-/// Returns a line for each of the first flows, and one about the busiest link.
+/// Renders the first flows of a schedule, and the busiest link.
 pub(crate) fn schedule(schedule: &Schedule) -> String {
     const MAX_SHOWN: usize = 30;
     let mut table =
@@ -74,8 +74,7 @@ pub(crate) fn schedule(schedule: &Schedule) -> String {
     text
 }
 
-/// Returns a line for each assumption about clocks that a plan or compiled files rest on. `is_measured` is true if a cluster has
-/// placed the replicas.
+/// Returns warnings about the clock assumptions of a plan or compiled output. `is_measured` is true if a live cluster placed the replicas.
 pub(crate) fn clock_warnings(spec: &Spec, schedule: &Schedule, is_measured: bool) -> String {
     let mut warnings = Vec::new();
     if !is_measured && spec.required_clocks().next().is_some() {

@@ -6,7 +6,7 @@ use crate::render::time;
 /// The maximum number of conditions that are listed. `--json` has all.
 const MAX_LINES: usize = 20;
 
-/// Returns a line for each condition, with what to do about it.
+/// Renders the conditions with their remediation hints.
 pub(crate) fn conditions(conditions: &[Condition]) -> String {
     let line = |condition: &Condition| {
         let mark = match condition.severity {

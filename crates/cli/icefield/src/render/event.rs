@@ -28,7 +28,7 @@ pub(crate) fn event(event: &Event, width: usize, dated: bool) -> String {
     )
 }
 
-/// Returns a line for each spec that was applied.
+/// Renders the apply history.
 pub(crate) fn history(history: &History, releases: &[Release]) -> String {
     let mut table = Table::new(["VERSION", "WHEN", "REVISION", "BY", "SERVICES"]);
     for entry in &history.entries {
@@ -59,7 +59,7 @@ fn changed_services(entry: &HistoryEntry) -> String {
     }
 }
 
-/// Returns true if both times are on the same day by this machine's clock.
+/// Returns true if both timestamps fall on the same day in local time.
 pub(crate) fn is_of_day(one: Timestamp, other: Timestamp) -> bool {
     time(one, "%F") == time(other, "%F")
 }

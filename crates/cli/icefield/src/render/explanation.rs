@@ -31,7 +31,7 @@ pub fn explanation(response: &ServiceExplanation, option: &str) -> String {
     blocks.join("\n")
 }
 
-/// Returns a line for each of many replicas.
+/// Renders a one-line summary per replica.
 fn overview(replicas: &[&ExplainedReplica]) -> String {
     let mut table = Table::new(["REPLICA", "NODE", "SCORE", "NEXT BEST", "WITH", "REASON"]);
     for ExplainedReplica { decided, lost, explanation } in replicas {
@@ -70,7 +70,7 @@ fn placed_block(explained: &ExplainedReplica) -> String {
     text
 }
 
-/// Returns the parts of the node's score beside those of the next best nodes.
+/// Renders the score breakdown of the chosen node and the runners-up.
 fn comparison(node: &str, explanation: &Explanation) -> String {
     let alternatives = &explanation.alternatives;
     let mut nodes = vec![(node, &explanation.score)];

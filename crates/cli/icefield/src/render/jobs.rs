@@ -5,7 +5,7 @@ use icefield_spec::Timestamp;
 use crate::render::namespace::own_namespace;
 use crate::render::{Table, time};
 
-/// Returns a line for each job.
+/// Renders the job table.
 pub(crate) fn jobs(jobs: &[JobStatus]) -> String {
     if jobs.is_empty() {
         return String::new();

@@ -10,7 +10,7 @@ pub struct LiveText {
 }
 
 impl LiveText {
-    /// Creates an empty text.
+    /// Creates an empty display.
     pub fn new(term: Term) -> Self {
         Self { term, shown: Vec::new() }
     }
@@ -40,7 +40,7 @@ impl LiveText {
         Ok(())
     }
 
-    /// Writes a line that stays, above the live text.
+    /// Prints a permanent line above the live display.
     pub(crate) fn note(&mut self, line: &str) -> Result<(), CommandError> {
         if self.is_live() {
             self.term.clear_last_lines(self.shown.len())?;

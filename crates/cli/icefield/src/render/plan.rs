@@ -53,7 +53,7 @@ pub(crate) fn plan(report: &PlanReport) -> String {
 
 /// Returns the old and the new value of each field, a field a line.
 fn fields(fields: &[FieldChange]) -> String {
-    /// The widest name to which the others are aligned.
+    /// The maximum width of the name column.
     const MAX_NAME_WIDTH: usize = 32;
     let width = fields.iter().map(|field| field.field.chars().count()).filter(|width| *width <= MAX_NAME_WIDTH).max();
     let mut text = String::new();

@@ -4,7 +4,7 @@ use icefield_spec::{Revision, Timestamp};
 use crate::render::rollout_state::rollout_state;
 use crate::render::{Table, time};
 
-/// Returns a line for the rollout of each service.
+/// Renders the rollout status table.
 pub(crate) fn rollouts(services: &[ServiceStatus]) -> String {
     let mut table = Table::new(["SERVICE", "ROLLOUT", "PHASE", "FROM", "TO", "UPDATED", "SINCE", "NOTE"]);
     for service in services {
@@ -35,7 +35,7 @@ pub(super) fn phase(rollout: &RolloutStatus) -> &'static str {
     }
 }
 
-/// Returns a line for each of a service's last rollouts.
+/// Renders a service's rollout history.
 pub(crate) fn rollout_history(history: &RolloutHistory) -> String {
     let mut table = Table::new(["STARTED", "DURATION", "FROM", "TO", "OUTCOME", "REASON"]);
     for entry in &history.rollouts {

@@ -3,7 +3,7 @@ use icefield_spec::ServiceName;
 
 use crate::render::{count, time};
 
-/// Returns the number that a service was scaled to and by whom, and the number in the file.
+/// Describes a manual scale override: its replica count, its author, and the declared count.
 pub(crate) fn scaled(service: &ServiceName, scale: &Scale) -> String {
     let replicas = count(scale.replicas.into(), "replica");
     let who = who(scale);

@@ -3,7 +3,7 @@ use icefield_command::paint::style;
 
 use crate::render::{Table, conditions, time};
 
-/// Returns a line for each server.
+/// Renders the server table.
 pub(crate) fn servers(response: &Servers) -> String {
     let mut table = Table::new(["SERVER", "ROLE", "STATE", "URL", "NOTE"]);
     for server in &response.servers {

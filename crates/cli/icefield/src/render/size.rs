@@ -2,8 +2,7 @@ use icefield_spec::Bytes;
 
 use super::size;
 
-/// Returns an amount as it is declared, `512MiB`. A long number, as machines and packages have, is rounded to a tenth:
-/// `23.5GiB`.
+/// Formats a byte size exactly if that is short (`512MiB`), or else to one decimal place (`23.5GiB`).
 pub(crate) fn amount(bytes: Bytes) -> String {
     const SHORT: usize = 7;
     let exact = bytes.to_string();

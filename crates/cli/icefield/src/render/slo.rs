@@ -85,7 +85,7 @@ pub(super) fn seconds(seconds: f64) -> String {
     format!("{value:.*}{unit}", usize::from(value < 10.0))
 }
 
-/// Writes a duration, in days if it has several whole ones.
+/// Formats a duration, using days for whole multi-day periods.
 fn long(time: Millis) -> String {
     const DAY: u64 = 86_400_000;
     if time.get() > DAY && time.get().is_multiple_of(DAY) { format!("{}d", time.get() / DAY) } else { time.to_string() }

@@ -79,7 +79,7 @@ fn head(status: &Status) -> String {
     )
 }
 
-/// Returns a line for each service.
+/// Renders the service table.
 pub(crate) fn services(services: &[ServiceStatus]) -> String {
     if services.is_empty() {
         return String::new();
@@ -123,7 +123,7 @@ pub(crate) fn services(services: &[ServiceStatus]) -> String {
     table.render() + &scales.concat()
 }
 
-/// Returns a line for each replica.
+/// Renders the replica table.
 pub(crate) fn replicas(services: &[ServiceStatus]) -> String {
     if services.iter().all(|service| service.replicas.is_empty()) {
         return String::new();

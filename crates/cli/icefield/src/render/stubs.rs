@@ -43,7 +43,7 @@ pub(crate) fn stubs(docs: &[FunctionDoc]) -> String {
     out
 }
 
-/// Returns `text` for use between `"""`.
+/// Escapes `text` for a Python docstring.
 fn escaped(text: &str) -> String {
     text.replace('\\', "\\\\").replace("\"\"\"", "\\\"\\\"\\\"")
 }

@@ -30,7 +30,7 @@ struct TopReplica {
     restarts: u32,
 }
 
-/// The sum of some replicas.
+/// The total resource usage of a group of replicas.
 #[derive(Debug, Default)]
 struct Sum {
     replicas: usize,
@@ -41,7 +41,7 @@ struct Sum {
 }
 
 impl Top {
-    /// Compares two measurements. `services` tell how often each replica was restarted.
+    /// Computes usage from two samples. `services` provides the restart counts.
     pub(crate) fn new(before: &Usage, now: &Usage, services: &[ServiceStatus]) -> Self {
         let restarts: BTreeMap<ReplicaId, u32> = services
             .iter()
@@ -76,7 +76,7 @@ impl Top {
         Self { schema: SCHEMA, replicas, silent: now.unreachable.clone() }
     }
 
-    /// Returns a line for each replica.
+    /// Renders usage per replica.
     pub(crate) fn replicas(&self) -> String {
         let mut table = Table::new(["REPLICA", "NODE", "CPU", "MEMORY", "RESTARTS"]);
         for replica in &self.replicas {
@@ -91,7 +91,7 @@ impl Top {
         table.render() + &self.silence()
     }
 
-    /// Returns a line for each service and for each node.
+    /// Renders usage totals per service and per node.
     pub(crate) fn sums(&self, known: &[NodeStatus]) -> String {
         let mut services = BTreeMap::<&ServiceName, Sum>::new();
         let mut nodes = BTreeMap::<&Name, Sum>::new();

@@ -38,7 +38,7 @@ pub(crate) fn authorities(status: &CaStatus) -> String {
     text
 }
 
-/// Returns a line for each token that machines can join with.
+/// Renders the join token table.
 pub(crate) fn join_tokens(tokens: &[JoinTokenStatus]) -> String {
     let mut table = Table::new(["ID", "FOR", "EXPIRES", "CREATED BY", "USED BY"]);
     for token in tokens {

@@ -2,7 +2,7 @@ use icefield_api::{CopyProgress, VolumeMoving, VolumeState, VolumeStatus};
 
 use super::{Table, amount, time};
 
-/// Returns a line for each copy of a volume on nodes' own disks.
+/// Renders the table of local volumes, one row per copy.
 pub(crate) fn volumes(volumes: &[VolumeStatus]) -> String {
     if volumes.is_empty() {
         return "no replica has local volumes\n".into();

@@ -106,7 +106,7 @@ pub(super) fn run(arguments: ServeArgs) -> Result<u8, CommandError> {
 fn cache(arguments: ServeArgs, keyring: Option<&Keyring>) -> Result<(Cache, Option<std::fs::File>), CommandError> {
     let from_store = arguments.from_store || arguments.dir.is_none();
     let store = if from_store { Some(shared(&arguments.store)?) } else { None };
-    // An existing directory says itself which store it belongs to.
+    // An existing cache directory records its store prefix.
     let wanted = match &arguments.dir {
         Some(dir) if !from_store && dir.join("nix-cache-info").exists() => None,
         _ => Some(store_dir()?),

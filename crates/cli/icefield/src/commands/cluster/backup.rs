@@ -78,7 +78,7 @@ async fn key(client: &Client) -> Result<Option<RecoveryKey>, CommandError> {
     key.map(Some).map_err(|error| CommandError::caused_by("cannot read the encryption key", &error))
 }
 
-/// A new file that only this user can read. It is removed again unless it is finished.
+/// A new private file, deleted on drop unless it was finished.
 struct NewFile<'a> {
     path: &'a Path,
     file: File,

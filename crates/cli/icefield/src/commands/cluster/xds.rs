@@ -193,18 +193,18 @@ impl GatewayWatcher {
     }
 }
 
-/// Returns the `new` resources, and the `old` ones that have another name in the field `key`.
+/// Merges resources by the field `key`, preferring `new` over `old`.
 fn joined(new: &[Value], old: &[Value], key: &str) -> Vec<Value> {
     let by_name: BTreeMap<Option<&str>, &Value> = old.iter().chain(new).map(|one| (one[key].as_str(), one)).collect();
     by_name.into_values().cloned().collect()
 }
 
-/// The last version that was offered of each kind of resource, with the time of the last offer and their number.
+/// The last version sent per resource type, with its timestamp and send count.
 #[derive(Default)]
 struct Offers(Mutex<BTreeMap<&'static str, (String, Instant, u32)>>);
 
 impl Offers {
-    /// Counts an offer. After rejecting one, Envoy retries immediately and gives no reason, so repeats are throttled and logged.
+    /// Records a response. After a NACK, Envoy retries immediately and gives no reason, so repeats are throttled and logged.
     async fn throttle(&self, kind: &'static str, version: &str) {
         let count = {
             let mut all = self.0.lock();

@@ -84,7 +84,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
             tracing::info!("the binary was replaced; exiting");
             Ok(0)
         };
-        // Also during the start, which needs the cluster: after a long time off, the server has yet to replace its certificate.
+        // Reload during startup too: it needs the cluster, and after long downtime the server must first renew its certificate.
         let reloading = async {
             loop {
                 tokio::time::sleep(CERT_RELOAD_INTERVAL).await;

@@ -9,7 +9,7 @@ use icefield_spec::{Bytes, Cpu, IMPLIED_LABELS, Name};
 pub(crate) struct Imported {
     /// The cluster's name.
     pub(crate) cluster: Name,
-    /// The reference to the flake, as it stands in the config file.
+    /// The flake reference to write to the config file.
     pub(crate) flake: String,
     /// The CPU to declare for each node.
     pub(crate) cpu: Cpu,

@@ -27,7 +27,7 @@ pub(crate) struct SourceLines {
     pub(crate) paused: bool,
 }
 
-/// A line with the number of the log that it comes from.
+/// A log line and the index of its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SourceLine {
     pub(crate) source: usize,
@@ -48,26 +48,26 @@ pub(crate) struct LogMerge<E> {
     sources: Vec<LogSource<E>>,
     reads: FuturesUnordered<BoxFuture<'static, Read<E>>>,
     tail: Option<Tail>,
-    /// Last lines that can be shown now.
+    /// The buffered tail lines that are ready to print.
     ready: VecDeque<SourceLine>,
 }
 
 /// The lines of one log, as they arrive.
 pub(crate) type Lines<E> = BoxStream<'static, Result<SourceLines, E>>;
 
-/// A finished read of a source: its number, its rest, and the result; `None` at its end.
+/// A completed read: the source index, the remaining stream, and the result (`None` at EOF).
 type Read<E> = (usize, Lines<E>, Option<Result<SourceLines, E>>);
 
 struct LogSource<E> {
     lines: VecDeque<SourceLine>,
-    /// The rest of the log, while its last lines wait here.
+    /// The remaining stream, parked until the buffered lines are consumed.
     rest: Option<Lines<E>>,
     state: SourceState,
     /// The time when it entered the state or its lines arrived.
     since: Instant,
-    /// The time of its last line. It also stands for lines without a time.
+    /// The last line's timestamp, also used for lines without one.
     last: Timestamp,
-    /// The number of lines that were taken.
+    /// The number of lines consumed.
     taken: usize,
 }
 
@@ -91,7 +91,7 @@ struct Tail {
 enum Choice {
     /// The first line of this source is the next one.
     Take(usize),
-    /// Earlier lines may come until this time, or at any time.
+    /// Wait for earlier lines until this deadline, or indefinitely if `None`.
     Wait(Option<Instant>),
     End,
 }

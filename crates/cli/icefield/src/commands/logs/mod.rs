@@ -336,7 +336,7 @@ impl LogsReader<'_> {
         if is_named { error } else { error.cause(format!("so the output of {}/{index} is missing", self.service)) }
     }
 
-    /// Keeps the first problem for the end, and shows the others at once.
+    /// Saves the first error to return later, and prints subsequent ones immediately.
     fn note(&mut self, problem: CommandError) {
         match &self.problem {
             None => self.problem = Some(problem),

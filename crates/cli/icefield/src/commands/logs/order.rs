@@ -10,7 +10,7 @@ use icefield_spec::{Name, Nanos, Timestamp};
 #[derive(Debug, Default)]
 pub(crate) struct LogOrder {
     clocks: BTreeMap<Name, ClockReport>,
-    /// The node of the last line, and the latest time since 1970 at which it may have been written.
+    /// The last line's node, and the upper bound of its timestamp since the Unix epoch.
     last: Option<(Option<Name>, Option<Duration>)>,
 }
 
@@ -24,12 +24,12 @@ pub(crate) struct Uncertainty {
 }
 
 impl LogOrder {
-    /// Takes the newest measurements of the nodes' clocks.
+    /// Updates the nodes' clock measurements.
     pub(crate) fn follow(&mut self, nodes: &[NodeStatus]) {
         self.clocks = nodes.iter().filter_map(|node| Some((node.name.clone(), node.clock.clone()?))).collect();
     }
 
-    /// Returns true if any node measures its clock. Otherwise all that could be said is the same for each line.
+    /// Returns true if any node reports a clock error bound. Otherwise all lines are equally uncertain.
     pub(crate) fn has_clocks(&self) -> bool {
         !self.clocks.is_empty()
     }
@@ -39,7 +39,7 @@ impl LogOrder {
         let error = node.zip(at).and_then(|(node, at)| self.clocks.get(node)?.error_at(at));
         let bounded = at.zip(error).map(|(at, error)| (Duration::from_millis(at.millis()), error.duration()));
         let earliest = bounded.map(|(at, error)| at.saturating_sub(error));
-        // Stamps are cut to whole milliseconds.
+        // Timestamps are truncated to milliseconds.
         let latest = bounded.map(|(at, error)| at + error + Duration::from_millis(1));
         let may_be_earlier = self.last.replace((node.cloned(), latest)).is_some_and(|(other, above)| {
             (node.is_none() || other.as_ref() != node)

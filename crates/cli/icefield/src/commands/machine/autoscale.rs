@@ -6,11 +6,11 @@ use icefield_spec::{Millis, Name};
 use crate::args::ClusterArgs;
 use crate::{connect, daemon, output};
 
-/// Starts and ends the machines of a pool as the load needs them
+/// Autoscales the machines of a pool
 ///
-/// Runs until it is ended. The pool's count is the most machines. It keeps room for all replicas, and for those that forecasts expect
-/// before a new machine would be ready. A machine is drained before it is ended, and one with volumes, a singleton or a running job
-/// stays. Both commands are run by `sh` with $ICEFIELD_NODE, and may be run again for the same node.
+/// Runs until interrupted. The pool's count is the maximum size. Keeps enough capacity for all replicas, including those forecast within a
+/// machine's startup time. Machines are drained before termination; those with volumes, a singleton or a running job are kept. Both
+/// commands run in `sh` with $ICEFIELD_NODE, and must be idempotent.
 #[derive(Debug, Args)]
 pub(crate) struct AutoscaleArgs {
     /// The pool
@@ -18,16 +18,16 @@ pub(crate) struct AutoscaleArgs {
     /// The command that starts a machine, whose agent joins with $ICEFIELD_JOIN_TOKEN
     #[arg(long, value_name = "COMMAND")]
     start: String,
-    /// The command that ends a machine
+    /// The command that terminates a machine
     #[arg(long, value_name = "COMMAND")]
     stop: String,
-    /// The fewest machines
+    /// The minimum number of machines
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     min: u32,
-    /// The time for which a machine stays after it was last needed
+    /// The delay before an unneeded machine is terminated
     #[arg(long, value_name = "TIME", default_value = "10m")]
     scale_down_delay: Millis,
-    /// The time that a machine takes to join, until one was measured
+    /// The initial estimate of a machine's startup time, used until it has been measured
     #[arg(long, value_name = "TIME", default_value = "5m")]
     startup_time: Millis,
 }

@@ -69,7 +69,7 @@ pub(super) struct SeedArgs {
     dns: Vec<IpAddr>,
 }
 
-/// The option for logins to new machines.
+/// The option for SSH access to new machines.
 #[derive(Debug, Args)]
 pub(super) struct SshKeyArgs {
     /// Let the public SSH keys in this file log in as root; may be repeated

@@ -11,7 +11,7 @@ use crate::commands::login::log_in;
 use crate::connect;
 use crate::login_file::LoginFile;
 
-/// Refuses to begin if it is unclear which cluster new machines are for.
+/// Fails if the target cluster for new machines is ambiguous.
 pub(super) fn check_cluster(cluster: &ClusterArgs) -> Result<(), CommandError> {
     match Site::open()? {
         Some(site) if cluster.server.is_empty() || cluster.server.iter().any(|url| site.urls().contains(url)) => Ok(()),

@@ -74,7 +74,7 @@ pub(super) async fn text(from: impl Stream<Item = Result<Bytes, SessionError>>) 
     Ok(String::from_utf8_lossy(&kept).trim_end().to_owned())
 }
 
-/// Sends what a blocking function writes as a stream.
+/// Adapts blocking writes to an async stream.
 pub(super) struct StreamWriter(pub(super) mpsc::Sender<io::Result<Bytes>>);
 
 impl io::Write for StreamWriter {
@@ -89,7 +89,7 @@ impl io::Write for StreamWriter {
     }
 }
 
-/// Lets a blocking function read a stream.
+/// Adapts an async stream to blocking reads.
 pub(super) struct StreamSource {
     pub(super) chunks: mpsc::Receiver<io::Result<Bytes>>,
     pub(super) rest: Bytes,
@@ -109,7 +109,7 @@ impl io::Read for StreamSource {
     }
 }
 
-/// Returns what arrives in a channel as a stream.
+/// Wraps a channel receiver in a stream.
 pub(super) fn received(
     chunks: mpsc::Receiver<io::Result<Bytes>>,
 ) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {

@@ -168,7 +168,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeArgs) -> Result<u8, C
     })
 }
 
-/// Returns the owner with the full name of its service or job. One that is declared no more must be named in full.
+/// Resolves the owner's fully qualified name. Owners that are no longer declared must already be qualified.
 pub(super) async fn full_owner(client: &Client, owner: &VolumeOwner) -> Result<VolumeOwner, CommandError> {
     Ok(VolumeOwner { service: full_name(client, &owner.service).await?, index: owner.index })
 }

@@ -1,4 +1,4 @@
-//! Renders a survey as text or JSON.
+//! Renders an infrastructure plan as text or JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
