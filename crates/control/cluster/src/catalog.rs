@@ -13,7 +13,7 @@ pub struct EndpointCatalog {
     services: BTreeMap<ServiceName, Entry>,
     /// The services by the index of their last change, deleted ones included.
     by_index: BTreeMap<u64, BTreeSet<ServiceName>>,
-    /// The index up to which deleted services were forgotten.
+    /// The index up to which tombstones have been pruned.
     forgotten: u64,
 }
 
@@ -25,7 +25,7 @@ struct Entry {
 }
 
 impl EndpointCatalog {
-    /// The number of deleted services that are remembered beyond the number of existing ones.
+    /// The number of tombstones to keep beyond the number of live services.
     const MAX_TOMBSTONES: usize = 1_000;
 
     /// Creates an empty catalog for a leader whose term is `epoch`.
@@ -83,7 +83,7 @@ impl EndpointCatalog {
         self.by_index.entry(index).or_default().insert(name);
     }
 
-    /// Forgets deleted services once there are too many.
+    /// Prunes tombstones once there are too many.
     fn forget(&mut self) {
         let there = self.services.values().filter(|entry| entry.endpoints.is_some()).count();
         if self.services.len() > 2 * there + Self::MAX_TOMBSTONES {
@@ -97,12 +97,12 @@ impl EndpointCatalog {
         }
     }
 
-    /// Returns true if there are changes for a client that knows everything up to `known`.
+    /// Returns true if there are changes after the client's cursor.
     pub fn has_changed(&self, known: Option<EndpointCursor>) -> bool {
         known != Some(self.mark)
     }
 
-    /// Returns the changes for a client that knows everything up to `known`; the whole list if that mark is unknown or too old.
+    /// Returns the changes after the client's cursor, or the full list if the cursor is unknown or too old.
     pub fn since(&self, known: Option<EndpointCursor>) -> EndpointChanges {
         let known = known.filter(|known| {
             known.epoch == self.mark.epoch && (self.forgotten..=self.mark.index).contains(&known.index)

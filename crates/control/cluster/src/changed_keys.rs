@@ -1,7 +1,7 @@
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
-/// Returns the keys whose values differ between two maps. The parts that one shares with the other, as its copy, are skipped.
+/// Returns the keys whose values differ between two maps. Structurally shared subtrees are skipped.
 pub fn changed_keys<'a, K: Ord, V: PartialEq>(
     before: &'a OrdMap<K, V>,
     after: &'a OrdMap<K, V>,

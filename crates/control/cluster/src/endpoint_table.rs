@@ -9,16 +9,16 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use crate::State;
 
-/// The endpoints of the services that agents follow, each with its last versions, so that a watch gets only differences.
+/// The endpoints of watched services. Recent versions are retained, so that watchers receive only deltas.
 ///
-/// The leader computes its table. The other servers fill theirs by a watch of their own. Copies are cheap.
+/// The leader computes its table, and followers mirror it through a watch. Cloning is cheap.
 #[derive(Debug, Clone)]
 pub struct EndpointTable {
     cluster: Option<Name>,
     on_demand: bool,
     directory: Revision,
     names: Arc<BTreeSet<ServiceName>>,
-    /// The same as JSON. It is written once, because every agent may need it.
+    /// The names, pre-serialized as JSON because every agent may need them.
     encoded_names: Arc<RawValue>,
     /// Recent earlier directories, each with its delta to `names`, newest last.
     earlier: Arc<Vec<(Revision, NameChanges)>>,
@@ -26,7 +26,7 @@ pub struct EndpointTable {
     lists: OrdMap<ServiceName, Vec<Arc<Endpoints>>>,
 }
 
-/// A response that is written as an [`EndpointUpdate`].
+/// A response that serializes as an [`EndpointUpdate`].
 #[derive(Debug, Serialize)]
 pub struct EncodedEndpointUpdate {
     #[serde(flatten)]
@@ -170,7 +170,7 @@ impl EndpointTable {
         })
     }
 
-    /// Returns the watch by which another server follows `services`, and all that this table has.
+    /// Builds a follower's watch request for `services` and all services already in this table.
     pub fn watch(&self, services: impl IntoIterator<Item = ServiceName>) -> EndpointWatch {
         let known = |service: ServiceName| {
             let revision = self.get(&service).map(|endpoints| endpoints.revision);
@@ -181,7 +181,7 @@ impl EndpointTable {
         EndpointWatch { directory: Some(self.directory), services, ..EndpointWatch::default() }
     }
 
-    /// Takes the response to [`Self::watch`].
+    /// Applies the response to [`Self::watch`].
     pub fn apply(&mut self, news: EndpointUpdate) {
         self.cluster = news.cluster;
         let names = news.names.map_or_else(|| Arc::clone(&self.names), Arc::new);

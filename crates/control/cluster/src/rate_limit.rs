@@ -6,21 +6,21 @@ use std::collections::BTreeMap;
 pub(crate) struct RateLimit {
     rate: Rate,
     left: u32,
-    /// The time up to which `left` was refilled.
+    /// The time of the last refill.
     since: Timestamp,
 }
 
 /// The burst and the rate of [`RateLimits`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
-    /// The number of events that are allowed at once.
+    /// The bucket capacity.
     pub burst: u32,
-    /// The time after which one more is allowed.
+    /// The interval at which one token is added.
     pub refill: Millis,
 }
 
 impl RateLimit {
-    /// Creates a full limit.
+    /// Creates a full bucket.
     pub(crate) const fn new(rate: Rate, now: Timestamp) -> Self {
         Self { rate, left: rate.burst, since: now }
     }
@@ -30,12 +30,12 @@ impl RateLimit {
         self.left > 0 || now - self.since >= self.rate.refill
     }
 
-    /// Returns the time from which an event is allowed.
+    /// Returns the time at which the next token is available.
     pub(crate) fn next(&self) -> Timestamp {
         if self.left > 0 { self.since } else { self.since + self.rate.refill }
     }
 
-    /// Returns true if the limit is full again.
+    /// Returns true if the bucket has refilled completely.
     pub(crate) fn is_full(&self, now: Timestamp) -> bool {
         let missing = u64::from(self.rate.burst - self.left);
         now - self.since >= self.rate.refill * missing
@@ -62,9 +62,9 @@ impl RateLimit {
 #[derive(Debug)]
 pub struct RateLimits<K> {
     rate: Rate,
-    /// The limits that are not full.
+    /// The buckets that are not full.
     begun: BTreeMap<K, RateLimit>,
-    /// The number of limits at which the full ones are dropped next. Doing so for each new key would take quadratic time.
+    /// The bucket count that triggers the next sweep of full buckets. Sweeping on every insert would take quadratic time.
     sweep_at: usize,
 }
 

@@ -45,7 +45,7 @@ pub enum RestoreError {
 pub struct Restored {
     /// The state's version.
     pub version: StateVersion,
-    /// The number of log entries that were taken over although this server does not know whether they were committed.
+    /// The number of log entries that were applied although they were not known to be committed.
     pub unconfirmed: u64,
     /// True if the CA was omitted, so that the server creates a new one when it starts.
     pub orphaned_ca: bool,
@@ -105,8 +105,8 @@ pub fn restore(
     Ok(Restored { version, unconfirmed: 0, orphaned_ca })
 }
 
-/// Turns the directory of a server whose peers are gone for good into that of a new group with this server alone. `copy`
-/// receives an unchanged copy of the directory's files.
+/// Converts the data directory of a server whose peers are permanently lost into that of a new single-server group. The original files are
+/// saved to `copy`.
 ///
 /// Entries that a quorum had committed but this server had not received are lost. Entries that this server had received but that were not
 /// committed yet are applied.
@@ -125,8 +125,7 @@ pub fn recover(
             copy.replace(name, &content).map_err(|source| io(copy, name, source))?;
         }
     }
-    // Without its label, the directory does not count as a server's: if this is interrupted, no server starts from the
-    // incomplete rest.
+    // Remove the metadata first, so that no server can start from a half-written directory if this is interrupted.
     disk.remove(LABEL).map_err(|source| io(&**disk, LABEL, source))?;
     write_new_group(disk, Member::new(server, api), group, now, commands, state)?;
     Ok(Restored { version, unconfirmed, orphaned_ca: false })
@@ -179,13 +178,12 @@ pub fn read_directory(disk: &Arc<dyn Disk>) -> Result<DirectoryContents, Directo
     })
 }
 
-/// Returns a random name for a new group, so that no other group has the same one.
+/// Generates a unique random name for a new group.
 pub fn new_group() -> String {
     format!("{:032x}", rand10::random::<u128>())
 }
 
-/// Writes the directory of a group with one server. The label is written last: without it, the directory does not count as a
-/// server's.
+/// Writes the data directory of a single-server group. The metadata is written last, because it marks the directory as valid.
 fn write_new_group(
     disk: &Arc<dyn Disk>,
     me: Member,

@@ -1,10 +1,9 @@
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinError;
 
-/// Runs work that may take long on a thread where it does not block other tasks.
+/// Runs slow work on the blocking thread pool.
 ///
-/// On a single-threaded runtime it runs the work at once. The order of events then depends on nothing but the clock, so
-/// that a simulation gives the same result each time.
+/// On a single-threaded runtime the work runs inline, which keeps simulations deterministic.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
     if is_single() { Ok(work()) } else { tokio::task::spawn_blocking(work).await }
 }

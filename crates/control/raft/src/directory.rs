@@ -19,17 +19,17 @@ pub(super) const LABEL: &str = "server.json";
 /// The name of the file that marks the directory of a server that was removed from its group.
 const REMOVED: &str = "removed";
 
-/// The label in a server's directory: the server and the group that the directory belongs to.
+/// The metadata of a data directory: the server and Raft group that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Label {
     format_version: u32,
     /// The server's name.
     pub(super) server: String,
-    /// The server's number in the group.
+    /// The server's Raft ID.
     pub(super) number: u64,
     /// The group's name.
     pub(super) group: String,
-    /// The servers that formed the group together; empty if this server joined later.
+    /// The initial members of the group; empty if this server joined later.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     founders: Vec<String>,
 }
@@ -69,7 +69,7 @@ pub(super) fn clear_removed(disk: &dyn Disk) -> io::Result<()> {
 }
 
 impl Label {
-    /// Returns the directory's label. An empty directory gets one.
+    /// Reads the directory's metadata, or initializes it if the directory is empty.
     pub(super) fn open(disk: &dyn Disk, server: &str, start: &Start) -> Result<Self, DirectoryError> {
         let io = |source| DirectoryError::Io { path: disk.path(LABEL), source };
         if let Some(text) = disk.read(LABEL).map_err(io)? {
@@ -92,12 +92,12 @@ impl Label {
         Ok(label)
     }
 
-    /// Returns the label for a group with this server alone.
+    /// Creates the metadata for a single-server group.
     pub(super) fn alone(server: &str, group: String) -> Self {
         Self { format_version: FORMAT_VERSION, server: server.into(), number: 1, group, founders: vec![server.into()] }
     }
 
-    /// Reads the label of a directory that a server has used.
+    /// Reads the metadata of an initialized directory.
     pub(super) fn read(disk: &dyn Disk) -> Result<Self, DirectoryError> {
         let io = |source| DirectoryError::Io { path: disk.path(LABEL), source };
         let text = disk.read(LABEL).map_err(io)?;
@@ -105,7 +105,7 @@ impl Label {
         Self::parse(&disk.path(""), &text)
     }
 
-    /// Parses the label of a used directory, and checks that this server may continue with the directory.
+    /// Parses a directory's metadata, and checks that it belongs to this server.
     fn parse_and_check(disk: &dyn Disk, text: &[u8], server: &str, start: &Start) -> Result<Self, DirectoryError> {
         let label = Self::parse(&disk.path(""), text)?;
         if label.server != server {
@@ -140,7 +140,7 @@ impl Label {
         }
     }
 
-    /// Writes the label into the directory.
+    /// Writes the metadata file.
     pub(super) fn write(&self, disk: &dyn Disk) -> io::Result<()> {
         disk.replace(LABEL, &serde_json::to_vec_pretty(self)?)
     }

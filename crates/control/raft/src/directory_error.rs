@@ -48,9 +48,9 @@ pub enum DirectoryError {
     OtherGroup {
         /// The directory.
         path: PathBuf,
-        /// The group's founders according to the directory.
+        /// The initial members recorded in the directory.
         before: Vec<String>,
-        /// The founders that the server was started with.
+        /// The initial members that the server was started with.
         now: Vec<String>,
     },
     /// The server was told to form or join a group, but its directory already belongs to one.
@@ -83,7 +83,7 @@ pub enum DirectoryError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// The damage that was found.
+        /// A description of the corruption.
         reason: String,
     },
     /// The directory or a file in it cannot be read or written.
@@ -91,7 +91,7 @@ pub enum DirectoryError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },

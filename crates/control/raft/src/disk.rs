@@ -20,12 +20,10 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Returns the content of a file, or `None` if it does not exist.
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>>;
 
-    /// Replaces a file's content atomically. When this returns, the new content is on the disk. After a crash before
-    /// that, the file has either its old or its new content.
+    /// Replaces a file's content atomically and durably. A crash leaves either the old or the new content.
     fn replace(&self, name: &str, content: &[u8]) -> io::Result<()>;
 
-    /// Overwrites a small file of constant length without waiting for the disk. After a power loss it may have its old
-    /// content.
+    /// Overwrites a small fixed-length file without an fsync. The write may be lost on power failure.
     fn overwrite_unsynced(&self, name: &str, content: &[u8]) -> io::Result<()>;
 
     /// Removes a file if it exists.
@@ -34,7 +32,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Returns the names of all files.
     fn names(&self) -> io::Result<Vec<String>>;
 
-    /// Creates a file of `length` zero bytes and reserves the space for it. When this returns, the file is on the disk.
+    /// Durably creates a preallocated file of `length` zero bytes.
     fn create(&self, name: &str, length: u64) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Opens an existing file.
@@ -69,10 +67,10 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// Fills `out` with the bytes from offset `at` on.
     fn read_at(&self, at: u64, out: &mut [u8]) -> io::Result<()>;
 
-    /// Writes `content` at offset `at`. It need not be on the disk when this returns.
+    /// Writes `content` at offset `at`, without an fsync.
     fn write_at(&self, at: u64, content: &[u8]) -> io::Result<()>;
 
-    /// Waits until everything that was written is on the disk.
+    /// Flushes all writes to stable storage.
     fn sync(&self) -> io::Result<()>;
 }
 

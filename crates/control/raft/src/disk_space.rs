@@ -19,7 +19,7 @@ const RESERVE: u64 = 8 << 20;
 /// The interval between two checks of the disk.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The error that a server's disk is nearly full.
+/// The error returned when a server's disk is nearly full.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the disk of server {server} is nearly full ({} MiB free at {}), so it rejects writes; free some space: writes \

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use serde_json::Value;
 
-/// The origin of a file in another format.
+/// The kind of format mismatch.
 pub(super) enum Mismatch {
     /// A newer release, with this format version.
     Newer(u64),

@@ -55,12 +55,12 @@ pub enum GroupError {
     /// The server's directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// The server is not among the group's founders.
+    /// The server is not one of the initial members.
     #[error("server {name:?} is not among the initial members ({}); add it to the list", members.join(", "))]
     NotMember {
         /// The server's name.
         name: String,
-        /// The names of the founders.
+        /// The names of the initial members.
         members: Vec<String>,
     },
     /// The timings contradict each other.
@@ -76,7 +76,7 @@ pub enum GroupError {
     },
 }
 
-/// This server's part in a Raft group, whose servers agree on one state.
+/// This server's handle to the Raft group that replicates the state.
 pub struct Group {
     pub(super) raft: Raft,
     log: Mutex<Option<LogStore>>,
@@ -96,7 +96,7 @@ pub struct Group {
     full: watch::Receiver<Option<DiskFull>>,
     /// True while this server is stepping down.
     pub(super) stepping_down: watch::Receiver<bool>,
-    /// True once the other servers have said that this one is no longer a member.
+    /// True once this server has been notified of its removal.
     left: watch::Sender<bool>,
     /// The error bound of the timestamps in this server's commands.
     clock_error: watch::Sender<Option<Nanos>>,
@@ -109,8 +109,8 @@ impl Group {
 
     /// Opens the data directory and starts Raft.
     ///
-    /// The first start forms the group. All founders know the same members, so forming it twice is the same as forming
-    /// it once. After a restart, the server continues where it was.
+    /// The first start bootstraps the group. This is idempotent, because all initial members have the same member list. After a restart,
+    /// the server resumes from its log.
     pub async fn start(config: GroupConfig) -> Result<Self, GroupError> {
         let GroupConfig { name, start, disk, transport, timings } = config;
         let addresses = Arc::new(founder_addresses(&name, &start, &*disk)?);
@@ -194,7 +194,7 @@ impl Group {
         &self.name
     }
 
-    /// Returns Raft's number for this server.
+    /// Returns this server's Raft ID.
     pub(super) fn number(&self) -> u64 {
         self.label.number
     }
@@ -204,13 +204,12 @@ impl Group {
         &self.label.group
     }
 
-    /// Returns a receiver that follows the group's leader.
+    /// Subscribes to leader changes.
     pub fn leader(&self) -> watch::Receiver<Leader> {
         self.leader.clone()
     }
 
-    /// Returns a receiver that follows the log index of the last membership change that this server knows, committed or
-    /// not.
+    /// Subscribes to the log index of the latest known membership change, committed or not.
     pub fn members(&self) -> watch::Receiver<LogIndex> {
         self.members.clone()
     }
@@ -246,7 +245,7 @@ impl Group {
         Ok(self.shared.get().await)
     }
 
-    /// Returns a receiver that follows the state's version.
+    /// Subscribes to changes of the state version.
     pub fn changes(&self) -> watch::Receiver<StateVersion> {
         self.shared.changes()
     }
@@ -323,7 +322,7 @@ impl Group {
         self.left.send_replace(true);
     }
 
-    /// Waits until the other servers have said that this one is no longer a member.
+    /// Waits until this server is notified of its removal.
     pub async fn removed(&self) {
         // This cannot fail, because `self` owns the sender.
         drop(self.left.subscribe().wait_for(|left| *left).await);
@@ -356,22 +355,21 @@ fn founder_addresses(name: &str, start: &Start, disk: &dyn Disk) -> Result<Addre
     Ok(if is_used(disk) { founders.addresses() } else { Addresses::default() })
 }
 
-/// Reads the label and the snapshot of server `name`.
+/// Reads the directory metadata and the snapshot of server `name`.
 async fn open(disk: Arc<dyn Disk>, name: String, start: Start) -> Result<(Label, Machine), GroupError> {
     let path = disk.path("");
     let read = move || Ok((Label::open(&*disk, &name, &start)?, Machine::open(SnapshotFile::new(disk))?));
     blocking(read).await.map_err(|error| GroupError::Log { path, reason: error.to_string() })?
 }
 
-/// Publishes the reason once Raft has stopped by itself, as it does when its log cannot be written.
+/// Publishes the error if Raft fails, for example because its log cannot be written.
 async fn watch_failure(raft: Raft, failure: watch::Sender<Option<String>>) {
     let stopped = raft.metrics().wait_until(|metrics| metrics.running_state.is_err()).await;
     let error = stopped.ok().and_then(|metrics| metrics.running_state.err());
     failure.send_replace(Some(error.map_or_else(|| "shutting down".into(), |error| error.to_string())));
 }
 
-/// Makes a snapshot whenever `every` bytes of commands were applied. Raft only counts entries, which does not keep the
-/// log small if they are large.
+/// Triggers a snapshot after each `every` bytes of applied commands. Raft's own policy counts entries, which does not bound the log size.
 async fn keep_log_small(raft: Raft, mut applied: watch::Receiver<u64>, every: u64) {
     let mut last = 0;
     while let Ok(now) = applied.wait_for(|applied| applied - last >= every.max(1)).await.map(|now| *now) {

@@ -16,14 +16,14 @@ use tokio::time::{Instant, sleep};
 use super::timings::Timings;
 use super::types::{Raft, Vote};
 
-/// The extra wait for each unit of time that a tick was late.
+/// The timeout penalty, as a multiple of a tick's delay.
 const PENALTY_FACTOR: u32 = 4;
-/// The longest extra wait. It bounds the failover on a machine that is always busy.
+/// The maximum penalty. It bounds the failover time on a permanently overloaded machine.
 const MAX_PENALTY: Duration = Duration::from_secs(3);
-/// The part of the extra wait that remains after a tick. With the default timings, it halves in five seconds.
+/// The decay factor of the penalty per tick. With the default timings, the half-life is five seconds.
 const PENALTY_DECAY: f64 = 0.99;
 
-/// This server's contact with its leader.
+/// Tracks the time since the leader's last message.
 #[derive(Debug)]
 pub(super) struct LeaderContact {
     silence: Mutex<Silence>,
@@ -64,7 +64,7 @@ impl LeaderContact {
         self.is_silent.subscribe()
     }
 
-    /// Counts ticks for as long as it is polled.
+    /// Runs the tick loop until cancelled.
     pub(super) async fn run(self: Arc<Self>) {
         let Timings { heartbeat, lease, election, .. } = self.timings;
         loop {

@@ -37,12 +37,12 @@ impl InitialMembers {
         self.0.iter().map(|member| member.name.clone()).collect()
     }
 
-    /// Returns Raft's number for a server: its position in the list, counted from 1.
+    /// Returns a server's Raft ID: its 1-based position in the list.
     pub(super) fn number(&self, name: &str) -> Option<u64> {
         self.0.iter().position(|member| member.name == name).map(|at| at as u64 + 1)
     }
 
-    /// Returns all servers by their numbers.
+    /// Returns all servers by Raft ID.
     pub(super) fn numbered(&self) -> BTreeMap<u64, Member> {
         (1..).zip(self.0.iter().cloned()).collect()
     }

@@ -21,15 +21,15 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// A member of the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberInfo {
-    /// Raft's number for the server. It is never given to another server.
+    /// The server's Raft ID. IDs are never reused.
     pub number: u64,
     /// The server's name and URL.
     pub member: Member,
-    /// True if the server has a vote. A server without one is still catching up.
+    /// True for a voter, false for a learner that is still catching up.
     pub votes: bool,
 }
 
-/// The reason why the group's members were not changed.
+/// An error from a membership change.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// This server is not the leader.
@@ -54,7 +54,7 @@ pub enum MembershipError {
     /// The group has the maximum number of servers.
     #[error("the group has {0} servers, and more than {MAX_SERVERS} make it slower and no safer; remove one first")]
     TooMany(usize),
-    /// The server is the only one with a vote.
+    /// The server is the last voter.
     #[error("{0} is the only voter; join another server before you remove it")]
     Last(String),
     /// Too few of the remaining servers are reachable to form a quorum.
@@ -66,7 +66,7 @@ pub enum MembershipError {
         /// The quorum size.
         needed: usize,
     },
-    /// The servers did not agree on the change.
+    /// The change could not be committed.
     #[error("cannot commit the membership change: {0}")]
     Failed(String),
 }
@@ -79,8 +79,8 @@ impl Group {
         member_infos
     }
 
-    /// Returns true if this server is a member, as far as it knows. A server that joins reads the log from its beginning, where a
-    /// removed one may have its name, so only its number counts.
+    /// Returns true if this server is a member, as far as it knows. It compares Raft IDs, because a joining server replays the whole log,
+    /// in which a removed server may have had the same name.
     pub fn is_member(&self) -> bool {
         self.recorded_members().iter().any(|info| info.number == self.number())
     }
@@ -113,7 +113,7 @@ impl Group {
         Some((own.api.clone(), metrics.last_applied >= *change.log_id()))
     }
 
-    /// Fails as [`Self::add`] would, and changes nothing. Returns the server's number if it was added already.
+    /// A dry run of [`Self::add`]. Returns the server's Raft ID if it is already a member.
     pub fn check_addition(&self, member: &Member) -> Result<Option<u64>, MembershipError> {
         let member_infos = self.member_infos();
         if let Some(info) = member_infos.iter().find(|info| info.member.name == member.name) {
@@ -131,8 +131,8 @@ impl Group {
         Ok(None)
     }
 
-    /// Adds a server under `number`, which no other server has ever had, and returns the number that the server has. It
-    /// gets its vote once it has caught up. Only the leader can add a server.
+    /// Adds a server as a learner with the unused Raft ID `number`, and returns its actual ID. It is promoted to voter once it has caught
+    /// up. Leader only.
     pub async fn add(&self, number: u64, member: Member) -> Result<u64, MembershipError> {
         if let Some(number) = self.check_addition(&member)? {
             return Ok(number);
@@ -146,7 +146,7 @@ impl Group {
         find(&self.member_infos(), name).map(drop)
     }
 
-    /// Records that a server is reached at another URL than before.
+    /// Updates a server's URL in the membership.
     pub async fn relocate(&self, name: &str, api: &str) -> Result<(), MembershipError> {
         let member_infos = self.recorded_members();
         let info = find(&member_infos, name)?;

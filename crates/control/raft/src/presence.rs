@@ -7,7 +7,7 @@ use super::group::Group;
 use super::rpc::RpcError;
 
 impl Group {
-    /// Describes this server's condition.
+    /// Returns this server's health report.
     pub(super) fn presence(&self) -> ServerPresence {
         let disk = self.full().map(|full| FullDisk::new(full.free, &full.path));
         ServerPresence { supports: ClusterVersion::SUPPORTED, disk }

@@ -38,8 +38,7 @@ pub enum ProposeError {
     Stopped(String),
 }
 
-/// Combines commands into log entries. All commands that arrive while other entries are being written go into one
-/// entry, so that they wait for the disk only once.
+/// Batches commands into log entries (group commit). Commands that arrive during a write share one entry and one fsync.
 #[derive(Debug, Clone)]
 pub(super) struct Proposer {
     queue: mpsc::Sender<PendingProposal>,
@@ -58,13 +57,13 @@ impl Proposer {
     const QUEUE: usize = 4_096;
     /// The maximum number of commands in one entry.
     const MAX_COMMANDS: usize = 1_024;
-    /// The size in bytes from which no further command is added to an entry.
+    /// The size in bytes at which a batch is full.
     const FULL: usize = 1 << 20;
     /// The maximum number of entries that are written at the same time. While followers write one, the leader writes
     /// the next.
     const MAX_IN_FLIGHT: usize = 2;
 
-    /// Creates a proposer, and the future that does its work and must be polled.
+    /// Creates a proposer and the future that drives it.
     pub(super) fn new(raft: Raft, shared: Shared) -> (Self, impl Future<Output = ()>) {
         let (queue, proposals) = mpsc::channel(Self::QUEUE);
         (Self { queue }, run(raft, shared, proposals))

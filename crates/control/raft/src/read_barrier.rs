@@ -20,7 +20,7 @@ impl ReadBarrier {
     /// The timeout for a quorum to confirm the leader.
     const TIMEOUT: Duration = Duration::from_secs(2);
 
-    /// Creates a confirmer, and the future that does its work and must be polled.
+    /// Creates a read barrier and the future that drives it.
     pub(super) fn new(raft: Raft, shared: Shared) -> (Self, impl Future<Output = ()>) {
         let (queue, waiting) = mpsc::unbounded_channel();
         (Self { queue }, run(raft, shared, waiting))

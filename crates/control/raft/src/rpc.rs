@@ -15,7 +15,7 @@ pub enum Rpc {
     PreVote,
     /// Requests the receiver's vote in an election.
     Vote,
-    /// Names the successor of a leader that was removed from the group.
+    /// Transfers leadership from a leader that was removed from the group.
     TransferLeader,
     /// Replaces the receiver's state with a snapshot.
     Snapshot,

@@ -8,9 +8,9 @@ pub enum Start {
     /// The server forms a new group with these servers, of which it is one. Each of them is started with the same list.
     /// If the server already is in the group, the list says at which URLs the others are reached now.
     Form(InitialMembers),
-    /// The server joins a group, whose leader has given it a number.
+    /// The server joins an existing group, with a Raft ID assigned by its leader.
     Join {
-        /// The server's number in the group.
+        /// The server's Raft ID.
         number: u64,
         /// The group's name.
         group: String,

@@ -38,20 +38,20 @@ impl Shared {
         Arc::clone(&*self.state.read().await)
     }
 
-    /// Returns the shortest time between two rounds of messages while more work keeps coming: a microsecond for each machine of a
-    /// large fleet. There each round costs much, however little it carries, and thousands of agents would keep them coming.
+    /// Returns the minimum interval between replication rounds under sustained load: one microsecond per machine in a large fleet. Each
+    /// round has a high fixed cost there, and thousands of agents would trigger them back to back.
     pub(super) async fn pause(&self) -> Duration {
         let state = self.get().await;
         let machines = state.nodes.len().max(state.trust.enrolled.len());
         Duration::from_micros(if machines > Machine::MANY_NODES { machines.min(50_000) as u64 } else { 0 })
     }
 
-    /// Returns a receiver that follows the state's version.
+    /// Subscribes to changes of the state version.
     pub(super) fn changes(&self) -> watch::Receiver<StateVersion> {
         self.changes.subscribe()
     }
 
-    /// Returns a receiver that follows the number of bytes of applied commands.
+    /// Subscribes to the total size of applied commands, in bytes.
     pub(super) fn bytes(&self) -> watch::Receiver<u64> {
         self.bytes.subscribe()
     }
@@ -73,7 +73,7 @@ impl Machine {
     /// Entries with more bytes of commands than this are applied on another thread, so that they do not hold up other
     /// tasks.
     const LARGE: usize = 64 << 10;
-    /// The number of nodes above which that holds for all entries, because a short command can change the config of every node.
+    /// The node count above which all entries are applied on another thread, because a small command can change every node config.
     const MANY_NODES: usize = 500;
 
     /// Loads the state from the snapshot in `file`, or starts with an empty one if there is none.

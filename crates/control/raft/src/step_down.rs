@@ -51,7 +51,7 @@ impl Probes {
     }
 }
 
-/// Shows the leader that server `own` can connect to it, for as long as it is polled.
+/// Probes the leader until cancelled, to prove that server `own` can connect to it.
 pub(super) async fn send_probes(own: u64, network: Network, leader: watch::Receiver<Leader>) {
     let probe = Bytes::from([PROBE, &own.to_be_bytes()].concat());
     loop {
@@ -79,10 +79,10 @@ pub(super) struct StepDown {
 }
 
 impl StepDown {
-    /// Runs for as long as it is polled.
+    /// Runs until cancelled.
     pub(super) async fn run(self) {
         let mut flushed = self.flushed.load(Ordering::Acquire);
-        // The last times at which the disk, and the connections to this server, gave no cause for doubt.
+        // The last times at which the disk and inbound connectivity were known to be healthy.
         let mut written_at = Instant::now();
         let mut reached_at = written_at;
         let mut resume_at = written_at;

@@ -8,8 +8,8 @@ pub struct Timings {
     /// The time without heartbeats after which a leader's lease expires. From then on, its followers accept another
     /// leader.
     pub lease: Duration,
-    /// The shortest time between the end of the lease and the moment when a follower stands for election. Each follower
-    /// draws a time for each campaign, between this and `lease`.
+    /// The minimum election timeout, counted from lease expiry. Each follower picks a random timeout between this and `lease` for each
+    /// campaign.
     pub election: Duration,
     /// The number of log entries between snapshots.
     pub snapshot_every: u64,
@@ -39,7 +39,7 @@ impl Default for Timings {
 }
 
 impl Timings {
-    /// Returns the default timings, stretched to another interval between heartbeats.
+    /// Returns the default timings, scaled to the given heartbeat interval.
     pub fn with_heartbeat(heartbeat: Duration) -> Self {
         let usual = Self::default();
         let lease = heartbeat * 4;

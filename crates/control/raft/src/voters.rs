@@ -9,10 +9,10 @@ use super::members::Member;
 use super::types::{Raft, TypeConfig};
 use crate::state_machine::Shared;
 
-/// The maximum number of entries by which a learner may be behind when it gets its vote.
+/// The maximum replication lag, in entries, at which a learner is promoted to voter.
 const MAX_LAG: u64 = 64;
 
-/// Returns the numbers of the servers that have a vote.
+/// Returns the Raft IDs of all voters.
 pub(super) fn voters(raft: &Raft) -> impl Iterator<Item = u64> + use<> {
     let metrics = raft.metrics();
     let membership = Arc::clone(&metrics.borrow_watched().membership_config);
@@ -47,13 +47,13 @@ pub(super) async fn promote(raft: Raft, shared: Shared, every: Duration) {
     }
 }
 
-/// The next step for the group's members.
+/// The next membership change.
 enum NextStep {
-    /// There is nothing to do: all servers have a vote, or another server is the leader.
+    /// There is nothing to do: there are no learners, or this server is not the leader.
     Settled,
     /// A learner still has to catch up.
     Wait,
-    /// These servers should have a vote.
+    /// The new set of voters.
     Change(BTreeSet<u64>),
 }
 

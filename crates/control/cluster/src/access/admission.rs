@@ -71,9 +71,8 @@ pub fn check_rollback(
     }
 }
 
-/// Lists what a deployer of `namespaces` declares in their own services and jobs though it would affect others: far too
-/// many replicas, privileges without a grant, and rules that keep away services of other namespaces. One line each, empty if there
-/// is nothing.
+/// Lists the admission violations in a deployer's own services and jobs, one per line: excessive replica counts, privileges without a
+/// grant, and affinity rules that target other namespaces.
 ///
 /// The applied spec was checked when it was applied, so the parts that it already has are allowed.
 fn violations(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<String> {
@@ -163,7 +162,7 @@ fn missing_grants(quota: &Quota, rules: &Rules, unit: &Unit) -> Vec<String> {
     missing
 }
 
-/// Returns the services that `rules` keep away (`anti_affinity`) and that the same rules did not keep away before.
+/// Returns the `anti_affinity` targets that `rules` add compared to `before`.
 fn new_anti_affinities<'a>(rules: &'a Rules, before: Option<&'a Rules>) -> impl Iterator<Item = &'a ServiceName> {
     let known = move |company| before.is_some_and(|before| before.anti_affinity.contains(company));
     rules.anti_affinity.iter().filter(move |company| !known(company)).map(|company| &company.service)

@@ -15,8 +15,7 @@ pub struct Denied {
 /// Checks that `caller` may use an operation that needs `access`. `node` is the node in the request's path, if there is
 /// one.
 ///
-/// # Errors
-/// The caller may not; the message says who may, or why the caller was not recognised.
+/// # Errors\NAccess is denied. The message names the required role, or why authentication failed.
 pub fn allows(caller: &Caller, access: Access, node: Option<&str>) -> Result<(), Denied> {
     let allowed = match (access, caller) {
         (_, Caller::Local) | (Access::Anyone, _) => true,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::Trust;
 
-/// The author of a request.
+/// The authenticated identity behind a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Caller {
     /// The user of this machine who started a cluster without certificates, known by the cluster's token.

@@ -71,7 +71,7 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// Removes from a status what the caller may not read.
+    /// Filters a status down to what the caller may read.
     pub fn restrict_status(self, status: &mut Status) {
         if self.is_unrestricted() {
             return;

@@ -27,7 +27,7 @@ struct LastRead {
 pub struct NewSecretRead {
     /// The versions that are new to the node.
     pub versions: BTreeSet<SecretVersion>,
-    /// The number of earlier reads that are missing in the log, because there were too many.
+    /// The number of earlier reads that the rate limit suppressed.
     pub held_back: u64,
 }
 

@@ -27,7 +27,7 @@ impl RejectionThrottle {
     const ALL: Rate = Rate { burst: 20, refill: Millis::new(60_000) };
     /// The limit on logged rejections of one caller for one operation.
     const OPERATION: Rate = Rate { burst: 3, refill: Millis::new(600_000) };
-    /// With this many callers, those whose allowance is full again are forgotten.
+    /// The number of tracked callers at which idle ones are evicted.
     const MAX_CALLERS: usize = 1_000;
 
     /// Counts a rejection. Returns `None` if it is not to be logged, otherwise the number of rejections of the same caller

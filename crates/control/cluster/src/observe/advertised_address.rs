@@ -8,7 +8,7 @@ use crate::State;
 /// The reason why a node's advertised address is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressRejection {
-    /// A URL is without TLS.
+    /// A URL does not use TLS.
     #[error("invalid agent URL {0}: this cluster requires https")]
     Plain(AgentUrl),
     /// Its address is declared for another node.
@@ -16,14 +16,14 @@ pub enum AddressRejection {
     ForeignAddress {
         /// The node that has sent the heartbeat.
         node: Name,
-        /// The address in it.
+        /// The advertised address.
         address: Host,
         /// The node that is declared with that address.
         other: Name,
     },
 }
 
-/// Checks the URLs and the address that a node gives for itself, in a cluster with certificates.
+/// Validates the URLs and address that a node advertises, in a cluster with mTLS.
 ///
 /// Servers and other nodes connect there, so the URLs of its API and its cache must be on the machine that sends the
 /// heartbeat: at its [`Heartbeat::address`], or at `from`, the address that the heartbeat came from. A URL elsewhere is

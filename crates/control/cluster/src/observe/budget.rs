@@ -20,9 +20,9 @@ pub(super) struct Budget {
 impl Budget {
     /// The limit for events about a node's reports: drift, replicas that fail.
     const EVENTS: Rate = Rate { burst: 30, refill: Millis::new(180_000) };
-    /// The limit for changes of the node's record: it registers with other facts, returns, or has switched to a system.
+    /// The rate limit for node record updates: re-registrations, reconnects and system switches.
     const RECORDS: Rate = Rate { burst: 20, refill: Millis::new(300_000) };
-    /// The limit for a clock that wavers.
+    /// The rate limit for a flapping clock grade.
     const WORSE_CLOCKS: Rate = Rate { burst: 10, refill: Millis::new(300_000) };
 
     pub(super) const fn new(now: Timestamp) -> Self {

@@ -9,7 +9,7 @@ use imbl::ordmap::DiffItem;
 use super::{NodeObservation, Observations};
 use crate::State;
 
-/// The changes that reports have brought since they were last taken.
+/// The changes accumulated from reports since the last drain of this set.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ChangedServices {
     services: BTreeSet<ServiceName>,

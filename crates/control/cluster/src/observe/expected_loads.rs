@@ -6,17 +6,17 @@ use icefield_spec::{Millis, Name, ServiceName, Timestamp};
 
 use crate::State;
 
-/// The time for which new loads can move replicas. After it, a fleet without capacity is not searched again at every change.
+/// The period in which new load estimates can trigger moves. It keeps a full fleet from being searched again on every change.
 const TTL: Millis = Millis::new(120_000);
 
-/// The CPU that replicas are expected to use, and the moves that this leader has lately made for it.
+/// The forecast CPU load of replicas, and this leader's recent load-driven moves.
 #[derive(Debug, Clone, Default)]
 pub struct ExpectedLoads {
     /// The load of one replica of each service that was measured for long enough.
     pub(crate) by_service: BTreeMap<ServiceName, Load>,
-    /// The time until which they can move replicas.
+    /// The expiry of these estimates.
     pub(crate) until: Timestamp,
-    /// The time for which a move is counted.
+    /// The window over which moves are counted.
     day: Millis,
     /// The times of the moves of the last day.
     moved: VecDeque<Timestamp>,

@@ -4,11 +4,11 @@ use icefield_spec::Name;
 
 use super::Observations;
 
-/// The dynamic ports that programs outside the cluster use, for the nodes that report any.
+/// The dynamic ports occupied by unmanaged processes, by node.
 pub(crate) type ForeignPorts = BTreeMap<Name, BTreeSet<u16>>;
 
 impl Observations {
-    /// Returns the dynamic ports that replicas cannot have now.
+    /// Returns the dynamic ports that are currently unavailable to replicas.
     pub(crate) fn foreign_ports(&self) -> ForeignPorts {
         let nodes = self.nodes().filter(|(_, observed)| !observed.foreign_ports.is_empty());
         nodes.map(|(node, observed)| (node.clone(), observed.foreign_ports.clone())).collect()

@@ -16,7 +16,7 @@ pub(crate) struct Health {
     pub(crate) last_batch: Option<Timestamp>,
     /// The nodes to declare lost now, each with the reason.
     pub(crate) declare_lost: BTreeMap<Name, String>,
-    /// Lost nodes that are back but were lost too often lately. Each with the time from which it may have replicas again.
+    /// Reconnected nodes that are in backoff for flapping, each with the time at which it becomes schedulable again.
     pub(crate) flapping: BTreeMap<Name, Timestamp>,
 }
 

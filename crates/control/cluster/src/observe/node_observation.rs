@@ -32,7 +32,7 @@ pub(crate) struct NodeObservation {
     /// The device and the inode of its agent's directory, if the agent reports them.
     pub(super) directory: Option<[u64; 2]>,
     pub(super) predecessors: Predecessors,
-    /// The number of the agent's last full report.
+    /// The sequence number of the agent's last full report.
     pub(super) number: u64,
     /// The URL at which its agent serves closures from its store, if it does.
     pub(crate) cache: Option<AgentUrl>,
@@ -40,27 +40,27 @@ pub(crate) struct NodeObservation {
     pub(crate) generation: GenerationNumber,
     /// The agent's message about the node.
     pub(crate) message: Option<Line>,
-    /// The recent changes to its replicas' units that its agent has undone.
+    /// The drift in its replicas' units that the agent recently reverted.
     pub(crate) drift: Vec<Line>,
     /// The agent's report of its NixOS system, if it activates any.
     pub(crate) system: Option<SystemReport>,
     /// The disk of its agent's directory, if it is nearly full.
     pub(crate) disk: Option<FullDisk>,
-    /// The dynamic ports that programs outside the cluster use.
+    /// The dynamic ports occupied by unmanaged processes.
     pub(crate) foreign_ports: BTreeSet<u16>,
-    /// The replicas with `memory = auto()` that were just killed for want of memory, each with its limit.
+    /// The replicas with `memory = auto()` that were just OOM-killed, each with its limit.
     pub(crate) killed: Vec<(ReplicaId, icefield_spec::Bytes)>,
     /// The replicas that no longer run on it, but whose logs it still has.
     pub(crate) archived_logs: Vec<ReplicaId>,
-    /// The data on it, once its agent has read its disk.
+    /// The node's volume inventory, once its agent has scanned the disk.
     pub(super) inventory: Option<Arc<VolumeInventory>>,
     /// The volumes that it copies from other nodes.
     pub(crate) copies: Vec<VolumeCopy>,
-    /// The log sinks that do not get all of its output.
+    /// The log sinks with delivery failures.
     pub(crate) log_sinks: Vec<LogSinkFailure>,
     /// The last measurement of its clock.
     pub(crate) clock: Option<Arc<ClockReport>>,
-    /// The parts per million by which its clock gains on its server's, if that endangers leases.
+    /// The clock drift relative to its server in ppm, if large enough to endanger leases.
     pub(crate) runaway_ppm: Option<i32>,
     /// True if its agent has shut down and stopped its replicas.
     pub(crate) leaving: bool,
@@ -124,7 +124,7 @@ impl NodeObservation {
         observed
     }
 
-    /// Records that the last full report is still true.
+    /// Records a heartbeat that confirms the last full report.
     pub(super) fn renew(&mut self, at: Timestamp, stalled_for: Millis) {
         let gap = self.silence(at, stalled_for);
         self.recent_gap.note(gap, at);

@@ -42,7 +42,7 @@ pub struct Observations {
     pub(super) nodes: BTreeMap<Name, NodeObservation>,
     /// The usual gap between heartbeats in the fleet, as last computed by [`Self::measure_gaps`].
     usual: Millis,
-    /// The time between a node's heartbeats in this fleet.
+    /// The fleet's heartbeat interval.
     pub(crate) pace: Millis,
     /// The sessions of servers that relay node liveness.
     sessions: BTreeMap<u64, Session>,
@@ -192,7 +192,7 @@ impl Observations {
         self.budgets.entry(node.clone()).or_insert_with(|| Budget::new(now)).record(now);
     }
 
-    /// Returns true if a node's clock may get a better grade, because it has not got a worse one too often lately.
+    /// Returns true if a node's clock grade may be raised, that is, it is not flapping.
     pub(crate) fn may_improve_clock(&self, node: &Name, now: Timestamp) -> bool {
         self.budgets.get(node).is_none_or(|budget| budget.worse_clocks.has(now))
     }
@@ -209,7 +209,7 @@ impl Observations {
         }
     }
 
-    /// Records that an agent's last full report is still true. Returns false if that report is not known, or is to be sent again.
+    /// Records a heartbeat that confirms the last full report. Returns false if the agent must resend that report.
     pub fn alive(&mut self, node: &Name, alive: &Alive, now: Timestamp) -> bool {
         self.catch_up(node);
         let known =
@@ -249,7 +249,7 @@ impl Observations {
         self.events.push((kind, subject, message));
     }
 
-    /// Stores which replicas fit on no node, and why.
+    /// Stores the unschedulable replicas with their reasons.
     pub(crate) fn set_unplaced(&mut self, unplaced: Vec<Unplaced>, now: Timestamp) {
         let unplaced = unplaced.into_iter().map(|one| (one.replica, one.reasons)).collect();
         if self.unplaced != unplaced {
@@ -291,7 +291,7 @@ impl Observations {
         self.nodes.get(node)?.replicas.get(replica)
     }
 
-    /// Returns the reasons why `replica` fits on no node, if it was found so.
+    /// Returns the reasons why `replica` is unschedulable, if it is.
     pub(crate) fn unplaced(&self, replica: &ReplicaId) -> Option<&[Exclusion]> {
         self.unplaced.get(replica).map(|reasons| reasons.as_slice())
     }

@@ -44,7 +44,7 @@ impl Predecessors {
         Self { reported: false, ..all }
     }
 
-    /// Returns true if the agent that was `started` then is one of them, and `current` has taken its place.
+    /// Returns true if the agent with start time `started` has been superseded by `current`.
     pub(super) fn include(&self, started: Timestamp, current: &NodeObservation, silence: Millis) -> bool {
         let is_there = !current.leaving && !current.handing_over && silence < Self::SILENCE;
         is_there && self.started.contains(&started)

@@ -1,6 +1,6 @@
 use icefield_spec::{Millis, Timestamp};
 
-/// The longest recent gap between heartbeats. It fades with time.
+/// The longest recent heartbeat gap, with exponential decay.
 ///
 /// It is a maximum rather than a mean, because it bounds the gap that is still normal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -10,7 +10,7 @@ pub(super) struct RecentGap {
 }
 
 impl RecentGap {
-    /// The time after which a gap counts for half.
+    /// The half-life of the decay.
     const HALF_LIFE: Millis = Millis::new(30_000);
 
     /// Records a gap that ended `now`.
@@ -19,13 +19,13 @@ impl RecentGap {
         *self = Self { gap: gap.max(faded), at: now };
     }
 
-    /// Returns the longest gap, reduced by its age.
+    /// Returns the decayed maximum gap.
     pub(super) fn longest(&self, now: Timestamp) -> Millis {
         let age = (now - self.at).get();
         let half_life = Self::HALF_LIFE.get();
         let halves = u32::try_from(age / half_life).unwrap_or(u32::MAX);
         let whole = self.gap.get().checked_shr(halves).unwrap_or(0);
-        // Between two halvings it falls linearly, in whole numbers, so that every machine computes the same.
+        // Interpolate linearly between half-lives, using integers so that the result is deterministic.
         Millis::new(whole - whole * (age % half_life) / (2 * half_life))
     }
 }

@@ -6,18 +6,18 @@ use icefield_spec::{Millis, Timestamp};
 /// are not dead.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReconnectRate {
-    /// The beginning of the current count, and the number of nodes that have returned since.
+    /// The start of the current window, and the number of reconnects in it.
     counted: (Timestamp, usize),
-    /// The first and the last time at which the count was reached without a break.
+    /// The start of the current reconnect storm, and the last time that it reached the threshold.
     storm: Option<(Timestamp, Timestamp)>,
     /// The number of registered nodes at the last check.
     registered: Option<usize>,
 }
 
 impl ReconnectRate {
-    /// The time within which nodes count as returning together. It is longer than an agent waits between attempts.
+    /// The window for counting reconnects. It is longer than an agent's retry backoff.
     const WINDOW: Millis = Millis::new(30_000);
-    /// The longest time for which returning nodes keep others from being lost.
+    /// The maximum time for which a reconnect storm delays declaring nodes lost.
     const MAX_STORM_DURATION: Millis = Millis::new(300_000);
 
     /// Counts nodes that have returned, in a fleet of `fleet` nodes.

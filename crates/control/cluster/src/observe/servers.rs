@@ -22,13 +22,13 @@ pub(super) struct ServerObservations {
 /// The last known condition of one server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerObservation {
-    /// True if it has a vote in the group.
+    /// True for a Raft voter, false for a learner.
     pub(crate) votes: bool,
     /// The newest cluster version that it supports; `None` while it does not respond, because it may be being downgraded.
     pub(crate) supports: Option<ClusterVersion>,
     /// The server's disk, if it is nearly full.
     pub(crate) disk: Option<FullDisk>,
-    /// The time of the first unanswered question, and the number of unanswered questions since.
+    /// The time of the first missed probe, and the number of consecutive misses.
     unanswered: Option<(Timestamp, u32)>,
 }
 
@@ -54,7 +54,7 @@ impl ServerObservation {
 }
 
 impl Observations {
-    /// Stores the responses of all servers: each one's name, true if it votes, and its response, or `None` if it gave none.
+    /// Stores the probe results of all servers as (name, is voter, response). `None` means no response.
     pub fn survey(&mut self, answers: impl IntoIterator<Item = (Name, bool, Option<ServerPresence>)>, now: Timestamp) {
         let mut before = std::mem::take(&mut self.watch.servers);
         let observed = |(name, votes, answer): (Name, bool, Option<ServerPresence>)| {

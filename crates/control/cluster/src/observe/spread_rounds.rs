@@ -3,10 +3,10 @@ use icefield_spec::{Millis, ServiceName, Timestamp};
 
 use crate::State;
 
-/// The turns in which the leader checks the spread of services, a few in each decision. No heartbeat is taken during a decision.
+/// Schedules spread checks round-robin, a few services per reconcile pass, because a pass blocks heartbeats.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SpreadRounds {
-    /// The services to check in this decision.
+    /// The services to check in this pass.
     turn: Vec<ServiceName>,
     /// The service with which the round continues; `None` between rounds.
     next: Option<ServiceName>,
@@ -19,16 +19,16 @@ impl SpreadRounds {
     const INTERVAL: Millis = Millis::new(5_000);
     /// The number of rounds after which an unchanged cluster is left alone. They outlast the wait for a node that has returned.
     const ROUNDS: u32 = 8;
-    /// A turn ends at this many services, or once it has this many replicas.
+    /// The maximum number of services in a batch, and the replica count at which it is full.
     const SERVICES: usize = 8;
     const REPLICAS: u32 = 5_000;
 
-    /// Returns the services to check in this decision.
+    /// Returns the services to check in this pass.
     pub(crate) fn turn(&self) -> &[ServiceName] {
         &self.turn
     }
 
-    /// Begins the next decision.
+    /// Selects the batch for the next reconcile pass.
     pub(crate) fn advance(&mut self, state: &State, now: Timestamp) {
         self.turn.clear();
         let Some(spec) = &state.spec else { return };

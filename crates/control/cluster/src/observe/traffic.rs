@@ -6,9 +6,9 @@ use icefield_spec::{Flow, ServiceIndex, ServiceName, Spec};
 
 use crate::State;
 
-/// The steps of the history after which earlier traffic has decayed to about 37 % of its weight.
+/// The time constant of the exponential moving average, in history steps.
 const STEPS: f64 = 30.0;
-/// The bytes per second from which a flow is recorded. That much is worth one point.
+/// The minimum rate of a recorded flow, in bytes per second. It is worth one point in the placement score.
 const MIN_RATE: f64 = (1 << 20) as f64;
 /// The cap on the rate per replica of the smaller service. It is half of what outweighs a spread preference.
 const MAX_RATE: f64 = 64.0 * MIN_RATE;

@@ -1,4 +1,4 @@
-//! The division of a large placement into commands that the log and the agents can take.
+//! Splits a large placement into batches small enough for the Raft log and the agents.
 
 use icefield_api::StateVersion;
 use icefield_placement::{Change, ChangeKind};
@@ -6,14 +6,14 @@ use icefield_placement::{Change, ChangeKind};
 /// The changes of a placement that are still to be proposed.
 #[derive(Debug, Default)]
 pub(super) struct PlacementBatches {
-    /// The batches, the next one last.
+    /// The remaining batches, in reverse order.
     rest: Vec<Vec<Change>>,
-    /// The version of the state that the batch before has led to.
+    /// The state version produced by the previous batch.
     after: Option<StateVersion>,
 }
 
 impl PlacementBatches {
-    /// The number of new replicas from which a batch is full.
+    /// The number of new replicas at which a batch is full.
     const SIZE: usize = 5_000;
 
     /// Returns the first batch of `changes`, and keeps the others. It has everything that frees capacity. The others only add replicas,

@@ -11,8 +11,8 @@ use crate::{Command, State};
 /// The maximum number of nodes in one command.
 const BATCH_SIZE: usize = 1_000;
 
-/// Returns the command that records the grades that have changed. A worse grade counts at once. A better one waits for the node's
-/// budget, so that a clock that wavers cannot move replicas to and fro.
+/// Returns the command that records changed clock grades. Downgrades apply immediately. Upgrades are rate-limited, so that a flapping clock
+/// cannot cause replica churn.
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
     let spec = state.spec.as_ref()?;
     let any_has_time = spec.bases.values().any(|base| base.time.is_some());

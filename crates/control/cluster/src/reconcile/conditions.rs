@@ -8,7 +8,7 @@ use crate::observe::Observations;
 use crate::state::{Enrollment, NodeConditionStep, NodeConditions};
 use crate::{Command, State};
 
-/// A certificate that has less than this left should have been renewed a week ago.
+/// The remaining validity at which to warn. By then, renewal is a week overdue.
 const EXPIRY_WARNING: Millis = Millis::new(7 * 24 * 3_600_000);
 
 /// Finds the current conditions of all machines, and stores them in `seen`.
@@ -64,7 +64,7 @@ fn is_renewed(state: &State, seen: &Observations, machine: &Identity, ends: Time
 
 /// Returns the commands that record raised and cleared conditions, so that each emits exactly one event.
 ///
-/// There are none while the servers could not agree on them.
+/// Returns none without a quorum.
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
     let servers = seen.servers();
     let voters = servers.values().filter(|server| server.votes);

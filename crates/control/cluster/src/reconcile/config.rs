@@ -8,7 +8,7 @@ use crate::State;
 /// `docs/failover.md` explains the rules behind these numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Config {
-    /// The time from one heartbeat of an agent to the next, unless the fleet is too large for that.
+    /// The agent heartbeat interval. Large fleets use a longer one.
     pub heartbeat: Millis,
     /// The maximum total heartbeat rate, per second. In a larger fleet, agents use a longer interval.
     pub heartbeats_per_second: u32,
@@ -25,7 +25,7 @@ pub struct Config {
     pub together: Millis,
     /// The time for which failover is held after a correlated failure, before the first nodes are declared lost.
     pub hold_for: Millis,
-    /// The time from one batch of held nodes that are declared lost to the next.
+    /// The interval between batches of held nodes being declared lost.
     pub hold_step: Millis,
     /// The fencing margin between the expiry of a node's lease and the start of its singletons elsewhere. Supervisors need it to kill them.
     pub fence_margin: Millis,
@@ -49,7 +49,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The largest difference between the rates of two machines' clocks: one part in this many.
+    /// The maximum clock drift between two machines, as a reciprocal: 50 means 2 %.
     const CLOCK_RATE: u64 = 50;
     /// The longest time between heartbeats, however large the fleet is.
     const MAX_HEARTBEAT_INTERVAL: Millis = Millis::new(30_000);
@@ -72,8 +72,8 @@ impl Config {
         former.map_or(self.longest_lease, |former| self.longest_lease_for(former.lease))
     }
 
-    /// Returns the time from one heartbeat to the next in a fleet of `nodes` nodes. Fleets that are too large for the longest
-    /// lease send a third of [`Self::heartbeats_per_second`], because their servers have more else to do.
+    /// Returns the heartbeat interval for a fleet of `nodes` nodes. Fleets too large for the maximum lease use a third of
+    /// [`Self::heartbeats_per_second`], because their servers are busier.
     pub(crate) fn every(&self, nodes: usize) -> Millis {
         let paced = (nodes as u64).saturating_mul(1_000) / u64::from(self.heartbeats_per_second.max(1));
         let paced = Millis::new(paced.min(Self::MAX_HEARTBEAT_INTERVAL.get()));
@@ -96,8 +96,7 @@ impl Config {
         ((self.longest_lease - self.stall) / 2).max(self.heartbeat)
     }
 
-    /// Returns the lease of a node. `every` is the time between its heartbeats, and `gap` the longest time between two
-    /// that have come recently.
+    /// Returns a node's lease duration, given its heartbeat interval `every` and its longest recent heartbeat `gap`.
     pub(crate) fn lease_for(&self, every: Millis, gap: Millis) -> Millis {
         let late = gap - every;
         let lease = every + self.stall + late;

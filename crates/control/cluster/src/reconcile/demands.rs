@@ -17,7 +17,7 @@ pub(super) struct Demands {
     /// True if volume sizes count for scheduling, which is when any machine declares a disk. Otherwise operators must provision enough
     /// space themselves.
     pub(super) volumes_count: bool,
-    /// True if the risks of nodes are costs.
+    /// True if placement penalizes at-risk nodes.
     pub(super) avoids_risks: bool,
 }
 
@@ -29,9 +29,8 @@ impl Demands {
         }
     }
 
-    /// Returns the demands of a service: one for each revision that its own replicas are to have now, and one for each
-    /// revision of its additional replicas. There is at least one, so that a service without replicas is not taken for
-    /// one that is gone.
+    /// Returns a service's demands: one per desired revision of its regular replicas, and one per revision of its surge replicas. There is
+    /// at least one, so that a service scaled to zero is not mistaken for a deleted one.
     pub(super) fn make(
         self,
         state: &State,

@@ -6,9 +6,9 @@ use crate::State;
 /// A dependency that is not ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum UnmetDependency {
-    /// The dependency is not ready yet. The text names it.
+    /// The named dependency is not ready yet.
     Waits(String),
-    /// The dependency has failed, and needs a user's help. The text says how.
+    /// The dependency has failed and needs manual intervention, as the message describes.
     Failed(String),
 }
 

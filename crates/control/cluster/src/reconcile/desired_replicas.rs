@@ -7,7 +7,7 @@ use super::host::{UnjoinedNodes, host};
 use crate::State;
 use crate::state::ServiceRecord;
 
-/// The replicas that each service is to have now.
+/// The desired replicas of each service.
 ///
 /// Most services have the declared number. A daemon has one replica for each node that it fits on, so its replicas come
 /// and go with the nodes. A replica on a lost node keeps its place, because it may still run, but nothing waits for it.
@@ -26,7 +26,7 @@ struct Daemon {
 }
 
 impl DesiredReplicas {
-    /// Computes them from the state.
+    /// Computes the desired replicas of all services.
     pub(crate) fn new(state: &State) -> Self {
         Self::of(state, |_| true)
     }

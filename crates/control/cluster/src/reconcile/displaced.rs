@@ -9,8 +9,8 @@ pub struct Displaced {
     reason: String,
 }
 
-/// Checks that `changes` lead from `current`, which `engine` knows, to a placement that needs no further changes.
-/// Returns them with the ports that the replicas get. The engine stays as it was.
+/// Checks that applying `changes` to `current` yields a converged placement, and returns them with ports assigned. `engine` must hold
+/// `current`, and is left unchanged.
 ///
 /// The changes may free capacity for previously unplaced replicas.
 ///

@@ -9,7 +9,7 @@ use super::safe_moves::PendingMoves;
 use crate::observe::Observations;
 use crate::{Command, State};
 
-/// Moves away from nodes, decided from one basis of the state and one set of suspect nodes.
+/// Pending evictions, cached by state basis and set of suspect nodes.
 pub(super) type DrainMoves = PendingMoves<(StateVersion, BTreeSet<Name>)>;
 
 /// Returns the command that takes the next replicas off draining nodes, if any can leave now.

@@ -11,19 +11,19 @@ use super::host::{UnjoinedNodes, host};
 use super::objective::objective;
 use crate::State;
 
-/// The resource as which the engine knows the measured use of CPUs, in thousandths of a core.
+/// The scheduler resource that represents measured CPU usage, in millicores.
 const USE: &str = "cpu-in-use";
-/// The amount of it that every node has. No node runs out of it, so it only costs points.
+/// Each node's capacity of that resource. It is effectively unlimited, so usage only affects the score.
 const PLENTY: u64 = 1 << 40;
 /// The percentage of a node's CPUs that can be in use at no cost.
 const SOFT_CAPACITY: u64 = 70;
-/// The cost of each thousandth of a core beyond that, in billionths of a point: 100 points for a core.
+/// The cost per millicore above the soft capacity, in billionths of a point: 100 points per core.
 const OVERLOAD: Weight = Weight { factor: 100_000_000, shift: 0 };
 
-/// The facts that only the leader's history knows.
+/// Usage and forecasts from the leader's metrics history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Forecasts {
-    /// The mean use of CPUs by one replica of each service.
+    /// The mean CPU usage per replica of each service.
     pub usage: BTreeMap<ServiceName, Cpu>,
     /// The number of further replicas that each service is expected to need before [`Self::until`].
     pub expected: BTreeMap<ServiceName, u32>,
@@ -31,12 +31,12 @@ pub struct Forecasts {
     pub until: Timestamp,
 }
 
-/// The replicas that stand for expected load in an engine, with their sizes.
+/// Placeholder replicas for forecast load, with their sizes.
 #[derive(Debug, Default)]
 pub(super) struct Placeholders(BTreeMap<ReplicaId, Size>);
 
 impl Forecasts {
-    /// Makes it a cost in `engine` that a node's replicas use nearly all of its CPUs, whatever they have declared.
+    /// Makes `engine` penalize nodes with high measured CPU utilization, regardless of requests.
     pub(super) fn price_usage(&self, engine: &mut Engine, state: &State, spec: &Spec) {
         if self.usage.is_empty() {
             return;
@@ -55,7 +55,7 @@ impl Forecasts {
     /// Adds the measured use and the expected replicas of a service to its demands.
     pub(super) fn extend(&self, name: &ServiceName, demands: &mut Vec<Demand>, placeholders: &mut Placeholders) {
         if let Some(used) = self.usage.get(name) {
-            // No node has a thousand cores for one replica, so a larger number is a lie of a node.
+            // Clamp implausible reports: no replica uses a thousand cores.
             let used = Amount::Count(used.millis().min(1_000_000));
             for demand in demands.iter_mut() {
                 demand.resources.insert(USE.into(), used);

@@ -65,7 +65,7 @@ fn common(seen: &Observations, config: &Config, now: Timestamp) -> Millis {
     seen.usual_gap().max(every(seen, config) + seen.lateness(now))
 }
 
-/// Returns the time from one heartbeat of an agent to the next.
+/// Returns the agent heartbeat interval.
 pub fn every(seen: &Observations, config: &Config) -> Millis {
     config.every(seen.nodes().len()).max(seen.pace)
 }

@@ -6,7 +6,7 @@ use super::{Config, health};
 use crate::observe::Observations;
 use crate::{Command, State};
 
-/// Returns a command for each singleton that its last holder certainly no longer runs, so that another node may get it.
+/// Returns a release command for each singleton that is guaranteed to have stopped on its last holder.
 ///
 /// This is certain once the node's agent reports it and has a generation without the singleton. It is also certain once all leases granted
 /// to the node have expired, because its supervisors have then fenced the singleton. Leases granted by earlier leaders have expired once
@@ -37,7 +37,7 @@ pub(super) fn due(state: &State, seen: &Observations, config: &Config, now: Time
     commands
 }
 
-/// Returns the time until which a node may believe that it may run its singletons.
+/// Returns the latest possible expiry of a node's singleton lease.
 fn until(seen: &Observations, inherited: Millis, node: &str) -> Timestamp {
     seen.promised(node).max(seen.since() + inherited)
 }

@@ -49,7 +49,7 @@ fn clock_label(error: Nanos) -> (String, String) {
     (CLOCK_LABEL.to_owned(), error.get().to_string())
 }
 
-/// Returns the kind of replicas that a node which has joined accepts.
+/// Returns the schedulability of a registered node.
 ///
 /// The engine does not move the replicas of a draining node: they leave step by step, see [`super::drain`]. If the node
 /// is lost as well, its replicas serve nobody, and all leave at once.

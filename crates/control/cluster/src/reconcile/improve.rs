@@ -18,7 +18,7 @@ use crate::state::Reservations;
 
 /// The inputs and limits of the search for a better layout.
 pub struct Search<'a> {
-    /// The solvers, which run side by side.
+    /// The solvers, which run in parallel.
     pub solvers: &'a [&'a dyn Solver],
     /// The measured use and the expected load.
     pub forecasts: &'a Forecasts,
@@ -28,14 +28,14 @@ pub struct Search<'a> {
     pub threads: usize,
     /// Returns true when the search must stop.
     pub stop: &'a (dyn Fn() -> bool + Sync),
-    /// Returns the part of the time that has passed, from 0 to 1.
+    /// Returns the fraction of the time budget that has elapsed, from 0 to 1.
     pub spent: &'a (dyn Fn() -> f64 + Sync),
 }
 
-/// The reason why no better layout can be searched for now.
+/// The reason why a rebalance search cannot start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SearchRejection {
-    /// Nothing is declared.
+    /// No spec has been applied.
     #[error("no spec has been applied yet, so there is nothing to rebalance")]
     NoSpec,
     /// This service has a rollout.
@@ -47,15 +47,15 @@ pub enum SearchRejection {
          rebalance --stop`"
     )]
     Rebalancing {
-        /// The number of its moves that are left.
+        /// The number of remaining moves.
         left: usize,
-        /// The number of all its moves.
+        /// The total number of moves.
         moves: u32,
     },
     /// The placement is about to change.
     #[error("replicas are being placed at the moment; try again in a second")]
     Placing,
-    /// The problem cannot be expressed in numbers.
+    /// The problem's values overflow the solver's integer range.
     #[error("the placement costs overflow 64 bits; lower the weights in the spec")]
     Overflow,
 }
@@ -71,7 +71,7 @@ pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, 
     if proposal.reservations.is_empty() || check(state, &proposal.changes).is_ok() {
         return Ok(proposal);
     }
-    // The moves keep a rule only together with replicas that do not exist yet. The time is spent, so this search is short.
+    // The moves satisfy a constraint only with placeholder replicas. The time budget is spent, so this search is short.
     let forecasts = Forecasts { expected: BTreeMap::new(), ..search.forecasts.clone() };
     let unreserved = proposal.unreserved + proposal.reservations.len() as u32;
     Ok(RebalanceProposal {
@@ -168,7 +168,7 @@ fn credit(before: f64, solvers: &[SolverOutcome]) -> Option<String> {
     Some(format!("{} found the layout, which saves {:.2} points{lead}", winner.solver, before - cost))
 }
 
-/// Creates an engine that also knows the outlook.
+/// Creates an engine that includes the forecasts.
 fn engine_with(state: &State, forecasts: &Forecasts) -> (Engine, Placeholders) {
     let mut engine = engine(state, UnjoinedNodes::Absent);
     let mut placeholders = Placeholders::default();

@@ -16,13 +16,13 @@ use crate::State;
 use crate::observe::ForeignPorts;
 use crate::state::{NodeRecord, ServiceRecord};
 
-/// A placement engine that is kept from one decision to the next, and gets only the changes.
+/// A placement engine that is reused across reconcile passes and updated incrementally.
 ///
-/// It decides like a new engine with the same state.
+/// Its results match those of an engine built from scratch.
 #[derive(Debug, Default)]
 pub(super) struct IncrementalPlanner {
     engine: Engine,
-    /// The version of the state that the engine has.
+    /// The state version that the engine is synced to.
     version: Option<StateVersion>,
     spec: Option<Arc<Spec>>,
     demands: Demands,
@@ -179,7 +179,7 @@ impl IncrementalPlanner {
         for replica in replicas {
             let Some(record) = state.services.get(&replica.service) else { continue };
             if let Some(sizes) = &mut records.entry(&replica.service).or_insert_with(|| record.clone()).sizes {
-                // CPU is no limit, so the lack of it must not keep a replica from the memory that it needs.
+                // CPU is a soft limit, so a CPU shortage must not keep a replica from getting the memory that it needs.
                 let cpu = state.size_of(replica).map_or(sizes.wanted.cpu, |present| present.cpu);
                 sizes.granted.insert(replica.index, Size { cpu, ..sizes.wanted });
             }
@@ -223,7 +223,7 @@ impl IncrementalPlanner {
         self.engine.remaining_quota(namespace)
     }
 
-    /// Returns the replicas that the services are to have, as of the last decision.
+    /// Returns the desired replicas as of the last reconcile pass.
     pub(super) fn wanted(&self) -> &DesiredReplicas {
         &self.wanted
     }

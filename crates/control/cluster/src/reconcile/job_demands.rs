@@ -8,7 +8,7 @@ use crate::State;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct JobInputs {
     revision: Revision,
-    /// The open attempt, and the node that it is on or must run on.
+    /// The active attempt, and the node that it is placed on or pinned to.
     attempt: Option<(ReplicaIndex, Option<Name>)>,
 }
 

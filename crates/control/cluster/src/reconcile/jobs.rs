@@ -100,7 +100,7 @@ impl JobView<'_> {
         })
     }
 
-    /// Returns the step that the schedule demands now.
+    /// Returns the step that is due according to the schedule.
     fn scheduled(&self) -> Option<JobStep> {
         let schedule = self.job.schedule.as_ref()?;
         if let Some(next) = self.record.next.filter(|next| *next > self.now) {

@@ -39,7 +39,7 @@ fn step(state: &State, seen: &Observations, replica: &ReplicaId, running: &Volum
     Some(VolumeStep::CompleteMove { replica: replica.clone(), number: *number })
 }
 
-/// Returns the rules that keep `replica` off the node `to` if its volumes are there; `None` if it fits.
+/// Returns the constraints that would exclude `replica` from node `to` if its volumes were there; `None` if it fits.
 pub(crate) fn obstacles(state: &State, replica: &ReplicaId, to: &Name) -> Option<Arc<Vec<Exclusion>>> {
     let mut unplaced = solve(&state.with_volumes_on(replica, to), UnjoinedNodes::Absent).unplaced.into_iter();
     unplaced.find(|unplaced| unplaced.replica == *replica).map(|unplaced| unplaced.reasons)

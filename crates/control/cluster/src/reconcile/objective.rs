@@ -1,12 +1,12 @@
 use icefield_placement::{Balance, Objective, Weight};
 use icefield_spec::{Amount, Machine, Spec};
 
-/// Billionths of a point in one.
+/// The fixed-point scale of scores: one point, in billionths.
 const POINT: u128 = 1_000_000_000;
 
 /// Converts the spec's policy into the objective of the placement engine.
 ///
-/// The policy counts in cores, GiB and pieces; the engine counts in thousandths of a core, bytes and pieces.
+/// The policy uses cores, GiB and counts; the engine uses millicores, bytes and counts.
 pub(crate) fn objective(spec: &Spec) -> Objective {
     let policy = &spec.policy;
     let balance = policy.balance.iter().filter_map(|rule| {
@@ -40,13 +40,13 @@ fn unit(spec: &Spec, resource: &str) -> u64 {
     }
 }
 
-/// Returns all declared machines; that of a pool once.
+/// Returns all declared machines, one per pool.
 pub(super) fn machines(spec: &Spec) -> impl Iterator<Item = &Machine> {
     let nodes = spec.nodes.values().map(|node| &node.machine);
     nodes.chain(spec.pools.values().map(|pool| &pool.machine))
 }
 
-/// Returns the cost of one piece, if `pieces` cost `points` together; `None` if they cost nothing.
+/// Returns the cost per unit, given that `pieces` units cost `points`; `None` if they are free.
 fn weight(points: u32, pieces: u128) -> Option<Weight> {
     /// The finest scale, for the cost of single bytes.
     const SHIFT: u32 = 40;
@@ -55,7 +55,7 @@ fn weight(points: u32, pieces: u128) -> Option<Weight> {
     }
     let cost = u128::from(points) * POINT;
     let factor = |shift: u32| ((cost << shift) + pieces / 2) / pieces;
-    // An expensive piece needs a coarser scale, so that its factor fits.
+    // A high unit cost needs a coarser scale, or the factor overflows.
     let shifts = (0..=SHIFT).rev();
     let mut fitting = shifts.filter_map(|shift| Some((u64::try_from(factor(shift)).ok()?, shift)));
     let (factor, shift) = fitting.next().unwrap_or((u64::MAX, 0));

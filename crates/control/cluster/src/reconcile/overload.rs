@@ -12,10 +12,10 @@ use super::safe_moves::PendingMoves;
 use crate::observe::{ExpectedLoads, Observations};
 use crate::{Command, State};
 
-/// Alternative moves, decided from one basis of the state, its suspect nodes, the loads of one time, and the moves so far.
+/// Candidate moves, cached by state basis, suspect nodes, load timestamp and move count.
 pub(super) type OverloadMoves = PendingMoves<(StateVersion, BTreeSet<Name>, Timestamp, usize)>;
 
-/// Returns the command with the best move that the rules of a rollout allow now, unless the day's moves are used up.
+/// Returns the command for the best move within the availability limits, unless the daily move budget is exhausted.
 pub(super) fn due(
     state: &State,
     seen: &Observations,
@@ -36,7 +36,7 @@ pub(super) fn moved_by(command: &Command) -> Option<(ReplicaId, Name)> {
     Some((replica.clone(), to.node.clone()))
 }
 
-/// Returns the points that a move of one of the replicas costs; `None` if they do not move against overload.
+/// Returns the cost of moving one replica, in points; `None` if the service is exempt from overload moves.
 fn move_cost(service: &Service) -> Option<u32> {
     let may_move = service.unit.auto_cpu().is_some() && super::sizes::can_move(service, &service.unit);
     may_move.then_some(service.rules.move_cost.unwrap_or(0))
@@ -49,7 +49,7 @@ fn lacks_memory(state: &State, replica: &ReplicaId) -> bool {
     wanted.zip(state.size_of(replica)).is_some_and(|(wanted, present)| present.memory < wanted.memory)
 }
 
-/// Returns the moves that are worth making, the best first; `None` if the day's moves are used up.
+/// Returns the worthwhile moves, best first; `None` if the daily move budget is exhausted.
 fn alternatives(state: &State, loads: &ExpectedLoads, planner: &mut IncrementalPlanner) -> Option<Vec<Change>> {
     let spec = state.spec.as_deref()?;
     let services: Vec<&ServiceName> = loads.by_service.keys().collect();

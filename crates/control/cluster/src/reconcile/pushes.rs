@@ -11,8 +11,8 @@ use crate::{Command, State};
 /// The time for which a step of a push may still be in flight after the push's lease expires.
 const MARGIN: Millis = Millis::new(2_000);
 
-/// Returns the next command for an interrupted push. `undone` has the turns whose rollback was already proposed. It is proposed only once:
-/// if it is rejected, the branch is moved to the running commit instead.
+/// Returns the next command for an interrupted push. `undone` holds the pushes whose rollback was already proposed. A rollback is proposed
+/// only once: if it is rejected, the branch is moved to the running commit instead.
 pub(super) fn due(state: &State, undone: &mut BTreeSet<u64>, now: Timestamp) -> Option<Command> {
     let (name, trial) = state.repositories.iter().find_map(|(name, repository)| {
         let trial = repository.trial.as_ref()?;

@@ -43,7 +43,7 @@ pub struct PlacementInputs {
     foreign_ports: ForeignPorts,
 }
 
-/// [`reconcile`] for a loop that calls it often: it keeps results that are still valid.
+/// A stateful [`reconcile`] that caches results between passes.
 #[derive(Debug, Default)]
 pub struct Reconciler {
     /// The basis, the suspect nodes and the foreign ports with which the placement last needed no changes.
@@ -54,7 +54,7 @@ pub struct Reconciler {
     prepared: Option<(StateVersion, Solution)>,
     /// The rest of a large placement.
     batches: PlacementBatches,
-    /// The service whose rollout has the next turn, if not all fit into one decision.
+    /// The round-robin cursor over rollouts, used when they do not fit into one pass.
     next_rollout: Option<icefield_spec::ServiceName>,
     failed_evacuations: FailedEvacuations,
     volumes: VolumeSync,
@@ -69,7 +69,7 @@ pub struct Reconciler {
     /// The moves away from nodes that may run short of CPU, and the one of them that the last decision has made.
     relieving: overload::OverloadMoves,
     relief: Option<(ReplicaId, Name)>,
-    /// The turns of interrupted pushes for which the rollback was proposed.
+    /// The IDs of interrupted pushes whose rollback was already proposed.
     undone: BTreeSet<u64>,
     /// The number of placement decisions so far.
     decisions: u64,
@@ -132,7 +132,7 @@ impl Reconciler {
 
     /// Returns the inputs for [`Self::prepare`], if the next decision must load a large spec or placement.
     pub fn needs_preparation(&self, state: &State, seen: &Observations) -> Option<PlacementInputs> {
-        /// The number of replicas from which that takes longer than heartbeats should wait.
+        /// The replica count above which loading would block heartbeats for too long.
         const LARGE: u64 = 20_000;
         let is_large = state.spec.as_ref().is_some_and(|spec| spec.replica_count() > LARGE);
         let is_due = is_large && !self.batches.continues(state.basis) && !self.planner.can_follow(state);
@@ -233,7 +233,7 @@ impl Reconciler {
         }
     }
 
-    /// Returns the most urgent of the commands that can wait until nothing else is due.
+    /// Returns the most urgent low-priority command. These run only when nothing else is due.
     fn tidy(&mut self, state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
         drain::due(state, seen, &mut self.planner, &mut self.leaving, now)
             .or_else(|| sizes::due(state, seen, &mut self.planner, &mut self.growing, now))

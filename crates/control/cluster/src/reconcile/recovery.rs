@@ -10,7 +10,7 @@ use crate::observe::Observations;
 use crate::state::VolumeStep;
 use crate::{Command, State};
 
-/// A reason why the end of the recovery could stop or start a replica with volumes against the operator's will.
+/// A mismatch that could make completing the recovery start or stop a stateful replica unexpectedly.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Difference {
     /// The node has not reported its disk, which may have newer data.

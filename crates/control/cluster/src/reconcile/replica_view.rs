@@ -5,7 +5,7 @@ use icefield_spec::{Millis, Timestamp};
 use crate::State;
 use crate::observe::{Observations, is_healthy};
 
-/// The time for which a node must have reported that a replica serves before that counts as lasting. It is the time from one heartbeat to the next.
+/// The minimum time for which a replica must have been reported healthy to be ready: one heartbeat interval.
 const WITNESSED: Millis = Millis::new(500);
 
 /// The health of a declared replica.
@@ -19,9 +19,9 @@ pub(super) enum ReplicaHealth {
     /// The replica does not serve: its node was removed, or its agent has not started it yet, or it is starting,
     /// failed, unhealthy or still of another revision.
     Down,
-    /// The replica serves, but not for long enough.
+    /// The replica is healthy, but has not reached the minimum healthy time.
     Healthy,
-    /// The replica has served for long enough.
+    /// The replica has been healthy for the minimum healthy time.
     Ready,
 }
 

@@ -1,4 +1,4 @@
-//! The avoidance of nodes that show signs of failing.
+//! Steers replicas away from nodes at risk of failure.
 
 use icefield_api::RiskLevel;
 use icefield_placement::{Change, ChangeKind};
@@ -14,10 +14,10 @@ use crate::{Command, State};
 pub(super) const LABEL: &str = "risk-of-failing";
 /// The maximum number of replicas that leave in one step.
 const MAX_CONCURRENT_MOVES: usize = 4;
-/// The least time between two steps.
+/// The minimum interval between steps.
 const MOVE_INTERVAL: Millis = Millis::new(5_000);
 
-/// Returns the preferences that make a risk a cost of every replica. Spreading still outweighs them.
+/// Returns the preferences that penalize at-risk nodes for every replica. Spread constraints still outweigh them.
 pub(super) fn costs() -> [Prefer; 2] {
     [(RiskLevel::Raised, -30), (RiskLevel::High, -100)].map(|(level, weight)| Prefer {
         label: LABEL.into(),

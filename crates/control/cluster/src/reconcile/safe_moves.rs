@@ -11,7 +11,7 @@ use super::replica_view::{ReplicaHealth, ReplicaView};
 use crate::observe::Observations;
 use crate::{Command, State};
 
-/// The moves that the availability of their services allows now.
+/// The moves that currently fit within their services' availability limits.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct SafeMoves {
     basis: StateVersion,
@@ -131,7 +131,7 @@ impl SafeMoves {
     }
 }
 
-/// Moves that wait for their turn. They are decided once for each `K`, which must hold all that they depend on.
+/// Queued moves, cached by the key `K`, which must cover all of their inputs.
 #[derive(Debug, Default)]
 pub(super) struct PendingMoves<K> {
     from: Option<K>,
@@ -141,7 +141,7 @@ pub(super) struct PendingMoves<K> {
 }
 
 impl<K: PartialEq> PendingMoves<K> {
-    /// Decides the moves again, unless they were decided from `from`.
+    /// Recomputes the moves, unless they are cached for the key `from`.
     pub(super) fn update(&mut self, from: K, decide: impl FnOnce() -> Vec<Change>) {
         if self.from.as_ref() != Some(&from) {
             self.from = Some(from);

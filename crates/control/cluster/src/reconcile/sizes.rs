@@ -14,10 +14,10 @@ use crate::observe::Observations;
 use crate::state::{SizeChange, SizeGrants};
 use crate::{Command, State};
 
-/// Moves to nodes with capacity, decided from one version of the state, its suspect nodes, and the replicas that lack capacity.
+/// Moves to nodes with capacity, cached by state version, suspect nodes and the replicas that lack capacity.
 pub(super) type SizeMoves = PendingMoves<(StateVersion, BTreeSet<Name>, BTreeSet<ReplicaId>)>;
 
-/// Returns the command that doubles the memory of services with a replica that was killed for want of it.
+/// Returns the command that doubles the memory of services with an OOM-killed replica.
 ///
 /// A node's report is trusted only for the replicas placed on it, and only for their current limit.
 pub(super) fn after_oom_kills(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
@@ -90,7 +90,7 @@ pub(super) fn can_move(service: &Service, unit: &Unit) -> bool {
     !service.daemon && !unit.is_pinned() && !unit.is_singleton()
 }
 
-/// One decision about all replicas that wait.
+/// One pass over all replicas with a pending resize.
 struct GrantRound<'a> {
     state: &'a State,
     seen: &'a Observations,
@@ -98,7 +98,7 @@ struct GrantRound<'a> {
     planner: &'a mut IncrementalPlanner,
     /// The remaining capacity of each node examined so far.
     nodes: BTreeMap<Name, Size>,
-    /// The same for quotas.
+    /// The remaining capacity of each quota examined so far.
     quotas: BTreeMap<Name, Size>,
     /// The replicas that should move, because their nodes have too little memory.
     cramped: BTreeSet<ReplicaId>,

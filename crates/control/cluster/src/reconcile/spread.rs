@@ -15,10 +15,10 @@ use crate::observe::Observations;
 use crate::state::EventDetails;
 use crate::{Command, State};
 
-/// The time for which nothing must have happened to a node before replicas move there. It may be flapping.
+/// The period for which a node must be stable before replicas move to it, in case it is flapping.
 const STABLE_FOR: Millis = Millis::new(20_000);
 
-/// Returns the command that moves replicas of the services whose turn it is to less crowded domains, if any can move now.
+/// Returns the command that moves replicas of the current batch of services to less crowded domains, if any can move now.
 pub(super) fn due(
     state: &State,
     seen: &Observations,

@@ -5,7 +5,7 @@ use crate::{Command, State};
 
 /// Returns the command that raises the cluster version, if every server supports a newer one and can store the command.
 pub(super) fn due(state: &State, seen: &Observations) -> Option<Command> {
-    // Servers without a vote count too: they apply the same log.
+    // Learners count too: they apply the same log.
     let servers = seen.servers();
     if servers.values().any(|server| !server.can_write()) {
         return None;

@@ -13,7 +13,7 @@ use crate::{Command, State};
 /// The maximum number of updates in one command.
 const BATCH: usize = 500;
 
-/// Finds the records that differ from the nodes' reports. It compares them only when one of both has changed.
+/// Diffs the volume records against the nodes' reports, whenever either has changed.
 #[derive(Debug, Default)]
 pub(super) struct VolumeSync {
     /// The basis of the state and the revision of the reports that were last found to agree.
@@ -38,7 +38,7 @@ impl VolumeSync {
         Some(Command::Volume { at: now, step: VolumeStep::Sync { seen: state.version, updates } })
     }
 
-    /// Returns true if the state has all that nodes have reported.
+    /// Returns true if the state is in sync with all node reports.
     pub(super) fn is_done(&self, state: &State, seen: &Observations) -> bool {
         self.agreed == Some((state.basis, seen.inventory_revision()))
     }
@@ -80,7 +80,7 @@ fn updates(state: &State, seen: &Observations, now: Timestamp) -> Vec<VolumeUpda
     updates
 }
 
-/// Returns the change that the report of a copy's node calls for.
+/// Returns the update that brings a copy's record in line with its node's report.
 fn update(
     state: &State,
     seen: &Observations,

@@ -8,7 +8,7 @@ use super::record::Record;
 use crate::disk::DiskFile;
 use crate::types::{LogId, Vote};
 
-/// The combined contents of the log's files: the facts that must not be forgotten, and the location of each entry.
+/// The in-memory index of the log files: Raft's persistent state, and the location of each entry.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     /// This server's last vote.
@@ -83,8 +83,7 @@ impl Contents {
         }
     }
 
-    /// Returns the facts that are repeated at the beginning of a new file, so that the older files can be removed one
-    /// day.
+    /// Returns the persistent state to repeat at the start of a new file, so that older files can be deleted.
     pub(super) fn facts(&self) -> Vec<Change> {
         self.purged.map(Change::Purge).into_iter().chain(self.vote.map(Change::Vote)).collect()
     }

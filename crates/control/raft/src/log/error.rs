@@ -6,12 +6,12 @@ pub(crate) enum LogError {
     /// The disk reported an error.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The data on the disk differs from what was written.
+    /// A log file is corrupt.
     #[error("{file} is damaged: {reason}")]
     Damaged {
         /// The file's name.
         file: String,
-        /// The damage that was found.
+        /// The kind of corruption.
         reason: Corruption,
     },
     /// An entry is too long for the log.

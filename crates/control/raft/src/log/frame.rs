@@ -13,15 +13,15 @@ pub(super) const ALIGN: usize = 8;
 pub(super) const HEAD: usize = 24;
 const SEALED: usize = 16;
 
-/// The result of one write to the log: a numbered and hashed piece of a file, which is valid as a whole or not at all.
+/// One atomic write to the log, with a sequence number and a checksum.
 ///
 /// The next frame is written only when this one is on the disk. So a crash can tear only the last frame of a log, and
 /// that one was never acknowledged. Any other invalid frame means that the log is damaged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Frame {
-    /// The frame's number: one more than that of the frame before, also across files.
+    /// The frame's sequence number, which continues across files.
     pub(super) number: u64,
-    /// The range of the file, in bytes, that has the frame's records.
+    /// The byte range of the frame's records in the file.
     pub(super) body: Range<usize>,
 }
 
@@ -63,10 +63,9 @@ impl Frame {
         self.body.end.next_multiple_of(ALIGN)
     }
 
-    /// Returns the frames of a file up to the first place without a valid frame that has the next number. `first` is
-    /// the number of the first frame, if it is known.
+    /// Returns a file's frames up to the first invalid or out-of-sequence one. `first` is the expected first sequence number, if known.
     ///
-    /// It is an error if valid frames follow after that place: then the missing frame was not the last write.
+    /// Valid frames after that point are an error: they indicate corruption rather than a torn write.
     pub(super) fn scan(bytes: &[u8], first: Option<u64>) -> Result<Vec<Self>, Corruption> {
         let mut frames: Vec<Self> = Vec::new();
         let mut at = 0;

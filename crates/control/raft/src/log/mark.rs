@@ -8,7 +8,7 @@ const NAME: &str = "flushed";
 /// The length of the hash in that file, in bytes.
 const HASH_SIZE: usize = 8;
 
-/// Records the number of the newest write that is on the disk, in a file beside the log.
+/// Records the sequence number of the last durable write in a marker file.
 ///
 /// If the last write is damaged, it looks like one that a crash tore and that was never acknowledged. An acknowledged
 /// write must not be dropped silently, and this mark reveals it. The mark is written without waiting for the disk, so
@@ -20,7 +20,7 @@ pub(super) fn set(disk: &dyn Disk, write: u64) -> io::Result<()> {
     disk.overwrite_unsynced(NAME, &content)
 }
 
-/// Returns the number of the newest write that is known to have been on the disk, or `None` if it is not known.
+/// Returns the sequence number of the last write known to be durable, if any.
 pub(super) fn get(disk: &dyn Disk) -> io::Result<Option<u64>> {
     Ok(disk.read(NAME)?.and_then(|content| parse(&content)))
 }

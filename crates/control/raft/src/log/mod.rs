@@ -1,9 +1,8 @@
-//! The log on the disk, with everything that Raft must not forget.
+//! The write-ahead log, which holds Raft's entries and persistent state.
 //!
-//! The log is a sequence of files, `log-00000001` and so on, that are only appended to. Each write is one frame
-//! (`frame`) of records (`record`), and waits for the disk once. Reading all files yields the `contents`: the vote, and
-//! the location of each entry. When a file is full, the next one begins. It repeats the facts that are still needed when
-//! the older files are removed, which happens once no entry in them is needed.
+//! The log is a sequence of append-only files, `log-00000001` and so on. Each write is one `frame` of `record`s and costs one fsync.
+//! Replaying all files yields the `contents`: the vote, and the location of each entry. Each new file repeats the persistent state, so
+//! older files can be deleted once their entries are purged.
 //!
 //! `store` is the log as Raft uses it, with the newest entries in memory (`recent`). Only `writer` writes to the files.
 
@@ -31,7 +30,7 @@ use parking_lot::{Mutex, MutexGuard};
 pub(super) use store::LogStore;
 use tail::Tail;
 
-/// The log's files: the entries, and the few facts that Raft must not forget.
+/// The log files, which hold the entries and Raft's persistent state.
 #[derive(Debug)]
 pub(super) struct LogFiles {
     disk: Arc<dyn Disk>,
@@ -55,7 +54,7 @@ pub(super) enum Change {
 }
 
 impl LogFiles {
-    /// Writes all changes in one step. They are on the disk when this returns.
+    /// Writes all changes atomically and durably.
     ///
     /// If the write fails, none of them was made, and the same changes may be written again.
     pub(super) fn write(&self, changes: &[Change], committed: Option<LogId>) -> Result<(), LogError> {
@@ -79,8 +78,8 @@ impl LogFiles {
         Ok(())
     }
 
-    /// Records the number of the newest write beside the log. A write may be acknowledged before this, because the
-    /// number only serves to notice damage.
+    /// Updates the marker file with the last write's sequence number. The write may be acknowledged first, because the marker only detects
+    /// corruption.
     pub(super) fn mark(&self) -> io::Result<()> {
         let next = self.tail.lock().next;
         mark::set(&*self.disk, next - 1)

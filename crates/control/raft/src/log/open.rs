@@ -34,7 +34,7 @@ impl LogFiles {
     }
 }
 
-/// Reads the log's files, and finds the place for the next write.
+/// Replays the log files, and finds the next write position.
 fn read(disk: &dyn Disk) -> Result<(Contents, Tail), LogError> {
     let mut contents = Contents::default();
     let mut tail = Tail { next: 1, file: None };

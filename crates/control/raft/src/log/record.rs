@@ -17,9 +17,9 @@ pub(super) enum Record {
         /// The range of the file, in bytes, with the entry as [`encode`](super::encode) wrote it.
         place: Range<usize>,
     },
-    /// The entries from this index on are void.
+    /// Truncates the log from this index on.
     Truncate(u64),
-    /// The entries up to this one are no longer needed.
+    /// Purges the entries up to and including this one.
     Purge(LogId),
     /// This server's vote.
     Vote(Vote),

@@ -17,7 +17,7 @@ use crate::directory_error::DirectoryError;
 use crate::disk::Disk;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
-/// The log as Raft uses it: all entries are on the disk, and the newest ones also in memory.
+/// Raft's log storage, with an in-memory cache of the newest entries.
 #[derive(Debug, Clone)]
 pub(crate) struct LogStore {
     shared: Arc<SharedLog>,
@@ -54,7 +54,7 @@ impl LogStore {
         Ok(last.is_none() && self.shared.disk.vote().is_none())
     }
 
-    /// Waits until nobody else uses the log, and closes its files.
+    /// Waits until all other handles are dropped, and closes the log files.
     pub(crate) async fn close(self) {
         let SharedLog { writer, disk, .. } = alone(self.shared).await;
         writer.close().await;
@@ -185,7 +185,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
-/// Waits until nobody else holds the value, and returns it.
+/// Waits until this is the last reference, and unwraps the value.
 async fn alone<T>(mut shared: Arc<T>) -> T {
     const PAUSE: Duration = Duration::from_millis(2);
     loop {

@@ -11,13 +11,13 @@ use crate::disk::{Disk, DiskFile};
 /// The end of the log, where the next write goes.
 #[derive(Debug)]
 pub(super) struct Tail {
-    /// The number of the next write.
+    /// The sequence number of the next write.
     pub(super) next: u64,
     /// The file that is written to; `None` while a new log has no file yet.
     pub(super) file: Option<LastFile>,
 }
 
-/// The last of the log's files.
+/// The active log file.
 #[derive(Debug)]
 pub(super) struct LastFile {
     pub(super) number: u64,
@@ -53,8 +53,8 @@ impl Tail {
         Ok(())
     }
 
-    /// Begins the next file, with the facts that it must repeat and capacity for `size` more bytes. If that fails, the log
-    /// continues in the current file.
+    /// Rotates to a new file that repeats the persistent state and has space for `size` more bytes. On failure, the current file stays
+    /// active.
     pub(super) fn begin(&mut self, size: u64, disk: &dyn Disk, contents: &Mutex<Contents>) -> Result<(), LogError> {
         let mut contents = contents.lock();
         let mut records = Vec::new();

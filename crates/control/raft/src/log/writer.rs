@@ -13,7 +13,7 @@ use super::{Change, LogError, LogFiles};
 use crate::blocking::{blocking, is_single};
 use crate::types::{LogId, TypeConfig};
 
-/// Writes the log to the disk, in a thread of its own: waiting for the disk must not hold up other tasks.
+/// Writes the log on a dedicated thread, so that fsync does not block other tasks.
 ///
 /// All changes that queue up during one write are written together by the next one.
 #[derive(Debug)]
@@ -134,7 +134,7 @@ impl LogWriter {
 }
 
 impl Completion {
-    /// Reports the result to the code that waits for it.
+    /// Notifies the waiter of the result.
     fn complete(self, result: io::Result<()>) {
         match self {
             Self::Append(flushed) => flushed.io_completed(result),

@@ -1,18 +1,18 @@
-//! The conditions that the leader finds outside its decisions: in measurements, in secrets, and on the network.
+//! Conditions detected outside the reconciler: from metrics, secrets and network probes.
 
 use icefield_api::Condition;
 use icefield_spec::{Millis, Name, Timestamp};
 
 use super::Observations;
 
-/// A part of the leader that finds conditions.
+/// The leader subsystem that detected a condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FindingSource {
-    /// The measurements of services and nodes.
+    /// Service and node metrics.
     Metrics,
     /// The cluster key, and the certificates in secrets.
     Secrets,
-    /// The orders of certificates.
+    /// ACME certificate orders.
     Acme,
     /// The handshakes with nodes.
     Network,

@@ -7,7 +7,7 @@ use super::Observations;
 use crate::observe::NodeObservation;
 
 impl Observations {
-    /// Returns for how long `report` of `node` has been true at `now`.
+    /// Returns how long `report` of `node` has been unchanged at `now`.
     pub(crate) fn age(&self, node: &str, report: &ReplicaReport, now: Timestamp) -> Millis {
         let heard = self.nodes.get(node).map_or(now, |observed| observed.reported_at);
         report.since + (now - heard)
@@ -62,7 +62,7 @@ impl Observations {
         self.nodes.get(node).map_or(Millis::default(), |observed| observed.gap(now))
     }
 
-    /// Computes the gap between heartbeats that three quarters of the nodes stay within.
+    /// Computes the 75th percentile of the nodes' heartbeat gaps.
     pub(crate) fn measure_gaps(&mut self, now: Timestamp) {
         let mut gaps: Vec<Millis> = self.nodes.values().map(|observed| observed.gap(now)).collect();
         if gaps.is_empty() {
@@ -72,7 +72,7 @@ impl Observations {
         self.usual = *gaps.select_nth_unstable(at).1;
     }
 
-    /// Returns the gap between heartbeats that three quarters of the nodes stay within, as last computed.
+    /// Returns the last computed 75th percentile of heartbeat gaps.
     pub(crate) fn usual_gap(&self) -> Millis {
         self.usual
     }

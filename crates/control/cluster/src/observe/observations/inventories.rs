@@ -16,7 +16,7 @@ impl Observations {
         self.nodes.iter().filter_map(|(node, observed)| Some((node, observed.inventory.as_deref()?)))
     }
 
-    /// Returns a number that rises whenever a node reports other volumes.
+    /// Returns a counter that increases whenever a node's volume inventory changes.
     pub(crate) const fn inventory_revision(&self) -> u64 {
         self.inventory_revision
     }

@@ -6,7 +6,7 @@ use icefield_spec::{Millis, Name, Timestamp};
 use super::Observations;
 use crate::observe::NodeObservation;
 
-/// The last statement of a server that its nodes are alive.
+/// A relay server's latest liveness report for its nodes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Session {
     at: Timestamp,
@@ -17,7 +17,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// The time without a batch after which a session is forgotten.
+    /// The idle timeout of a session.
     const EXPIRY: Millis = Millis::new(120_000);
 
     /// Returns the heartbeat age of its nodes. If their server fails, they have a whole lease to find another one.
@@ -79,7 +79,7 @@ impl Observations {
         observed.relayed_by.iter().filter_map(|session| self.sessions.get(session))
     }
 
-    /// Returns the last time at which a node's report was certainly true.
+    /// Returns the time at which a node's report was last confirmed.
     pub(crate) fn confirmed_at(&self, observed: &NodeObservation) -> Timestamp {
         self.sessions_of(observed).map(|session| session.confirmed_at).fold(observed.last_seen_at, Timestamp::max)
     }

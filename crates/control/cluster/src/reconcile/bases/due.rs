@@ -169,7 +169,7 @@ impl BaseView<'_> {
         }
     }
 
-    /// Asks up to `most` more nodes to run the target system, as far as the limits allow.
+    /// Starts the switch to the target system on up to `most` more nodes, within the rollout limits.
     fn advance(&self, most: usize) -> Option<BaseStep> {
         let nodes = self.next(most);
         (!nodes.is_empty()).then_some(BaseStep::Advance { nodes })

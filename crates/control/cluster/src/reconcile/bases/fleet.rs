@@ -114,7 +114,7 @@ impl<'a> BaseView<'a> {
         own
     }
 
-    /// Returns the other base of its batch for which this one starts no further node.
+    /// Returns the other base in this batch that blocks this rollout, if any.
     pub(crate) fn stopped_by(&self) -> Option<&'a Name> {
         let other = self.fleet.batches[&self.record.batch].stopped_by?;
         (other != self.name && self.record.rollout.state == RolloutState::Progressing).then_some(other)

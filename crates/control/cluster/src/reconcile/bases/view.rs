@@ -111,7 +111,7 @@ impl<'a> BaseView<'a> {
         self.members.iter().filter(|member| member.progress == progress).count()
     }
 
-    /// Returns the number of nodes that an apply waits for.
+    /// Returns the number of nodes that the rollout is still waiting for.
     pub(crate) fn pending(&self) -> usize {
         if self.members.is_empty() {
             return self.declared;
@@ -170,8 +170,8 @@ impl<'a> BaseView<'a> {
         is_active && is_there && self.unhealthy_replica(member).is_none()
     }
 
-    /// Returns a replica on the node that is not healthy, or not for long enough. Services with a rollout in progress or has failed do not
-    /// count, because the node is not to blame for them.
+    /// Returns a replica on the node that is not ready. Services whose rollout is in progress or has failed are ignored, because the node
+    /// is not at fault.
     pub(super) fn unhealthy_replica(&self, member: &Member<'_>) -> Option<ReplicaId> {
         let services = self.state.spec.as_deref().map(|spec| &spec.services)?;
         let mut on_it = self.state.placed.on_node(member.node.as_str());
@@ -186,8 +186,7 @@ impl<'a> BaseView<'a> {
         unhealthy_replica.map(|(replica, _)| replica.clone())
     }
 
-    /// Returns the time that a node has for a switch: the deadline to fetch the system and to be
-    /// drained, and once more the deadline for the switch itself.
+    /// Returns a node's switch timeout: one deadline for fetching and draining, plus one for the switch itself.
     pub(super) fn readiness_deadline(&self) -> Millis {
         self.update.deadline * 2
     }

@@ -5,7 +5,7 @@ use icefield_spec::Name;
 
 use super::view::{BaseView, Member, NodeProgress};
 
-/// The choice of the next nodes.
+/// Selection of the next wave of nodes.
 ///
 /// The rules: nodes switch zone by zone, and no more than `max_unavailable` in the whole fleet at once.
 /// None switch while nodes are held,
@@ -69,7 +69,7 @@ impl BaseView<'_> {
         is_watched || self.may_be_moving(member) && !has_failed && !self.is_past_deadline(member)
     }
 
-    /// Returns true if a node runs the target system without having been asked.
+    /// Returns true if a node already runs the target system without a switch request.
     fn is_there(&self, member: &Member<'_>) -> bool {
         let observed = self.seen.node(member.node.as_str());
         let running = observed.and_then(|observed| observed.system.as_ref()).and_then(|system| system.running.as_ref());

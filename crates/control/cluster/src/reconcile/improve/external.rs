@@ -28,7 +28,7 @@ pub enum LayoutError {
     /// The checker rejects it.
     #[error("the layout exceeds a node's capacity, breaks a placement rule, drops a replica or moves a pinned one")]
     Rejected,
-    /// Its moves keep a rule only together with replicas that do not exist yet.
+    /// The moves satisfy a constraint only with placeholder replicas.
     #[error("the layout is valid only once the forecast replicas exist; search again without --ahead")]
     NeedsExpectedReplicas,
 }
@@ -92,7 +92,7 @@ pub fn propose_layout(
     Ok(proposal)
 }
 
-/// A finished layout in the role of a solver, so that the engine checks it like any solver's result.
+/// Wraps a submitted layout as a solver, so that the engine validates it like any other result.
 struct SubmittedLayout(Improved);
 
 impl Solver for SubmittedLayout {

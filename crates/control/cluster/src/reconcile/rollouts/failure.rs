@@ -4,10 +4,10 @@ use icefield_spec::{Millis, ReplicaIndex, Timestamp};
 use super::view::RolloutView;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 
-/// The number of crashes that a new replica may have for whatever it needs and does not find yet.
+/// The number of crashes tolerated while a new replica's dependencies come up.
 const MAX_CRASHES: u32 = 3;
 
-/// The part of a step's deadline for which a replica that crashes is tried: a quarter.
+/// The divisor of the step deadline that gives the crash loop grace period.
 const TRIED_FOR: u64 = 4;
 
 impl RolloutView<'_> {
@@ -121,9 +121,8 @@ impl RolloutView<'_> {
         self.now - start
     }
 
-    /// Returns the time since when a replica does not serve, while the rollout only waits for time to pass. The replica
-    /// served before, so it has the whole time of a step again. Returns
-    /// [`Timestamp::EPOCH`] in other phases.
+    /// Returns when a replica stopped serving while the rollout was only waiting on a timer. It was healthy before, so it gets a full
+    /// deadline again. Returns [`Timestamp::EPOCH`] in other phases.
     fn stopped_serving(&self, replica: &ReplicaView<'_>) -> Timestamp {
         let waits = matches!(self.record.rollout.phase, RolloutPhase::Held | RolloutPhase::Switched);
         let Some((assignment, report)) = replica.assignment.zip(replica.report) else {

@@ -83,8 +83,7 @@ impl RolloutView<'_> {
         replica.assignment.is_some() && !self.is_new(replica)
     }
 
-    /// Returns the additional replicas that are useless: they have another revision than the target, and are not needed
-    /// to serve.
+    /// Returns the obsolete surge replicas: those not at the target revision and not needed for availability.
     pub(super) fn useless(&self) -> Vec<ReplicaIndex> {
         let mut spare = self.spare();
         let left = self.surge.iter().filter(|replica| self.is_left_over(replica));

@@ -54,7 +54,7 @@ fn add(counts: &mut [BTreeMap<String, usize>], domains: &Domains) {
     }
 }
 
-/// The domains of nodes, which are looked up once.
+/// A cache of each node's topology domains.
 struct Nodes<'v> {
     view: &'v RolloutView<'v>,
     labels: &'v [&'v str],

@@ -25,7 +25,7 @@ pub(super) struct RolloutView<'a> {
     pub(super) record: &'a ServiceRecord,
     /// The service's regular replicas.
     pub(super) own: Vec<ReplicaView<'a>>,
-    /// The additional replicas that serve like them.
+    /// The surge replicas, which also serve traffic.
     pub(super) surge: Vec<ReplicaView<'a>>,
     /// The new replicas of a blue/green rollout, which are to replace them.
     pub(super) green: Vec<ReplicaView<'a>>,
@@ -34,19 +34,19 @@ pub(super) struct RolloutView<'a> {
     pub(super) now: Timestamp,
 }
 
-/// The state of an extra replica that a rollout can do without.
+/// The state of a best-effort surge replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OptionalSurge<'a> {
     /// It is placed, or has not been scheduled yet.
     Possible,
-    /// It fits nowhere, but may once the rollout of this service has ended.
+    /// It is unschedulable, but may fit once this service's rollout has finished.
     WaitsFor(&'a ServiceName),
-    /// It fits nowhere, so replicas are replaced in place.
+    /// It is unschedulable, so replicas are replaced in place.
     NoCapacity,
 }
 
 impl<'a> RolloutView<'a> {
-    /// Collects the facts of a rollout. Returns `None` if it is over.
+    /// Builds the view of a rollout. Returns `None` if it has finished.
     pub(super) fn new(
         state: &'a State,
         seen: &'a Observations,
@@ -146,7 +146,7 @@ impl<'a> RolloutView<'a> {
         Some(self.rollout_holding_capacity().map_or(OptionalSurge::NoCapacity, OptionalSurge::WaitsFor))
     }
 
-    /// Returns another service whose rollout has placed extra replicas, and will remove them without anybody's help.
+    /// Returns another service whose rollout holds surge capacity, and will release it automatically.
     fn rollout_holding_capacity(&self) -> Option<&'a ServiceName> {
         let placement = self.state.placed.placement();
         let holds_capacity = |(name, record): &(&ServiceName, &ServiceRecord)| {
