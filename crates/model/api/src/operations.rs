@@ -37,10 +37,10 @@ use crate::{
     VolumeRelease, VolumeRemoval, Volumes,
 };
 
-/// The query of an operation that reads something.
+/// The query parameters of read operations.
 const READ: &[(&str, &str)] = &[STALE];
 
-/// The query of an operation that can wait for a change.
+/// The query parameters of operations that support long polling.
 const WATCH: &[(&str, &str)] = &[
     ("after", "Blocks until the index exceeds this value. If omitted, the request returns immediately."),
     ("wait", "The long-poll timeout in milliseconds, at most 60000. On timeout, the current state is returned."),

@@ -263,7 +263,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         all(items.map(|(at, value)| read(&self.within(Step::Item(at), value))))
     }
 
-    /// Reads a dictionary with text as keys, with `read` for each value.
+    /// Reads a dictionary with string keys, calling `read` for each value.
     pub(crate) fn entries<T>(&self, read: impl Fn(&str, &Arg<'_, 'v>) -> Option<T>) -> Option<Vec<(String, T)>> {
         let Some(dict) = DictRef::from_value(self.value) else {
             let example = if self.example.is_empty() { "{\"key\": \"value\"}" } else { self.example };
@@ -375,7 +375,7 @@ fn number(value: Value<'_>) -> Option<f64> {
     i64::unpack_value(value).ok().flatten().map(|number| number as f64)
 }
 
-/// Describes a value in plain words.
+/// Describes a value for error messages.
 fn describe(value: Value<'_>) -> String {
     if let Some(component) = ComponentRef::from_value(value) {
         return component.to_string();

@@ -13,7 +13,7 @@ pub enum Edit {
     Replicas {
         /// The service's name, without its namespace.
         service: String,
-        /// The number.
+        /// The new replica count.
         replicas: u32,
     },
     /// Sets an argument of an `auto()` in the call of `service()` with this name.
@@ -36,7 +36,7 @@ pub enum Edit {
     },
 }
 
-/// A token with its location in the text.
+/// A token with its start and end offsets.
 type Placed = (usize, Token, usize);
 
 /// Returns `text` with a change applied; `None` if the value is not a literal.

@@ -22,7 +22,7 @@ pub struct Evaluation {
     pub spec: Option<Spec>,
     /// The clouds, the Kubernetes machines and the Windows machines. It is empty without a spec, and for the file of a team.
     pub infrastructure: Infrastructure,
-    /// All messages to the author, sorted by file (in the order they were read) and line.
+    /// All diagnostics, sorted by file (in load order) and line.
     pub diagnostics: Vec<Diagnostic>,
     /// The lines that the files printed.
     pub notes: Vec<String>,
@@ -51,8 +51,8 @@ pub fn evaluate(root: &str, loader: &dyn Loader, vars: &BTreeMap<String, String>
     evaluate_for(None, root, loader, vars, limits)
 }
 
-/// Does the same for the file of a team, if there is one. The spec then has the file's services, jobs and log sinks, all in
-/// the team's namespace, and the fleet's machines.
+/// Like [`evaluate`], with an optional team context. The spec then has the file's services, jobs and log sinks, all in the team's
+/// namespace, and the fleet's machines.
 pub(crate) fn evaluate_for(
     team: Option<&TeamContext>,
     root: &str,

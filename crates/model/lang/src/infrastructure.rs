@@ -21,7 +21,7 @@ pub(crate) struct DeclaredInfrastructure {
     origins: HashMap<Subject, (Origin, &'static FunctionDoc)>,
     /// The call that declared each part of the network.
     network_origins: HashMap<Part, Location>,
-    /// True if a part of the network is invalid, so that no schedule can be judged.
+    /// True if a network element is invalid, so the schedule cannot be validated.
     is_network_broken: bool,
 }
 

@@ -10,15 +10,15 @@ use serde::{Deserialize, Serialize};
 pub struct Limits {
     /// The number of function calls and loop iterations, over all files.
     pub steps: u64,
-    /// The memory, in bytes.
+    /// The memory limit, in bytes.
     pub memory: u64,
-    /// The depth of nested function calls.
+    /// The maximum call depth.
     pub depth: usize,
-    /// The size of a file, in bytes.
+    /// The maximum source file size, in bytes.
     pub source: u64,
     /// The number of clusters, bases, nodes, pools, namespaces, services and jobs together.
     pub declarations: usize,
-    /// The duration of an isolated evaluation.
+    /// The timeout of an isolated evaluation.
     pub time: Duration,
 }
 

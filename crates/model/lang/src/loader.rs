@@ -13,10 +13,10 @@ pub enum LoadError {
     /// The file does not exist.
     #[error("no such file")]
     Missing,
-    /// The path leads to a directory.
+    /// The path is a directory.
     #[error("it is a directory")]
     Directory,
-    /// The path leads to a device, a pipe or a socket.
+    /// The path is a device, pipe or socket.
     #[error("it is not a regular file")]
     Special,
     /// A symlink leads out of the root file's directory.

@@ -18,8 +18,8 @@ pub(crate) struct Report {
     pub(crate) help: Option<String>,
     /// A related message and its location.
     pub(crate) related: Option<(String, Location)>,
-    /// The clue to the text to underline, and the calls that made the values in the location. The text is searched for in
-    /// the location first, and then in these calls.
+    /// A search pattern for the span to underline, and the calls that created the values at the location. The location is searched first,
+    /// then these calls.
     pub(crate) clue: Option<(Clue, Vec<Rc<CallSite>>)>,
 }
 

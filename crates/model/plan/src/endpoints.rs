@@ -31,7 +31,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// The label of nodes that [`Self::zone`] is the value of.
+    /// The node label that provides [`Self::zone`].
     pub const ZONE: &str = "zone";
 }
 

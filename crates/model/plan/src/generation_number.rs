@@ -17,7 +17,7 @@ impl GenerationNumber {
     /// The number that stands for no generation, and is lower than all others: 0.
     pub const NONE: Self = Self(0);
 
-    /// Creates the number.
+    /// Wraps a raw generation number.
     pub const fn new(number: u64) -> Self {
         Self(number)
     }

@@ -98,7 +98,7 @@ pub struct PlannedSystem {
     pub drained: bool,
     /// The time that the node must stay healthy with this system before the activation counts as successful.
     pub healthy_for: Millis,
-    /// The time limit from the switch until the activation is confirmed. After that the node rolls back by itself.
+    /// The confirmation timeout, measured from the switch. When it expires, the node rolls back automatically.
     pub confirm: Millis,
     /// A health check of the node itself, in addition to the health of its replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]

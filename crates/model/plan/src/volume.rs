@@ -38,7 +38,7 @@ impl FromStr for VolumeId {
     fn from_str(text: &str) -> Result<Self, InvalidVolumeId> {
         let digits = text.strip_prefix("vol-").ok_or(InvalidVolumeId)?;
         let id = Self(u64::from_str_radix(digits, 16).map_err(|_| InvalidVolumeId)?);
-        // The ID names a directory, so it has one spelling.
+        // The ID is used as a directory name, so only the canonical form is accepted.
         if id.to_string() == text { Ok(id) } else { Err(InvalidVolumeId) }
     }
 }
@@ -133,7 +133,7 @@ pub struct VolumeSend {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeFetch {
-    /// The node that has it.
+    /// The source node.
     pub from: Name,
     /// The URL of that node's agent.
     pub url: String,

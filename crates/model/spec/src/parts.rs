@@ -1,8 +1,7 @@
-//! The parts of a spec. A cluster runs one spec, which is put together from the fleet's stack and those of teams.
+//! Splits a spec into stacks, and merges them. A cluster runs one spec, composed of the fleet's stack and the teams' stacks.
 //!
-//! The fleet's part has the machines, the namespaces and the policies. Each service, job and log sink belongs to one part:
-//! that of [`Spec::declared_by`], or else the fleet's. Functions name a part by `Option<&StackName>`, where `None` is the
-//! fleet's.
+//! The fleet's stack has the machines, namespaces and policies. Each service, job and log sink belongs to one stack: the one in
+//! [`Spec::declared_by`], or else the fleet's. Functions identify a stack by `Option<&StackName>`, where `None` is the fleet's.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +19,7 @@ impl Spec {
         Self { services: self.services, jobs: self.jobs, log_sinks: self.log_sinks, ..Self::empty(self.cluster) }
     }
 
-    /// Returns one part.
+    /// Extracts one stack.
     pub fn into_part(mut self, part: Option<&StackName>) -> Self {
         self.retain_parts(|owner| owner == part);
         self.declared_by.clear();
@@ -28,8 +27,7 @@ impl Spec {
         if part.is_some() { self.into_workloads() } else { self }
     }
 
-    /// Returns the spec with `new` in the place of a part. The part takes over what others declare under the same names; see
-    /// [`Self::declared_elsewhere`].
+    /// Replaces one stack with `new`. It takes ownership of names that other stacks declare; see [`Self::declared_elsewhere`].
     pub fn with_part(mut self, part: Option<&StackName>, mut new: Self) -> Self {
         self.retain_parts(|owner| owner != part);
         for name in new.workloads() {
@@ -56,7 +54,7 @@ impl Spec {
         self
     }
 
-    /// Returns the names in `new` that another part than `part` declares already, each with that part.
+    /// Returns the names in `new` that another stack already owns, each with its owner.
     pub fn declared_elsewhere<'a>(
         &'a self,
         part: Option<&StackName>,

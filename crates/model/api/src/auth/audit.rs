@@ -9,7 +9,7 @@ pub struct AuditFacts {
     pub at: Timestamp,
     /// The caller: `user anna`, `node n1`, `server s1`, `local` in a cluster without TLS, or `anonymous`.
     pub who: String,
-    /// The address that the request came from.
+    /// The client's source address.
     pub from: String,
     /// The ID of the requested operation.
     pub operation: String,
@@ -36,7 +36,7 @@ pub struct AuditEntry {
     pub hash: Revision,
 }
 
-/// A part of the audit log.
+/// A page of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditLog {
     /// The schema version of the response.

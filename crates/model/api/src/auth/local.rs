@@ -40,7 +40,7 @@ pub fn admit_local(token: &LocalToken, headers: &HeaderMap) -> Result<(), ErrorB
     Err(ErrorBody::new(ErrorCode::Unauthenticated, message))
 }
 
-/// Returns true if the URL leads to an IPv4 loopback address of this machine, as the URLs of clusters without TLS do.
+/// Returns true if the URL's host is an IPv4 loopback address, as in clusters without TLS.
 pub fn is_local_url(url: &str) -> bool {
     Url::parse(url).is_ok_and(|url| url.host_str().is_some_and(is_loopback))
 }

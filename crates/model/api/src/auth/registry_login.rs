@@ -24,7 +24,7 @@ pub struct RegistryLoginRequest {
 pub struct RegistryLogin {
     /// The schema version of the response.
     pub schema: u32,
-    /// The text `USER:PASSWORD`.
+    /// The credentials as `USER:PASSWORD`.
     pub auth: SecretValue,
 }
 

@@ -17,7 +17,7 @@ impl SecretValue {
     /// The maximum value length, in bytes.
     pub const MAX_BYTES: usize = 32 << 10;
 
-    /// Returns the value itself.
+    /// Exposes the plaintext.
     pub fn reveal(&self) -> &[u8] {
         &self.0
     }
@@ -88,7 +88,7 @@ pub struct SecretRequest {
 pub struct SecretResponse {
     /// The schema version of the response.
     pub schema: u32,
-    /// The number of the version with this value. All secrets share one sequence of numbers.
+    /// The version assigned to this value. All secrets share one version sequence.
     pub version: SecretVersion,
     /// True if the value differs from the one before.
     pub changed: bool,
@@ -106,7 +106,7 @@ pub struct SecretStatus {
     pub name: Name,
     /// The namespace whose services may use it.
     pub namespace: Option<Name>,
-    /// The number of its newest version.
+    /// The latest version.
     pub version: SecretVersion,
     /// The time when that version was set, in Unix milliseconds.
     pub set: Timestamp,
@@ -130,7 +130,7 @@ pub struct SecretList {
 pub struct NodeSecrets {
     /// The schema version of the response.
     pub schema: u32,
-    /// The values, by the numbers of their versions.
+    /// The secret values, keyed by version.
     pub values: BTreeMap<SecretVersion, SecretValue>,
 }
 

@@ -77,7 +77,7 @@ pub struct CiProvider {
     pub bindings: Vec<RoleBinding>,
 }
 
-/// Gives a role to the identities that have all of some claims.
+/// Grants a role to identities that match all of the given claims.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RoleBinding {

@@ -54,7 +54,7 @@ pub struct SshKeys {
 pub struct UserTokenRotation {
     /// The data that verifies the new token.
     pub token: TokenVerifier,
-    /// The time for which the old token stays valid.
+    /// The grace period during which the old token stays valid.
     pub overlap: Millis,
     /// The new token's TTL; 90 days if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -93,7 +93,7 @@ pub struct UserTokenStatus {
 }
 
 impl UserTokenStatus {
-    /// The header with which a server warns that the request's token expires soon. Its value is the time of that, in Unix milliseconds.
+    /// The response header that warns of an expiring token. Its value is the expiry in Unix milliseconds.
     pub const EXPIRY_HEADER: &'static str = "icefield-token-expires";
 
     /// The time before a token's expiry at which the warnings begin: 14 days.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// The TTL of a token: a duration, or `forever`, which must be given explicitly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Validity {
-    /// The token is valid for this time after its creation.
+    /// The token expires this long after its creation.
     For(Millis),
     /// The token is valid until it is revoked.
     Forever,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 pub struct FilePart;
 
 impl FilePart {
-    /// The maximum size in bytes of a part.
+    /// The maximum chunk size, in bytes.
     pub const MAX_BYTES: usize = 4 << 20;
 }
 
@@ -15,7 +15,7 @@ impl FilePart {
 pub struct PackageProgress {
     /// The schema version of the response.
     pub schema: u32,
-    /// The number of bytes that have arrived. The next part begins there.
+    /// The number of bytes received, which is the offset of the next chunk.
     pub received: u64,
     /// True if a quorum of servers has the whole package.
     pub stored: bool,

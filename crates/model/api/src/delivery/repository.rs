@@ -62,7 +62,7 @@ pub struct GitLease {
 }
 
 impl GitLease {
-    /// The length of a lease.
+    /// The lease TTL.
     pub const LEASE: Millis = Millis::new(20_000);
 }
 
@@ -106,7 +106,7 @@ pub enum RepositoryStep {
         /// The commit; none to delete the branch.
         to: Option<CommitId>,
     },
-    /// Resolves the trial of a push that lost its lease. If its commit is applied, the branch moves there.
+    /// Resolves the pending update of a push that lost its lease. If its commit is applied, the branch moves there.
     Settle,
     /// Creates, moves or deletes a branch.
     Move {

@@ -24,7 +24,7 @@ pub enum SystemState {
     Switching,
     /// The machine reboots into the system.
     Rebooting,
-    /// The node runs the system, and has to stay healthy with it for a while.
+    /// The system is activated, and awaits confirmation by a period of passing health checks.
     Confirming,
     /// The node runs the system and is healthy.
     Active,

@@ -15,7 +15,7 @@ pub struct ClockReport {
     pub at: Timestamp,
     /// The state of the synchronisation.
     pub state: ClockState,
-    /// The source that the clock follows: the address of a server, or `GPS`, `NMEA`, `PPS` or `PTP`.
+    /// The time source: a server address, or `GPS`, `NMEA`, `PPS` or `PTP`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<Line>,
     /// The clock's error bound, if known.
@@ -32,7 +32,7 @@ pub struct ClockReport {
 /// The error bound of a clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClockBound {
-    /// The estimated nanoseconds by which the clock is ahead of the true time.
+    /// The estimated offset from true time, in nanoseconds; positive if the clock is ahead.
     pub offset_ns: i64,
     /// The maximum deviation from true time, including the offset.
     pub error: Nanos,
@@ -47,7 +47,7 @@ pub struct ClockBound {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ClockState {
-    /// The clock follows a source.
+    /// The clock is synchronised to a source.
     Synchronised,
     /// The clock has lost its sources. Its error bound grows.
     Holdover,

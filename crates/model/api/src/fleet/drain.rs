@@ -51,7 +51,7 @@ pub struct DrainedReplica {
 pub enum DrainOutcome {
     /// It is rescheduled to another node.
     Moves {
-        /// The node.
+        /// The destination node.
         to: Name,
         /// True for a singleton, which is stopped here before it is started there.
         stops_first: bool,
@@ -89,7 +89,7 @@ pub enum PinReason {
 pub enum DrainWait {
     /// The end of its service's rollout.
     Rollout,
-    /// More healthy replicas of its service: only then can the service spare this one.
+    /// The service needs more healthy replicas before this one can be evicted.
     Health,
 }
 
@@ -98,8 +98,8 @@ pub enum DrainWait {
 pub struct ReplicaMove {
     /// The replica.
     pub replica: ReplicaId,
-    /// The node that it is on.
+    /// The source node.
     pub from: Name,
-    /// The node that it goes to.
+    /// The destination node.
     pub to: Name,
 }

@@ -20,7 +20,7 @@ use crate::{
 pub struct Heartbeat {
     /// The time when the agent was started, in Unix milliseconds. It distinguishes the agent's reports from those of the agent before it.
     pub started: Timestamp,
-    /// The number of this report, greater than all earlier ones since the agent was started.
+    /// The sequence number, which increases monotonically until the agent restarts.
     pub number: u64,
     /// The address that replicas on this node listen on and are reached at.
     pub address: Host,
@@ -87,7 +87,7 @@ pub struct Heartbeat {
     /// The device and the inode of the agent's directory. Agents on one machine take over each other's replicas only if they share it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<[u64; 2]>,
-    /// The data on the node; absent until the agent has read its disk.
+    /// The node's volume inventory; absent until the agent has scanned its disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inventory: Option<VolumeInventory>,
     /// The volumes that the node copies from others.
@@ -183,7 +183,7 @@ pub struct Alive {
 }
 
 impl Alive {
-    /// Confirms report `number` of the agent that was `started` then, and asks for changed endpoints.
+    /// Creates a keepalive for report `number` of the agent started at `started`. It also requests endpoint changes.
     pub const fn new(started: Timestamp, number: u64) -> Self {
         Self { started, number, quiet: false }
     }
@@ -192,9 +192,9 @@ impl Alive {
 /// A machine's resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Capacity {
-    /// Its CPUs.
+    /// The CPU capacity.
     pub cpu: Cpu,
-    /// Its memory.
+    /// The memory capacity.
     pub memory: Bytes,
     /// The range from which dynamic ports are taken, if the agent was given one.
     pub ports: Option<PortRange>,
@@ -249,7 +249,7 @@ pub struct Exit {
     /// Its exit code, unless it was killed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<i32>,
-    /// The time that it ran.
+    /// The run duration.
     pub took: Millis,
 }
 

@@ -34,7 +34,7 @@ pub enum NodeConditionKind {
     },
     /// The node's clock drifts relative to its server's. At 20,000 parts per million, leases are no longer safe.
     RunawayClock {
-        /// The parts per million by which it gains; negative if it loses.
+        /// The drift in parts per million; positive if the clock runs fast.
         ppm: i32,
     },
 }

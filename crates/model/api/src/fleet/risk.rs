@@ -52,9 +52,9 @@ pub enum FailureSignal {
 pub struct Hardware {
     /// The number of memory errors since boot, including corrected ones.
     pub memory_errors: u64,
-    /// The errors of file systems.
+    /// The number of file system errors.
     pub disk_errors: u64,
-    /// The time by its clock.
+    /// The machine's wall-clock time.
     pub clock: Timestamp,
 }
 

@@ -54,7 +54,7 @@ pub struct JoinRequest {
     pub replaces: Option<String>,
 }
 
-/// The response to a [`JoinRequest`]. The new server then receives the state, and gets its vote when it has caught up.
+/// The response to a [`JoinRequest`]. The new server joins as a learner, and is promoted to voter once it has caught up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinResponse {
     /// The schema version of the response.

@@ -54,9 +54,9 @@ pub enum ConditionKind {
     CertificateInvalid,
     /// The certificate of a machine or a gateway should have been renewed.
     CertificateExpiring,
-    /// Two copies of a volume compete.
+    /// A volume has two conflicting copies.
     VolumeConflict,
-    /// A replica or job waits for its data.
+    /// A replica or job is blocked on an unavailable volume.
     VolumeUnavailable,
     /// A volume takes more space than its declared size.
     VolumeSizeExceeded,
@@ -88,13 +88,13 @@ impl Condition {
         Self { kind, subject, severity, message, hint: None, since: None }
     }
 
-    /// Adds what to do next.
+    /// Sets the remediation hint.
     #[must_use]
     pub fn hint(self, hint: impl Into<String>) -> Self {
         Self { hint: Some(hint.into()), ..self }
     }
 
-    /// Adds the time when it began.
+    /// Sets the start time.
     #[must_use]
     pub fn since(self, since: Timestamp) -> Self {
         Self { since: Some(since), ..self }

@@ -64,13 +64,13 @@ pub struct ProcessCounters {
 /// The traffic of all non-loopback interfaces in a network namespace. Each pair is received, then transmitted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkCounters {
-    /// The bytes.
+    /// The byte counters.
     pub bytes: [u64; 2],
-    /// The packets.
+    /// The packet counters.
     pub packets: [u64; 2],
     /// The packets that were dropped.
     pub dropped: [u64; 2],
-    /// The errors.
+    /// The error counters.
     pub errors: [u64; 2],
 }
 
@@ -86,7 +86,7 @@ pub struct LastExit {
 /// The disk usage of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeCounters {
-    /// The bytes of its files.
+    /// The used space, in bytes.
     pub used: u64,
     /// Its declared size in bytes, or else that of its file system.
     pub capacity: u64,
@@ -103,7 +103,7 @@ pub struct ScrapeTargets(pub Vec<TargetGroup>);
 /// Targets with the same labels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TargetGroup {
-    /// The hosts with their ports.
+    /// The targets, as `host:port`.
     pub targets: Vec<String>,
     /// The labels.
     pub labels: BTreeMap<String, String>,

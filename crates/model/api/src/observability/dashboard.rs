@@ -11,7 +11,7 @@ use crate::{
     Condition, NodeState, ReplicaState, ReplicaStatus, Role, RolloutStatus, ServerStatus, ServiceStatus, Severity,
 };
 
-/// One server-sent event of the live view. The first one has everything, and later ones what has changed.
+/// One server-sent event of the live view. The first is a full snapshot, and later ones are deltas.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LiveUpdate {
     /// The cluster's name; none before the first apply.
@@ -36,7 +36,7 @@ pub struct LiveNode {
     pub zone: Option<String>,
     /// Its state.
     pub state: NodeState,
-    /// The CPU time and the memory that its replicas use, and the use of its disk, in percent; absent until measured.
+    /// The CPU and memory utilization of its replicas, and its disk utilization, in percent; absent until measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<[u8; 3]>,
     /// The CPU time and the memory that its replicas reserve, in percent.

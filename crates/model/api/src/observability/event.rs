@@ -18,7 +18,7 @@ pub struct Event {
     pub kind: EventKind,
     /// The object that the event is about: `web/3`, `node metal-1`, `service web`, `spec`.
     pub subject: String,
-    /// A sentence that says what happened.
+    /// A human-readable description.
     pub message: String,
     /// The user or machine whose request caused the event, as the audit log names it: `user anna`. Absent if the
     /// cluster itself caused it.

@@ -1,10 +1,10 @@
 use icefield_spec::Timestamp;
 
-/// The content type of a log in which each line begins with its time; see [`LogEntry`].
+/// The content type of a log with timestamped lines; see [`LogEntry`].
 pub const TIMED_LOG: &str = "text/plain; charset=utf-8; lines=timed";
 
-/// A line of a log with times: `1798113600123 GET / 200`. The number is the time in Unix milliseconds, or `-` if it is unknown. An empty
-/// line means that there is no more output for now.
+/// A timestamped log line: `1798113600123 GET / 200`. The timestamp is in Unix milliseconds, or `-` if unknown. An empty line means that
+/// the stream has caught up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogEntry<'a> {
     /// A line that a replica wrote.
@@ -35,7 +35,7 @@ impl<'a> LogEntry<'a> {
         log.push(b'\n');
     }
 
-    /// Parses an entry without its line end. A line that does not begin with a time is taken as a whole.
+    /// Parses an entry without its newline. A line without a timestamp is kept verbatim.
     pub fn parse(entry: &'a [u8]) -> Self {
         if entry.is_empty() {
             return Self::Pause;

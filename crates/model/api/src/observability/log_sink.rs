@@ -24,7 +24,7 @@ pub struct LogSinkFailure {
 }
 
 impl LogSinkFailure {
-    /// Creates the entry of a log sink that works.
+    /// Creates an entry with no failures.
     pub const fn none(sink: ServiceName) -> Self {
         Self { sink, failure: None, refused: 0, refusal: None, lost: Bytes::new(0) }
     }

@@ -96,7 +96,7 @@ pub struct SampleResponse {
     /// The host and the port of another node's agent, to measure round trips to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
-    /// True if the sample is to have the traffic through the mesh.
+    /// True if the next sample should include mesh traffic.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub traffic: bool,
 }

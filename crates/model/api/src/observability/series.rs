@@ -13,7 +13,7 @@ pub struct TimeSeries {
     pub schema: u32,
     /// The source of the values.
     pub source: SeriesSource,
-    /// The times of the points, rising, in Unix milliseconds.
+    /// The timestamps in ascending order, in Unix milliseconds.
     pub times: Vec<Timestamp>,
     /// The values at these times, by name; null where nothing was measured. docs/observability.md lists the names.
     pub values: BTreeMap<String, Vec<Option<f32>>>,
@@ -25,7 +25,7 @@ pub struct TimeSeries {
 pub enum SeriesSource {
     /// The cluster's own history.
     History,
-    /// The Prometheus that is declared.
+    /// The configured Prometheus server.
     Prometheus,
     /// The built-in history, because the configured Prometheus failed or has no data.
     Fallback,

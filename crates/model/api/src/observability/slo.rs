@@ -30,7 +30,7 @@ pub struct ServiceSlos {
     pub starts: u64,
     /// The mean time from assignment to a healthy replica, including downloads, in seconds.
     pub start_seconds: Option<f64>,
-    /// The longest of these times.
+    /// The maximum startup time, in seconds.
     pub slowest_start_seconds: Option<f64>,
     /// The number of requests.
     pub requests: Option<f64>,

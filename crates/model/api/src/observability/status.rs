@@ -267,11 +267,11 @@ pub struct NodeStatus {
     pub started: Option<Timestamp>,
     /// Its allocatable CPU.
     pub cpu: Cpu,
-    /// The CPU time that its replicas reserve.
+    /// The total CPU requests of its replicas.
     pub cpu_used: Cpu,
     /// Its allocatable memory.
     pub memory: Bytes,
-    /// The memory that its replicas reserve.
+    /// The total memory requests of its replicas.
     pub memory_used: Bytes,
     /// The number of replicas that are placed on it.
     pub replicas: u32,

@@ -42,6 +42,6 @@ pub struct ReplicaUsage {
     pub cpu_time: u64,
     /// Its working set: the memory in use, excluding reclaimable page cache.
     pub memory: Bytes,
-    /// The memory that it may use.
+    /// The memory limit.
     pub memory_limit: Bytes,
 }

@@ -16,7 +16,7 @@ impl Line {
     /// The maximum line length, in bytes.
     pub const MAX_BYTES: usize = 1_000;
 
-    /// Returns true if a terminal shows the character as it is, in its place.
+    /// Returns true if the character is safe to print to a terminal.
     pub fn is_plain(character: char) -> bool {
         !character.is_control()
             && !matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{200e}' | '\u{200f}' | '\u{061c}')

@@ -9,7 +9,7 @@ pub enum RequestKind {
     Watch,
     /// Reads of existing data. Each may hold a copy of the whole status until its client has received it.
     Read,
-    /// Small changes.
+    /// Small writes.
     Write,
     /// Requests that need placement: plans, applies, scales, explanations, better layouts. Their handlers may block.
     Compute,
@@ -36,11 +36,11 @@ impl RequestKind {
 /// A class of request bodies. Servers limit the size of the bodies in each class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodySize {
-    /// A body with a few values.
+    /// A small JSON body.
     Small,
     /// An agent's report about all its replicas.
     Heartbeat,
-    /// A part of a file.
+    /// A file chunk.
     Part,
     /// A body that declares something, such as a spec or a layout.
     Large,

@@ -15,7 +15,7 @@ impl TraceParent {
     pub const HEADER: &str = "traceparent";
     /// The name of the environment variable with the same content.
     pub const VARIABLE: &str = "TRACEPARENT";
-    /// The header of a node's config with the spans of replicas that are to start: `web/0=00-…-01,web/3=00-…-01`.
+    /// The node config response header with the trace contexts of starting replicas: `web/0=00-…-01,web/3=00-…-01`.
     pub const OF_REPLICAS: &str = "icefield-traces";
 }
 

@@ -12,19 +12,19 @@ use serde::{Deserialize, Serialize};
 pub enum ScaleReason {
     /// The measured load is off its target.
     Load {
-        /// The part of the target that needs the maximum number of replicas, such as `cpu`.
+        /// The target metric that requires the most replicas, such as `cpu`.
         signal: String,
         /// The load of the replicas before the change, in percent of the target.
         percent: u32,
     },
-    /// The load rises so fast that it will be too much before a replica has started.
+    /// The load trend will exceed capacity before a new replica can start.
     Rising {
-        /// The time until a new replica helps.
+        /// The lead time until a new replica takes load.
         lead: Millis,
     },
-    /// On earlier days, the load has risen at this time.
+    /// The daily pattern predicts a load increase.
     Expected {
-        /// The time until a new replica helps.
+        /// The lead time until a new replica takes load.
         lead: Millis,
     },
     /// Replicas that were added fit on no node, or exceed a quota.
@@ -97,7 +97,7 @@ impl ScalingRule {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ForecastUse {
-    /// They add replicas.
+    /// Forecasts trigger scale-ups.
     Used,
     /// The service has `learn = False`.
     Off,
@@ -105,7 +105,7 @@ pub enum ForecastUse {
     NoPattern,
     /// Its replicas start faster than its load is measured.
     QuickStart,
-    /// The last ones were too high.
+    /// Recent forecasts overestimated the load.
     Inaccurate,
 }
 
@@ -179,7 +179,7 @@ pub struct Replay {
     pub autoscale: Autoscale,
     /// The number of replicas of [`ScalingRule::Fixed`].
     pub fixed: u32,
-    /// The time for which there are measurements.
+    /// The duration covered by measurements.
     pub measured: Millis,
     /// The time that a replica takes to start.
     pub start: Millis,

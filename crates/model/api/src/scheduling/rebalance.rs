@@ -60,7 +60,7 @@ pub struct RebalanceProblem {
 pub struct ProblemBasis {
     /// The version of the state. A layout is rejected if the spec, the nodes or the placement have changed since then.
     pub version: StateVersion,
-    /// The time that the forecasts cover.
+    /// The forecast horizon.
     pub ahead: Millis,
     /// The number of further replicas that each service is forecast to need. They are part of the problem.
     pub expected: BTreeMap<ServiceName, u32>,
@@ -125,7 +125,7 @@ pub struct SolverOutcome {
 /// The numbers of measurements that a proposal has taken into account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct MeasuredInputs {
-    /// The services whose use of CPUs is known.
+    /// The number of services with measured CPU usage.
     pub usage: u32,
     /// The services with measured traffic.
     pub traffic: u32,

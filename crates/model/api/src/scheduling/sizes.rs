@@ -14,14 +14,14 @@ pub struct Sizing {
     /// The maximum CPU request that the cluster may choose; absent if it does not manage CPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_cpu: Option<Cpu>,
-    /// The same for the memory.
+    /// The maximum memory request that the cluster may choose; absent if it does not manage memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_memory: Option<Bytes>,
     /// A replica's mean CPU usage over the last day, and its peak memory over the last seven days.
     pub used: Option<Size>,
     /// The recommended size for that usage, ignoring bounds.
     pub proposed: Option<Size>,
-    /// The time for which the use was measured in the last day.
+    /// The duration covered by usage data in the last day.
     pub measured: Millis,
     /// True if its memory is not reduced, because a replica was OOM-killed in the last seven days.
     pub killed: bool,

@@ -49,7 +49,7 @@ pub struct VolumeStatus {
 /// A move of volumes to another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeMoving {
-    /// The other node.
+    /// The destination node.
     pub to: Name,
     /// The time when it began, in Unix milliseconds.
     pub since: Timestamp,
@@ -126,14 +126,14 @@ pub struct VolumeRelease {
 pub struct VolumeMoveRequest {
     /// The replica.
     pub owner: VolumeOwner,
-    /// The other node.
+    /// The destination node.
     pub node: Name,
 }
 
 /// An agent's response about a volume on its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeSize {
-    /// The space that its files take.
+    /// The disk usage.
     pub size: Bytes,
     /// The free space on the disk.
     pub free: Bytes,
@@ -144,7 +144,7 @@ pub struct VolumeSize {
 pub struct VolumeMovePreview {
     /// The schema version of the response.
     pub schema: u32,
-    /// The node that has the volumes.
+    /// The source node.
     pub from: Name,
     /// The size of their files.
     pub size: Bytes,

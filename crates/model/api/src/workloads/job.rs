@@ -86,7 +86,7 @@ pub struct JobAttempt {
     /// The exit code, unless the process was killed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i32>,
-    /// The time that the process ran.
+    /// The run duration of the process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub took: Option<Millis>,
     /// A message about the outcome.

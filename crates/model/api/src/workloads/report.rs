@@ -59,7 +59,7 @@ pub struct PlannedChange {
 pub struct FieldChange {
     /// The name of the field: `cpu`, `env.LOG_LEVEL`.
     pub field: String,
-    /// The old value; absent if the field is new. Long values are cut, and for texts of several lines this is the number of lines.
+    /// The old value; absent if the field is new. Long values are truncated, and multi-line strings are shown as a line count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub old: Option<String>,
     /// The new value; absent if the field is removed.

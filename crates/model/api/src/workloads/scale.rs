@@ -6,19 +6,19 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ScaleRequest {
-    /// The number; none to return to the file's number.
+    /// The replica count; none to clear the override.
     pub replicas: Option<u32>,
     /// True to scale even if some replicas fit on no node. Otherwise that is rejected.
     #[serde(default)]
     pub allow_unplaced: bool,
 }
 
-/// A number of replicas that overrides the file's. It lasts until the number in the file changes.
+/// A replica count override. It lasts until the declared count changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Scale {
     /// The number of replicas.
     pub replicas: u32,
-    /// The file's number at the time when it was set.
+    /// The declared replica count when the override was set.
     pub declared: u32,
     /// The time when it was set, in Unix milliseconds.
     pub at: Timestamp,
@@ -36,7 +36,7 @@ pub struct ScaleResponse {
     pub service: ServiceName,
     /// The number of replicas.
     pub replicas: u32,
-    /// The override, if the number is not the file's.
+    /// The override, if the count differs from the declared one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scale: Option<Scale>,
 }
@@ -48,7 +48,7 @@ pub struct PlannedScale {
     pub service: ServiceName,
     /// The override.
     pub scale: Scale,
-    /// The number in the planned file. If it differs from [`Scale::declared`], the apply ends the override.
+    /// The replica count in the planned spec. If it differs from [`Scale::declared`], the apply clears the override.
     pub file: u32,
 }
 

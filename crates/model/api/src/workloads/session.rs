@@ -23,12 +23,12 @@ pub enum SessionRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         terminal: Option<TerminalRequest>,
     },
-    /// Sends a file or directory as a tar archive on the output. Its path is relative to the replica's working directory.
+    /// Streams a file or directory to stdout as a tar archive. The path is relative to the replica's working directory.
     Pack {
         /// The path.
         path: String,
     },
-    /// Creates a file or directory from the tar archive on the input.
+    /// Extracts a tar archive from stdin.
     Unpack {
         /// The path of the copy, or of the directory that it goes into.
         path: String,
@@ -38,18 +38,17 @@ pub enum SessionRequest {
         /// The port's name or number.
         port: String,
     },
-    /// Sends all volumes of the replica that are on the node's disk, as a tar archive on the output. The replica does not run
-    /// meanwhile.
+    /// Streams the replica's local volumes to stdout as a tar archive. The replica is down during the export.
     ExportVolumes,
-    /// Replaces all these volumes by those of the tar archive on the input. The replica does not run for a moment.
+    /// Replaces the replica's local volumes with a tar archive from stdin. The replica is briefly down.
     ImportVolumes {
-        /// True if the volumes may have files already, which are deleted.
+        /// True to overwrite non-empty volumes, deleting their files.
         #[serde(default)]
         replace: bool,
     },
 }
 
-/// The terminal that a command gets.
+/// A request to allocate a pseudo-terminal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TerminalRequest {
     /// The size of its window.

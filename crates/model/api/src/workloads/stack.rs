@@ -34,7 +34,7 @@ impl Stack {
     }
 }
 
-/// One spec that a stack has had.
+/// An applied version of a stack.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Release {
     /// Its version, time and author, and the services that it changed.

@@ -11,7 +11,7 @@ use crate::docs::{FunctionDoc, optional};
 
 /// The defaults of `min`, `start` and `max` for `cpu`.
 pub(super) const CPU: [Cpu; 3] = [Cpu::from_millis(10), Cpu::from_millis(100), Cpu::from_millis(4_000)];
-/// The same for `memory`.
+/// The defaults of `min`, `start` and `max` for `memory`.
 pub(super) const MEMORY: [Bytes; 3] = [Bytes::new(64 << 20), Bytes::new(256 << 20), Bytes::new(8 << 30)];
 
 /// The arguments of `auto()`. Its amounts are kept as written, because their meaning depends on what it is given for.

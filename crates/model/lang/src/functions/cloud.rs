@@ -156,7 +156,7 @@ pub(crate) static TERRAFORM_MACHINE: Function = Function {
     },
 };
 
-/// Reads a required text. If there is none, the call is broken, and its result is not used.
+/// Reads a required string. If it is missing, the call is marked invalid and its result is discarded.
 fn word(call: &mut Call<'_, '_>, name: &'static str) -> String {
     call.field_or(name, String::new(), text)
 }

@@ -133,7 +133,7 @@ fn target(arg: &Arg<'_, '_>) -> Option<SinkTarget> {
     })
 }
 
-/// Returns the words of a `command()`. The times of a health check have no meaning elsewhere, so it must have none.
+/// Returns the argv of a `command()`. It must have no probe timing settings, which only apply to health checks.
 pub(super) fn plain_command(health: Health) -> Option<Vec<String>> {
     let is_plain = health == Health::new(health.probe.clone());
     match health.probe {

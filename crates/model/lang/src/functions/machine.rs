@@ -207,7 +207,7 @@ fn pool<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
     Outcome::Nothing
 }
 
-/// Reads the base of a pool, and the part that the pool plays in Kubernetes.
+/// Reads a pool's base and Kubernetes role.
 fn base_and_role(call: &mut Call<'_, '_>) -> (Option<Name>, Option<KubernetesRole>) {
     let base = call.field("base", |arg| match arg.is_component() {
         true => arg.component("the name of a base, or kubernetes_control_plane()", |component| match component {

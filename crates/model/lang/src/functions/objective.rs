@@ -83,7 +83,7 @@ pub(crate) struct UnresolvedObjective {
     objective: Objective,
 }
 
-/// Gives each objective to its service.
+/// Attaches each SLO to its service.
 pub(crate) fn attach_objectives(session: &Session<'_>) {
     let declarations = &mut *session.declarations.borrow_mut();
     // Validation rejects anything over the limit anyway, and each SLO scans all services.

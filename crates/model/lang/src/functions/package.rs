@@ -68,7 +68,7 @@ pub(crate) static FETCH: Function = Function {
     },
 };
 
-/// Reads the files that a program comes with.
+/// Reads a package argument.
 pub(super) fn package(arg: &Arg<'_, '_>) -> Option<Package> {
     if let Some(path) = arg.value().unpack_str() {
         let function = if path.contains("://") { "fetch" } else { "directory" };

@@ -34,7 +34,7 @@ pub(crate) static FIXED: Function = Function {
     },
 };
 
-/// Makes a port of a number.
+/// A constructor for a fixed port.
 type NewPort = fn(u16) -> Port;
 
 /// The protocols that a port can be limited to.

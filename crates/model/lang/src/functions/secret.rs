@@ -22,7 +22,7 @@ pub(crate) static SECRET: Function = Function {
     },
 };
 
-/// Texts and secrets by name, such as the variables of a service's argument `env`.
+/// Plain values and secret references by name, as in a service's `env`.
 pub(super) type SecretEntries = (BTreeMap<String, String>, BTreeMap<String, Name>);
 
 /// The value of a variable or a header.

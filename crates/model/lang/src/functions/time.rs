@@ -1,4 +1,4 @@
-//! The sources of the nodes' time.
+//! Time sources: NTP, PTP and GPS.
 
 use icefield_spec::{Gps, GpsReceiver, Millis, Nanos, Ptp, Pulse, TimeSync};
 use ipnet::IpNet;

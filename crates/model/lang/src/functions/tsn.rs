@@ -170,7 +170,7 @@ pub(crate) static TSN: Function = Function {
     },
 };
 
-/// Has `add` put a part into the network. It returns `None` if an argument was invalid.
+/// Adds a network element by calling `add`, which returns `None` if an argument was invalid.
 fn declare<'v>(call: &Call<'_, 'v>, add: impl FnOnce(&mut Network) -> Option<Part>) -> Outcome<'v> {
     let mut declarations = call.session.declarations.borrow_mut();
     let part = declarations.count(call).then(|| add(&mut declarations.infrastructure.all.network)).flatten();

@@ -90,7 +90,7 @@ fn volume_of<'v>(source: Option<VolumeSource>) -> Outcome<'v> {
 #[derive(Default)]
 pub(super) struct Volumes {
     pub(super) volumes: BTreeMap<Name, Volume>,
-    /// The volumes whose data has a name.
+    /// The named volumes.
     pub(super) named: Vec<NamedVolume>,
 }
 
@@ -108,7 +108,7 @@ pub(super) fn volumes(arg: &Arg<'_, '_>) -> Option<Volumes> {
     Some(read)
 }
 
-/// Returns the volume of a service whose data has a name. Reports a second one.
+/// Returns the service's named volume. Reports an error if there are several.
 pub(super) fn named_volume(call: &Call<'_, '_>, named: Vec<NamedVolume>) -> Option<NamedVolume> {
     let mut named = named.into_iter();
     let first = named.next();

@@ -15,9 +15,9 @@ pub struct Machine {
     /// The base that the machine's system is built from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<Name>,
-    /// The CPU time that is available to replicas.
+    /// The allocatable CPU.
     pub cpu: Cpu,
-    /// The memory that is available to replicas.
+    /// The allocatable memory.
     pub memory: Bytes,
     /// True if the node has the CPU that its agent reports. `cpu` is then only assumed until it has joined.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -51,7 +51,7 @@ pub enum TimeSync {
 pub struct Ptp {
     /// The interface.
     pub interface: String,
-    /// The number of the domain.
+    /// The PTP domain number.
     pub domain: u8,
     /// True to use hardware timestamping.
     pub hardware: bool,

@@ -18,7 +18,7 @@ pub enum ServicePattern {
 }
 
 impl ServicePattern {
-    /// True if it stands for this service or job.
+    /// True if the pattern matches this service or job.
     pub fn matches(&self, service: &ServiceName) -> bool {
         match self {
             Self::One(name) => name == service,

@@ -68,7 +68,7 @@ impl fmt::Debug for ServiceRef {
     }
 }
 
-/// The error for a reference that resolves to no service, or for several.
+/// An error for an unknown or ambiguous service reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotFound {
     /// No service has the name.
@@ -80,7 +80,7 @@ pub enum NotFound {
 }
 
 impl NotFound {
-    /// Returns the services that may be meant, as a list in words.
+    /// Formats the candidate services as a list.
     pub fn candidates(&self) -> String {
         match self {
             Self::Unknown => String::new(),

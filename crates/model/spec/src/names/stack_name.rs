@@ -11,7 +11,7 @@ use crate::{InvalidName, Name};
 pub struct RepositoryName {
     /// The team's namespace.
     pub team: Name,
-    /// The name that tells it from the team's other repositories.
+    /// The repository's name within the team.
     pub name: Option<Name>,
 }
 

@@ -41,14 +41,14 @@ pub struct Gateway {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum GatewayTls {
-    /// The leader orders and renews them.
+    /// The leader obtains and renews certificates through ACME.
     Acme(Acme),
     /// Each secret has a chain of certificates and its private key, as PEM.
     Secrets {
         /// The secrets.
         secrets: Vec<Name>,
     },
-    /// Each replica signs its own.
+    /// Each replica generates a self-signed certificate.
     SelfSigned {},
 }
 
@@ -95,7 +95,7 @@ impl Gateway {
     /// The maximum number of routes of one gateway.
     pub const MAX_ROUTES: usize = 1_000;
 
-    /// Returns the ports of services that traffic goes to.
+    /// Returns the backends of all routes.
     pub fn backends(&self) -> impl Iterator<Item = &Backend> {
         let streams = self.streams.values().flat_map(|stream| &stream.to);
         self.routes.iter().flat_map(Route::backends).chain(streams)
@@ -114,7 +114,7 @@ impl Gateway {
         all
     }
 
-    /// Returns the services that traffic goes to.
+    /// Returns the upstream services.
     pub fn services(&self) -> BTreeSet<&ServiceName> {
         self.backends().map(|backend| &backend.service).collect()
     }

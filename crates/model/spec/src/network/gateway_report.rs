@@ -19,7 +19,7 @@ pub struct GatewayReport {
 pub struct RoutedRequests {
     /// All requests that got a response.
     pub requests: u64,
-    /// Those whose response had a status from 500 to 599, whether from a replica or from the gateway.
+    /// The number of 5xx responses, from a replica or from the gateway.
     pub errors: u64,
 }
 

@@ -50,11 +50,11 @@ pub struct Allow {
 /// The permission of a caller for one port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Permission {
-    /// It may not connect.
+    /// Connections are denied.
     Nothing,
     /// Each of its requests must be checked with [`Allow::admits`].
     SomeRequests,
-    /// It may send anything.
+    /// All traffic is allowed.
     Everything,
 }
 

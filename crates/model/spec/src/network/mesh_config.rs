@@ -32,9 +32,9 @@ pub struct LocalService {
     pub credential: String,
     /// Its rules.
     pub allow: Vec<Allow>,
-    /// The names of its replicas' ports that the mesh leads to, by number.
+    /// The names of the replica ports exposed through the mesh, by port number.
     pub ports: BTreeMap<u16, Name>,
-    /// The users of its processes, except those that it shares with others.
+    /// The UIDs of its processes, except those shared with other services.
     pub users: BTreeSet<u32>,
     /// The addresses of its containers on Podman's bridge.
     pub containers: BTreeSet<Ipv4Addr>,

@@ -13,9 +13,9 @@ pub enum Port {
     Dynamic,
     /// A fixed port number, for TCP and UDP. A node can run at most one replica with it.
     Fixed(u16),
-    /// A fixed port number for TCP alone. Something else can have it for UDP.
+    /// A fixed TCP-only port. The same UDP port stays available.
     Tcp(u16),
-    /// A fixed port number for UDP alone. Something else can have it for TCP.
+    /// A fixed UDP-only port. The same TCP port stays available.
     Udp(u16),
 }
 

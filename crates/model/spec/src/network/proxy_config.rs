@@ -14,7 +14,7 @@ pub struct ProxyConfig {
     pub gateway: Arc<Gateway>,
     /// The secrets that the routes use. Deleted and non-UTF-8 secrets are omitted.
     pub secrets: BTreeMap<Name, String>,
-    /// The results of ACME.
+    /// The ACME certificates and pending challenges.
     pub issued: IssuedCertificates,
     /// The settings of the mesh, if this is its proxy. Then `gateway` has only the limits.
     pub mesh: Option<MeshConfig>,

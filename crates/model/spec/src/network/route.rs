@@ -144,7 +144,7 @@ pub enum RouteAuth {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StreamRoute {
-    /// The services that get them.
+    /// The backends.
     pub to: Vec<Backend>,
     /// The client IP allowlist and denylist.
     #[serde(default, skip_serializing_if = "IpRules::is_open")]
@@ -176,17 +176,17 @@ impl Route {
         }
     }
 
-    /// Returns the host and the path as one text.
+    /// Returns the route pattern: the host followed by the path.
     pub fn pattern(&self) -> String {
         format!("{}{}", self.host, self.path)
     }
 
-    /// True if the route is for `path`.
+    /// True if the route matches `path`.
     pub fn covers(&self, path: &str) -> bool {
         covers(&self.path, path)
     }
 
-    /// Returns the ports of services that requests go to, also for authentication.
+    /// Returns the route's backends, including the forward auth service.
     pub fn backends(&self) -> impl Iterator<Item = &Backend> {
         let own = if let RouteAction::Forward(backends) = &self.to { backends.as_slice() } else { &[] };
         let auth = if let Some(RouteAuth::Forward { to, .. }) = &self.auth { Some(to) } else { None };
@@ -208,7 +208,7 @@ impl Backend {
         ports.get(self.port_name(ports)?)
     }
 
-    /// Returns the name of that entry.
+    /// Returns the name of the port that [`Self::port_of`] selects.
     pub fn port_name<'p, T>(&self, ports: &'p BTreeMap<Name, T>) -> Option<&'p Name> {
         let named = ports.get_key_value(self.port.as_ref().map_or(Gateway::HTTP, Name::as_str)).map(|(name, _)| name);
         if self.port.is_none() && ports.len() == 1 { named.or_else(|| ports.keys().next()) } else { named }

@@ -74,14 +74,14 @@ pub struct HttpEndpoint {
 pub enum SyslogProtocol {
     /// TCP (RFC 6587, with octet counting).
     Tcp,
-    /// UDP (RFC 5426). Nobody notices lost messages.
+    /// UDP (RFC 5426). Message loss goes undetected.
     Udp,
     /// TLS (RFC 5425).
     Tls,
 }
 
 impl SyslogProtocol {
-    /// All transports, by the word for each.
+    /// All transports, by name.
     pub const ALL: [(&'static str, Self); 3] = [("tcp", Self::Tcp), ("udp", Self::Udp), ("tls", Self::Tls)];
 }
 

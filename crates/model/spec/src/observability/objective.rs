@@ -30,7 +30,7 @@ impl MetricsEndpoint {
     }
 }
 
-/// A service level objective (SLO): the share of a service's work that must be good.
+/// A service level objective (SLO): a target ratio of good events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Objective {
@@ -55,13 +55,13 @@ impl Objective {
     /// The maximum number of SLOs of all namespaces together, and of the services without one.
     pub const MAX_TOTAL: usize = 1_000;
 
-    /// Returns the error budget: the share that may be bad, from 0 to 1.
+    /// Returns the error budget as a fraction from 0 to 1.
     pub fn budget(&self) -> f64 {
         f64::from(Percent::WHOLE - self.objective.0) / f64::from(Percent::WHOLE)
     }
 }
 
-/// A share above 0 and below 100 percent, exact to four decimals.
+/// A percentage strictly between 0 and 100, with four decimal places.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 // Starlark turns on `arbitrary_precision` of `serde_json`. With it, an `f64` cannot be read inside of a tagged enum, such as a
 // command in the log.
@@ -72,7 +72,7 @@ pub struct Percent(u32);
 impl Percent {
     const WHOLE: u32 = 1_000_000;
 
-    /// Returns the share as a number from 0 to 1.
+    /// Returns the percentage as a fraction from 0 to 1.
     pub fn fraction(self) -> f64 {
         f64::from(self.0) / f64::from(Self::WHOLE)
     }

@@ -64,7 +64,7 @@ pub enum AlertReceiver {
         /// Its URL and the headers of each request.
         endpoint: HttpEndpoint,
     },
-    /// Mailboxes.
+    /// Email recipients.
     Email(EmailReceiver),
     /// A program on the leader that reads each alert as JSON.
     Command {
@@ -73,7 +73,7 @@ pub enum AlertReceiver {
     },
 }
 
-/// Mailboxes that get alerts.
+/// The settings for sending alerts by email.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EmailReceiver {

@@ -77,7 +77,7 @@ pub enum ContainerMount {
 }
 
 impl Container {
-    /// Creates a container that runs `image` as the image says.
+    /// Creates a container with the defaults of `image`.
     pub const fn new(image: Image) -> Self {
         Self {
             image,

@@ -33,7 +33,7 @@ pub enum Image {
 pub struct Dockerfile {
     /// The build context, relative to the project directory.
     pub context: String,
-    /// The file with the instructions, relative to the project directory. By default, it is `Containerfile` or `Dockerfile` in the context.
+    /// The Dockerfile's path, relative to the project directory. Defaults to `Containerfile` or `Dockerfile` in the context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
     /// The stage to build, if not the last one.
@@ -98,10 +98,10 @@ pub struct InvalidImage {
 }
 
 impl ImageReference {
-    /// The registry of names that have none.
+    /// The default registry.
     pub const DOCKER_HUB: &str = "docker.io";
 
-    /// True if a string is a SHA-256 digest in the notation of images.
+    /// True if the string is an OCI SHA-256 digest.
     pub fn is_digest(text: &str) -> bool {
         let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         text.strip_prefix("sha256:").is_some_and(|digits| digits.len() == 64 && digits.bytes().all(is_digit))

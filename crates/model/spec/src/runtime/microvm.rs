@@ -61,7 +61,7 @@ impl Microvm {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct VmSettings {
-    /// The program that runs the machine.
+    /// The virtual machine monitor.
     pub vmm: Vmm,
     /// The number of vCPUs. By default, it is the unit's `cpu`, rounded up.
     #[serde(skip_serializing_if = "Option::is_none")]

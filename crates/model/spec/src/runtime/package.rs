@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::StorePath;
 
-/// The files that come with a program.
+/// A bundle of files deployed with a workload.
 ///
 /// A spec file gives a directory or a URL. Before applying, `icefield` replaces it with a content-addressed path, so a service gets a new
 /// revision if and only if a file changed.

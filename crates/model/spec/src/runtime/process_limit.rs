@@ -24,7 +24,7 @@ pub enum LimitedResource {
     Nproc,
     /// The highest real-time priority.
     Rtprio,
-    /// The number of signals that wait for its user's processes.
+    /// The number of pending signals per user.
     Sigpending,
     /// The size of the stack, in bytes.
     Stack,
@@ -59,14 +59,14 @@ impl LimitedResource {
 /// The limit of a [`LimitedResource`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Limit {
-    /// The process can have this much at most.
+    /// A finite limit.
     AtMost(u64),
     /// There is no limit.
     Unlimited,
 }
 
 impl Limit {
-    /// The word for no limit.
+    /// The keyword for no limit.
     pub const UNLIMITED: &str = "unlimited";
 }
 

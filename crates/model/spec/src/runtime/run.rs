@@ -49,7 +49,7 @@ pub enum Run {
 }
 
 impl Run {
-    /// Returns the word for this kind.
+    /// Returns the name of this workload kind.
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Exec { .. } => "exec",

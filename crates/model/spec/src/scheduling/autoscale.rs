@@ -74,7 +74,7 @@ impl Autoscale {
         }
     }
 
-    /// Returns the nearest number of replicas that is allowed.
+    /// Clamps a replica count to the configured bounds.
     pub fn clamp(&self, replicas: u32) -> u32 {
         replicas.min(self.max).max(self.min)
     }

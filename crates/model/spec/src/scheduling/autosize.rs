@@ -11,7 +11,7 @@ use crate::{Bytes, Cpu, Millis, Unit};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Size {
-    /// The CPU time.
+    /// The CPU request.
     pub cpu: Cpu,
     /// The memory.
     pub memory: Bytes,
@@ -46,7 +46,7 @@ pub struct Bounds<T> {
 }
 
 impl<T: Ord + Copy> Bounds<T> {
-    /// Returns the nearest amount that is allowed.
+    /// Clamps an amount to the bounds.
     pub fn clamp(&self, amount: T) -> T {
         amount.min(self.max).max(self.min)
     }

@@ -74,7 +74,7 @@ pub enum RiskPolicy {
 
 /// Soft rule against stranded resources: penalizes free `resource` on a node unless enough `with` is free there too.
 ///
-/// Amounts are measured in cores, GiB, or pieces for resources that are counted.
+/// Amounts are in cores, GiB, or units of a countable resource.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Balance {
@@ -94,7 +94,7 @@ pub struct Balance {
 pub struct SoftReserve {
     /// The resource's name.
     pub resource: String,
-    /// The cost, in points, of each core, GiB or piece of the reserve that is used.
+    /// The cost, in points, of each core, GiB or unit used from the reserve.
     pub weight: u32,
 }
 

@@ -20,7 +20,7 @@ impl Amount {
     /// The largest amount that can be declared.
     pub const MAX: u64 = Bytes::MAX.get();
 
-    /// Returns the amount as a plain number of pieces or bytes.
+    /// Returns the raw count or number of bytes.
     pub const fn get(self) -> u64 {
         match self {
             Self::Count(count) => count,
@@ -28,7 +28,7 @@ impl Amount {
         }
     }
 
-    /// Returns `value` as an amount of the same kind (pieces or bytes) as `self`.
+    /// Returns `value` as an amount of the same kind (count or bytes) as `self`.
     pub const fn with_value(self, value: u64) -> Self {
         match self {
             Self::Count(_) => Self::Count(value),

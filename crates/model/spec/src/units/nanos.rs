@@ -33,7 +33,7 @@ impl Nanos {
         self.0
     }
 
-    /// Returns the duration as the standard library's type.
+    /// Converts to a [`Duration`].
     pub const fn duration(self) -> Duration {
         Duration::from_nanos(self.0)
     }

@@ -231,13 +231,13 @@ impl Millis {
         self.0
     }
 
-    /// Returns the duration as the standard library's type.
+    /// Converts to a [`Duration`].
     pub const fn duration(self) -> Duration {
         Duration::from_millis(self.0)
     }
 }
 
-/// Converts a duration, without its fraction of a millisecond.
+/// Converts a duration, truncating to whole milliseconds.
 impl From<Duration> for Millis {
     fn from(duration: Duration) -> Self {
         Self(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))

@@ -13,9 +13,9 @@ use crate::Millis;
 pub struct Timestamp(u64);
 
 impl Timestamp {
-    /// The beginning of 1970, the earliest time. It also stands for "never" where the latest of several times counts.
+    /// The Unix epoch, the minimum timestamp. It also means "never" when taking the maximum of several timestamps.
     pub const EPOCH: Self = Self(0);
-    /// The latest time.
+    /// The maximum timestamp.
     pub const MAX: Self = Self(u64::MAX);
 
     /// Creates a time from the milliseconds since the Unix epoch.

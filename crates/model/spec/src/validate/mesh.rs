@@ -28,7 +28,7 @@ impl Check<'_> {
         }
     }
 
-    /// Checks the part that a service has in the mesh.
+    /// Checks a service's mesh settings.
     pub(super) fn mesh_service(&mut self, path: &str, name: &ServiceName, service: &Service) {
         let spec = self.spec;
         if matches!(service.unit.run, Run::Mesh {}) && (spec.mesh.is_none() || name.as_str() != Mesh::NAME) {

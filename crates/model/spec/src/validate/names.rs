@@ -32,7 +32,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Returns the message and the advice for a name that resolves to no service or job, or for several.
+    /// Returns the message and hint for an unknown or ambiguous service or job name.
     pub(super) fn not_found(&self, kind: &str, written: &ServiceRef, error: &NotFound) -> (String, Option<String>) {
         let written = written.as_str();
         match error {

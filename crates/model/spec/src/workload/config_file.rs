@@ -25,7 +25,7 @@ pub struct ConfigFile {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 pub enum FileContent {
-    /// A fixed text.
+    /// Literal content.
     Text {
         /// The text.
         text: String,

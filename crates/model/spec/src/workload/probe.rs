@@ -70,11 +70,11 @@ pub enum Probe {
         #[serde(default, skip_serializing_if = "is_default_http")]
         http: Box<HttpCheck>,
     },
-    /// Asks the server at the named port by the gRPC health checking protocol (`grpc.health.v1`).
+    /// Probes the named port with the gRPC health checking protocol (`grpc.health.v1`).
     Grpc {
         /// The name of one of the service's ports.
         port: Name,
-        /// The gRPC service to ask for. An empty text means the whole server.
+        /// The gRPC service to check; empty for the whole server.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         service: String,
         /// The host that the request names, instead of the node's address.

@@ -55,7 +55,7 @@ impl RestartPolicy {
         self.attempts.is_some_and(|attempts| failures > attempts)
     }
 
-    /// True if nothing else than the default was declared.
+    /// True if this is the default policy.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }

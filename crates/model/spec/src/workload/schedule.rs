@@ -29,7 +29,7 @@ pub struct Timetable {
     is_every_hour: bool,
 }
 
-/// The values that each field of a schedule admits. An empty list admits every value.
+/// The values that each cron field matches. An empty list matches every value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CalendarFields {
     /// Minutes.

@@ -14,7 +14,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Service {
-    /// The number of replicas. Zero switches the service off. A daemon has no number.
+    /// The replica count, which may be zero. Does not apply to daemons.
     #[serde(default)]
     pub replicas: u32,
     /// Horizontal autoscaling settings.
@@ -92,7 +92,7 @@ impl Service {
         }
     }
 
-    /// True if the replicas are interchangeable: any may move, or have another one beside it.
+    /// True if the replicas are interchangeable, so they can be rescheduled or surged freely.
     pub fn is_stateless(&self) -> bool {
         !self.daemon && !self.rules.gang && self.unit.is_stateless()
     }

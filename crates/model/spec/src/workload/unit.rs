@@ -24,7 +24,7 @@ pub struct Unit {
     /// The execution environment: groups, rlimits and file system isolation.
     #[serde(default, skip_serializing_if = "ProcessSettings::is_default")]
     pub process: ProcessSettings,
-    /// The CPU time reserved for each replica.
+    /// The CPU request of each replica.
     pub cpu: Cpu,
     /// The memory reserved for each replica, which is also its limit.
     pub memory: Bytes,
@@ -99,8 +99,7 @@ impl Unit {
         Millis::new(10_000)
     }
 
-    /// Returns the default of [`Self::drain`]: two seconds. Clients may cache a DNS answer for one second, and the node
-    /// that gives the answer may learn of a change a moment late.
+    /// Returns the default of [`Self::drain`]: two seconds, to cover the one-second DNS TTL and propagation delay.
     pub const fn default_drain() -> Millis {
         Millis::new(2_000)
     }

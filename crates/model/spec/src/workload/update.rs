@@ -56,7 +56,7 @@ pub enum Strategy {
     },
 }
 
-/// A part of a service's replicas.
+/// A count or percentage of a service's replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Share {
@@ -80,7 +80,7 @@ impl Update {
     /// Returns the default progress deadline: one minute, or more if a replica of `unit` may need longer to replace another and become
     /// ready.
     pub fn deadline_for(&self, unit: &Unit) -> Millis {
-        /// The time foreverything else, such as downloads and the default `first_healthy_for`.
+        /// The margin for everything else, such as downloads and the default `first_healthy_for`.
         const SPARE: Millis = Millis::new(15_000);
         (unit.drain + unit.stop_grace + unit.startup_grace() + self.healthy_for + SPARE).max(Self::default().deadline)
     }

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use crate::{ConfigFile, FileContent, Name, ReplicaIndex, Revision, Run, ServiceName, ServiceRef, Unit};
 
-/// The facts that a replica's variables are computed from.
+/// The inputs for computing a replica's environment variables.
 #[derive(Debug, Clone)]
 pub struct ReplicaContext<'a> {
     /// The cluster's name.
