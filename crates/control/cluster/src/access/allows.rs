@@ -15,7 +15,8 @@ pub struct Denied {
 /// Checks that `caller` may use an operation that needs `access`. `node` is the node in the request's path, if there is
 /// one.
 ///
-/// # Errors\NAccess is denied. The message names the required role, or why authentication failed.
+/// # Errors
+/// Access is denied. The message names the required role, or why authentication failed.
 pub fn allows(caller: &Caller, access: Access, node: Option<&str>) -> Result<(), Denied> {
     let allowed = match (access, caller) {
         (_, Caller::Local) | (Access::Anyone, _) => true,
