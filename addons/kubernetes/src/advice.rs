@@ -17,7 +17,7 @@ const PRIORITY: i32 = -10;
 
 /// Node risks and load forecasts from an Icefield cluster.
 #[derive(Debug, Clone, Default)]
-pub struct Advice {
+pub struct Predictions {
     /// The risk level (`raised` or `high`) by node name; `None` if the node is not at risk.
     pub risks: BTreeMap<String, Option<&'static str>>,
     /// The maximum number of replicas that each service is expected to need soon.
@@ -25,7 +25,7 @@ pub struct Advice {
 }
 
 /// Marks the nodes of the same names, and reserves capacity for the expected replicas. Returns a line for each change.
-pub async fn sync(api: &Kubernetes, scope: &Scope, advice: &Advice) -> Result<Vec<String>, ApiError> {
+pub async fn sync(api: &Kubernetes, scope: &Scope, advice: &Predictions) -> Result<Vec<String>, ApiError> {
     let mut changes = Vec::new();
     for node in api.list("Node", "", "").await? {
         let id = node.id();

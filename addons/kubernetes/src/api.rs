@@ -25,7 +25,7 @@ pub enum ApiError {
     Config(String),
     /// The server has rejected the request.
     #[error("{message}")]
-    Refused {
+    Rejected {
         /// The HTTP status code.
         status: u16,
         /// The server's reason.
@@ -39,7 +39,7 @@ pub enum ApiError {
 impl ApiError {
     /// True if the server has rejected the request with this status.
     pub fn is(&self, wanted: u16) -> bool {
-        matches!(self, Self::Refused { status, .. } if *status == wanted)
+        matches!(self, Self::Rejected { status, .. } if *status == wanted)
     }
 }
 
@@ -54,7 +54,7 @@ fn root_cause(mut error: &dyn std::error::Error) -> String {
 impl From<kube::Error> for ApiError {
     fn from(error: kube::Error) -> Self {
         match error {
-            kube::Error::Api(status) => Self::Refused { status: status.code, message: status.message },
+            kube::Error::Api(status) => Self::Rejected { status: status.code, message: status.message },
             other => Self::Unreachable(root_cause(&other)),
         }
     }
@@ -79,7 +79,7 @@ fn encoded(text: &str) -> impl std::fmt::Display {
 
 /// Returns the path of the objects of a kind: of one namespace, or of all if `namespace` is empty.
 fn collection(kind: &str, namespace: &str) -> Result<String, ApiError> {
-    let unknown = || ApiError::Refused { status: 400, message: format!("unknown kind {kind:?}") };
+    let unknown = || ApiError::Rejected { status: 400, message: format!("unknown kind {kind:?}") };
     let kind = Kind::named(kind).ok_or_else(unknown)?;
     Ok(match namespace {
         _ if namespace.is_empty() || !kind.is_namespaced => format!("{}/{}", kind.root(), kind.plural),

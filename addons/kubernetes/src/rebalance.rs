@@ -52,7 +52,7 @@ async fn evict(api: &Kubernetes, pod: &str, eviction: &Value) -> Result<(), ApiE
     loop {
         match api.send(Method::POST, &format!("{pod}/eviction"), Some(("application/json", eviction))).await {
             // The client retries evictions that a PodDisruptionBudget blocks, so this can also surface as a timeout.
-            Err(ApiError::Refused { status: 429, .. } | ApiError::Unreachable(_)) => {
+            Err(ApiError::Rejected { status: 429, .. } | ApiError::Unreachable(_)) => {
                 tokio::time::sleep(POLL_INTERVAL).await
             }
             result => return result.map(drop),

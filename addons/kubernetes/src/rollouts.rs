@@ -84,7 +84,7 @@ pub async fn advance(api: &Kubernetes, scope: &Scope) -> Result<Vec<(Rollout, Op
     let rollouts = read(api, scope).await?;
     let now = api.now().await?;
     let may_start =
-        |rollout: &Rollout, all: &[Rollout]| rollout.record.phase == Phase::Waiting && rollout.awaited(all).is_none();
+        |rollout: &Rollout, all: &[Rollout]| rollout.record.phase == Phase::Waiting && rollout.pending_dependency(all).is_none();
     // An apply writes dependencies first. Only a list that is newer than the dependent workload is sure to show that.
     let must_recheck = rollouts.iter().any(|own| !own.record.policy.after.is_empty() && may_start(own, &rollouts));
     let newer = if must_recheck { read(api, scope).await? } else { Vec::new() };
@@ -102,12 +102,12 @@ impl Rollout {
     }
 
     /// Returns the candidate pod counts.
-    pub fn trial_counts(&self) -> Option<ReplicaCounts> {
+    pub fn candidate_counts(&self) -> Option<ReplicaCounts> {
         self.next.as_ref().map(ReplicaCounts::of)
     }
 
     /// Returns the name of the first dependency that is not done.
-    pub fn awaited(&self, all: &[Self]) -> Option<&str> {
+    pub fn pending_dependency(&self, all: &[Self]) -> Option<&str> {
         let is_done = |namespace: &str, name: &str| {
             let named = all.iter().filter(|other| other.record.policy.service.name() == name);
             let mut found = named.filter(|other| other.live.text("/metadata/namespace") == namespace).peekable();
@@ -133,7 +133,7 @@ impl Rollout {
         let mut record = self.record.advance(&Observed {
             now,
             main: self.counts(),
-            next: self.trial_counts(),
+            next: self.candidate_counts(),
             is_pinned,
             may_start,
         });
@@ -205,7 +205,7 @@ impl Rollout {
         let Record { target, policy, .. } = self.record.clone();
         api.delete(&self.live.id(), self.live.text("/metadata/uid")).await?;
         let mut job = Record::start(target, policy, None, api.now().await?).main(Some(&self.live));
-        job.forget_version();
+        job.clear_resource_version();
         api.apply(&job).await.map(drop)
     }
 }

@@ -47,8 +47,8 @@ fn run(task: Task<'_>) -> Result<u8, CommandError> {
         }
         Task::Status { json: true, .. } => Err(unsupported("--json", PLATFORM)),
         Task::Status { on, service, .. } => runtime()?.block_on(deploy::status(on, service.as_ref())),
-        Task::Steer { on, service, steering, timeout } => {
-            runtime()?.block_on(deploy::steer(on, service, steering, timeout))
+        Task::ControlRollout { on, service, rollout_request, timeout } => {
+            runtime()?.block_on(deploy::control_rollout(on, service, rollout_request, timeout))
         }
         Task::Compile(task) => compile(&task).map(|()| 0),
         Task::Explain { .. } => Err(unsupported("`explain`", PLATFORM)),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use icefield::paint::{one_line, style};
 use icefield::platform::{
-    CHANGES, DeployTask, Intent, OnArgs, Platform, ProgressView, RolloutRequest, Tally, ask, follow, unknown_service,
+    CHANGES, DeployTask, Intent, OnArgs, Platform, ProgressView, RolloutRequest, Tally, confirm, follow, unknown_service,
     unsupported,
 };
 use icefield::render::Table;
@@ -29,7 +29,7 @@ struct PlannedJob<'a> {
     check_index: Option<u64>,
     is_new: bool,
     /// The reasons why allocations would not be placed.
-    obstacles: Vec<String>,
+    placement_failures: Vec<String>,
 }
 
 async fn plan_job<'a>(
@@ -46,7 +46,7 @@ async fn plan_job<'a>(
     }
     let plan = nomad.post(&job_path(id, "/plan"), &json!({ "Job": declared.job, "Diff": true })).await?;
     let metrics = plan["FailedTGAllocs"].as_object().into_iter().flat_map(|groups| groups.values());
-    let obstacles = metrics.flat_map(|metric| {
+    let placement_failures = metrics.flat_map(|metric| {
         let counts = ["ConstraintFiltered", "DimensionExhausted"]
             .into_iter()
             .filter_map(|field| metric[field].as_object())
@@ -56,13 +56,13 @@ async fn plan_job<'a>(
         if lines.is_empty() { vec!["no node is eligible".into()] } else { lines }
     });
     // A daemon's constraints are meant to exclude nodes.
-    let obstacles = if declared.job.r#type == "system" { Vec::new() } else { obstacles.collect() };
+    let placement_failures = if declared.job.r#type == "system" { Vec::new() } else { placement_failures.collect() };
     let check_index = (plan["Diff"]["Type"] != "None").then(|| plan["JobModifyIndex"].as_u64().unwrap_or(0));
-    Ok(PlannedJob { declared, check_index, is_new: live.is_null(), obstacles })
+    Ok(PlannedJob { declared, check_index, is_new: live.is_null(), placement_failures })
 }
 
 /// Lists the Icefield-managed jobs, excluding stopped jobs and children of periodic jobs.
-async fn own_jobs(nomad: &Nomad) -> Result<Vec<Value>, CommandError> {
+async fn managed_jobs(nomad: &Nomad) -> Result<Vec<Value>, CommandError> {
     let mut jobs = nomad.list("jobs?meta=true").await?;
     jobs.retain(|job| job["Meta"][STACK].is_string() && text(&job["ParentID"]).is_empty() && job["Stop"] != true);
     Ok(jobs)
@@ -78,7 +78,7 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
     for declared in &jobs.jobs {
         planned.push(plan_job(&nomad, declared, cluster, take_over).await?);
     }
-    let mut stopped = own_jobs(&nomad).await?;
+    let mut stopped = managed_jobs(&nomad).await?;
     stopped.retain(|job| job["Meta"][STACK] == cluster && !jobs.jobs.iter().any(|own| job["ID"] == own.job.id));
     let changed = planned.iter().filter(|job| job.check_index.is_some());
     let changes = changed.map(|job| (if job.is_new { "+" } else { "~" }, job.declared.job.id.as_str()));
@@ -91,18 +91,18 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
         report(&jobs.differences);
         changes.iter().try_for_each(|(sign, id)| output::line(&format!("{} job {id}", style(sign).yellow())))?;
     }
-    let obstacles: Vec<_> = planned
+    let placement_failures: Vec<_> = planned
         .iter()
-        .flat_map(|job| job.obstacles.iter().map(|line| format!("{}: {line}", job.declared.name)))
+        .flat_map(|job| job.placement_failures.iter().map(|line| format!("{}: {line}", job.declared.name)))
         .collect();
-    if !obstacles.is_empty() && !allow_unplaced {
+    if !placement_failures.is_empty() && !allow_unplaced {
         let error = CommandError::new("some replicas cannot be placed; nothing was changed")
             .hint("use --allow-unplaced to apply anyway");
-        return Err(obstacles.into_iter().fold(error, CommandError::cause));
+        return Err(placement_failures.into_iter().fold(error, CommandError::cause));
     }
     let Intent::Apply { yes, follow: limit } = intent else { return Ok(if changes.is_empty() { 0 } else { CHANGES }) };
     if !changes.is_empty() {
-        ask(yes, &format!("Apply to the namespace {} at {}?", nomad.namespace, nomad.url))?;
+        confirm(yes, &format!("Apply to the namespace {} at {}?", nomad.namespace, nomad.url))?;
     }
     if limit.is_none() && planned.iter().any(|job| job.check_index.is_some() && !job.declared.after.is_empty()) {
         return Err(CommandError::new("this command enforces the order of `after` itself, so it must wait")
@@ -230,7 +230,7 @@ async fn state(nomad: &Nomad, job: &Value) -> Result<JobState, CommandError> {
 
 /// Looks up a job by service name or job ID.
 async fn named(nomad: &Nomad, service: &ServiceName) -> Result<Value, CommandError> {
-    let all = own_jobs(nomad).await?;
+    let all = managed_jobs(nomad).await?;
     let own: Vec<&str> = all
         .iter()
         .filter(|job| job["Meta"][SERVICE] == service.as_str() || job["ID"] == service.as_str())
@@ -247,7 +247,7 @@ async fn named(nomad: &Nomad, service: &ServiceName) -> Result<Value, CommandErr
 pub(crate) async fn status(on: &OnArgs, service: Option<&ServiceName>) -> Result<u8, CommandError> {
     let nomad = Nomad::connect(on)?;
     let mut states = Vec::new();
-    let jobs = if let Some(service) = service { vec![named(&nomad, service).await?] } else { own_jobs(&nomad).await? };
+    let jobs = if let Some(service) = service { vec![named(&nomad, service).await?] } else { managed_jobs(&nomad).await? };
     for listed in &jobs {
         let job = nomad.get(&job_path(text(&listed["ID"]), "")).await?;
         states.push((text(&listed["Meta"][SERVICE]), state(&nomad, &job).await?));
@@ -255,16 +255,16 @@ pub(crate) async fn status(on: &OnArgs, service: Option<&ServiceName>) -> Result
     output::print(&view(states.iter().map(|(name, state)| (*name, state)), Tally::default()).table).map(|()| 0)
 }
 
-pub(crate) async fn steer(
+pub(crate) async fn control_rollout(
     on: &OnArgs,
     service: &ServiceName,
-    steering: RolloutRequest,
+    rollout_request: RolloutRequest,
     limit: Option<Duration>,
 ) -> Result<u8, CommandError> {
     let nomad = Nomad::connect(on)?;
     let job = named(&nomad, service).await?;
     let id = text(&job["ID"]);
-    match steering {
+    match rollout_request {
         RolloutRequest::Retry => {
             return Err(unsupported("`rollout retry`", Platform::Nomad).hint("apply the file again to retry"));
         }
@@ -297,7 +297,7 @@ pub(crate) async fn steer(
     }
     let Some(limit) = limit else { return output::line("applied").map(|()| 0) };
     let job = nomad.get(&job_path(id, "")).await?;
-    follow(Platform::Nomad, steering == RolloutRequest::Undo, limit, async || {
+    follow(Platform::Nomad, rollout_request == RolloutRequest::Undo, limit, async || {
         Ok(view([(service.as_str(), &state(&nomad, &job).await?)].into_iter(), Tally::default()))
     })
     .await

@@ -20,7 +20,7 @@ type Part = [u64; 2];
 
 /// A transfer of the file with the state of `shard` between two replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Delivery {
+struct ShardTransfer {
     shard: usize,
     from: usize,
     to: usize,
@@ -44,7 +44,7 @@ impl<'a> Checkpoints<'a> {
     pub(crate) fn save(&self, step: u64, content: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<bool> {
         let part = [step, self.links.rank() as u64];
         let written = self.write(part, |file| {
-            let mut hashing = Hashing { file, hasher: self.hasher(part) };
+            let mut hashing = HashingWriter { file, hasher: self.hasher(part) };
             content(&mut hashing)?;
             hashing.file.write_all(hashing.hasher.finalize().as_bytes())
         });
@@ -81,9 +81,9 @@ impl<'a> Checkpoints<'a> {
     }
 
     /// Carries out this replica's part of `deliveries`. Returns true if what it has received is intact.
-    fn deliver(&self, step: u64, deliveries: &[Delivery]) -> io::Result<bool> {
+    fn deliver(&self, step: u64, deliveries: &[ShardTransfer]) -> io::Result<bool> {
         let rank = self.links.rank();
-        let part = |delivery: &Delivery| [step, delivery.shard as u64];
+        let part = |delivery: &ShardTransfer| [step, delivery.shard as u64];
         // All replicas go through the list in the same order, so its first unfinished delivery can always proceed.
         std::thread::scope(|scope| {
             let mut outgoing = deliveries.iter().filter(|delivery| delivery.from == rank);
@@ -170,27 +170,27 @@ impl<'a> Checkpoints<'a> {
 }
 
 /// Returns the latest step for which all shards exist, and the transfers needed to restore it.
-fn newest_complete(held: &[Vec<Part>]) -> Option<(u64, Vec<Delivery>)> {
+fn newest_complete(held: &[Vec<Part>]) -> Option<(u64, Vec<ShardTransfer>)> {
     let mut steps: Vec<u64> = held.iter().flatten().map(|[step, _]| *step).collect();
     steps.sort_unstable();
     steps.dedup();
     steps.into_iter().rev().find_map(|step| {
         let has = |rank: usize, shard: usize| held[rank].contains(&[step, shard as u64]);
         let delivery =
-            |shard| Some(Delivery { shard, from: (0..held.len()).find(|rank| has(*rank, shard))?, to: shard });
+            |shard| Some(ShardTransfer { shard, from: (0..held.len()).find(|rank| has(*rank, shard))?, to: shard });
         let deliveries: Option<_> = (0..held.len()).filter(|shard| !has(*shard, *shard)).map(delivery).collect();
         Some((step, deliveries?))
     })
 }
 
 /// Gives each shard to the replica on another node that has the fewest copies so far. `nodes` has the node of each replica.
-fn copies(nodes: &[u64]) -> Vec<Delivery> {
+fn copies(nodes: &[u64]) -> Vec<ShardTransfer> {
     let mut load = vec![0; nodes.len()];
     let copy = |shard: usize| {
         let following = (shard + 1..nodes.len()).chain(0..shard);
         let to = following.filter(|rank| nodes[*rank] != nodes[shard]).min_by_key(|rank| load[*rank])?;
         load[to] += 1;
-        Some(Delivery { shard, from: shard, to })
+        Some(ShardTransfer { shard, from: shard, to })
     };
     (0..nodes.len()).filter_map(copy).collect()
 }
@@ -227,12 +227,12 @@ impl Write for DeferredErrorFile {
 }
 
 /// A file that hashes what is written to it.
-struct Hashing<'a> {
+struct HashingWriter<'a> {
     file: &'a mut dyn Write,
     hasher: blake3::Hasher,
 }
 
-impl Write for Hashing<'_> {
+impl Write for HashingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.hasher.update(bytes);
         self.file.write_all(bytes).map(|()| bytes.len())
@@ -267,7 +267,7 @@ mod tests {
     #[test]
     fn a_damaged_or_foreign_file_is_not_restored() {
         let directory = tempfile::tempdir().unwrap();
-        let links = Links::alone();
+        let links = Links::single_replica();
         let of = |task: &[u8]| Checkpoints::new(directory.path(), blake3::hash(task), &links);
         let restored =
             |task: &[u8]| of(task).restore().unwrap().map(|(step, state)| (step, io::read_to_string(state).unwrap()));

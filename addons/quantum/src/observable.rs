@@ -41,7 +41,7 @@ impl Observable {
     }
 
     /// Returns its expectation value, and takes that of each product from `values`.
-    pub(crate) fn weigh(&self, values: &mut impl Iterator<Item = f64>) -> f64 {
+    pub(crate) fn weighted_sum(&self, values: &mut impl Iterator<Item = f64>) -> f64 {
         self.terms.iter().zip(values).map(|((weight, _), value)| weight * value).sum()
     }
 }

@@ -108,7 +108,7 @@ impl Attempts {
         self.state.report(&RunState::Connecting);
         let links = Arc::new(match &self.network {
             Some(network) => network.connect().await,
-            None => Links::alone(),
+            None => Links::single_replica(),
         });
         let task = Arc::clone(&self.task);
         let directory = self.directory.clone();

@@ -133,7 +133,7 @@ pub enum InvalidTask {
 const MAX_COUNTS: u64 = 32 << 20;
 
 /// The size of an amplitude in bytes.
-const AMPLITUDE: u128 = 16;
+const AMPLITUDE_BYTES: u128 = 16;
 
 /// The minimum number of qubits within a shard, as the library demands.
 const MIN_LOCAL_QUBITS: usize = 10;
@@ -229,7 +229,7 @@ impl Task {
 
     /// Returns the part of [`Self::memory`] that holds quantum states.
     pub fn state_memory(&self, qubits: usize, replicas: u32) -> u128 {
-        let amplitudes = |qubits: usize| if qubits < 120 { AMPLITUDE << qubits } else { u128::MAX };
+        let amplitudes = |qubits: usize| if qubits < 120 { AMPLITUDE_BYTES << qubits } else { u128::MAX };
         let shard = amplitudes(qubits.saturating_sub(replicas.ilog2() as usize));
         match self.method {
             // The library makes a table of probabilities, half as large as the shard, when it puts the qubits in order.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use icefield::paint::style;
 use icefield::platform::{
-    CHANGES, DeployTask, Intent, OnArgs, Platform, Progress, ProgressView, RolloutRequest, ask, follow,
+    CHANGES, DeployTask, Intent, OnArgs, Platform, Progress, ProgressView, RolloutRequest, confirm, follow,
     local_secret_bytes, secret_variable, unknown_service,
 };
 use icefield::render::Table;
@@ -39,10 +39,10 @@ impl From<DeployError> for CommandError {
         match error {
             DeployError::Rejected(refused) => refused.into(),
             DeployError::Api(error) => error.into(),
-            DeployError::Foreign(_) => {
+            DeployError::NotOwned(_) => {
                 message.hint("adopt it with --take-over, or use another namespace with --namespace NAME")
             }
-            DeployError::Unmeshed(_) => message.hint("apply the file with mesh(mtls = \"permissive\") first"),
+            DeployError::MissingSidecar(_) => message.hint("apply the file with mesh(mtls = \"permissive\") first"),
             DeployError::Object(id, error) if error.to_string().contains("spec.selector: Invalid value") => {
                 let delete = format!("kubectl -n {} delete {} {}", id.namespace, id.kind.to_lowercase(), id.name);
                 Self::new(format!("cannot update {id}: its selector differs, and selectors are immutable")).hint(
@@ -96,7 +96,7 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
     }
     let Intent::Apply { yes, follow } = intent else { return Ok(if plan.changes.is_empty() { 0 } else { CHANGES }) };
     if !plan.changes.is_empty() {
-        ask(yes, &format!("Apply to the namespace {stack} at {}?", api.url()))?;
+        confirm(yes, &format!("Apply to the namespace {stack} at {}?", api.url()))?;
         plan.apply(&api).await.map_err(|error| {
             CommandError::from(error).hint("the change may be partially applied; apply again to complete it")
         })?;
@@ -195,7 +195,7 @@ async fn follow_rollouts(
 ) -> Result<u8, CommandError> {
     let look = async || match rollouts::advance(api, scope).await {
         Ok(all) => Ok(progress::view(api, all, revisions, is_undo).await),
-        Err(ApiError::Refused { status: status @ ..500, message }) if status != 429 => Err(CommandError::new(message)),
+        Err(ApiError::Rejected { status: status @ ..500, message }) if status != 429 => Err(CommandError::new(message)),
         Err(error) => Ok(ProgressView { progress: Progress::Waiting(vec![error.to_string()]), table: String::new() }),
     };
     let result = match limit {
@@ -247,15 +247,15 @@ pub(crate) async fn status(on: &OnArgs, service: Option<&ServiceName>, json: boo
     .map(|()| 0)
 }
 
-pub(crate) async fn steer(
+pub(crate) async fn control_rollout(
     on: &OnArgs,
     service: &ServiceName,
-    steering: RolloutRequest,
+    rollout_request: RolloutRequest,
     limit: Option<Duration>,
 ) -> Result<u8, CommandError> {
     let api = connect(on).await?;
     let rollout = named(rollouts::read(&api, &scope(on)).await?, service)?;
-    let (is_done, refusal) = match steering {
+    let (is_done, refusal) = match rollout_request {
         RolloutRequest::Undo => (
             rollout.change(&api, |record, now| record.roll_back("it was undone", now)).await?,
             "has no earlier revision to roll back to",
@@ -279,5 +279,5 @@ pub(crate) async fn steer(
     let scope =
         Scope { stack: rollout.live.label(keys::STACK).map(str::to_owned), namespaces: vec![id.namespace.clone()] };
     let revisions = [(id, revision_of(&rollout.record.target).to_owned())].into();
-    follow_rollouts(&api, &scope, &revisions, limit, steering == RolloutRequest::Undo).await
+    follow_rollouts(&api, &scope, &revisions, limit, rollout_request == RolloutRequest::Undo).await
 }

@@ -60,8 +60,8 @@ fn run(task: Task<'_>) -> Result<u8, CommandError> {
             runtime()?.block_on(deploy::deploy(&task, &loaded))
         }
         Task::Status { on, service, json } => runtime()?.block_on(deploy::status(on, service.as_ref(), json)),
-        Task::Steer { on, service, steering, timeout } => {
-            runtime()?.block_on(deploy::steer(on, service, steering, timeout))
+        Task::ControlRollout { on, service, rollout_request, timeout } => {
+            runtime()?.block_on(deploy::control_rollout(on, service, rollout_request, timeout))
         }
         Task::Explain { on, service, index, json } => {
             runtime()?.block_on(placement::explain(on, &service, index, json))

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use icefield::platform::{Intent, OnArgs, UNFINISHED, ask};
+use icefield::platform::{Intent, OnArgs, UNFINISHED, confirm};
 use icefield::render::{Table, count};
 use icefield::{CommandError, output, render};
 use icefield_api::{ExplainedReplica, ServiceExplanation};
@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::{ambiguous, connect};
 use crate::controller::has_leader;
-use crate::model::{PodFacts, Snapshot};
+use crate::model::{PodInfo, Snapshot};
 
 pub(crate) async fn explain(
     on: &OnArgs,
@@ -30,7 +30,7 @@ pub(crate) async fn explain(
     };
     let mut namespaces: Vec<&str> = snapshot.namespaces_with(service.name()).into_iter().filter(fits).collect();
     // Pod names are accepted too, since that is what kubectl shows.
-    let is_named = |pod: &PodFacts| pod.id.name == service.name() && fits(&pod.id.namespace.as_str());
+    let is_named = |pod: &PodInfo| pod.id.name == service.name() && fits(&pod.id.namespace.as_str());
     let named: Vec<_> = snapshot.pods.iter().filter(|pod| namespaces.is_empty() && is_named(pod)).collect();
     namespaces.extend(named.iter().map(|pod| pod.id.namespace.as_str()));
     let group = named.first().map_or(service.name(), |pod| &pod.group);
@@ -72,7 +72,7 @@ pub(crate) async fn rebalance(
 ) -> Result<u8, CommandError> {
     let api = connect(on).await?;
     let snapshot = Snapshot::read(&api).await?;
-    let is_in_scope = |pod: &PodFacts| on.namespace.as_ref().is_none_or(|own| *own == pod.id.namespace.as_str());
+    let is_in_scope = |pod: &PodInfo| on.namespace.as_ref().is_none_or(|own| *own == pod.id.namespace.as_str());
     let start = Instant::now();
     let stop = || start.elapsed() >= time;
     let spent = || start.elapsed().div_duration_f64(time);
@@ -106,7 +106,7 @@ pub(crate) async fn rebalance(
     }
     let limit = follow
         .ok_or_else(|| CommandError::new("--no-wait is not supported: this command performs the evictions itself"))?;
-    ask(yes, "Evict these pods one at a time?")?;
+    confirm(yes, "Evict these pods one at a time?")?;
     let deadline = tokio::time::Instant::now() + limit;
     for own in &moves {
         let late = |_| {

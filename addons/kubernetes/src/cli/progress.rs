@@ -72,12 +72,12 @@ fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, 
         _ if record.earlier.is_some() => {
             "waiting for the previous rollout to finish; it has already switched traffic".into()
         }
-        Phase::Waiting if rollout.trial_counts().is_some() => {
+        Phase::Waiting if rollout.candidate_counts().is_some() => {
             "waiting for the previous candidate pods to terminate".into()
         }
-        Phase::Waiting => rollout.awaited(all).map_or("begins".into(), |name| format!("waiting for {name}")),
+        Phase::Waiting => rollout.pending_dependency(all).map_or("begins".into(), |name| format!("waiting for {name}")),
         Phase::Trying => {
-            let healthy = rollout.trial_counts().map_or(0, |trial| trial.healthy_new());
+            let healthy = rollout.candidate_counts().map_or(0, |trial| trial.healthy_new());
             return (format!("{healthy}/{} candidate replicas of {target} healthy", record.trial.unwrap_or(0)), true);
         }
         Phase::Holding if record.needs_promotion() => {
@@ -140,7 +140,7 @@ pub(super) async fn view(
     }
     tally.asking = followed.iter().filter(|own| own.record.needs_promotion()).count();
     tally.following =
-        followed.iter().filter(|own| own.record.phase == Phase::Waiting && own.awaited(&all).is_some()).count();
+        followed.iter().filter(|own| own.record.phase == Phase::Waiting && own.pending_dependency(&all).is_some()).count();
     let rows = rows(api, &followed, &all).await;
     for row in rows.iter().filter(|row| !row.note.is_empty()) {
         let line = format!("{}{}: {}", if row.is_job { "job " } else { "" }, row.name, row.note);

@@ -6,7 +6,7 @@ use icefield_client::Client;
 use icefield_spec::{Millis, Name};
 
 use crate::Kubernetes;
-use crate::advice::{Advice, sync};
+use crate::advice::{Predictions, sync};
 use crate::rollouts::Scope;
 
 /// Syncs the node risks and forecasts of an Icefield cluster to Kubernetes
@@ -42,9 +42,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SyncArgs) -> Result<u8, Com
 }
 
 /// Fetches an Icefield cluster's name and its predictions for the horizon `ahead`.
-async fn advice(client: &Client, ahead: Millis) -> Result<(Option<Name>, Advice), CommandError> {
+async fn advice(client: &Client, ahead: Millis) -> Result<(Option<Name>, Predictions), CommandError> {
     let status = client.status(None, connect::NO_WAIT).await?;
-    let mut advice = Advice::default();
+    let mut advice = Predictions::default();
     for node in &status.nodes {
         let level = node.risk.as_ref().map(|risk| if risk.level == RiskLevel::High { "high" } else { "raised" });
         advice.risks.insert(node.name.to_string(), level);

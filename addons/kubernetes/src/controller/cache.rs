@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use super::Metrics;
 use crate::Kubernetes;
-use crate::model::{NodeFacts, PodFacts, Snapshot};
+use crate::model::{NodeInfo, PodInfo, Snapshot};
 
 /// The TTL of an evicted pod's target node while its replacement has not appeared.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -22,12 +22,12 @@ struct Store<T> {
     /// `None` until the first list is complete.
     known: Option<HashMap<String, Arc<T>>>,
     /// The buffer for a relist in progress.
-    listed: HashMap<String, Arc<T>>,
+    pending_list: HashMap<String, Arc<T>>,
 }
 
 impl<T> Default for Store<T> {
     fn default() -> Self {
-        Self { known: None, listed: HashMap::new() }
+        Self { known: None, pending_list: HashMap::new() }
     }
 }
 
@@ -39,9 +39,9 @@ impl<T> Store<T> {
     ) {
         let uid = |object: &K| object.meta().uid.clone().unwrap_or_default();
         match (event, &mut self.known) {
-            (Event::Init, _) => self.listed.clear(),
-            (Event::InitApply(object), _) => self.listed.extend(facts(object, None).map(|facts| (uid(object), facts))),
-            (Event::InitDone, _) => self.known = Some(std::mem::take(&mut self.listed)),
+            (Event::Init, _) => self.pending_list.clear(),
+            (Event::InitApply(object), _) => self.pending_list.extend(facts(object, None).map(|facts| (uid(object), facts))),
+            (Event::InitDone, _) => self.known = Some(std::mem::take(&mut self.pending_list)),
             (Event::Apply(object), Some(known)) => {
                 let old = known.remove(&uid(object));
                 known.extend(facts(object, old.as_ref()).map(|facts| (uid(object), facts)));
@@ -54,8 +54,8 @@ impl<T> Store<T> {
 
 #[derive(Default)]
 struct Contents {
-    nodes: Store<NodeFacts>,
-    pods: Store<PodFacts>,
+    nodes: Store<NodeInfo>,
+    pods: Store<PodInfo>,
     /// The destinations of evicted pods, by the UID of their controller.
     moves: BTreeMap<String, (String, Instant)>,
 }
@@ -89,7 +89,7 @@ impl Cache {
         loop {
             tokio::select! {
                 Some(event) = nodes.next() => match event {
-                    Ok(event) => self.lock().nodes.update(&event, |node, _| NodeFacts::of(node).map(Arc::new)),
+                    Ok(event) => self.lock().nodes.update(&event, |node, _| NodeInfo::of(node).map(Arc::new)),
                     Err(error) => failed(error),
                 },
                 Some(event) = pods.next() => event.map_or_else(failed, |event| self.update_pods(&event)),
@@ -102,7 +102,7 @@ impl Cache {
         let Contents { pods, moves, .. } = &mut *self.lock();
         moves.retain(|_, (_, since)| since.elapsed() < REPLACEMENT_TIMEOUT);
         pods.update(event, |pod, old| {
-            let mut facts = PodFacts::of(pod)?;
+            let mut facts = PodInfo::of(pod)?;
             let owner = facts.owner.as_ref().map(|(_, uid)| uid.clone()).unwrap_or_default();
             match old {
                 // A gate never comes back, so this event is older than the Icefield scheduler's own update.

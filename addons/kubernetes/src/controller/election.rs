@@ -12,7 +12,7 @@ use kube_lease_manager::{LeaseCreateMode, LeaseManager, LeaseManagerError, Lease
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
-use super::Bridge;
+use super::Controller;
 use crate::install::{NAME, NAMESPACE};
 use crate::manifests::ObjectId;
 use crate::{ApiError, Kubernetes};
@@ -61,17 +61,17 @@ impl Election {
     }
 
     /// True while this instance may act as the leader.
-    pub(super) fn leads(&self) -> bool {
+    pub(super) fn is_leader(&self) -> bool {
         self.holder.lock().as_ref().is_some_and(|holder| holder.identity == self.identity && holder.is_live())
     }
 
     /// True while some instance is the leader.
-    pub(super) fn is_led(&self) -> bool {
+    pub(super) fn has_live_leader(&self) -> bool {
         self.holder.lock().as_ref().is_some_and(LeaseHolder::is_live)
     }
 }
 
-impl Bridge {
+impl Controller {
     /// Takes part in the election, once the cache has synced.
     pub(super) async fn campaign(&self) {
         while !self.cache.is_complete() {
@@ -91,7 +91,7 @@ impl Bridge {
     /// Releases the Lease, so that the webhooks stop gating pods for this instance. Returns true if it was the leader.
     pub(super) async fn resign(&self) -> bool {
         let release = async { self.lease_manager().await?.release().await };
-        self.election.leads() && matches!(timeout(LEASE_DURATION, release).await, Ok(Ok(())))
+        self.election.is_leader() && matches!(timeout(LEASE_DURATION, release).await, Ok(Ok(())))
     }
 
     async fn lease_manager(&self) -> Result<LeaseManager, LeaseManagerError> {
@@ -123,13 +123,13 @@ impl Bridge {
             if let Ok(Ok(holder)) = timeout(LEASE_DURATION, LeaseHolder::fetch(&self.api)).await {
                 *self.election.holder.lock() = holder;
             }
-            let is_leader = self.election.leads();
+            let is_leader = self.election.is_leader();
             if is_leader != was_leader {
                 tracing::info!("{} leadership", if is_leader { "acquired" } else { "lost" });
                 self.cache.gated.notify_one();
             }
             was_leader = is_leader;
-            self.metrics.leads.set(is_leader.into());
+            self.metrics.is_leader.set(is_leader.into());
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -145,7 +145,7 @@ mod tests {
             let election = Election::new("me".to_owned());
             let renewed = Timestamp::now() - age;
             *election.holder.lock() = Some(LeaseHolder { identity: holder.to_owned(), renewed });
-            (election.leads(), election.is_led())
+            (election.is_leader(), election.has_live_leader())
         };
         assert_eq!(view("me", SignedDuration::ZERO), (true, true));
         assert_eq!(view("other", SignedDuration::ZERO), (false, true));

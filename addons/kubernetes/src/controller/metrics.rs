@@ -6,7 +6,7 @@ use prometheus_client::registry::Registry;
 /// The metrics of one instance.
 pub(super) struct Metrics {
     registry: Registry,
-    pub(super) leads: Gauge,
+    pub(super) is_leader: Gauge,
     pub(super) gated: Counter,
     pub(super) placed: Counter,
     pub(super) handed_over: Counter,
@@ -19,9 +19,9 @@ pub(super) struct Metrics {
 impl Metrics {
     pub(super) fn new() -> Self {
         let mut registry = Registry::with_prefix("icefield_scheduler");
-        let leads = Gauge::default();
+        let is_leader = Gauge::default();
         let rounds = Histogram::new(exponential_buckets(0.001, 4.0, 8));
-        registry.register("leader", "1 while this instance is the leader", leads.clone());
+        registry.register("leader", "1 while this instance is the leader", is_leader.clone());
         registry.register("decision_seconds", "Time taken to schedule a batch of pods", rounds.clone());
         let mut counter = |name, help| {
             let counter = Counter::default();
@@ -35,7 +35,7 @@ impl Metrics {
             replaced: counter("pods_replaced", "Pods deleted because kube-scheduler rejected their assigned node"),
             overdue: counter("pods_overdue", "Pods whose scheduling gate the leader did not remove in time"),
             errors: counter("errors", "Failed API requests and watches"),
-            leads,
+            is_leader,
             rounds,
             registry,
         }

@@ -33,7 +33,7 @@ const GATED: &str = "icefield.dev/gated";
 const MAX_GATE_WAIT: i64 = 30;
 
 /// The shared state of one scheduler instance.
-struct Bridge {
+struct Controller {
     api: Kubernetes,
     cache: Cache,
     election: Election,
@@ -53,7 +53,7 @@ pub async fn run(
     end: impl Future<Output = ()>,
 ) -> Result<(), ApiError> {
     let tls = webhook::tls(&api).await?;
-    let scheduler = Arc::new(Bridge {
+    let scheduler = Arc::new(Controller {
         api,
         cache: Cache::default(),
         election: Election::new(identity),
@@ -81,7 +81,7 @@ pub async fn run(
     Ok(())
 }
 
-impl Bridge {
+impl Controller {
     /// Runs a task in a loop. Consecutive failures back off exponentially, up to 16 times the interval.
     async fn repeat(&self, interval: Duration, task: impl AsyncFn() -> Result<(), ApiError>) {
         let mut failures = 0;
@@ -99,7 +99,7 @@ impl Bridge {
     }
 
     async fn advance_rollouts(&self) -> Result<(), ApiError> {
-        if !self.election.leads() {
+        if !self.election.is_leader() {
             return Ok(());
         }
         let mut errors = BTreeSet::new();

@@ -8,10 +8,10 @@ use futures_util::{StreamExt as _, stream};
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{Bridge, GATED};
+use super::{Controller, GATED};
 use crate::api::{MANAGER, MAX_CONCURRENCY, path};
 use crate::manifests::{ObjectId, keys};
-use crate::model::{CHOSEN_NODE, Decision, PodFacts, REASON, Snapshot};
+use crate::model::{CHOSEN_NODE, Decision, PodInfo, REASON, Snapshot};
 use crate::{ApiError, Kubernetes};
 
 /// The batching window, so that the pods of one rollout are placed together.
@@ -29,12 +29,12 @@ struct Timers {
     /// The time each gated pod started waiting for its affinity target, by UID.
     waiting: HashMap<String, Instant>,
     /// The first time at which kube-scheduler rejected a pod's node, by UID.
-    refused: HashMap<String, Instant>,
+    rejected: HashMap<String, Instant>,
     /// The last time a rejected pod was recreated, by controller UID.
     delegated: HashMap<String, Instant>,
 }
 
-impl Bridge {
+impl Controller {
     /// Runs the scheduling loop, which only acts while this instance is the leader.
     pub(super) async fn place(&self) {
         let mut timers = Timers::default();
@@ -43,7 +43,7 @@ impl Bridge {
             let _ = tokio::time::timeout(Duration::from_secs(1), self.cache.gated.notified()).await;
             tokio::time::sleep(BATCH * (1 << failures.min(6))).await;
             if let Some(snapshot) = self.cache.snapshot()
-                && self.election.leads()
+                && self.election.is_leader()
             {
                 let replaced = self.replace_rejected(&snapshot, &mut timers).await;
                 let result = self.round(snapshot, &mut timers).await.and(replaced);
@@ -63,7 +63,7 @@ impl Bridge {
             gated.into_iter().map(|pod| Decision { pod, node: None, reason: reason.into(), may_wait: false }).collect()
         });
         self.metrics.rounds.observe(start.elapsed().as_secs_f64());
-        let since = |pod: &PodFacts| (pod.uid.clone(), timers.waiting.get(&pod.uid).copied().unwrap_or(start));
+        let since = |pod: &PodInfo| (pod.uid.clone(), timers.waiting.get(&pod.uid).copied().unwrap_or(start));
         timers.waiting =
             decisions.iter().filter(|decision| decision.may_wait).map(|decision| since(&decision.pod)).collect();
         decisions.retain(|decision| {
@@ -92,7 +92,7 @@ impl Bridge {
     }
 
     async fn execute(&self, Decision { pod, node, reason, .. }: Decision) -> Result<(), ApiError> {
-        if !self.election.leads() {
+        if !self.election.is_leader() {
             return Ok(());
         }
         let target = (&pod.id, pod.uid.as_str());
@@ -101,7 +101,7 @@ impl Bridge {
             None => delegate_to_kube_scheduler(&self.api, target, &reason).await.map(|()| None)?,
             Some(node) => {
                 let annotations = json!({ CHOSEN_NODE: node, REASON: reason });
-                match remove_gate(&self.api, target, annotations, Some(narrowed(&pod, &node))).await {
+                match remove_gate(&self.api, target, annotations, Some(affinity_for_node(&pod, &node))).await {
                     Err(error) if is_rejection(&error) => {
                         delegate_to_kube_scheduler(
                             &self.api,
@@ -125,17 +125,17 @@ impl Bridge {
         let now = Instant::now();
         let is_emptying =
             |node: &str| snapshot.pods.iter().any(|pod| pod.is_terminating && pod.node.as_deref() == Some(node));
-        let is_refused = |pod: &&Arc<PodFacts>| {
+        let is_refused = |pod: &&Arc<PodInfo>| {
             pod.is_unschedulable && pod.node.is_none() && pod.chosen.is_some() && pod.is_replaceable()
         };
-        let refused: Vec<_> = snapshot.pods.iter().filter(is_refused).collect();
-        timers.refused =
-            refused.iter().map(|pod| (pod.uid.clone(), timers.refused.get(&pod.uid).copied().unwrap_or(now))).collect();
+        let rejected: Vec<_> = snapshot.pods.iter().filter(is_refused).collect();
+        timers.rejected =
+            rejected.iter().map(|pod| (pod.uid.clone(), timers.rejected.get(&pod.uid).copied().unwrap_or(now))).collect();
         timers.delegated.retain(|_, since| since.elapsed() < DELEGATION_PERIOD);
-        for pod in refused {
+        for pod in rejected {
             let timeout =
                 if pod.place().is_some_and(is_emptying) { 6 * SCHEDULING_TIMEOUT } else { SCHEDULING_TIMEOUT };
-            if timers.refused[&pod.uid].elapsed() > timeout {
+            if timers.rejected[&pod.uid].elapsed() > timeout {
                 tracing::info!("replacing {}: kube-scheduler rejected its assigned node", pod.id);
                 timers.delegated.extend(pod.owner.as_ref().map(|(_, uid)| (uid.clone(), now)));
                 self.api.delete(&pod.id, &pod.uid).await?;
@@ -147,7 +147,7 @@ impl Bridge {
 }
 
 /// Returns the node affinity that steers a pod to a node. It is only a preference if no controller would recreate the pod.
-fn narrowed(pod: &PodFacts, node: &str) -> Value {
+fn affinity_for_node(pod: &PodInfo, node: &str) -> Value {
     let own = json!(pod.node_affinity.clone().unwrap_or_default());
     let fields = json!([{ "key": "metadata.name", "operator": "In", "values": [node] }]);
     if !pod.is_replaceable() {

@@ -16,7 +16,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use super::{Bridge, GATED};
+use super::{Controller, GATED};
 use crate::install::{NAME, NAMESPACE};
 use crate::manifests::{Object, ObjectId, keys};
 use crate::{ApiError, Kubernetes};
@@ -35,7 +35,7 @@ pub(super) async fn tls(api: &Kubernetes) -> Result<Arc<ServerConfig>, ApiError>
         ServerConfig::builder().with_no_client_auth().with_single_cert(vec![chain], key).ok()
     });
     let message = "webhook certificate not found; run `icefield kubernetes scheduler install` first".into();
-    config.map(Arc::new).ok_or(ApiError::Refused { status: 404, message })
+    config.map(Arc::new).ok_or(ApiError::Rejected { status: 404, message })
 }
 
 struct Routes(Router);
@@ -50,11 +50,11 @@ impl Host for Routes {
     }
 }
 
-pub(super) async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, scheduler: Arc<Bridge>) {
-    let health = async |State(scheduler): State<Arc<Bridge>>| {
+pub(super) async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, scheduler: Arc<Controller>) {
+    let health = async |State(scheduler): State<Arc<Controller>>| {
         if scheduler.cache.is_complete() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
     };
-    let metrics = async |State(scheduler): State<Arc<Bridge>>| {
+    let metrics = async |State(scheduler): State<Arc<Controller>>| {
         (
             [(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")],
             scheduler.metrics.text(),
@@ -78,10 +78,10 @@ pub(super) async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, schedul
 }
 
 /// Admits every pod, with a gate if the Icefield scheduler can place it.
-async fn review(State(scheduler): State<Arc<Bridge>>, Json(review): Json<Object>) -> Json<Value> {
+async fn review(State(scheduler): State<Arc<Controller>>, Json(review): Json<Object>) -> Json<Value> {
     let mut response = json!({ "uid": review.text("/request/uid"), "allowed": true });
     if let Some(patch) = gate(&review.0["request"]["object"])
-        && scheduler.election.is_led()
+        && scheduler.election.has_live_leader()
     {
         response["patchType"] = "JSONPatch".into();
         response["patch"] = BASE64.encode(patch.to_string().as_bytes()).into();

@@ -32,13 +32,13 @@ pub enum DeployError {
     Object(ObjectId, ApiError),
     /// An object of this name exists and is not managed by this stack.
     #[error("{0} already exists and is not part of this stack")]
-    Foreign(ObjectId),
+    NotOwned(ObjectId),
     /// An unmanaged Deployment has the name needed for the candidate pods.
     #[error("{0} already exists, but its name is needed for canary or blue/green replicas")]
-    Taken(ObjectId),
+    NameConflict(ObjectId),
     /// Strict mTLS would block running pods that have no sidecar.
     #[error("{0} runs without an Istio sidecar, so strict mTLS would block it until its rollout completes")]
-    Unmeshed(ObjectId),
+    MissingSidecar(ObjectId),
     /// These Secrets do not exist and no value was provided, as (namespace, name).
     #[error("secrets are missing")]
     Secrets(Vec<(String, Name)>),
@@ -141,12 +141,12 @@ pub async fn plan(api: &Kubernetes, spec: &ResolvedSpec, mut request: Request) -
     if let Some((object, _)) =
         compared.iter().find(|(_, own)| own.joins_mesh && spec.mesh.as_ref().is_some_and(|mesh| !mesh.permissive))
     {
-        return Err(DeployError::Unmeshed(object.id()));
+        return Err(DeployError::MissingSidecar(object.id()));
     }
     let depths = depths(&plan.policies);
     let mut needed = BTreeSet::new();
     for (object, Comparison { action, record, .. }) in compared {
-        needed.extend(record.iter().flat_map(Record::workloads).flat_map(prune::referred_to));
+        needed.extend(record.iter().flat_map(Record::workloads).flat_map(prune::referenced_objects));
         let (id, Some(action)) = (object.id(), action) else { continue };
         let wave = match id.kind.as_str() {
             "Namespace" => 0,
@@ -191,7 +191,7 @@ async fn compare(
             if [keys::STACK, keys::CLUSTER].iter().any(|key| live.label(key) != object.label(key))
                 && !request.take_over =>
         {
-            return Err(DeployError::Foreign(id));
+            return Err(DeployError::NotOwned(id));
         }
         _ => {}
     }
@@ -200,7 +200,7 @@ async fn compare(
     if policy.is_some_and(|policy| policy.update.kind != Strategy::Rolling) {
         let next = ObjectId { name: format!("{}-{}", id.name, keys::NEXT), ..id.clone() };
         if api.get(&next).await?.is_some_and(|next| next.label(keys::TRACK) != Some(keys::NEXT)) {
-            return Err(DeployError::Taken(next));
+            return Err(DeployError::NameConflict(next));
         }
     }
     let record = policy.map(|policy| Record::start(object.clone(), policy.clone(), live.as_ref(), now));
@@ -215,7 +215,7 @@ async fn compare(
     if tried.annotation(keys::ROLLOUT).is_some_and(|record| record.len() > Record::MAX_LEN) {
         return Err(DeployError::TooLarge(id));
     }
-    tried.forget_version();
+    tried.clear_resource_version();
     let result = match api.dry_run(&tried).await {
         // The namespace does not exist yet. Dry-run in one that every cluster has, to at least validate the schema.
         Err(error) if error.is(404) => {

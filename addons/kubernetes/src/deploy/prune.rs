@@ -42,7 +42,7 @@ impl Plan {
         };
         let (replaced, pruned): (Vec<_>, Vec<_>) =
             unwanted.iter().partition(|live| services.contains(&live.text("/kind")) && has_successor(&live.id()));
-        needed.extend(replaced.iter().flat_map(|live| referred_to(live)));
+        needed.extend(replaced.iter().flat_map(|live| referenced_objects(live)));
         let entry = |live: &Object| (live.id(), live.text("/metadata/uid").to_owned());
         self.replaced = replaced.into_iter().map(entry).collect();
         self.pruned = pruned.into_iter().filter(|live| !needed.contains(&live.id())).map(entry).collect();
@@ -53,7 +53,7 @@ impl Plan {
 }
 
 /// Returns the objects that the pods of a workload cannot start without.
-pub(super) fn referred_to(workload: &Object) -> Vec<ObjectId> {
+pub(super) fn referenced_objects(workload: &Object) -> Vec<ObjectId> {
     let namespace = workload.text("/metadata/namespace");
     let maps =
         workload.items("/spec/template/spec/volumes").iter().filter_map(|volume| volume["configMap"]["name"].as_str());

@@ -90,7 +90,7 @@ impl Project<'_> {
 
 impl WorkloadReader<'_, '_> {
     /// True if Icefield may set a variable of this name for a port, a volume or a file.
-    fn is_given(&self, variable: &str) -> bool {
+    fn is_builtin_variable(&self, variable: &str) -> bool {
         let is_for =
             |prefix: &str, name: &str| variable == format!("{prefix}_{}", name.replace('-', "_").to_uppercase());
         let mut mounts = self.container.at("volumeMounts").as_list().iter();
@@ -174,7 +174,7 @@ impl WorkloadReader<'_, '_> {
             let mut entries = SourceList::default();
             for (key, value) in ["data", "stringData"].into_iter().flat_map(|field| object.at(field).as_map()) {
                 let variable = format!("{prefix}{key}");
-                if is_variable(&variable) && !self.is_given(&variable) {
+                if is_variable(&variable) && !self.is_builtin_variable(&variable) {
                     let text = (!is_secret).then(|| self.with_hosts(value.as_text(), &variable));
                     entries.entry(
                         &variable,
@@ -190,7 +190,7 @@ impl WorkloadReader<'_, '_> {
         for entry in self.container.at("env").as_list() {
             let name = entry.at("name").as_text();
             let converted =
-                if is_variable(name) && !self.is_given(name) { self.variable(name, entry, &known) } else { None };
+                if is_variable(name) && !self.is_builtin_variable(name) { self.variable(name, entry, &known) } else { None };
             let Some((source, text)) = converted else {
                 // Icefield sets its own variables anyway.
                 if !name.starts_with("ICEFIELD_") {

@@ -22,7 +22,7 @@ use icefield_spec::{Bytes, Revision};
 
 use self::network::Exposure;
 use self::workload::WorkloadReader;
-use crate::manifests::quantity::{parse_cpu, parse_whole};
+use crate::manifests::quantity::{parse_cpu, parse_integer};
 
 /// The maximum number of objects, since matching related objects is quadratic.
 const MAX_OBJECTS: usize = 5_000;
@@ -329,7 +329,7 @@ impl<'a> Project<'a> {
             let quota =
                 self.all("ResourceQuota").find(|quota| quota.namespace == name).map(|quota| quota.yaml.at("spec.hard"));
             let limit = |keys: &[&str]| keys.iter().find_map(|key| quota?.get(key)).map(Yaml::as_text);
-            limit(&["pods"]).and_then(parse_whole).into_iter().for_each(|pods| arguments.set("replicas", pods));
+            limit(&["pods"]).and_then(parse_integer).into_iter().for_each(|pods| arguments.set("replicas", pods));
             limit(&["requests.cpu", "cpu"]).and_then(cpu).into_iter().for_each(|cpu| arguments.set("cpu", cpu));
             limit(&["requests.memory", "memory"])
                 .and_then(size)
@@ -393,7 +393,7 @@ fn cpu(text: &str) -> Option<String> {
 
 /// Converts a byte quantity to a Starlark literal.
 fn size(text: &str) -> Option<String> {
-    parse_whole(text).filter(|bytes| *bytes > 0).map(|bytes| quote(&Bytes::new(bytes).to_string()))
+    parse_integer(text).filter(|bytes| *bytes > 0).map(|bytes| quote(&Bytes::new(bytes).to_string()))
 }
 
 /// Parses an unsigned integer.

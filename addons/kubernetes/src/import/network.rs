@@ -101,7 +101,7 @@ impl<'a> Exposure<'a> {
 
 impl Project<'_> {
     /// Returns the fixed host port that clients depend on. None is needed if the gateway is the only client.
-    pub(super) fn fixed_number(&self, workload: &Imported<'_>, port: &ImportedPort) -> Option<u32> {
+    pub(super) fn fixed_host_port(&self, workload: &Imported<'_>, port: &ImportedPort) -> Option<u32> {
         let is_public =
             |service: &&Manifest| ["LoadBalancer", "NodePort"].contains(&service.yaml.at("spec.type").as_text());
         let is_needed =
@@ -114,7 +114,7 @@ impl Project<'_> {
         let mut replicas: BTreeMap<(u32, bool), u32> = BTreeMap::new();
         for workload in self.workloads.iter().filter(|own| !own.manifest.kind.ends_with("Job")) {
             for port in &workload.exposure.ports {
-                let Some(fixed) = self.fixed_number(workload, port) else { continue };
+                let Some(fixed) = self.fixed_host_port(workload, port) else { continue };
                 let total = replicas.entry((fixed, port.is_udp)).or_default();
                 *total = total.saturating_add(number(workload.manifest.yaml.at("spec.replicas")).unwrap_or(1));
             }

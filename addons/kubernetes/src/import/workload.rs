@@ -149,7 +149,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
         let mut publish = SourceList::default();
         let all = &self.workload.exposure.ports;
         for port in all {
-            let fixed = if is_on_host { Some(port.inner) } else { self.project.fixed_number(self.workload, port) };
+            let fixed = if is_on_host { Some(port.inner) } else { self.project.fixed_host_port(self.workload, port) };
             let is_shared = all.iter().any(|other| other.is_udp != port.is_udp && other.outer == port.outer);
             ports.entry(
                 &port.name,

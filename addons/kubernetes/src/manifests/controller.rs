@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::rollout::Policy;
-use super::{Compiler, Object, ObjectId, int, keys, seconds, unless_empty};
+use super::{Compiler, Object, ObjectId, int, keys, seconds, non_empty};
 
 /// True if replicas need stable identities and at-most-one semantics, which only a StatefulSet provides.
 pub(super) fn is_stateful(service: &Service) -> bool {
@@ -148,7 +148,7 @@ impl Compiler<'_> {
             pod_management_policy: Some("Parallel".into()),
             min_ready_seconds: Some(seconds(update.healthy_for)),
             revision_history_limit: Some(2),
-            volume_claim_templates: unless_empty(self.claims(workload.unit)),
+            volume_claim_templates: non_empty(self.claims(workload.unit)),
             template,
             ..Default::default()
         };

@@ -12,7 +12,7 @@ use super::{Compiler, Object, ObjectId, SecretKind};
 pub(super) const GATEWAY_API: &str = "gateway.networking.k8s.io/v1";
 const CERT_MANAGER: &str = "cert-manager.io/v1";
 /// The maximum number of rules of one HTTPRoute.
-const RULES: usize = 16;
+const MAX_ROUTE_RULES: usize = 16;
 
 fn parent(gateway: &ServiceName, listener: &str) -> Value {
     json!({ "name": gateway.name(), "sectionName": listener })
@@ -87,7 +87,7 @@ impl Compiler<'_> {
                 "route(\"*.…\")",
                 "the wildcard also matches multiple DNS labels",
             )]);
-            for (number, rules) in rules.chunks(RULES).enumerate() {
+            for (number, rules) in rules.chunks(MAX_ROUTE_RULES).enumerate() {
                 let mut route = json!({ "parentRefs": parents, "rules": rules });
                 if !host.is_empty() {
                     route["hostnames"] = json!([host]);

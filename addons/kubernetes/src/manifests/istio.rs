@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::gateway::GATEWAY_API;
 use super::network::service_ports;
-use super::pod::PodDraft;
+use super::pod::PodBuilder;
 use super::{Compiler, IstioMode, Object, keys};
 
 const SECURITY: &str = "security.istio.io/v1";
@@ -26,7 +26,7 @@ fn principal(namespace: &str, account: &str) -> String {
 
 impl Compiler<'_> {
     /// Adds a pod to the Istio data plane. Callers need this for their identity, even if they are excluded from the mesh.
-    pub(super) fn join_mesh(&mut self, workload: &Workload<'_>, pod: &mut PodDraft) {
+    pub(super) fn join_mesh(&mut self, workload: &Workload<'_>, pod: &mut PodBuilder) {
         let (Some(mode), Some(_)) = (self.options.istio, &self.spec.mesh) else { return };
         if matches!(&workload.unit.run, Run::Container(container) if container.host_network) {
             match self.spec.mesh_member(workload.name) {

@@ -279,7 +279,7 @@ impl Compiler<'_> {
 }
 
 /// Returns `None` for an empty list, so that the field is omitted.
-fn unless_empty<T>(items: Vec<T>) -> Option<Vec<T>> {
+fn non_empty<T>(items: Vec<T>) -> Option<Vec<T>> {
     (!items.is_empty()).then_some(items)
 }
 

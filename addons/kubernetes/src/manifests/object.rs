@@ -78,7 +78,7 @@ impl Object {
     }
 
     /// Removes `resourceVersion`, making a write unconditional.
-    pub fn forget_version(&mut self) {
+    pub fn clear_resource_version(&mut self) {
         if let Some(metadata) = self.0.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.remove("resourceVersion");
         }

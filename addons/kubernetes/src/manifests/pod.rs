@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::controller::{is_stateful, short_hash};
 use super::network::{port_name, protocols, service_ports};
-use super::{Compiler, Object, SecretKind, keys, quantity, seconds, unless_empty};
+use super::{Compiler, Object, SecretKind, keys, quantity, seconds, non_empty};
 
 /// The directories of a pod. Those for endpoints and volumes are the same as in a container of Icefield's own.
 pub(super) const DIRECTORIES: Directories = Directories {
@@ -22,7 +22,7 @@ pub(super) const DIRECTORIES: Directories = Directories {
 
 /// A single-container pod under construction.
 #[derive(Default)]
-pub(super) struct PodDraft {
+pub(super) struct PodBuilder {
     pub(super) labels: BTreeMap<String, String>,
     pub(super) annotations: BTreeMap<String, String>,
     pub(super) spec: core::PodSpec,
@@ -33,7 +33,7 @@ impl Compiler<'_> {
     /// Returns the template, and emits the objects that it refers to.
     pub(super) fn pod_template(&mut self, workload: &Workload<'_>) -> core::PodTemplateSpec {
         let Workload { name, unit, .. } = *workload;
-        let mut pod = PodDraft { labels: keys::main_selector(name), ..Default::default() };
+        let mut pod = PodBuilder { labels: keys::main_selector(name), ..Default::default() };
         pod.labels.insert(keys::STACK.into(), self.options.namespace.to_string());
         pod.labels.insert("app.kubernetes.io/name".into(), name.name().into());
         pod.container.name = name.name().into();
@@ -49,7 +49,7 @@ impl Compiler<'_> {
         self.scheduling(workload, &mut pod);
         self.join_mesh(workload, &mut pod);
         self.account(name, &mut pod);
-        let PodDraft { mut labels, annotations, mut spec, container } = pod;
+        let PodBuilder { mut labels, annotations, mut spec, container } = pod;
         spec.containers = vec![container];
         labels.insert(keys::REVISION.into(), short_hash(&(&labels, &annotations, &spec)));
         let annotations = (!annotations.is_empty()).then_some(annotations);
@@ -84,7 +84,7 @@ impl Compiler<'_> {
         &mut self,
         workload: &Workload<'_>,
         given: BTreeMap<String, String>,
-        pod: &mut PodDraft,
+        pod: &mut PodBuilder,
     ) -> Variables {
         let unit = workload.unit;
         let escape = |text: &str| text.replace('$', "$$");
@@ -123,7 +123,7 @@ impl Compiler<'_> {
         let versions = unit.secret_names().into_iter().filter_map(|secret| {
             Some(format!("{secret}={}", self.options.secret_versions.get(&(namespace.clone(), secret.clone()))?))
         });
-        let versions = unless_empty(versions.collect());
+        let versions = non_empty(versions.collect());
         pod.annotations.extend(versions.map(|versions| (keys::SECRET_VERSION.into(), versions.join(","))));
         let effect = "holds the pod name instead of a number";
         self.findings.differ([(!has_index, "$ICEFIELD_INDEX", effect)]);
@@ -132,7 +132,7 @@ impl Compiler<'_> {
         variables
     }
 
-    fn resources(&mut self, unit: &Unit, pod: &mut PodDraft) {
+    fn resources(&mut self, unit: &Unit, pod: &mut PodBuilder) {
         let mut limits = BTreeMap::from([("memory".to_owned(), quantity::bytes(unit.memory))]);
         for (resource, amount) in &unit.resources {
             let counterpart = keys::resource(resource);
@@ -159,10 +159,10 @@ impl Compiler<'_> {
         {
             self.findings.reject("publish", "two ports have the same number in the container");
         }
-        pod.container.ports = unless_empty(ports);
+        pod.container.ports = non_empty(ports);
     }
 
-    fn lifecycle(&mut self, workload: &Workload<'_>, pod: &mut PodDraft) {
+    fn lifecycle(&mut self, workload: &Workload<'_>, pod: &mut PodBuilder) {
         // Destructure exhaustively, so that a new field fails to compile until it is handled here.
         let Unit {
             restart,
@@ -225,7 +225,7 @@ impl Compiler<'_> {
     }
 
     /// Gives the pod its own ServiceAccount, without mounting a token.
-    fn account(&mut self, name: &ServiceName, pod: &mut PodDraft) {
+    fn account(&mut self, name: &ServiceName, pod: &mut PodBuilder) {
         let metadata = self.meta_of(name, "");
         let account =
             core::ServiceAccount { metadata, automount_service_account_token: Some(false), ..Default::default() };

@@ -5,11 +5,11 @@ use icefield_spec::{CheckTls, Health, HttpCheck, HttpMethod, Probe, Unit};
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use super::pod::PodDraft;
-use super::{Compiler, int, seconds, unless_empty};
+use super::pod::PodBuilder;
+use super::{Compiler, int, seconds, non_empty};
 
 impl Compiler<'_> {
-    pub(super) fn probes(&mut self, unit: &Unit, variables: &Variables, pod: &mut PodDraft) {
+    pub(super) fn probes(&mut self, unit: &Unit, variables: &Variables, pod: &mut PodBuilder) {
         pod.container.readiness_probe = unit.health.as_ref().map(|check| self.probe("health", check, unit, variables));
         let Some(liveness) = &unit.liveness else { return };
         let probe = self.probe("liveness", liveness, unit, variables);
@@ -49,7 +49,7 @@ impl Compiler<'_> {
                     path: Some(path.clone()),
                     port: IntOrString::Int(port),
                     scheme: tls.map(|_| "HTTPS".into()),
-                    http_headers: unless_empty(headers.collect()),
+                    http_headers: non_empty(headers.collect()),
                     ..Default::default()
                 };
                 core::Probe { http_get: Some(action), ..Default::default() }

@@ -5,9 +5,9 @@ use icefield_spec::{Container, Image, Package, ProcessSettings, Run, Unit, Vmm};
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::node::v1::RuntimeClass;
 
-use super::pod::{DIRECTORIES, PodDraft};
+use super::pod::{DIRECTORIES, PodBuilder};
 use super::storage::host_path;
-use super::{Compiler, Object, PAUSE_IMAGE, SecretKind, unless_empty};
+use super::{Compiler, Object, PAUSE_IMAGE, SecretKind, non_empty};
 
 /// The UID for workloads without their own image. Distroless images call it `nonroot`.
 const NONROOT: i64 = 65_532;
@@ -16,13 +16,13 @@ const NONROOT: i64 = 65_532;
 const NIX_PROGRAMS: &str = "/nix/var/nix/profiles/system/sw/bin:/nix/var/nix/profiles/default/bin";
 
 impl Compiler<'_> {
-    pub(super) fn program(&mut self, workload: &Workload<'_>, variables: &Variables, pod: &mut PodDraft) {
+    pub(super) fn program(&mut self, workload: &Workload<'_>, variables: &Variables, pod: &mut PodBuilder) {
         let unit = workload.unit;
         let expand = |words: &[String]| words.iter().map(|word| variables.expand(word)).collect::<Vec<_>>();
         match &unit.run {
             Run::Container(container) => {
-                pod.container.command = container.entrypoint.as_deref().map(expand).and_then(unless_empty);
-                pod.container.args = unless_empty(expand(&container.command));
+                pod.container.command = container.entrypoint.as_deref().map(expand).and_then(non_empty);
+                pod.container.args = non_empty(expand(&container.command));
                 self.container(workload, container, pod);
             }
             Run::Package { package, command } => self.package(package, expand(command), pod),
@@ -43,7 +43,7 @@ impl Compiler<'_> {
         self.process(workload, variables, pod);
     }
 
-    fn container(&mut self, workload: &Workload<'_>, container: &Container, pod: &mut PodDraft) {
+    fn container(&mut self, workload: &Workload<'_>, container: &Container, pod: &mut PodBuilder) {
         // Destructure exhaustively, so that a new field fails to compile until it is handled here.
         let Container {
             image,
@@ -99,7 +99,7 @@ impl Compiler<'_> {
     }
 
     /// Runs the files of a package in the base image.
-    fn package(&mut self, package: &Package, mut command: Vec<String>, pod: &mut PodDraft) {
+    fn package(&mut self, package: &Package, mut command: Vec<String>, pod: &mut PodBuilder) {
         let files = Workload::files(package, &self.options.packages, &mut self.findings);
         if let Some(program) = command.first_mut() {
             let places = [program.trim_start_matches("./").to_owned(), format!("bin/{program}")];
@@ -116,7 +116,7 @@ impl Compiler<'_> {
     }
 
     /// Runs a closure from the node's store. An init container has the node's Nix daemon download it.
-    fn closure(&mut self, unit: &Unit, pod: &mut PodDraft) {
+    fn closure(&mut self, unit: &Unit, pod: &mut PodBuilder) {
         let Some((architecture, path)) = closure(&unit.run, &mut self.findings) else { return };
         let mut command = pod.container.command.take().unwrap_or_default();
         command.extend(pod.container.args.take().unwrap_or_default());
@@ -161,7 +161,7 @@ impl Compiler<'_> {
         self.findings.differs("nix()", "nodes need a Nix daemon that trusts the cache with the closure (--cache)");
     }
 
-    fn process(&mut self, workload: &Workload<'_>, variables: &Variables, pod: &mut PodDraft) {
+    fn process(&mut self, workload: &Workload<'_>, variables: &Variables, pod: &mut PodBuilder) {
         let unit = workload.unit;
         let ProcessSettings { group, groups, workdir, limits, read_only_root, capabilities, .. } = &unit.process;
         let (user, group) = match &unit.run {
@@ -188,7 +188,7 @@ impl Compiler<'_> {
         pod.spec.security_context = Some(core::PodSecurityContext {
             run_as_user: user,
             run_as_group: group,
-            supplemental_groups: unless_empty(groups),
+            supplemental_groups: non_empty(groups),
             // A new volume belongs to root. With this, the program can write to it whatever its user is.
             fs_group: has_volumes.then(|| group.unwrap_or(NONROOT)),
             fs_group_change_policy: has_volumes.then(|| "OnRootMismatch".into()),
@@ -197,7 +197,7 @@ impl Compiler<'_> {
         });
         let is_root = unit.user.as_ref().is_some_and(icefield_spec::SystemUser::is_root);
         let is_plain = !matches!(unit.run, Run::Container(_)) && !is_root;
-        let add = unless_empty(capabilities.iter().map(|capability| capability.name().to_owned()).collect());
+        let add = non_empty(capabilities.iter().map(|capability| capability.name().to_owned()).collect());
         pod.container.security_context = Some(core::SecurityContext {
             allow_privilege_escalation: (is_plain && add.is_none()).then_some(false),
             read_only_root_filesystem: read_only_root.then_some(true),

@@ -35,7 +35,7 @@ pub fn parse_cpu(text: &str) -> Option<Cpu> {
 }
 
 /// Reads a size or a count, rounded up to an integer.
-pub fn parse_whole(text: &str) -> Option<u64> {
+pub fn parse_integer(text: &str) -> Option<u64> {
     scaled(text, 0).map(|whole| whole.min(Amount::MAX))
 }
 
@@ -63,18 +63,18 @@ mod tests {
 
     #[test]
     fn every_notation_is_read() {
-        let sizes = ["1.5Gi", "129M", "129e6", "128974848000m", "0", "1E", ".5k"].map(parse_whole);
+        let sizes = ["1.5Gi", "129M", "129e6", "128974848000m", "0", "1E", ".5k"].map(parse_integer);
         assert_eq!(sizes, [3 << 29, 129_000_000, 129_000_000, 123 << 20, 0, 10_u64.pow(18), 500].map(Some));
         assert_eq!(["0.1", "250m", "2", "1n"].map(|text| parse_cpu(text).unwrap().millis()), [100, 250, 2000, 1]);
         for bad in ["", "-1", "1.2.3", "1x", "Mi", "1e999", "9e2147483647"] {
-            assert_eq!(parse_whole(bad), None, "{bad}");
+            assert_eq!(parse_integer(bad), None, "{bad}");
         }
     }
 
     proptest::proptest! {
         #[test]
         fn what_is_written_is_read(number in 0_u64..1 << 29, shift in 0..31) {
-            assert_eq!(parse_whole(&bytes(Bytes::new(number << shift)).0), Some(number << shift));
+            assert_eq!(parse_integer(&bytes(Bytes::new(number << shift)).0), Some(number << shift));
             assert_eq!(parse_cpu(&cpu(Cpu::from_millis(number)).0), Some(Cpu::from_millis(number)));
         }
     }

@@ -44,7 +44,7 @@ impl Policy {
     }
 
     /// True if the service is scaled to zero.
-    fn is_off(&self) -> bool {
+    fn is_scaled_to_zero(&self) -> bool {
         self.replicas == Some([0, 0])
     }
 
@@ -146,7 +146,7 @@ impl Record {
 
     /// Returns the record that follows `before`. `exists` is true if there is a workload.
     fn after(before: Option<Self>, target: Object, policy: Policy, exists: bool, now: i64) -> Self {
-        let is_due = |before: &Self| before.is_untried && !policy.is_off();
+        let is_due = |before: &Self| before.is_untried && !policy.is_scaled_to_zero();
         if let Some(before) =
             before.as_ref().filter(|before| revision_of(&before.target) == revision_of(&target) && !is_due(before))
         {
@@ -161,7 +161,7 @@ impl Record {
         let is_return =
             |before: &Self| before.good.as_ref().is_none_or(|good| revision_of(good) == revision_of(&target));
         let mut earlier =
-            before.clone().filter(|before| before.has_switched() && !is_return(before) && !policy.is_off());
+            before.clone().filter(|before| before.has_switched() && !is_return(before) && !policy.is_scaled_to_zero());
         if let Some(Strategy::BlueGreen { keep, .. }) = earlier.as_mut().map(|earlier| &mut earlier.policy.update.kind)
         {
             *keep = Millis::new(0);
@@ -230,7 +230,7 @@ impl Record {
         let is_cleared = next.is_none() || self.trial.is_none() && is_late;
         let is_tidy = is_cleared && *is_pinned;
         match self.phase {
-            Phase::Trying | Phase::Holding | Phase::Switched if self.policy.is_off() => {
+            Phase::Trying | Phase::Holding | Phase::Switched if self.policy.is_scaled_to_zero() => {
                 self.trial = None;
                 self.pin = None;
                 self.enter(Phase::Rolling, *now);
@@ -268,7 +268,7 @@ impl Record {
                 }
                 if is_tidy {
                     self.reason.clear();
-                    self.is_untried = self.policy.is_off();
+                    self.is_untried = self.policy.is_scaled_to_zero();
                     self.enter(Phase::Done, *now);
                 }
             }

@@ -9,8 +9,8 @@ use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde::{Deserialize, Serialize};
 
-use super::pod::PodDraft;
-use super::{Compiler, Object, int, keys, unless_empty};
+use super::pod::PodBuilder;
+use super::{Compiler, Object, int, keys, non_empty};
 
 /// The placement rules that a pod's own fields cannot express. The Icefield scheduler reads them from [`keys::PLACEMENT`].
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ fn requirement(label: &str, operator: &str, values: Vec<String>) -> core::NodeSe
     core::NodeSelectorRequirement {
         key: keys::node_label(label).into(),
         operator: operator.into(),
-        values: unless_empty(values),
+        values: non_empty(values),
     }
 }
 
@@ -39,7 +39,7 @@ fn requirements(label: &str, condition: &Condition) -> Vec<core::NodeSelectorReq
     let Condition { any_of, none_of, exists, at_least, at_most } = condition;
     let all = [
         any_of.clone().map(|values| ("In", values)),
-        unless_empty(none_of.clone()).map(|values| ("NotIn", values)),
+        non_empty(none_of.clone()).map(|values| ("NotIn", values)),
         exists.map(|exists| (if exists { "Exists" } else { "DoesNotExist" }, Vec::new())),
         at_least.map(|min| ("Gt", vec![min.saturating_sub(1).to_string()])),
         at_most.map(|max| ("Lt", vec![max.saturating_add(1).to_string()])),
@@ -65,15 +65,15 @@ fn selector(labels: BTreeMap<String, String>) -> Option<LabelSelector> {
 }
 
 impl Compiler<'_> {
-    pub(super) fn scheduling(&mut self, workload: &Workload<'_>, pod: &mut PodDraft) {
+    pub(super) fn scheduling(&mut self, workload: &Workload<'_>, pod: &mut PodBuilder) {
         let Rules { require, prefer, spread, affinity, anti_affinity, talks_to, tolerate, layout, move_cost, gang } =
             workload.rules;
         let required =
-            unless_empty(require.iter().flat_map(|(label, condition)| requirements(label, condition)).collect());
+            non_empty(require.iter().flat_map(|(label, condition)| requirements(label, condition)).collect());
         let node_affinity = core::NodeAffinity {
             required_during_scheduling_ignored_during_execution: required
                 .map(|required| core::NodeSelector { node_selector_terms: vec![term(required)] }),
-            preferred_during_scheduling_ignored_during_execution: unless_empty(
+            preferred_during_scheduling_ignored_during_execution: non_empty(
                 prefer.iter().filter(|rule| rule.weight != 0).map(preference).collect(),
             ),
         };
@@ -86,24 +86,24 @@ impl Compiler<'_> {
         }));
         let affinities = core::Affinity {
             node_affinity: Some(node_affinity).filter(|affinity| *affinity != Default::default()),
-            pod_affinity: unless_empty(near).map(|terms| core::PodAffinity {
+            pod_affinity: non_empty(near).map(|terms| core::PodAffinity {
                 required_during_scheduling_ignored_during_execution: Some(terms),
                 ..Default::default()
             }),
-            pod_anti_affinity: unless_empty(far).map(|terms| core::PodAntiAffinity {
+            pod_anti_affinity: non_empty(far).map(|terms| core::PodAntiAffinity {
                 required_during_scheduling_ignored_during_execution: Some(terms),
                 ..Default::default()
             }),
         };
         pod.spec.affinity = Some(affinities).filter(|affinity| *affinity != Default::default());
         pod.spec.topology_spread_constraints =
-            unless_empty(spread.iter().map(|rule| constraint(workload.name, rule)).collect());
+            non_empty(spread.iter().map(|rule| constraint(workload.name, rule)).collect());
         let toleration = |taint: &String| core::Toleration {
             key: Some(taint.clone()),
             operator: Some("Exists".into()),
             ..Default::default()
         };
-        pod.spec.tolerations = unless_empty(tolerate.iter().map(toleration).collect());
+        pod.spec.tolerations = non_empty(tolerate.iter().map(toleration).collect());
         pod.spec.priority_class_name = self.priority_class(workload.priority);
 
         let needs_scheduler = "only honored by the Icefield scheduler";

@@ -13,13 +13,13 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::controller::short_hash;
-use super::pod::{DIRECTORIES, PodDraft};
-use super::{Compiler, Object, SecretKind, keys, quantity, unless_empty};
+use super::pod::{DIRECTORIES, PodBuilder};
+use super::{Compiler, Object, SecretKind, keys, quantity, non_empty};
 
 /// The size of a claim for a volume that declares none.
 const DEFAULT_SIZE: Bytes = Bytes::new(1 << 30);
 
-impl PodDraft {
+impl PodBuilder {
     pub(super) fn add_volume(&mut self, name: &str, source: core::Volume) {
         self.spec.volumes.get_or_insert_default().push(core::Volume { name: name.into(), ..source });
     }
@@ -69,7 +69,7 @@ fn claim(metadata: ObjectMeta, size: Option<Bytes>) -> core::PersistentVolumeCla
 }
 
 impl Compiler<'_> {
-    pub(super) fn storage(&mut self, workload: &Workload<'_>, data: [&TemplateData; 2], pod: &mut PodDraft) {
+    pub(super) fn storage(&mut self, workload: &Workload<'_>, data: [&TemplateData; 2], pod: &mut PodBuilder) {
         let Workload { name, unit, .. } = *workload;
         for (volume, declared) in &unit.volumes {
             if let Some(source) = self.volume_source(workload, volume, declared) {
@@ -106,7 +106,7 @@ impl Compiler<'_> {
             bytes: serde_json::to_vec(data[0].endpoints.get(used).map_or(&[][..], Vec::as_slice)).unwrap_or_default(),
             is_executable: false,
         });
-        if let Some(endpoints) = unless_empty(endpoints.collect()) {
+        if let Some(endpoints) = non_empty(endpoints.collect()) {
             let source = self.config_map(name, &endpoints, 0o444);
             pod.attach(DIRECTORIES.endpoints, source, None, true);
         }
@@ -157,14 +157,14 @@ impl Compiler<'_> {
             .collect()
     }
 
-    fn mount_package(&mut self, name: &ServiceName, package: &Package, path: &str, pod: &mut PodDraft) {
+    fn mount_package(&mut self, name: &ServiceName, package: &Package, path: &str, pod: &mut PodBuilder) {
         let files = Workload::files(package, &self.options.packages, &mut self.findings);
         let source = self.config_map(name, files, 0o444);
         pod.attach(path, source, None, true);
     }
 
     /// Mounts each file by itself, so that the rest of its directory stays visible.
-    fn files(&mut self, workload: &Workload<'_>, data: [&TemplateData; 2], pod: &mut PodDraft) {
+    fn files(&mut self, workload: &Workload<'_>, data: [&TemplateData; 2], pod: &mut PodBuilder) {
         for (path, file) in &workload.unit.files {
             // The owner is root, so a file for its owner alone must be readable by the container's user.
             let mode = if file.mode == FileMode::SECRET { 0o444 } else { (file.mode.bits() & 0o777) as i32 | 0o004 };

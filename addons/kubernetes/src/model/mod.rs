@@ -20,9 +20,9 @@ use icefield_spec::{Affinity, Amount, Bytes, Cpu, Name, Prefer, ReplicaIndex, Re
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 
 use self::constraints::{PodTerm, selects, tolerates};
-pub use self::node::{NodeFacts, RISK};
+pub use self::node::{NodeInfo, RISK};
 use self::pod::Amounts;
-pub use self::pod::PodFacts;
+pub use self::pod::PodInfo;
 use crate::manifests::keys;
 use crate::{ApiError, Kubernetes};
 
@@ -43,15 +43,15 @@ const MAX_STEPS: u64 = 1_000_000;
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
     /// The nodes.
-    pub nodes: Vec<Arc<NodeFacts>>,
+    pub nodes: Vec<Arc<NodeInfo>>,
     /// The pods that have not terminated.
-    pub pods: Vec<Arc<PodFacts>>,
+    pub pods: Vec<Arc<PodInfo>>,
 }
 
 /// The decision about a gated pod.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Decision {
-    pub(crate) pod: Arc<PodFacts>,
+    pub(crate) pod: Arc<PodInfo>,
     /// The node; `None` leaves the pod to kube-scheduler.
     pub(crate) node: Option<String>,
     pub(crate) reason: String,
@@ -63,7 +63,7 @@ pub(crate) struct Decision {
 #[derive(Debug, Clone)]
 pub struct Move {
     /// The pod to evict.
-    pub pod: Arc<PodFacts>,
+    pub pod: Arc<PodInfo>,
     /// The target node.
     pub to: String,
     /// The human-readable reason for the move.
@@ -73,7 +73,7 @@ pub struct Move {
 /// A placement engine loaded with a snapshot.
 struct LoadedEngine {
     engine: Engine,
-    pods: BTreeMap<ReplicaId, Arc<PodFacts>>,
+    pods: BTreeMap<ReplicaId, Arc<PodInfo>>,
     /// Maps engine node names to Kubernetes node names.
     nodes: BTreeMap<Name, String>,
 }
@@ -88,7 +88,7 @@ fn engine_name(text: &str) -> Name {
     })
 }
 
-fn service_of(pod: &PodFacts) -> ServiceName {
+fn service_of(pod: &PodInfo) -> ServiceName {
     // A terminating pod still consumes capacity, but no longer counts as a replica.
     let group = if pod.is_terminating { "terminating pods" } else { &pod.group };
     ServiceName::new(Some(&engine_name(&pod.id.namespace)), &engine_name(group))
@@ -106,14 +106,14 @@ fn resources(amounts: &Amounts) -> (Cpu, Bytes, BTreeMap<String, Amount>) {
     (Cpu::from_millis(cpu).min(Cpu::MAX), Bytes::new(memory), rest)
 }
 
-fn host(node: &NodeFacts, may_empty: bool) -> Host {
+fn host(node: &NodeInfo, may_empty: bool) -> Host {
     let name = engine_name(&node.name);
     let (cpu, memory, resources) = resources(&node.allocatable);
     let labels = node.labels.iter().map(|(key, value)| (constraints::label(key), value.clone()));
     let own = [("node".to_owned(), name.to_string()), (AVOIDED.to_owned(), node.is_avoided.to_string())];
     let schedulability = match node {
-        NodeFacts { is_failing: true, .. } if may_empty => Schedulability::Evicting,
-        NodeFacts { is_failing: false, is_schedulable: true, .. } => Schedulability::Ready,
+        NodeInfo { is_failing: true, .. } if may_empty => Schedulability::Evicting,
+        NodeInfo { is_failing: false, is_schedulable: true, .. } => Schedulability::Ready,
         _ => Schedulability::Cordoned,
     };
     let labels = labels.chain(own).collect();
@@ -125,7 +125,7 @@ fn host(node: &NodeFacts, may_empty: bool) -> Host {
 struct SnapshotContext<'a> {
     taints: BTreeMap<String, &'a Taint>,
     has_avoided_nodes: bool,
-    by_namespace: BTreeMap<&'a str, Vec<&'a PodFacts>>,
+    by_namespace: BTreeMap<&'a str, Vec<&'a PodInfo>>,
 }
 
 impl SnapshotContext<'_> {
@@ -134,7 +134,7 @@ impl SnapshotContext<'_> {
         pods.filter(|pod| selects(term.selector.as_ref(), &pod.labels)).map(|pod| service_of(pod)).collect()
     }
 
-    fn rules(&self, pod: &PodFacts, is_free: bool) -> Rules {
+    fn rules(&self, pod: &PodInfo, is_free: bool) -> Rules {
         let constraints = &pod.constraints;
         let own = service_of(pod);
         let mut rules = match is_free {
@@ -166,12 +166,12 @@ impl SnapshotContext<'_> {
     }
 
     /// Returns the demands of the pods of one service, which are sorted by age.
-    fn demands(&self, pods: &[&Arc<PodFacts>], is_free: &dyn Fn(&PodFacts) -> bool) -> Vec<Demand> {
+    fn demands(&self, pods: &[&Arc<PodInfo>], is_free: &dyn Fn(&PodInfo) -> bool) -> Vec<Demand> {
         let Some(newest) = pods.last() else { return Vec::new() };
-        let is_beside = |pod: &PodFacts| !newest.is_spread_with(pod);
-        let mut classes: Vec<(&PodFacts, Demand)> = Vec::new();
+        let is_beside = |pod: &PodInfo| !newest.is_spread_with(pod);
+        let mut classes: Vec<(&PodInfo, Demand)> = Vec::new();
         for (index, pod) in ReplicaIndex::all().zip(pods) {
-            let is_alike = |other: &PodFacts| {
+            let is_alike = |other: &PodInfo| {
                 (is_free(other), is_beside(other), other.priority) == (is_free(pod), is_beside(pod), pod.priority)
                     && (&other.requests, &other.constraints) == (&pod.requests, &pod.constraints)
             };
@@ -222,13 +222,13 @@ impl Snapshot {
     pub async fn read(api: &Kubernetes) -> Result<Self, ApiError> {
         let nodes = api.list("Node", "", "").await?;
         let pods = api.list("Pod", "", "").await?;
-        let nodes = nodes.into_iter().filter_map(|node| NodeFacts::of(&typed::<Node>(&node.0)?));
-        let pods = pods.into_iter().filter_map(|pod| PodFacts::of(&typed::<Pod>(&pod.0)?));
+        let nodes = nodes.into_iter().filter_map(|node| NodeInfo::of(&typed::<Node>(&node.0)?));
+        let pods = pods.into_iter().filter_map(|pod| PodInfo::of(&typed::<Pod>(&pod.0)?));
         Ok(Self { nodes: nodes.map(Arc::new).collect(), pods: pods.map(Arc::new).collect() })
     }
 
     /// Loads an engine with the pods to place and the pods that already consume capacity.
-    fn feed(&self, is_free: &dyn Fn(&PodFacts) -> bool, may_empty: bool) -> LoadedEngine {
+    fn load_engine(&self, is_free: &dyn Fn(&PodInfo) -> bool, may_empty: bool) -> LoadedEngine {
         let nodes = self.nodes.iter().map(|node| (engine_name(&node.name), node.name.clone())).collect();
         let mut fed = LoadedEngine { engine: Engine::new(), pods: BTreeMap::new(), nodes };
         self.nodes.iter().for_each(|node| fed.engine.set_host(host(node, may_empty)));
@@ -237,7 +237,7 @@ impl Snapshot {
             has_avoided_nodes: self.nodes.iter().any(|node| node.is_avoided),
             by_namespace: BTreeMap::new(),
         };
-        let mut services: BTreeMap<ServiceName, Vec<&Arc<PodFacts>>> = BTreeMap::new();
+        let mut services: BTreeMap<ServiceName, Vec<&Arc<PodInfo>>> = BTreeMap::new();
         for pod in self.pods.iter().filter(|pod| is_free(pod) || pod.place().is_some()) {
             services.entry(service_of(pod)).or_default().push(pod);
             replica_context
@@ -268,7 +268,7 @@ impl Snapshot {
     ///
     /// kube-scheduler cannot catch a `maxSkew` violation here: it only compares domains that match the pod's node affinity, which we narrow
     /// to one. So the engine must count exactly the pods that kube-scheduler would.
-    fn obstacle(&self, pod: &PodFacts) -> Option<&'static str> {
+    fn unsupported_reason(&self, pod: &PodInfo) -> Option<&'static str> {
         let differs = |selector| {
             let mut others =
                 self.pods.iter().filter(|other| other.id.namespace == pod.id.namespace && !other.is_terminating);
@@ -282,12 +282,12 @@ impl Snapshot {
 
     /// Places the gated pods together. The decisions are in the order in which kube-scheduler should see the pods.
     pub(crate) fn decide(&self) -> Vec<Decision> {
-        let is_waiting = |pod: &PodFacts| pod.is_gated && !pod.is_terminating;
+        let is_waiting = |pod: &PodInfo| pod.is_gated && !pod.is_terminating;
         let waiting = self.pods.iter().filter(|pod| is_waiting(pod));
         let obstacles: BTreeMap<&str, &str> =
-            waiting.filter_map(|pod| Some((pod.uid.as_str(), self.obstacle(pod)?))).collect();
-        let is_free = |pod: &PodFacts| is_waiting(pod) && !obstacles.contains_key(pod.uid.as_str());
-        let LoadedEngine { mut engine, pods, nodes } = self.feed(&is_free, false);
+            waiting.filter_map(|pod| Some((pod.uid.as_str(), self.unsupported_reason(pod)?))).collect();
+        let is_free = |pod: &PodInfo| is_waiting(pod) && !obstacles.contains_key(pod.uid.as_str());
+        let LoadedEngine { mut engine, pods, nodes } = self.load_engine(&is_free, false);
         // The search must not undo a rebalancing, which has looked at more than these pods.
         let free = self.pods.iter().filter(|pod| is_free(pod));
         let count = if free.clone().any(|pod| pod.move_to.is_some()) { 0 } else { free.count() as u64 };
@@ -300,7 +300,7 @@ impl Snapshot {
             engine.solve()
         };
         let mut decisions: BTreeMap<String, Decision> = BTreeMap::new();
-        let mut decide = |pod: &Arc<PodFacts>, node: Option<String>, reason: String| {
+        let mut decide = |pod: &Arc<PodInfo>, node: Option<String>, reason: String| {
             let may_wait = node.is_none() && is_free(pod) && !pod.constraints.near.is_empty();
             decisions.extend(
                 is_waiting(pod).then(|| (pod.uid.clone(), Decision { pod: Arc::clone(pod), node, reason, may_wait })),
@@ -333,9 +333,9 @@ impl Snapshot {
     }
 
     /// Explains the pods of a service or controller, from the oldest to the newest.
-    pub fn explain(&self, namespace: &str, group: &str) -> Vec<(Arc<PodFacts>, Explanation)> {
-        let is_free = |pod: &PodFacts| pod.id.namespace == namespace && pod.group == group && !pod.is_terminating;
-        let LoadedEngine { mut engine, pods, .. } = self.feed(&is_free, false);
+    pub fn explain(&self, namespace: &str, group: &str) -> Vec<(Arc<PodInfo>, Explanation)> {
+        let is_free = |pod: &PodInfo| pod.id.namespace == namespace && pod.group == group && !pod.is_terminating;
+        let LoadedEngine { mut engine, pods, .. } = self.load_engine(&is_free, false);
         let explanations =
             engine.explain_service(&ServiceName::new(Some(&engine_name(namespace)), &engine_name(group)));
         let explained = explanations.into_iter().map(|mut explanation| {
@@ -353,15 +353,15 @@ impl Snapshot {
     }
 
     /// Searches for a better layout of the pods that the Icefield scheduler has placed or could have.
-    pub fn improve(&self, is_in_scope: &dyn Fn(&PodFacts) -> bool, effort: &Effort<'_>) -> (Improvement, Vec<Move>) {
+    pub fn improve(&self, is_in_scope: &dyn Fn(&PodInfo) -> bool, effort: &Effort<'_>) -> (Improvement, Vec<Move>) {
         let unsupported: BTreeSet<&str> =
-            self.pods.iter().filter(|pod| self.obstacle(pod).is_some()).map(|pod| pod.uid.as_str()).collect();
-        let is_free = |pod: &PodFacts| {
+            self.pods.iter().filter(|pod| self.unsupported_reason(pod).is_some()).map(|pod| pod.uid.as_str()).collect();
+        let is_free = |pod: &PodInfo| {
             let is_managed = pod.reason.is_some() || pod.labels.contains_key(keys::PLACEMENT);
             let is_movable = pod.is_replaceable() && !pod.is_terminating && !unsupported.contains(pod.uid.as_str());
             is_managed && is_movable && pod.node.is_some() && is_in_scope(pod)
         };
-        let LoadedEngine { mut engine, pods, nodes } = self.feed(&is_free, true);
+        let LoadedEngine { mut engine, pods, nodes } = self.load_engine(&is_free, true);
         let mut improvement = engine.improve(effort, &mut |_| {});
         let moves = improvement.changes.drain(..).filter_map(|change| {
             let (ChangeKind::Move { to, .. }, pod) = (change.kind, &pods[&change.replica]) else { return None };

@@ -10,7 +10,7 @@ pub const RISK: &str = "icefield.dev/risk";
 
 /// The node fields relevant to scheduling.
 #[derive(Debug, Clone, PartialEq)]
-pub struct NodeFacts {
+pub struct NodeInfo {
     pub(crate) name: String,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) allocatable: Amounts,
@@ -23,7 +23,7 @@ pub struct NodeFacts {
     pub(super) is_failing: bool,
 }
 
-impl NodeFacts {
+impl NodeInfo {
     /// Reads a node.
     pub fn of(node: &Node) -> Option<Self> {
         let spec = node.spec.clone().unwrap_or_default();

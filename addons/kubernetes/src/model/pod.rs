@@ -5,7 +5,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::constraints::Constraints;
 use super::{CHOSEN_NODE, MOVE_TO, REASON};
-use crate::manifests::quantity::{parse_cpu, parse_whole};
+use crate::manifests::quantity::{parse_cpu, parse_integer};
 use crate::manifests::{ObjectId, keys};
 
 /// Quantities by resource name: millicores for `cpu`, otherwise bytes or a count.
@@ -13,7 +13,7 @@ pub(super) type Amounts = BTreeMap<String, u64>;
 
 /// The pod fields relevant to scheduling.
 #[derive(Debug, Clone, PartialEq)]
-pub struct PodFacts {
+pub struct PodInfo {
     /// The kind, the namespace and the name.
     pub id: ObjectId,
     /// The UID.
@@ -48,7 +48,7 @@ pub struct PodFacts {
 
 pub(super) fn amounts(quantities: Option<&BTreeMap<String, Quantity>>) -> Amounts {
     let amount = |(name, Quantity(text)): (&String, &Quantity)| {
-        let amount = if name == "cpu" { parse_cpu(text).map(|cpu| cpu.millis()) } else { parse_whole(text) };
+        let amount = if name == "cpu" { parse_cpu(text).map(|cpu| cpu.millis()) } else { parse_integer(text) };
         (name.clone(), amount.unwrap_or(icefield_spec::Amount::MAX))
     };
     quantities.into_iter().flatten().map(amount).collect()
@@ -83,7 +83,7 @@ fn requests(spec: &PodSpec) -> Amounts {
     running
 }
 
-impl PodFacts {
+impl PodInfo {
     /// Reads a pod. Returns `None` if it has terminated.
     pub fn of(pod: &Pod) -> Option<Self> {
         let meta = &pod.metadata;

@@ -2,32 +2,32 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn node(name: &str, zone: &str, more: &Value) -> Arc<NodeFacts> {
+fn node(name: &str, zone: &str, more: &Value) -> Arc<NodeInfo> {
     let labels = json!({ "zone": zone, keys::HOSTNAME: name });
     let status = json!({ "allocatable": { "cpu": "2", "memory": "4Gi", "pods": "110" }, "conditions": [{ "type": "Ready", "status": "True" }] });
     let metadata = json!({ "name": name, "labels": labels, "annotations": more["annotations"] });
     Arc::new(
-        NodeFacts::of(&typed(&json!({ "metadata": metadata, "spec": more["spec"], "status": status })).unwrap())
+        NodeInfo::of(&typed(&json!({ "metadata": metadata, "spec": more["spec"], "status": status })).unwrap())
             .unwrap(),
     )
 }
 
 /// Returns a pod of the service that its name begins with. It is gated unless `spec` has a node.
-fn pod(name: &str, cpu: &str, mut spec: Value) -> Arc<PodFacts> {
+fn pod(name: &str, cpu: &str, mut spec: Value) -> Arc<PodInfo> {
     spec["containers"] = json!([{ "name": "c", "resources": { "requests": { "cpu": cpu } } }]);
     if spec["nodeName"].is_null() {
         spec["schedulingGates"] = json!([{ "name": keys::PLACEMENT }]);
     }
     let labels = json!({ keys::SERVICE: name.split('-').next() });
     let metadata = json!({ "name": name, "namespace": "shop", "uid": name, "labels": labels });
-    Arc::new(PodFacts::of(&typed(&json!({ "metadata": metadata, "spec": spec })).unwrap()).unwrap())
+    Arc::new(PodInfo::of(&typed(&json!({ "metadata": metadata, "spec": spec })).unwrap()).unwrap())
 }
 
-fn two_nodes() -> Vec<Arc<NodeFacts>> {
+fn two_nodes() -> Vec<Arc<NodeInfo>> {
     vec![node("ip-1.ec2.internal", "a", &json!({})), node("n2", "b", &json!({}))]
 }
 
-fn decide(nodes: Vec<Arc<NodeFacts>>, pods: Vec<Arc<PodFacts>>) -> Vec<String> {
+fn decide(nodes: Vec<Arc<NodeInfo>>, pods: Vec<Arc<PodInfo>>) -> Vec<String> {
     let decisions = Snapshot { nodes, pods }.decide().into_iter();
     decisions
         .map(|decision| format!("{}: {}", decision.pod.id.name, decision.node.unwrap_or(decision.reason)))

@@ -118,7 +118,7 @@ fn read(file: &QasmFile) -> Result<Program, CommandError> {
 }
 
 /// The entry point of the worker process that [`read`] spawns.
-pub(super) fn read_for_parent() -> Result<u8, CommandError> {
+pub(super) fn run_parse_worker() -> Result<u8, CommandError> {
     let file: QasmFile = serde_json::from_reader(std::io::stdin().lock()).map_err(std::io::Error::from)?;
     serde_json::to_writer(std::io::BufWriter::new(std::io::stdout().lock()), &Program::read(&file))
         .map_err(std::io::Error::from)?;

@@ -45,7 +45,7 @@ pub(super) enum Locality {
     /// Their nodes must share the value of this label.
     Within(String),
     /// They prefer this label and value, and go elsewhere if a lost node leaves no capacity there.
-    Preferably(String, String),
+    Preferred(String, String),
 }
 
 /// A run whose shape is yet to be chosen.
@@ -57,7 +57,7 @@ pub(super) struct Draft {
     /// The spec with one replica.
     spec: Spec,
     /// The task as JSON, unless it is in the package.
-    small_task: Option<Vec<u8>>,
+    inline_task: Option<Vec<u8>>,
 }
 
 impl Draft {
@@ -84,7 +84,7 @@ impl Draft {
 
         // Runs whose task fits in a secret all have the same package, so the program is uploaded and stored only once.
         let json = serde_json::to_vec(task).map_err(std::io::Error::from)?;
-        let (package, small_task) = if json.len() <= SecretValue::MAX_BYTES {
+        let (package, inline_task) = if json.len() <= SecretValue::MAX_BYTES {
             (package::pack(None)?, Some(json))
         } else {
             (package::pack(Some(&json))?, None)
@@ -101,7 +101,7 @@ impl Draft {
             .insert(name.clone(), Service { namespace: Some(namespace.clone()), rules, ..Service::new(1, unit) });
 
         let repository = RepositoryName { team: namespace, name: Some(short.clone()) };
-        Ok(Self { name, stack: StackName { repository, branch: None }, short, spec, small_task })
+        Ok(Self { name, stack: StackName { repository, branch: None }, short, spec, inline_task })
     }
 
     /// Returns the request that declares the run, without its secrets, so that it can be planned before they exist.
@@ -126,7 +126,7 @@ impl Draft {
                 Locality::Within(label) => {
                     service.rules.affinity = vec![Affinity { service: self.name.clone(), label }]
                 }
-                Locality::Preferably(label, value) => service.rules.prefer = vec![Prefer { label, value, weight: 100 }],
+                Locality::Preferred(label, value) => service.rules.prefer = vec![Prefer { label, value, weight: 100 }],
             }
         }
         let stack = Some(Stack::new(self.stack.clone()));
@@ -141,7 +141,7 @@ impl Draft {
     /// Starts the run, whose package has been uploaded.
     pub(super) async fn apply(&self, client: &Client, shape: &Shape) -> Result<(), CommandError> {
         let mut files = BTreeMap::new();
-        if let Some(task) = &self.small_task {
+        if let Some(task) = &self.inline_task {
             files.insert(Task::FILE.to_owned(), self.secret_file(client, Task::FILE, task.clone()).await?);
         }
         if shape.replicas > 1 {

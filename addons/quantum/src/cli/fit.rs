@@ -22,11 +22,11 @@ struct ShapeSearch<'a> {
     /// The labels to try in turn; `None` stands for any nodes.
     labels: Vec<Option<String>>,
     /// True if the locality label is a hard requirement.
-    is_demanded: bool,
+    is_label_required: bool,
     /// The namespace's memory quota. The servers reject a larger replica without planning.
     quota: Option<Bytes>,
     /// The rules that have rejected the first shape that was planned.
-    obstacles: Vec<UnplacedReason>,
+    unplaced_reasons: Vec<UnplacedReason>,
 }
 
 /// Returns the shape with the fewest and nearest replicas that the cluster has capacity for, and the node of each replica.
@@ -64,12 +64,12 @@ pub(super) async fn choose(
     let spec = applied_spec(client).await?;
     let quota = draft.name.namespace().and_then(|namespace| spec.namespaces.get(namespace)?.memory);
     let mut fitting =
-        ShapeSearch { client, draft, task, nodes, labels, is_demanded: within.is_some(), quota, obstacles: Vec::new() };
+        ShapeSearch { client, draft, task, nodes, labels, is_label_required: within.is_some(), quota, unplaced_reasons: Vec::new() };
     let counts = task.replica_counts(qubits).filter(|count| replicas.is_none_or(|replicas| replicas == *count));
     match fitting.first(qubits, counts).await? {
         Some(found) => Ok(found),
         None => {
-            let mut error = fitting.refusal(replicas).await?;
+            let mut error = fitting.capacity_error(replicas).await?;
             if spec.services.keys().any(|name| is_run(&spec, name)) {
                 error = error.hint(
                     "other runs hold their resources until their results are fetched; see `icefield quantum list`",
@@ -112,14 +112,14 @@ impl ShapeSearch<'_> {
                 let nodes = match self.plan(&shape).await? {
                     Ok(nodes) => nodes,
                     Err(reasons) => {
-                        if self.obstacles.is_empty() && at == last {
-                            self.obstacles = reasons;
+                        if self.unplaced_reasons.is_empty() && at == last {
+                            self.unplaced_reasons = reasons;
                         }
                         continue;
                     }
                 };
                 let Some(label) = within else { return Ok(Some((shape, nodes))) };
-                if self.is_demanded {
+                if self.is_label_required {
                     return Ok(Some((shape, nodes)));
                 }
                 // On a single node, no checkpoint would outlive it.
@@ -128,7 +128,7 @@ impl ShapeSearch<'_> {
                     .iter()
                     .find(|own| nodes.first() == Some(&own.name) && nodes.iter().any(|node| *node != own.name));
                 let Some(value) = first.and_then(|node| node.labels.get(&label)).cloned() else { continue };
-                let shape = Shape { locality: Locality::Preferably(label, value), ..shape };
+                let shape = Shape { locality: Locality::Preferred(label, value), ..shape };
                 if let Ok(nodes) = self.plan(&shape).await? {
                     return Ok(Some((shape, nodes)));
                 }
@@ -147,9 +147,9 @@ impl ShapeSearch<'_> {
     }
 
     /// Explains that the circuit does not fit, and finds the maximum number of qubits that would.
-    async fn refusal(mut self, replicas: Option<u32>) -> Result<CommandError, CommandError> {
+    async fn capacity_error(mut self, replicas: Option<u32>) -> Result<CommandError, CommandError> {
         let task = self.task;
-        let obstacles = std::mem::take(&mut self.obstacles);
+        let unplaced_reasons = std::mem::take(&mut self.unplaced_reasons);
         let qubits = task.program().qubits;
         let mut fits = 0;
         let mut too_many = qubits + usize::from(replicas.is_some());
@@ -174,7 +174,7 @@ impl ShapeSearch<'_> {
         if let Some(quota) = self.quota {
             error = error.cause(format!("the quota of your namespace is {}", memory(quota.get().into())));
         }
-        for UnplacedReason { rule, nodes, .. } in obstacles {
+        for UnplacedReason { rule, nodes, .. } in unplaced_reasons {
             error = error.cause(format!("{rule} rules out {}", count(nodes, "node")));
         }
         Ok(match (fits, task.method()) {

@@ -133,7 +133,7 @@ fn run(cluster: &ClusterArgs, arguments: QuantumArgs) -> Result<u8, CommandError
             runtime.block_on(async {
                 let run = declare::find(&applied_spec(client).await?, &run)?;
                 let end = follow::until_finished(client, &run).await?;
-                conclude(client, &run, end, json.json).await
+                print_and_remove(client, &run, end, json.json).await
             })
         }),
         QuantumCommand::Stop { run } => on_cluster(&|runtime, client| {
@@ -144,7 +144,7 @@ fn run(cluster: &ClusterArgs, arguments: QuantumArgs) -> Result<u8, CommandError
             })
         }),
         QuantumCommand::Stage => output::json(&Stage::of(".".as_ref())).map(|()| 0),
-        QuantumCommand::Read => circuit::read_for_parent(),
+        QuantumCommand::Read => circuit::run_parse_worker(),
         QuantumCommand::Replica => replica::run(),
         QuantumCommand::Propose(arguments) => {
             on_cluster(&|runtime, client| runtime.block_on(propose::run(client, &arguments)))
@@ -208,7 +208,7 @@ async fn start(client: &Client, task: &Task, arguments: &RunArgs) -> Result<u8, 
     }
     let signalled = futures_util::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv())));
     tokio::select! {
-        end = follow::until_finished(client, run) => conclude(client, run, end?, arguments.json.json).await,
+        end = follow::until_finished(client, run) => print_and_remove(client, run, end?, arguments.json.json).await,
         _ = signalled => {
             declare::remove(client, run).await?;
             output::print_to_stderr(&format!("\n{run} is stopped\n"));
@@ -218,7 +218,7 @@ async fn start(client: &Client, task: &Task, arguments: &RunArgs) -> Result<u8, 
 }
 
 /// Prints a run's outcome before removing it, so that the results survive an output error.
-async fn conclude(client: &Client, run: &ServiceName, end: RunState, json: bool) -> Result<u8, CommandError> {
+async fn print_and_remove(client: &Client, run: &ServiceName, end: RunState, json: bool) -> Result<u8, CommandError> {
     let result = match end {
         RunState::Done(outcome) => print(&outcome, json).map(|()| Ok(0))?,
         RunState::Failed(reason) => Err(CommandError::new(format!("the run has failed: {reason}"))),

@@ -12,10 +12,10 @@ use icefield_spec::{Bytes, Name, ServiceName, Spec};
 use crate::{ControlFlow, Outcome, Progress, RunState, Stage, Task};
 
 /// The maximum number of rows of a histogram.
-const ROWS: usize = 32;
+const MAX_ROWS: usize = 32;
 
 /// The length of the longest bar.
-const BAR: u64 = 40;
+const MAX_BAR_WIDTH: u64 = 40;
 
 /// Formats a memory size with at most three digits.
 pub(super) fn memory(bytes: u128) -> String {
@@ -133,11 +133,11 @@ fn histogram(heading: &str, counts: &BTreeMap<String, u64>) -> String {
     let total = sum(&rows).max(1);
     let most = counts.values().copied().max().unwrap_or(0).max(1);
     rows.sort_by_key(|(_, shots)| Reverse(*shots));
-    let others = rows.split_off(ROWS.min(rows.len()));
+    let others = rows.split_off(MAX_ROWS.min(rows.len()));
     rows.sort();
     let mut table = Table::new([heading, "SHOTS", "SHARE", ""]);
     for (bits, shots) in rows {
-        let bar = "█".repeat((u128::from(shots) * u128::from(BAR)).div_ceil(most.into()) as usize);
+        let bar = "█".repeat((u128::from(shots) * u128::from(MAX_BAR_WIDTH)).div_ceil(most.into()) as usize);
         let share = format!("{:5.1} %", 100.0 * shots as f64 / total as f64);
         table.row([bits.clone(), format!("{shots:5}"), share, style(bar).cyan().to_string()]);
     }
@@ -195,6 +195,6 @@ mod tests {
         let text = console::strip_ansi_codes(&histogram("c", &counts)).into_owned();
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[1], format!("001000      9    1.1 %  {}", "█".repeat(9)));
-        assert_eq!(lines[ROWS + 1], "… and 8 rarer results with 36 shots; --json has all");
+        assert_eq!(lines[MAX_ROWS + 1], "… and 8 rarer results with 36 shots; --json has all");
     }
 }

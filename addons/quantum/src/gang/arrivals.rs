@@ -43,12 +43,12 @@ impl IncomingConnections {
             if handshakes.len() >= MAX_HANDSHAKES {
                 handshakes.pop_front().inspect(|oldest| oldest.abort());
             }
-            let greeting = Arc::clone(&self).greet(socket, acceptor.clone(), size);
+            let greeting = Arc::clone(&self).read_handshake(socket, acceptor.clone(), size);
             handshakes.push_back(tokio::spawn(tokio::time::timeout(HANDSHAKE_TIMEOUT, greeting)));
         }
     }
 
-    async fn greet(self: Arc<Self>, socket: TcpStream, acceptor: TlsAcceptor, size: usize) -> io::Result<()> {
+    async fn read_handshake(self: Arc<Self>, socket: TcpStream, acceptor: TlsAcceptor, size: usize) -> io::Result<()> {
         configure(&socket)?;
         let mut stream = Stream::from(acceptor.accept(socket).await?);
         let rank = stream.read_u32().await? as usize;

@@ -32,7 +32,7 @@ pub(crate) struct Links {
 
 impl Links {
     /// Creates the links of a run with one replica.
-    pub(crate) fn alone() -> Self {
+    pub(crate) fn single_replica() -> Self {
         let (sent, nanoseconds) = Default::default();
         Self { rank: 0, node: 0, others: Vec::new(), driver: None, watcher: None, sent, nanoseconds }
     }

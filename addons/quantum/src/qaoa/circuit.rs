@@ -6,7 +6,7 @@ use prism_q::{Circuit, Gate, StatevectorBackend};
 /// The scale of the first angles, in radians. It is the time step of the annealing that they imitate.
 const RAMP: f64 = 0.75;
 /// The optimiser's initial step size, in radians.
-const FIRST_STRIDE: f64 = 0.2;
+const INITIAL_STEP_SIZE: f64 = 0.2;
 
 /// The quantum approximate optimisation algorithm (Farhi, Goldstone and Gutmann 2014), run on a simulated state vector.
 ///
@@ -49,7 +49,7 @@ impl QaoaCircuit {
         let mut best = simulate(model, &self.angles, &energies)?;
         let directions = 4 * self.angles.len();
         let mut direction = random.below(directions);
-        let mut stride = FIRST_STRIDE;
+        let mut stride = INITIAL_STEP_SIZE;
         let mut failures = 0;
         for _ in 0..self.trials {
             if stop() {

@@ -14,7 +14,7 @@ use super::lexer::{Token, find, group, items};
 use super::lower::{Lowering, Scope};
 
 /// The offset added to an out-of-bounds alias index, so that it is also out of bounds for the register.
-pub(super) const BEYOND: usize = 1 << 30;
+pub(super) const OUT_OF_BOUNDS_OFFSET: usize = 1 << 30;
 
 /// The maximum number of tokens in a statement once its aliases are replaced.
 const MAX_LEN: usize = 1 << 20;
@@ -50,7 +50,7 @@ impl Alias {
                 [at.with("0")].into_iter().chain(members.iter().enumerate().flat_map(term)).collect()
             }
         };
-        at.quote(&format!("§ + {BEYOND} * int((§) >= § || (§) < -§)"), &[&inside, index, length, index, length])
+        at.quote(&format!("§ + {OUT_OF_BOUNDS_OFFSET} * int((§) >= § || (§) < -§)"), &[&inside, index, length, index, length])
     }
 
     /// Returns the part of the register that `ALIAS[index]` stands for, as it is written between brackets.
@@ -151,7 +151,7 @@ impl Lowering<'_> {
     pub(super) fn width_check(&self, alias: &Token, width: &[Token]) -> Result<Vec<Token>, QasmError> {
         match self.aliases.get(&alias.text) {
             Some(own) => self.without_aliases(
-                alias.quote(&format!("§[{BEYOND} * int((§) != §)]"), &[from_ref(alias), width, &own.length]),
+                alias.quote(&format!("§[{OUT_OF_BOUNDS_OFFSET} * int((§) != §)]"), &[from_ref(alias), width, &own.length]),
             ),
             None if self.physical.contains_key(&alias.text) => self.without_aliases(vec![alias.clone()]),
             // The slice from the last declared qubit to the last given one.

@@ -76,7 +76,7 @@ impl Lowering<'_> {
     }
 
     /// Writes `return VALUE`.
-    pub(super) fn leave(&mut self, tokens: &[Token], scope: &Scope) -> Result<(), QasmError> {
+    pub(super) fn lower_return(&mut self, tokens: &[Token], scope: &Scope) -> Result<(), QasmError> {
         let keyword = &tokens[0];
         let caller = scope.caller.as_ref().ok_or_else(|| keyword.error("`return` outside of a subroutine"))?;
         if caller.is_in_loop {

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use super::QasmError;
-use super::lexer::{Token, find, items, spell};
+use super::lexer::{Token, find, items, to_source};
 use super::statement::Statement;
 
 /// The gates of `qelib1.inc` that the library lacks.
@@ -56,6 +56,6 @@ pub(super) fn repeated_operand(tokens: &[Token]) -> Option<QasmError> {
     let name = find(head, "[").unwrap_or(head.len()).checked_sub(1)?;
     operands[0] = &head[name - usize::from(name > 0 && head[name - 1].is("$"))..];
     let mut seen = BTreeSet::new();
-    let repeated = operands.into_iter().find(|operand| !seen.insert(spell(operand)))?;
-    Some(repeated[0].error(format!("a gate on {} and itself is not unitary", spell(repeated))))
+    let repeated = operands.into_iter().find(|operand| !seen.insert(to_source(operand)))?;
+    Some(repeated[0].error(format!("a gate on {} and itself is not unitary", to_source(repeated))))
 }

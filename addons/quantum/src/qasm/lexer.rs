@@ -175,7 +175,7 @@ pub(super) fn find(tokens: &[Token], symbol: &str) -> Option<usize> {
 }
 
 /// Returns tokens as they were written, on one line.
-pub(super) fn spell(tokens: &[Token]) -> String {
+pub(super) fn to_source(tokens: &[Token]) -> String {
     let spaced =
         |(at, token): (usize, &Token)| format!("{}{}", if token.spaced && at > 0 { " " } else { "" }, token.text);
     tokens.iter().enumerate().map(spaced).collect()

@@ -129,7 +129,7 @@ impl Lowering<'_> {
                 self.externs.extend(tokens.get(1).map(|name| Rc::clone(&name.text)));
                 return Ok(());
             }
-            "return" => return self.leave(tokens, scope),
+            "return" => return self.lower_return(tokens, scope),
             "opaque" => return Err(tokens[0].error("an opaque gate has no definition, so it cannot be simulated")),
             _ if tokens[0].is_pragma() => {
                 self.write(tokens.to_vec());

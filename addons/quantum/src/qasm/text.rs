@@ -5,8 +5,8 @@ use prism_q::circuit::openqasm::parse_dynamic;
 use prism_q::{DynamicProgram, PrismError};
 
 use super::QasmError;
-use super::aliases::BEYOND;
-use super::lexer::{Position, Token, spell};
+use super::aliases::OUT_OF_BOUNDS_OFFSET;
+use super::lexer::{Position, Token, to_source};
 use crate::Register;
 
 /// The separator between a local variable's name and its unique suffix.
@@ -68,7 +68,7 @@ impl Lowered {
             text.push_str(&token.text);
             after_pragma = token.is_pragma();
         }
-        Self { text, warnings, file: file.display().to_string(), origins, constants: spell(constants), registers }
+        Self { text, warnings, file: file.display().to_string(), origins, constants: to_source(constants), registers }
     }
 
     /// Parses the text with the library.
@@ -89,7 +89,7 @@ impl Lowered {
         let mut results = Vec::new();
         let mut offset = 0;
         for register in &self.registers {
-            let written = register.width.as_deref().map_or_else(|| "1".to_owned(), spell);
+            let written = register.width.as_deref().map_or_else(|| "1".to_owned(), to_source);
             let width = match written.parse().ok().or_else(|| widths.get(&written).copied()) {
                 Some(width) => width,
                 None => self.evaluate_width(&written)?,
@@ -104,7 +104,7 @@ impl Lowered {
 
     fn evaluate_width(&self, width: &str) -> Result<usize, QasmError> {
         let program = parse_dynamic(&format!("{} bit[{width}] {WIDTH_CHECK};", self.constants));
-        let problem = |_| self.error(format!("the width `{}` of a register is not a constant", with_own_names(width)));
+        let problem = |_| self.error(format!("the width `{}` of a register is not a constant", demangle_names(width)));
         program.map(|program| program.num_classical_bits()).map_err(problem)
     }
 
@@ -129,7 +129,7 @@ impl Lowered {
             }
             PrismError::UnsupportedConstruct { line, construct } => (*line, format!("not supported: {construct}")),
             PrismError::InvalidQubit { index, .. } | PrismError::InvalidClassicalBit { index, .. }
-                if *index >= BEYOND / 2 =>
+                if *index >= OUT_OF_BOUNDS_OFFSET / 2 =>
             {
                 (
                     self.first_line_with(error),
@@ -138,7 +138,7 @@ impl Lowered {
             }
             other => (self.first_line_with(other), without_line(&other.to_string())),
         };
-        let message = with_own_names(&message);
+        let message = demangle_names(&message);
         let hint = HINTS.iter().find(|(part, _)| message.contains(part)).map(|(_, hint)| (*hint).to_owned());
         let place = self.origins.get(line.wrapping_sub(1)).map_or_else(|| self.file.clone(), Position::to_string);
         QasmError { place, message, hint }
@@ -161,7 +161,7 @@ fn is_wrong_width(message: &str) -> bool {
 }
 
 /// Strips the generated suffixes from the names in a message.
-fn with_own_names(message: &str) -> String {
+fn demangle_names(message: &str) -> String {
     let mut parts = message.split(LOCAL);
     let first = parts.next();
     first.into_iter().chain(parts.map(|part| part.trim_start_matches(|c: char| c.is_ascii_digit()))).collect()

@@ -8,7 +8,7 @@ use super::lexer::{Token, after_group, find, group};
 use super::lower::Lowering;
 
 /// The tokens that end the right operand of a shift.
-const LOOSER: [&str; 13] = ["<", ">", "=", "!", "&", "|", "^", ",", ";", ":", ")", "]", "}"];
+const LOWER_PRECEDENCE: [&str; 13] = ["<", ">", "=", "!", "&", "|", "^", ",", ";", ":", ")", "]", "}"];
 
 impl Lowering<'_> {
     /// Puts a cast to the operand's type around each `~` and `<<`.
@@ -31,7 +31,7 @@ impl Lowering<'_> {
                 && begins_left_operand(&tokens, start)
             {
                 end += 2;
-                while tokens.get(end).is_some_and(|token| !token.is_any(&LOOSER)) {
+                while tokens.get(end).is_some_and(|token| !token.is_any(&LOWER_PRECEDENCE)) {
                     end = after_group(&tokens, end).unwrap_or(end + 1);
                 }
                 if shift == "<" {

@@ -46,10 +46,10 @@ pub enum SimulationError {
     },
     /// The library has rejected the circuit.
     #[error(transparent)]
-    Refused(PrismError),
+    Rejected(PrismError),
     /// The library has panicked with this message.
     #[error("the simulator has crashed: {0}")]
-    Crashed(String),
+    Panicked(String),
 }
 
 impl From<PrismError> for SimulationError {
@@ -59,7 +59,7 @@ impl From<PrismError> for SimulationError {
                 let unit = limit.resource.to_string();
                 Self::TooLarge { operation: limit.operation, required: limit.required, limit: limit.limit, unit }
             }
-            other => Self::Refused(other),
+            other => Self::Rejected(other),
         }
     }
 }
@@ -82,7 +82,7 @@ trait Work {
 /// # Errors
 /// See [`SimulationError`].
 pub fn simulate(task: &Task) -> Result<Outcome, SimulationError> {
-    run(task, &Arc::new(Links::alone()), None, &mut |_| {})
+    run(task, &Arc::new(Links::single_replica()), None, &mut |_| {})
 }
 
 /// Takes part in a simulation, from the newest checkpoint in the replicas' directories.
@@ -97,7 +97,7 @@ pub(crate) fn run(
             Ok(error) => SimulationError::Interrupted(*error),
             Err(other) => {
                 let text = other.downcast_ref::<&str>().copied().or(other.downcast_ref::<String>().map(String::as_str));
-                SimulationError::Crashed(text.unwrap_or("no reason reported").to_owned())
+                SimulationError::Panicked(text.unwrap_or("no reason reported").to_owned())
             }
         })
     })

@@ -173,6 +173,6 @@ impl Work for FinalVector<'_> {
 pub(super) fn expectations(observables: &[Observable], values: Vec<f64>) -> Vec<Expectation> {
     let mut values = values.into_iter();
     let expectation =
-        |own: &Observable| Expectation { observable: own.as_str().to_owned(), value: own.weigh(&mut values) };
+        |own: &Observable| Expectation { observable: own.as_str().to_owned(), value: own.weighted_sum(&mut values) };
     observables.iter().map(expectation).collect()
 }

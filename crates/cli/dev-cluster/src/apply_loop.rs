@@ -33,9 +33,9 @@ pub async fn wait_for_agents(client: &Client, nodes: &[Name]) {
 }
 
 /// Sets the secrets that were given on the command line, and waits for a leader if there is none yet.
-pub async fn set_given(client: &Client, secrets: &DevSecrets) -> Result<(), CommandError> {
+pub async fn set_provided(client: &Client, secrets: &DevSecrets) -> Result<(), CommandError> {
     let start = Instant::now();
-    while let Err(error) = secrets.set_given(client).await {
+    while let Err(error) = secrets.set_provided(client).await {
         if !error.is_transient() || start.elapsed() > TIMEOUT {
             return Err(error.into());
         }

@@ -84,7 +84,7 @@ impl DevCluster {
         }
         self.slots.save(&self.layout)?;
         for (name, port) in &peers {
-            let mut arguments = self.own("server");
+            let mut arguments = self.common_arguments("server");
             arguments.extend(["--name".into(), name.into()]);
             arguments.extend(["--listen".into(), format!("127.0.0.1:{port}").into()]);
             arguments.extend(["--data".into(), self.layout.server(name).into()]);
@@ -116,7 +116,7 @@ impl DevCluster {
         self.slots.save(&self.layout)?;
         let ports = RunningGit { ssh, http };
         let mut arguments =
-            [vec!["git".into()], self.own("serve"), git.arguments(&self.layout, ports, build)?].concat();
+            [vec!["git".into()], self.common_arguments("serve"), git.arguments(&self.layout, ports, build)?].concat();
         arguments.extend(["--server".into(), self.urls().join(",").into()]);
         let title = "git endpoint".into();
         let log = self.layout.log("git");
@@ -139,7 +139,7 @@ impl DevCluster {
         let mut specs = Vec::new();
         for name in missing {
             let (address, ports) = self.slots.node(name.as_str())?;
-            let mut arguments = self.own("agent");
+            let mut arguments = self.common_arguments("agent");
             arguments.extend(["--node".into(), name.as_str().into()]);
             arguments.extend(["--address".into(), address.to_string().into()]);
             arguments.extend(["--ports".into(), ports.to_string().into()]);
@@ -178,7 +178,7 @@ impl DevCluster {
     }
 
     /// Returns the common arguments of child processes. The token is passed in a file, because other users can read command lines.
-    fn own(&self, role: &str) -> Vec<OsString> {
+    fn common_arguments(&self, role: &str) -> Vec<OsString> {
         let parent = std::process::id().to_string();
         vec![role.into(), "--die-with-parent".into(), parent.into(), "--plain".into(), self.layout.token().into()]
     }

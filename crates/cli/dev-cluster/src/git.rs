@@ -94,7 +94,7 @@ impl DevGit {
 
 impl RunningGit {
     /// Returns the instructions for pushing to this endpoint.
-    pub fn advice(self) -> String {
+    pub fn push_instructions(self) -> String {
         format!(
             "deploy a repository:  git remote add icefield ssh://git@127.0.0.1:{}/app && git push icefield HEAD:main\n\
              or by HTTP:           http://127.0.0.1:{}/app, with `icefield dev token` as the password",

@@ -18,7 +18,7 @@ mod slots;
 mod stop;
 mod watched_files;
 
-pub use apply_loop::{apply, set_given, wait_for_agents};
+pub use apply_loop::{apply, set_provided, wait_for_agents};
 pub use cluster::DevCluster;
 pub use git::{DevGit, RunningGit};
 pub use layout::{Layout, Running, RunningNode, RunningServer};

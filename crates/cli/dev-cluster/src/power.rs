@@ -19,7 +19,7 @@ pub fn cut_power(name: &str, data: Option<&Path>, reporter: &dyn Reporter) -> Re
         .map_err(|error| CommandError::caused_by(format!("cannot write {}", marker.display()), &error))?;
     let start = Instant::now();
     // While the marker exists, the supervisor starts no new agent. One that it was just starting is killed in a later round.
-    while let Some(pid) = agent_of(&layout, name) {
+    while let Some(pid) = agent_pid(&layout, name) {
         if start.elapsed() > TIMEOUT {
             return Err(CommandError::new(format!("timed out waiting for the agent of {name} to exit")));
         }
@@ -48,7 +48,7 @@ fn kill_replicas(layout: &Layout, name: &str) -> Result<usize, CommandError> {
         .map_err(|error| CommandError::caused_by(format!("some replicas of {name} may still be running"), &error))
 }
 
-fn agent_of(layout: &Layout, name: &str) -> Option<u32> {
+fn agent_pid(layout: &Layout, name: &str) -> Option<u32> {
     layout.read_running()?.nodes.into_iter().find(|node| node.name == name)?.pid
 }
 

@@ -38,7 +38,7 @@ impl DevSecrets {
     }
 
     /// Sets the secrets that were given. It is done once, so values that a user sets later stay.
-    pub async fn set_given(&self, client: &Client) -> Result<(), ClientError> {
+    pub async fn set_provided(&self, client: &Client) -> Result<(), ClientError> {
         for ((namespace, name), value) in &self.given {
             set(client, namespace.as_ref(), name, value.clone()).await?;
         }

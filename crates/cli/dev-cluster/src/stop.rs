@@ -26,7 +26,7 @@ pub fn stop(data: Option<PathBuf>, reporter: &dyn Reporter) -> Result<(), Comman
             None => {
                 sweep(&registry, reporter);
                 reporter.info("no dev cluster is running");
-                for kept in registry.layouts().iter().filter(|layout| is_kept(layout)) {
+                for kept in registry.layouts().iter().filter(|layout| is_persistent(layout)) {
                     let data = kept.root().display();
                     reporter.info(&format!(
                         "a killed dev cluster may have left replicas running; clean up with: icefield dev --stop --data {data}"
@@ -65,14 +65,14 @@ fn end(layout: &Layout) -> Result<(), CommandError> {
 /// Cleans up after clusters with temporary data whose `icefield dev` was killed.
 pub fn sweep(registry: &Registry, reporter: &dyn Reporter) {
     for layout in registry.layouts() {
-        if !layout.is_locked() && !is_kept(&layout) {
+        if !layout.is_locked() && !is_persistent(&layout) {
             clear(registry, &layout, reporter);
         }
     }
 }
 
 /// Returns true if the user keeps the cluster's data and may start it again. Its replicas are then adopted.
-fn is_kept(layout: &Layout) -> bool {
+fn is_persistent(layout: &Layout) -> bool {
     layout.read_running().is_some_and(|running| !running.temporary)
 }
 

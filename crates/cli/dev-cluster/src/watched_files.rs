@@ -8,7 +8,7 @@ use icefield_spec::Revision;
 /// Files and directories that are polled for changes. A directory changes when an entry is added or removed.
 #[derive(Debug)]
 pub struct WatchedFiles {
-    files: Vec<(PathBuf, Option<Stamp>)>,
+    files: Vec<(PathBuf, Option<FileFingerprint>)>,
     /// The time of the next poll. Polling many files is slow, so it is rate limited.
     next: Instant,
 }
@@ -20,8 +20,8 @@ const MIN_TIME_BUDGET: Duration = Duration::from_millis(10);
 
 /// The state of a file: its modification time and its length, which are cheap to check, and a hash of its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Stamp {
-    written: SystemTime,
+struct FileFingerprint {
+    mtime: SystemTime,
     length: u64,
     content: Revision,
 }
@@ -35,7 +35,7 @@ impl WatchedFiles {
     /// Watches these files instead of the earlier ones. A file that was watched before keeps its known state, so that a change
     /// made meanwhile is not missed.
     pub fn follow(&mut self, files: impl IntoIterator<Item = PathBuf>) {
-        let known: HashMap<PathBuf, Option<Stamp>> = std::mem::take(&mut self.files).into_iter().collect();
+        let known: HashMap<PathBuf, Option<FileFingerprint>> = std::mem::take(&mut self.files).into_iter().collect();
         let seen = |file: PathBuf| {
             let before = known.get(&file).copied();
             let seen = before.unwrap_or_else(|| stamp(&file));
@@ -53,7 +53,7 @@ impl WatchedFiles {
         let mut changed = false;
         for (file, known) in &mut self.files {
             let now = match *known {
-                Some(known) if time_and_length(file) == Some((known.written, known.length)) => continue,
+                Some(known) if mtime_and_size(file) == Some((known.mtime, known.length)) => continue,
                 _ => stamp(file),
             };
             changed |= now.map(|now| now.content) != known.map(|known| known.content);
@@ -68,14 +68,14 @@ impl WatchedFiles {
 }
 
 /// Returns a file's mtime and size.
-fn time_and_length(file: &Path) -> Option<(SystemTime, u64)> {
+fn mtime_and_size(file: &Path) -> Option<(SystemTime, u64)> {
     let metadata = fs::metadata(file).ok()?;
     Some((metadata.modified().ok()?, metadata.len()))
 }
 
-fn stamp(file: &Path) -> Option<Stamp> {
+fn stamp(file: &Path) -> Option<FileFingerprint> {
     // These come first: if the file is written while it is read, the next check sees another change.
-    let (written, length) = time_and_length(file)?;
+    let (mtime, length) = mtime_and_size(file)?;
     let content = match fs::read_dir(file) {
         Ok(entries) => {
             let mut names: Vec<_> = entries.flatten().map(|entry| entry.file_name().into_encoded_bytes()).collect();
@@ -84,7 +84,7 @@ fn stamp(file: &Path) -> Option<Stamp> {
         }
         Err(_) => Revision::of(&fs::read(file).ok()?),
     };
-    Some(Stamp { written, length, content })
+    Some(FileFingerprint { mtime, length, content })
 }
 
 #[cfg(test)]

@@ -62,7 +62,7 @@ pub(crate) fn warn_if_stale(stale: Option<&Stale>) {
 
 /// Warns on stderr that the user's token expires soon.
 pub(crate) fn warn_token_expiry(ends: Timestamp) {
-    output::print_to_stderr(&render::token_end(ends, now()));
+    output::print_to_stderr(&render::token_expiry_warning(ends, now()));
 }
 
 /// Returns a client for a command that only reads, and that may accept a stale response.
@@ -85,7 +85,7 @@ fn client_for(urls: &[String]) -> Result<Client, CommandError> {
         return Ok(pinned(urls, &read_token(&token.to_string_lossy())?));
     }
     match LoginFile::load()? {
-        Some(login) if login.has(&urls) => Ok(login.client_of(urls)),
+        Some(login) if login.has(&urls) => Ok(login.client_for_servers(urls)),
         _ => {
             Err(CommandError::new("no token for this cluster")
                 .hint("log in (icefield login URL), or set ICEFIELD_TOKEN"))

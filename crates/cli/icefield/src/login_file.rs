@@ -89,16 +89,16 @@ impl LoginFile {
     /// updated.
     pub(crate) fn client(self) -> Client {
         let servers = self.servers.clone();
-        self.client_of(servers).using_known_servers()
+        self.client_for_servers(servers).using_known_servers()
     }
 
     /// Returns a client that uses only these servers of the cluster.
-    pub(crate) fn client_of(self, servers: Vec<String>) -> Client {
+    pub(crate) fn client_for_servers(self, servers: Vec<String>) -> Client {
         let token = self.token.clone();
         self.anonymous_client(servers).with_token(&token).on_token_expiry(connect::warn_token_expiry)
     }
 
-    /// Like [`Self::client_of`], without the token.
+    /// Like [`Self::client_for_servers`], without the token.
     pub(crate) fn anonymous_client(self, servers: Vec<String>) -> Client {
         let known = self.servers.clone();
         let policy = PeerPolicy { revoked: self.revoked.clone(), ..PeerPolicy::default() };

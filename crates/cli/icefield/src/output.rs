@@ -18,12 +18,12 @@ pub fn line(text: &str) -> Result<(), CommandError> {
 
 /// Writes `value` to stdout as indented JSON.
 pub fn json(value: &impl Serialize) -> Result<(), CommandError> {
-    json_text(&serde_json::to_string_pretty(value).map_err(unwritable)?)
+    json_text(&serde_json::to_string_pretty(value).map_err(serialization_error)?)
 }
 
 /// Writes `value` to stdout as JSON in one line.
 pub(crate) fn json_line(value: &impl Serialize) -> Result<(), CommandError> {
-    json_text(&serde_json::to_string(value).map_err(unwritable)?)
+    json_text(&serde_json::to_string(value).map_err(serialization_error)?)
 }
 
 /// Writes JSON text to stdout.
@@ -79,6 +79,6 @@ fn write(bytes: &[u8]) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn unwritable(error: serde_json::Error) -> CommandError {
+fn serialization_error(error: serde_json::Error) -> CommandError {
     CommandError::caused_by("cannot serialize the response as JSON", &error)
 }

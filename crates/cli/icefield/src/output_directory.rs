@@ -14,16 +14,16 @@ pub(crate) struct OutputDirectory {
 }
 
 /// The name of the file that lists the generated files.
-const LIST: &str = ".icefield-files";
+const MANIFEST_FILE: &str = ".icefield-files";
 
 impl OutputDirectory {
     /// Opens `directory` for writing. It must be new, empty, or written by an earlier run.
     pub(crate) fn open(directory: &Path) -> Result<Self, CommandError> {
-        fs::create_dir_all(directory).map_err(|error| cannot("create", directory, &error))?;
-        let before = match fs::read_to_string(directory.join(LIST)) {
+        fs::create_dir_all(directory).map_err(|error| io_error("create", directory, &error))?;
+        let before = match fs::read_to_string(directory.join(MANIFEST_FILE)) {
             Ok(list) => list.lines().filter(|path| is_within(path)).map(str::to_owned).collect(),
             Err(_) => {
-                let mut entries = fs::read_dir(directory).map_err(|error| cannot("read", directory, &error))?;
+                let mut entries = fs::read_dir(directory).map_err(|error| io_error("read", directory, &error))?;
                 if entries.next().is_some() {
                     return Err(CommandError::new(format!(
                         "{} contains files that Icefield did not generate",
@@ -32,8 +32,8 @@ impl OutputDirectory {
                     .hint("choose a new or empty directory"));
                 }
                 // The list marks the directory as Icefield's, even if this run is interrupted.
-                let list = directory.join(LIST);
-                fs::write(&list, "").map_err(|error| cannot("write", &list, &error))?;
+                let list = directory.join(MANIFEST_FILE);
+                fs::write(&list, "").map_err(|error| io_error("write", &list, &error))?;
                 BTreeSet::new()
             }
         };
@@ -59,7 +59,7 @@ impl OutputDirectory {
         let _ = fs::remove_file(&target);
         let copied =
             fs::create_dir_all(target.parent().unwrap_or(&self.directory)).and_then(|()| fs::copy(source, &target));
-        copied.map_err(|error| cannot("write", &target, &error))?;
+        copied.map_err(|error| io_error("write", &target, &error))?;
         self.now.insert(path.display().to_string());
         Ok(())
     }
@@ -88,7 +88,7 @@ impl OutputDirectory {
                 fs::create_dir_all(path.parent().unwrap_or(directory))?;
                 fs::write(&path, &file.text)
             });
-            written.map_err(|error| cannot("write", &path, &error))?;
+            written.map_err(|error| io_error("write", &path, &error))?;
             paths.push(file.path);
         }
         Ok(paths)
@@ -101,13 +101,13 @@ impl OutputDirectory {
             list.push_str(path);
             list.push('\n');
         }
-        let path = self.directory.join(LIST);
-        fs::write(&path, list).map_err(|error| cannot("write", &path, &error))?;
+        let path = self.directory.join(MANIFEST_FILE);
+        fs::write(&path, list).map_err(|error| io_error("write", &path, &error))?;
         for gone in self.before.difference(&self.now) {
             let path = self.directory.join(gone);
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    return Err(cannot("remove", &path, &error));
+                    return Err(io_error("remove", &path, &error));
                 }
                 _ => {}
             }
@@ -130,6 +130,6 @@ fn is_within(path: &str) -> bool {
     path.components().all(|component| matches!(component, std::path::Component::Normal(_)))
 }
 
-fn cannot(what: &str, path: &Path, error: &std::io::Error) -> CommandError {
+fn io_error(what: &str, path: &Path, error: &std::io::Error) -> CommandError {
     CommandError::caused_by(format!("cannot {what} {}", path.display()), error)
 }

@@ -78,7 +78,7 @@ impl Source {
     }
 
     /// Creates a source from a checked-out commit. `text`, if given, replaces the config file's contents.
-    pub(crate) fn of_commit(directory: &Path, text: Option<String>, variables: BTreeMap<String, String>) -> Self {
+    pub(crate) fn from_commit(directory: &Path, text: Option<String>, variables: BTreeMap<String, String>) -> Self {
         Self { path: directory.join(ROOT_FILE), variables, team: None, text }
     }
 
@@ -89,7 +89,7 @@ impl Source {
     }
 
     /// Sets the team context for evaluation.
-    pub(crate) fn of_team(self, team: Option<TeamContext>) -> Self {
+    pub(crate) fn with_team(self, team: Option<TeamContext>) -> Self {
         Self { team, ..self }
     }
 

@@ -85,7 +85,7 @@ impl DesiredSpecArgs {
             let mut source = Source::find(&self.source)?;
             if let Some(stack) = &mut stack {
                 let applied_spec = connect::runtime()?.block_on(applied_spec(&connect::require(cluster)?))?;
-                source = source.of_team(Some(team_context(&stack.name, applied_spec)?));
+                source = source.with_team(Some(team_context(&stack.name, applied_spec)?));
                 stack.variables = variables(&self.source.define)?;
             }
             let Evaluated { mut spec, infrastructure: own, .. } = source.load()?;

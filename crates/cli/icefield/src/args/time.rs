@@ -12,12 +12,12 @@ impl FromStr for TimeArgument {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        moment(text, &Zoned::now())
+        parse_time(text, &Zoned::now())
     }
 }
 
 /// Parses a duration ago, a time of day, a date, or a date with a time.
-fn moment(text: &str, now: &Zoned) -> Result<TimeArgument, String> {
+fn parse_time(text: &str, now: &Zoned) -> Result<TimeArgument, String> {
     let unknown =
         || format!("invalid time {text:?}: expected a value like 2h, 18:30, 2026-12-24 or \"2026-12-24 18:30\"");
     let local = |time: DateTime| time.to_zoned(now.time_zone().clone()).map_err(|_| unknown());
@@ -45,7 +45,7 @@ mod tests {
     fn parses_common_time_formats() {
         let now: Zoned = "2026-12-24T12:30:00+01:00[Europe/Berlin]".parse().unwrap();
         let read = |text: &str| {
-            let TimeArgument(found) = moment(text, &now).unwrap();
+            let TimeArgument(found) = parse_time(text, &now).unwrap();
             let found = jiff::Timestamp::from_millisecond(found.millis().try_into().unwrap()).unwrap();
             found.to_zoned(now.time_zone().clone()).strftime("%d %H:%M:%S").to_string()
         };
@@ -57,7 +57,7 @@ mod tests {
         assert_eq!(read("2026-12-22 18:30"), "22 18:30:00");
         assert_eq!(read("2026-12-24T10:00:00Z"), "24 11:00:00");
         for bad in ["", "yesterday", "-2h", "25:00", "2026-13-01", "2h ago"] {
-            assert!(moment(bad, &now).unwrap_err().contains("invalid time"), "{bad}");
+            assert!(parse_time(bad, &now).unwrap_err().contains("invalid time"), "{bad}");
         }
     }
 }

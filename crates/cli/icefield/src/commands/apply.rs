@@ -34,7 +34,7 @@ use crate::{connect, output, render};
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArgs {
     #[command(flatten)]
-    wanted: DesiredSpecArgs,
+    spec_args: DesiredSpecArgs,
     /// Skip the confirmation prompt. The apply is then rejected only if another spec was applied since planning, not if nodes were lost or
     /// replicas moved
     #[arg(short, long)]
@@ -57,32 +57,32 @@ pub(crate) struct ApplyArgs {
 impl ApplyArgs {
     pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
         let intent = Intent::Apply { yes: self.yes, follow: (!self.no_wait).then(|| self.timeout.duration()) };
-        self.wanted.delegation(&self.build, self.allow_unplaced, intent)
+        self.spec_args.delegation(&self.build, self.allow_unplaced, intent)
     }
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, CommandError> {
-    let wanted = &arguments.wanted;
-    let saved = match wanted.version {
+    let spec_args = &arguments.spec_args;
+    let saved = match spec_args.version {
         Some(_) => None,
-        None => SavedPlan::read(&wanted.source.file)?,
+        None => SavedPlan::read(&spec_args.source.file)?,
     };
     let is_saved = saved.is_some();
-    if is_saved && !(wanted.source.define.is_empty() && wanted.only.is_empty() && wanted.part.stack.is_none()) {
+    if is_saved && !(spec_args.source.define.is_empty() && spec_args.only.is_empty() && spec_args.part.stack.is_none()) {
         return Err(CommandError::new("-D, --only and --stack cannot be used with a saved plan")
             .hint("create a new plan with `icefield plan FILE … --out PLAN`"));
     }
     let ((mut request, selection), report) = match saved.map(SavedPlan::into_request) {
         Some((request, report)) => ((request, None), Some(report)),
         None => {
-            let own = wanted.request(cluster, (&arguments.build, &arguments.builders))?;
+            let own = spec_args.request(cluster, (&arguments.build, &arguments.builders))?;
             ((own.request, own.selection), None)
         }
     };
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
         let part = request.part().cloned();
-        let scope = RolloutScope { part: part.as_ref(), only: &wanted.only, allow_unplaced: arguments.allow_unplaced };
+        let scope = RolloutScope { part: part.as_ref(), only: &spec_args.only, allow_unplaced: arguments.allow_unplaced };
         let report = match report {
             Some(report) => report,
             None => client.plan(&request).await?,

@@ -69,7 +69,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &EventsArgs) -> Result<u8, C
         let mut width = 16;
         let mut dated = false;
         loop {
-            dated |= response.events.iter().any(|event| !render::is_of_day(event.at, start));
+            dated |= response.events.iter().any(|event| !render::is_same_day(event.at, start));
             width = response.events.iter().map(|event| event.subject.chars().count()).fold(width, usize::max);
             for event in &response.events {
                 if arguments.json.json {

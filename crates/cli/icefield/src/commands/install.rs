@@ -209,7 +209,7 @@ impl InstallArgs {
             return Err(CommandError::new(format!("{place} is already named {other} and cannot be renamed"))
                 .hint("omit --name"));
         }
-        let is_foreign_node = survey.node.is_some() && !self.is_of_cluster(cluster, survey, &name)?;
+        let is_foreign_node = survey.node.is_some() && !self.belongs_to_cluster(cluster, survey, &name)?;
         let retires_server = self.has_foreign_server(cluster, survey, &name)?;
         if (is_foreign_node || retires_server) && !self.rejoin {
             let role = if is_foreign_node { "node" } else { "server" };
@@ -298,7 +298,7 @@ impl InstallArgs {
     }
 
     /// Returns false if the machine is already a node of a different cluster.
-    fn is_of_cluster(&self, cluster: &ClusterArgs, survey: &HostFacts, name: &Name) -> Result<bool, CommandError> {
+    fn belongs_to_cluster(&self, cluster: &ClusterArgs, survey: &HostFacts, name: &Name) -> Result<bool, CommandError> {
         if self.new_cluster {
             return Ok(survey.server.is_some());
         }

@@ -28,7 +28,7 @@ use crate::{connect, output, render};
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
     #[command(flatten)]
-    wanted: DesiredSpecArgs,
+    spec_args: DesiredSpecArgs,
     #[command(flatten)]
     json: JsonArgs,
     /// Do not count unschedulable replicas as an error
@@ -59,13 +59,13 @@ struct PlanWithSchedule<'a> {
 
 impl PlanArgs {
     pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
-        self.wanted.delegation(&self.build, self.allow_unplaced, Intent::Plan { json: self.json.json })
+        self.spec_args.delegation(&self.build, self.allow_unplaced, Intent::Plan { json: self.json.json })
     }
 }
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, CommandError> {
-    let wanted = &arguments.wanted;
-    let needs_cluster = wanted.version.is_some() || !wanted.only.is_empty() || wanted.part.stack.is_some();
+    let spec_args = &arguments.spec_args;
+    let needs_cluster = spec_args.version.is_some() || !spec_args.only.is_empty() || spec_args.part.stack.is_some();
     let client = match arguments.offline {
         true => None,
         false if needs_cluster => Some(connect::require(cluster)?),
@@ -79,7 +79,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
         Some(client) => {
             let (request, infrastructure);
             DesiredSpec { request, selection, infrastructure } =
-                wanted.request(cluster, (&arguments.build, &arguments.builders))?;
+                spec_args.request(cluster, (&arguments.build, &arguments.builders))?;
             let schedule = schedule_of(&request.spec, &infrastructure, true)?;
             let runtime = connect::runtime()?;
             let report = runtime.block_on(client.plan(&request))?;
@@ -104,7 +104,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
         }
         // Without a cluster there is nothing to compare store paths with, so nothing needs to be built.
         None => {
-            let Evaluated { spec, infrastructure, .. } = Source::find(&wanted.source)?.load()?;
+            let Evaluated { spec, infrastructure, .. } = Source::find(&spec_args.source)?.load()?;
             let schedule = schedule_of(&spec, &infrastructure, false)?;
             (icefield_cluster::view::offline_report(&spec.resolve()).0, schedule)
         }

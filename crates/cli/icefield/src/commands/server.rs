@@ -14,7 +14,7 @@ use icefield_spec::Millis;
 
 use crate::args::clock::ChronyArgs;
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::open_files::{keep_open_files, raise_file_limit};
+use crate::open_files::{set_cloexec_on_inherited_fds, raise_file_limit};
 use crate::{connect, output};
 
 /// Runs a control plane server
@@ -97,7 +97,7 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
     if let Some(parent) = arguments.die_with_parent {
         die_with_parent(parent)?;
     }
-    keep_open_files();
+    set_cloexec_on_inherited_fds();
     log_to_stderr();
     raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers()).enable_all().build()?;

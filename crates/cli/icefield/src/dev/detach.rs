@@ -17,7 +17,7 @@ use super::session::{Options, already_running, reject_second_cluster};
 use crate::args::build::build_services;
 use crate::commands::apply::follow;
 use crate::commands::dashboard;
-use crate::open_files::keep_open_files;
+use crate::open_files::set_cloexec_on_inherited_fds;
 use crate::render::LiveText;
 use crate::{connect, output};
 
@@ -44,7 +44,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
         .map_err(|error| CommandError::caused_by(format!("cannot write {}", log.display()), &error))?;
     // Keep the log open: a failing cluster removes its directory.
     let mut written = File::open(&log)?;
-    keep_open_files();
+    set_cloexec_on_inherited_fds();
     let mut child = Command::new(icefield_command::environment::own_binary())
         .arg("dev")
         .args(arguments)
@@ -106,7 +106,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            output::line(&git.advice())?;
+            output::line(&git.push_instructions())?;
         }
         Ok(0)
     })

@@ -11,7 +11,7 @@ use icefield_command::CommandError;
 use icefield_command::paint::style;
 use icefield_dev_cluster::{
     DevCluster, DevGit, DevSecrets, Layout, MAX_AGENTS, Registry, Running, UNSET, WatchedFiles, apply, nodes_to_start,
-    remove_leftovers, set_given, skip_unrunnable, sweep, wait_for_agents,
+    remove_leftovers, set_provided, skip_unrunnable, sweep, wait_for_agents,
 };
 use icefield_nix::{Event, Target};
 use icefield_spec::Name;
@@ -163,7 +163,7 @@ impl Session<'_> {
         self.cluster.start_servers(self.options.servers)?;
         self.cluster.start_nodes(&nodes)?;
         if let Some(git) = &self.options.git {
-            self.live.note(&self.cluster.start_git(git, &self.options.build)?.advice())?;
+            self.live.note(&self.cluster.start_git(git, &self.options.build)?.push_instructions())?;
         }
         self.write_running()?;
         // The token in the address must not end up in a log.
@@ -186,7 +186,7 @@ impl Session<'_> {
         wait_for_agents(&client, &nodes).await;
         let live = &mut self.live;
         let secrets = &self.options.secrets;
-        set_given(&client, secrets).await?;
+        set_provided(&client, secrets).await?;
         let applied = apply(&client, evaluated.spec, secrets, |made| note_random_secrets(live, made)).await?.revision;
         self.follow(&client, files, TrackedApply::new(applied, start)).await
     }

@@ -146,7 +146,7 @@ pub enum Intent {
 pub const CHANGES: u8 = 2;
 
 /// Asks for confirmation unless `yes`. Fails if the user declines, or stdin is not a terminal.
-pub fn ask(yes: bool, question: &str) -> Result<(), CommandError> {
+pub fn confirm(yes: bool, question: &str) -> Result<(), CommandError> {
     if yes || confirmed(question)? { Ok(()) } else { Err(CommandError::new("not applied")) }
 }
 

@@ -23,13 +23,13 @@ pub enum Task<'a> {
         json: bool,
     },
     /// `rollout undo`, `retry` or `promote`.
-    Steer {
+    ControlRollout {
         /// The target cluster.
         on: &'a OnArgs,
         /// The service whose rollout is changed.
         service: &'a ServiceName,
         /// The requested action.
-        steering: RolloutRequest,
+        rollout_request: RolloutRequest,
         /// The timeout for following the rollout; `None` for `--no-wait`.
         timeout: Option<Duration>,
     },

@@ -60,6 +60,6 @@ fn changed_services(entry: &HistoryEntry) -> String {
 }
 
 /// Returns true if both timestamps fall on the same day in local time.
-pub(crate) fn is_of_day(one: Timestamp, other: Timestamp) -> bool {
+pub(crate) fn is_same_day(one: Timestamp, other: Timestamp) -> bool {
     time(one, "%F") == time(other, "%F")
 }

@@ -20,8 +20,8 @@ pub(crate) fn jobs(jobs: &[JobStatus]) -> String {
             last.map(|run| run.number.to_string()).unwrap_or_default(),
             own_namespace(&job.name, job.namespace.as_ref()),
             job.revision.short(),
-            last.and_then(|run| run.ended).map(moment).unwrap_or_default(),
-            job.next.map(moment).unwrap_or_default(),
+            last.and_then(|run| run.ended).map(format_timestamp).unwrap_or_default(),
+            job.next.map(format_timestamp).unwrap_or_default(),
             note.unwrap_or_default(),
         ]);
     }
@@ -42,7 +42,7 @@ pub(crate) fn job_runs<'a>(runs: impl Iterator<Item = &'a JobRun>) -> String {
                 of_run(run.outcome.map_or_else(|| style("in progress").yellow().to_string(), outcome)),
                 attempt.map(attempt_state).unwrap_or_default(),
                 attempt.and_then(|attempt| attempt.node.as_ref()).map(ToString::to_string).unwrap_or_default(),
-                attempt.map(|attempt| moment(attempt.began)).unwrap_or_default(),
+                attempt.map(|attempt| format_timestamp(attempt.began)).unwrap_or_default(),
                 attempt.and_then(|attempt| attempt.took).map(|took| took.to_string()).unwrap_or_default(),
                 note.unwrap_or_else(|| if attempt.is_none() { run.message.clone() } else { String::new() }),
             ]
@@ -83,6 +83,6 @@ fn attempt_state(attempt: &JobAttempt) -> String {
     format!("{} {state}", attempt.index)
 }
 
-fn moment(at: Timestamp) -> String {
+fn format_timestamp(at: Timestamp) -> String {
     time(at, "%Y-%m-%d %H:%M:%S")
 }

@@ -37,7 +37,7 @@ pub(crate) fn plan(report: &PlanReport) -> String {
         unplaced.entry(&replica.service).or_default().push(replica);
     }
     for (service, replicas) in unplaced {
-        let _ = writeln!(text, "{} {}", style("✗").red(), style(fits_nowhere(service, &replicas)).red());
+        let _ = writeln!(text, "{} {}", style("✗").red(), style(unschedulable_summary(service, &replicas)).red());
         for reason in &replicas[0].reasons {
             let _ = writeln!(text, "    {} excludes {}: {}", reason.rule, count(reason.nodes, "node"), reason.fix);
         }
@@ -77,7 +77,7 @@ fn fields(fields: &[FieldChange]) -> String {
     text
 }
 
-fn fits_nowhere(service: &ServiceName, replicas: &[&UnplacedReplica]) -> String {
+fn unschedulable_summary(service: &ServiceName, replicas: &[&UnplacedReplica]) -> String {
     match replicas {
         [only] => format!("{service}/{} is unschedulable", only.index),
         [first, .., last] => {

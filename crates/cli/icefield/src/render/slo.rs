@@ -15,7 +15,7 @@ pub(crate) fn slos(slos: &SloReport) -> String {
         services.row(service_row(service));
         service.objectives.iter().for_each(|objective| objectives.row(objective_row(service, objective)));
     }
-    let mut text = format!("{}\n{}", style(format!("the last {}", long(slos.window))).dim(), services.render());
+    let mut text = format!("{}\n{}", style(format!("the last {}", format_duration(slos.window))).dim(), services.render());
     if slos.services.iter().any(|service| !service.objectives.is_empty()) {
         text = format!("{text}\n{}", objectives.render());
     }
@@ -56,7 +56,7 @@ fn objective_row(service: &ServiceSlos, status: &ObjectiveStatus) -> [String; 7]
     [
         name.to_string(),
         service.service.to_string(),
-        format!("{}{within} over {}", declared.objective, long(declared.window)),
+        format!("{}{within} over {}", declared.objective, format_duration(declared.window)),
         good.map(percent).unwrap_or_default(),
         if *budget_left > 0.0 {
             format!("{}%", (budget_left * 100.0).floor())
@@ -86,7 +86,7 @@ pub(super) fn seconds(seconds: f64) -> String {
 }
 
 /// Formats a duration, using days for whole multi-day periods.
-fn long(time: Millis) -> String {
+fn format_duration(time: Millis) -> String {
     const DAY: u64 = 86_400_000;
     if time.get() > DAY && time.get().is_multiple_of(DAY) { format!("{}d", time.get() / DAY) } else { time.to_string() }
 }

@@ -32,7 +32,7 @@ struct TopReplica {
 
 /// The total resource usage of a group of replicas.
 #[derive(Debug, Default)]
-struct Sum {
+struct UsageTotals {
     replicas: usize,
     cpu: u64,
     memory: u64,
@@ -88,13 +88,13 @@ impl Top {
                 replica.restarts.to_string(),
             ]);
         }
-        table.render() + &self.silence()
+        table.render() + &self.unreachable_warning()
     }
 
     /// Renders usage totals per service and per node.
     pub(crate) fn sums(&self, known: &[NodeStatus]) -> String {
-        let mut services = BTreeMap::<&ServiceName, Sum>::new();
-        let mut nodes = BTreeMap::<&Name, Sum>::new();
+        let mut services = BTreeMap::<&ServiceName, UsageTotals>::new();
+        let mut nodes = BTreeMap::<&Name, UsageTotals>::new();
         for replica in &self.replicas {
             for sum in [services.entry(&replica.service).or_default(), nodes.entry(&replica.node).or_default()] {
                 sum.replicas += 1;
@@ -113,10 +113,10 @@ impl Top {
             let node = known.iter().find(|node| node.name == *name);
             by_node.row(sum.cells(name.to_string(), node.map(|node| (node.cpu, node.memory))));
         }
-        format!("{}\n{}{}", by_service.render(), by_node.render(), self.silence())
+        format!("{}\n{}{}", by_service.render(), by_node.render(), self.unreachable_warning())
     }
 
-    fn silence(&self) -> String {
+    fn unreachable_warning(&self) -> String {
         match self.silent.len() {
             0 => String::new(),
             number => format!("\n{} did not report usage\n", count(number as u64, "node")),
@@ -124,7 +124,7 @@ impl Top {
     }
 }
 
-impl Sum {
+impl UsageTotals {
     /// Returns the cells of a row. `capacity` is that of a node.
     fn cells(&self, name: String, capacity: Option<(Cpu, Bytes)>) -> [String; 5] {
         let cpu = Cpu::from_millis(self.cpu);

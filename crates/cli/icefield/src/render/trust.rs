@@ -83,7 +83,7 @@ pub(crate) fn user_tokens(tokens: &[UserTokenStatus], now: Timestamp) -> String 
 }
 
 /// Returns the warning for a token that expires soon.
-pub(crate) fn token_end(ends: Timestamp, now: Timestamp) -> String {
+pub(crate) fn token_expiry_warning(ends: Timestamp, now: Timestamp) -> String {
     format!(
         "{} your token expires {}, at {}; ask an admin for a new one (`icefield auth token rotate NAME`) and log in with it\n",
         style("!").yellow(),
@@ -127,7 +127,7 @@ mod tests {
         assert!(!listed(&[Some(day(190))]).contains("days"));
         assert!(listed(&[None]).contains("forever"));
         assert!(listed(&[]).contains("expired"));
-        assert!(token_end(day(100) + Millis::new(1), day(100)).contains("expires within an hour"));
-        assert!(token_end(day(100) + Millis::new(7_200_000), day(100)).contains("expires in 2 hours"));
+        assert!(token_expiry_warning(day(100) + Millis::new(1), day(100)).contains("expires within an hour"));
+        assert!(token_expiry_warning(day(100) + Millis::new(7_200_000), day(100)).contains("expires in 2 hours"));
     }
 }

@@ -24,16 +24,16 @@ pub(super) fn resolve(address: &str) -> Result<IpAddr, CommandError> {
 /// Returns the address of the agent's DNS server, if it has one.
 pub(super) fn dns_address(arguments: &AgentArgs) -> Option<SocketAddr> {
     /// A loopback address that no common resolver uses.
-    const OWN: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 77);
+    const DNS_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 77);
     if arguments.dns.is_some() || !arguments.manage_host {
         return arguments.dns;
     }
-    if let Err(error) = UdpSocket::bind((OWN, 53)) {
+    if let Err(error) = UdpSocket::bind((DNS_ADDRESS, 53)) {
         // Containers and virtual machines can use any port.
-        tracing::warn!(%error, "cannot serve DNS on {OWN}:53");
-        return Some((OWN, 8053).into());
+        tracing::warn!(%error, "cannot serve DNS on {DNS_ADDRESS}:53");
+        return Some((DNS_ADDRESS, 8053).into());
     }
-    Some((OWN, 53).into())
+    Some((DNS_ADDRESS, 53).into())
 }
 
 pub(super) fn host_config(arguments: &AgentArgs) -> Result<HostConfig, CommandError> {

@@ -25,7 +25,7 @@ use crate::args::clock::ClockArgs;
 use crate::args::guest::GuestArgs;
 use crate::connect;
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::open_files::keep_open_files;
+use crate::open_files::set_cloexec_on_inherited_fds;
 
 /// Runs the node agent, which starts and supervises replicas
 ///
@@ -158,7 +158,7 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
     if let Some(parent) = arguments.die_with_parent {
         die_with_parent(parent)?;
     }
-    keep_open_files();
+    set_cloexec_on_inherited_fds();
     log_to_stderr();
     if arguments.cluster.server.is_empty() {
         return Err(CommandError::new("no server specified").hint("pass --server URL, once for each server"));

@@ -88,7 +88,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &XdsArgs) -> Result<u8, Comm
         let spec = client.spec().await?.filter(|spec| spec.gateways().any(|(own, _)| *own == name));
         let spec = spec.ok_or_else(|| CommandError::new(format!("gateway {name} not found")))?;
         let mut source =
-            GatewayWatcher { client, name, address: arguments.address, spec, endpoints: BTreeMap::new(), mark: None, notes: Vec::new() };
+            GatewayWatcher { client, name, address: arguments.address, spec, endpoints: BTreeMap::new(), cursor: None, notes: Vec::new() };
         source.watch_endpoints().await?;
         source.log_warnings();
         let listener = TcpListener::bind(arguments.listen).await;
@@ -125,7 +125,7 @@ struct GatewayWatcher {
     address: IpAddr,
     spec: Spec,
     endpoints: BTreeMap<ServiceName, Vec<Endpoint>>,
-    mark: Option<icefield_api::EndpointCursor>,
+    cursor: Option<icefield_api::EndpointCursor>,
     /// The notes that were printed last.
     notes: Vec<String>,
 }
@@ -151,10 +151,10 @@ impl GatewayWatcher {
     }
 
     async fn watch_endpoints(&mut self) -> Result<(), ClientError> {
-        let changes = self.client.changed_endpoints(self.mark, ROUTE_POLL_INTERVAL).await?;
+        let changes = self.client.changed_endpoints(self.cursor, ROUTE_POLL_INTERVAL).await?;
         self.endpoints.retain(|service, _| !changes.full && !changes.gone.contains(service));
         self.endpoints.extend(changes.services);
-        self.mark = Some(changes.cursor);
+        self.cursor = Some(changes.cursor);
         Ok(())
     }
 
@@ -176,8 +176,8 @@ impl GatewayWatcher {
             if old.clusters != new.clusters {
                 // Envoy polls each resource type independently, so order the updates here: add clusters, update routes, then remove old
                 // clusters.
-                let clusters = joined(&new.clusters, &old.clusters, "name");
-                let endpoints = joined(&new.endpoints, &old.endpoints, "cluster_name");
+                let clusters = merge_resources(&new.clusters, &old.clusters, "name");
+                let endpoints = merge_resources(&new.endpoints, &old.endpoints, "cluster_name");
                 for routing in [&*old, &new] {
                     served.send_replace(
                         EnvoyResources { clusters: clusters.clone(), endpoints: endpoints.clone(), ..routing.clone() }
@@ -194,16 +194,16 @@ impl GatewayWatcher {
 }
 
 /// Merges resources by the field `key`, preferring `new` over `old`.
-fn joined(new: &[Value], old: &[Value], key: &str) -> Vec<Value> {
+fn merge_resources(new: &[Value], old: &[Value], key: &str) -> Vec<Value> {
     let by_name: BTreeMap<Option<&str>, &Value> = old.iter().chain(new).map(|one| (one[key].as_str(), one)).collect();
     by_name.into_values().cloned().collect()
 }
 
 /// The last version sent per resource type, with its timestamp and send count.
 #[derive(Default)]
-struct Offers(Mutex<BTreeMap<&'static str, (String, Instant, u32)>>);
+struct SentVersions(Mutex<BTreeMap<&'static str, (String, Instant, u32)>>);
 
-impl Offers {
+impl SentVersions {
     /// Records a response. After a NACK, Envoy retries immediately and gives no reason, so repeats are throttled and logged.
     async fn throttle(&self, kind: &'static str, version: &str) {
         let count = {
@@ -226,7 +226,7 @@ impl Offers {
 
 /// Responds once the requested resources differ from Envoy's version.
 async fn discover(
-    State((mut served, offers)): State<(watch::Receiver<Arc<EnvoyResources>>, Arc<Offers>)>,
+    State((mut served, offers)): State<(watch::Receiver<Arc<EnvoyResources>>, Arc<SentVersions>)>,
     Path(kind): Path<String>,
     Json(request): Json<DiscoveryRequest>,
 ) -> Result<Json<Value>, StatusCode> {

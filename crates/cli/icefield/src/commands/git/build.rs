@@ -21,12 +21,12 @@ pub(super) fn run(job: BuildJob, build: &BuildArgs) -> u8 {
     let Err(error) = result else { return 0 };
     // The pusher can neither read the server's files nor give it options.
     for line in error.text().lines().filter(|line| !(line.starts_with("hint:") && line.contains("--"))) {
-        say(&line.split("; the full log is in").next().unwrap_or(line).replace("/source/", ""));
+        print_progress(&line.split("; the full log is in").next().unwrap_or(line).replace("/source/", ""));
     }
     1
 }
 
-fn say(line: &str) {
+fn print_progress(line: &str) {
     output::print_to_stderr(&format!("{line}\n"));
 }
 
@@ -44,10 +44,10 @@ impl Evaluator for Starlark {
         variables: BTreeMap<String, String>,
         team: Option<TeamContext>,
     ) -> Result<Spec, CommandError> {
-        match Source::of_commit(directory, text, variables).of_team(team).evaluate()? {
+        match Source::from_commit(directory, text, variables).with_team(team).evaluate()? {
             Ok(evaluated) => Ok(evaluated.spec),
             Err(errors) => {
-                say(errors.text.trim_end());
+                print_progress(errors.text.trim_end());
                 Err(CommandError::silent())
             }
         }

@@ -69,7 +69,7 @@ struct SshdKeyArgs {
 }
 
 impl SshdKeyArgs {
-    fn ask(&self, command: Option<(String, String)>) -> Result<(SshKey, u8), CommandError> {
+    fn call_endpoint(&self, command: Option<(String, String)>) -> Result<(SshKey, u8), CommandError> {
         let key: SshKey =
             format!("{} {}", self.kind, self.key).parse().map_err(|error| CommandError::new(format!("{error}")))?;
         let code = call_socket(&self.socket, key.clone(), command);
@@ -90,7 +90,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
         }
         GitCommand::Serve(arguments) => serve::run(cluster, &arguments),
         GitCommand::Keys(arguments) => {
-            if let (key, 0) = arguments.ask(None)? {
+            if let (key, 0) = arguments.call_endpoint(None)? {
                 let program = std::env::current_exe()?;
                 let socket = arguments.socket.display();
                 output::line(&format!(
@@ -102,7 +102,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
         }
         GitCommand::Shell(arguments) => {
             let text = |name| variable(name).unwrap_or_default().to_string_lossy().into_owned();
-            arguments.ask(Some((text("SSH_ORIGINAL_COMMAND"), text("GIT_PROTOCOL")))).map(|(_, code)| code)
+            arguments.call_endpoint(Some((text("SSH_ORIGINAL_COMMAND"), text("GIT_PROTOCOL")))).map(|(_, code)| code)
         }
         GitCommand::Session { endpoint, directory } => {
             let session = endpoint.session(cluster, &directory)?;

@@ -19,7 +19,7 @@ use super::options::EndpointArgs;
 use crate::args::ClusterArgs;
 use crate::connect;
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::open_files::{keep_open_files, raise_file_limit};
+use crate::open_files::{set_cloexec_on_inherited_fds, raise_file_limit};
 
 /// Runs the git endpoint of the server on this machine
 ///
@@ -61,7 +61,7 @@ const CERT_RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8, CommandError> {
     let options = &arguments.endpoint;
     options.die_with_parent.map_or(Ok(()), die_with_parent)?;
-    keep_open_files();
+    set_cloexec_on_inherited_fds();
     log_to_stderr();
     raise_file_limit();
     check_tools()?;

@@ -97,7 +97,7 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     let cluster = arguments.cluster.clone().or_else(|| name_of(last_part(flake.trim_end_matches("hive.nix"))));
     let imported = Imported {
         cluster: cluster.ok_or_else(|| CommandError::new("the cluster needs a name").hint("--cluster NAME"))?,
-        flake: named(&arguments.flake, directory.as_deref(), out)?,
+        flake: flake_reference(&arguments.flake, directory.as_deref(), out)?,
         cpu: arguments.cpu,
         memory: arguments.memory,
         configurations,
@@ -162,7 +162,7 @@ fn directory(flake: &str) -> Result<Option<PathBuf>, CommandError> {
 }
 
 /// Returns the flake's reference for the config file: a relative path if the flake is in the config file's directory or below it.
-fn named(given: &str, directory: Option<&Path>, out: Option<&Path>) -> Result<String, CommandError> {
+fn flake_reference(given: &str, directory: Option<&Path>, out: Option<&Path>) -> Result<String, CommandError> {
     let Some(directory) = directory else { return Ok(given.to_owned()) };
     let beside = match out.and_then(Path::parent) {
         Some(beside) if beside != Path::new("") => beside,

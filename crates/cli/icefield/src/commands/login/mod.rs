@@ -39,7 +39,7 @@ pub(crate) fn run(arguments: &LoginArgs) -> Result<u8, CommandError> {
     }
     let text = match &arguments.token {
         Some(token) => token.clone(),
-        None if std::io::stdin().is_terminal() => ask_for_token(login.is_some())?,
+        None if std::io::stdin().is_terminal() => prompt_for_token(login.is_some())?,
         None => {
             let mut text = String::new();
             std::io::stdin().lock().take(4_096).read_to_string(&mut text)?;
@@ -80,7 +80,7 @@ pub(crate) fn log_in(urls: Vec<String>, token: &str) -> Result<(), CommandError>
 }
 
 /// Prompts for the token without echo.
-fn ask_for_token(is_logged_in: bool) -> Result<String, CommandError> {
+fn prompt_for_token(is_logged_in: bool) -> Result<String, CommandError> {
     // One of the two outputs may be a file.
     let Some(term) = [Term::stderr(), Term::stdout()].into_iter().find(Term::is_term) else {
         return Err(CommandError::new("cannot prompt for the token: the output is not a terminal")

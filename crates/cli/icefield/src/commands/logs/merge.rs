@@ -128,7 +128,7 @@ impl<E: Send + 'static> LogMerge<E> {
             let choice = self.choose(Instant::now());
             let has_ended = matches!(choice, Choice::End);
             if let Some(tail) =
-                self.tail.take_if(|tail| has_ended || self.follow && are_past(&self.sources, tail.limit))
+                self.tail.take_if(|tail| has_ended || self.follow && is_past_tail(&self.sources, tail.limit))
             {
                 self.ready = tail.lines;
                 continue;
@@ -227,7 +227,7 @@ impl<E: Send + 'static> LogMerge<E> {
 }
 
 /// Returns true if all lines that come now are newer than the last `tail` lines of each log.
-fn are_past<E>(sources: &[LogSource<E>], tail: usize) -> bool {
+fn is_past_tail<E>(sources: &[LogSource<E>], tail: usize) -> bool {
     sources.iter().all(|source| {
         let is_silent = source.state != SourceState::Sending || source.since.elapsed() >= STALL_TIMEOUT;
         source.taken >= tail || source.lines.is_empty() && is_silent

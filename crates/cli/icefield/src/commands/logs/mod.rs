@@ -90,15 +90,15 @@ pub(crate) fn read(
         if !may_read(&service) {
             return Err(CommandError::new(format!("your namespaces have no service or job {}", arguments.what)));
         }
-        let began = connect::now();
+        let started_at = connect::now();
         let mut reader = LogsReader {
             client,
             service,
             index,
             arguments,
-            began,
+            started_at,
             opened: Vec::new(),
-            has_several: false,
+            needs_prefix: false,
             order: LogOrder::default(),
             problem: None,
         };
@@ -130,11 +130,11 @@ struct LogsReader<'a> {
     /// The replica that the user asked for.
     index: Option<ReplicaIndex>,
     arguments: &'a LogsArgs,
-    began: Timestamp,
+    started_at: Timestamp,
     /// All logs that were opened.
     opened: Vec<OpenedLog>,
     /// True if lines need a replica prefix.
-    has_several: bool,
+    needs_prefix: bool,
     order: LogOrder,
     /// The first error of a log that could not be read.
     problem: Option<CommandError>,
@@ -285,7 +285,7 @@ impl LogsReader<'_> {
                 self.opened.iter().filter(|opened| opened.location == location).filter_map(|opened| opened.last).max();
             let request = LogRequest {
                 follow: true,
-                since: Some(last.map_or(self.began, |last| Timestamp::from_millis(last.millis() + 1))),
+                since: Some(last.map_or(self.started_at, |last| Timestamp::from_millis(last.millis() + 1))),
                 grep: self.arguments.grep.as_ref().map(ToString::to_string),
                 ..LogRequest::default()
             };
@@ -300,7 +300,7 @@ impl LogsReader<'_> {
     /// Adds a log that was opened, and returns its lines.
     fn add(&mut self, location: &LogLocation, log: LogStream) -> Lines<LogEnd> {
         let number = self.opened.len();
-        self.has_several |= self.opened.iter().any(|opened| opened.location != *location);
+        self.needs_prefix |= self.opened.iter().any(|opened| opened.location != *location);
         self.opened.push(OpenedLog { location: location.clone(), is_open: true, last: None });
         let next = move |log: Option<LogStream>| async move {
             let mut log = log?;
@@ -362,14 +362,14 @@ impl LogsReader<'_> {
             return output::json_line(&entry);
         }
         let mut head = String::new();
-        if self.has_several && self.order.has_clocks() {
+        if self.needs_prefix && self.order.has_clocks() {
             head = format!("{} ", style(if may_be_earlier { '~' } else { ' ' }).yellow());
         }
         if self.arguments.timestamps {
             let time = line.at.map_or_else(|| "-".into(), |at| render::time(at, "%F %T%.3f"));
             head += &format!("{} ", style(format!("{time:23}")).dim());
         }
-        if self.has_several {
+        if self.needs_prefix {
             let node = if location.is_stopped { location.node.as_ref() } else { None };
             let name = node.map_or_else(|| replica.clone(), |node| format!("{replica}@{node}"));
             head += &format!("{} ", style(name).fg(COLOURS[location.index.get() as usize % COLOURS.len()]));

@@ -10,7 +10,7 @@ use icefield_command::CommandError;
 use icefield_placement::ReplicaId;
 use tokio::sync::mpsc;
 
-use super::streams::{StreamSource, StreamWriter, lost, received, text};
+use super::streams::{StreamSource, StreamWriter, session_error, received, text};
 use super::target::choose;
 use crate::args::ClusterArgs;
 use crate::commands::naming::split;
@@ -36,7 +36,7 @@ pub(crate) struct CpArgs {
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &CpArgs) -> Result<u8, CommandError> {
     let CpArgs { from, to } = arguments;
-    let (replica, path) = match (on_replica(from), on_replica(to)) {
+    let (replica, path) = match (parse_remote_path(from), parse_remote_path(to)) {
         (Some(from), None) => from,
         (None, Some(to)) => to,
         (Some(_), Some(_)) => {
@@ -50,7 +50,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &CpArgs) -> Result<u8, Comma
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
         let replica = choose(&client, replica).await?;
-        match on_replica(from) {
+        match parse_remote_path(from) {
             Some(_) => download(&client, &replica, path, Path::new(to)).await,
             None => upload(&client, &replica, PathBuf::from(from), path).await,
         }
@@ -58,7 +58,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &CpArgs) -> Result<u8, Comma
 }
 
 /// Splits an argument into a replica and a path there; `None` if it is a path on this machine.
-fn on_replica(text: &str) -> Option<(&str, &str)> {
+fn parse_remote_path(text: &str) -> Option<(&str, &str)> {
     let (replica, path) = text.split_once(':')?;
     split(replica).ok().map(|_| (replica, if path.is_empty() { "." } else { path }))
 }
@@ -67,7 +67,7 @@ async fn download(client: &Client, replica: &ReplicaId, path: &str, to: &Path) -
     let session =
         client.session(&replica.service, replica.index, &SessionRequest::Pack { path: path.to_owned() }).await?;
     let (sender, chunks) = mpsc::channel(4);
-    let mut archive = session.read("output").await.map_err(lost)?;
+    let mut archive = session.read("output").await.map_err(session_error)?;
     let receive = async {
         while let Some(chunk) = archive.next().await {
             if sender.send(chunk.map_err(io::Error::other)).await.is_err() {
@@ -80,7 +80,7 @@ async fn download(client: &Client, replica: &ReplicaId, path: &str, to: &Path) -
     let to = to.to_owned();
     let unpacking = tokio::task::spawn_blocking(move || {
         let source = StreamSource { chunks, rest: Bytes::new() };
-        icefield_archive::unpack(source, &to, |path| output::print_to_stderr(&left_out(path)))
+        icefield_archive::unpack(source, &to, |path| output::print_to_stderr(&skipped_warning(path)))
     });
     let (ended, unpacked) = tokio::join!(receive, unpacking);
     let unpacked = unpacked.map_err(io::Error::other)?;
@@ -115,8 +115,8 @@ async fn upload(client: &Client, replica: &ReplicaId, from: PathBuf, path: &str)
 
 /// Waits for the remote side to exit. Returns its exit code and stderr.
 async fn ended(session: &Session) -> Result<(u8, String), CommandError> {
-    let errors = text(session.read("errors").await.map_err(lost)?).await?;
-    Ok((session.end().await.map_err(lost)?.code, errors))
+    let errors = text(session.read("errors").await.map_err(session_error)?).await?;
+    Ok((session.end().await.map_err(session_error)?.code, errors))
 }
 
 fn finish(replica: &ReplicaId, (code, errors): (u8, String)) -> Result<u8, CommandError> {
@@ -130,7 +130,7 @@ fn finish(replica: &ReplicaId, (code, errors): (u8, String)) -> Result<u8, Comma
     }
 }
 
-fn left_out(path: &str) -> String {
+fn skipped_warning(path: &str) -> String {
     format!("{path} is skipped: it is a special file, or a symlink that points outside the copy\n")
 }
 
@@ -144,11 +144,11 @@ mod tests {
 
     #[test]
     fn a_path_on_a_replica_begins_with_its_name() {
-        assert_eq!(on_replica("web/0:logs"), Some(("web/0", "logs")));
-        assert_eq!(on_replica("shop/web/0:/tmp/a:b"), Some(("shop/web/0", "/tmp/a:b")));
-        assert_eq!(on_replica("web:"), Some(("web", ".")));
+        assert_eq!(parse_remote_path("web/0:logs"), Some(("web/0", "logs")));
+        assert_eq!(parse_remote_path("shop/web/0:/tmp/a:b"), Some(("shop/web/0", "/tmp/a:b")));
+        assert_eq!(parse_remote_path("web:"), Some(("web", ".")));
         for local in ["logs", "./a:b", "/a:b", "a b:c", ":x"] {
-            assert_eq!(on_replica(local), None, "{local}");
+            assert_eq!(parse_remote_path(local), None, "{local}");
         }
     }
 }

@@ -7,7 +7,7 @@ use icefield_command::CommandError;
 use icefield_placement::ReplicaId;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::streams::{copy, lost, standard_input};
+use super::streams::{copy, session_error, standard_input};
 use super::target::choose;
 use super::terminal;
 use super::terminal::RawTerminal;
@@ -63,7 +63,7 @@ async fn execute(client: &Client, replica: &ReplicaId, arguments: &ExecArgs) -> 
     let raw = if has_terminal && arguments.interactive { Some(RawTerminal::enter()?) } else { None };
     let end = tokio::select! {
         end = attach(&session, has_terminal, arguments.interactive) => end,
-        code = stopped(), if has_terminal => return Ok(code),
+        code = termination_signal(), if has_terminal => return Ok(code),
     };
     drop(raw);
     let SessionEnd { code, replica_exited } = match end {
@@ -92,11 +92,11 @@ async fn attach(session: &Session, has_terminal: bool, has_input: bool) -> Resul
     let errors = async {
         match has_terminal {
             true => Ok(()),
-            false => copy(session.read("errors").await.map_err(lost)?, std::io::stderr).await,
+            false => copy(session.read("errors").await.map_err(session_error)?, std::io::stderr).await,
         }
     };
-    let output = async { copy(session.read("output").await.map_err(lost)?, std::io::stdout).await };
-    let end = async { session.end().await.map_err(lost) };
+    let output = async { copy(session.read("output").await.map_err(session_error)?, std::io::stdout).await };
+    let end = async { session.end().await.map_err(session_error) };
     tokio::select! {
         done = async { tokio::try_join!(output, errors, end) } => done.map(|((), (), end)| end),
         never = input => never,
@@ -112,14 +112,14 @@ async fn forward_resizes(session: &Session) -> CommandError {
     };
     while changes.recv().await.is_some() {
         if let Err(error) = session.resize(terminal::window_size()).await {
-            return lost(error);
+            return session_error(error);
         }
     }
     std::future::pending().await
 }
 
 /// Waits for a termination signal and returns its exit code, so that the terminal can be restored before exiting.
-async fn stopped() -> u8 {
+async fn termination_signal() -> u8 {
     let signals =
         [SignalKind::terminate(), SignalKind::hangup(), SignalKind::interrupt()].map(|kind| (kind, signal(kind)));
     let waits = signals.into_iter().filter_map(|(kind, signal)| Some((kind, signal.ok()?)));

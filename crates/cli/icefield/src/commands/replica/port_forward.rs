@@ -10,7 +10,7 @@ use icefield_command::CommandError;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 
-use super::streams::lost;
+use super::streams::session_error;
 use super::target::choose;
 use crate::args::ClusterArgs;
 use crate::{connect, output};
@@ -119,7 +119,7 @@ impl Forwarder {
                     return;
                 }
                 Err(error) => {
-                    last = lost(error);
+                    last = session_error(error);
                     let mut current = self.session.lock().await;
                     // Another connection may have opened a new one already.
                     current.take_if(|current| Arc::ptr_eq(current, &session));

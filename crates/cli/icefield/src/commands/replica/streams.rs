@@ -51,7 +51,7 @@ pub(super) async fn copy<W: io::Write + 'static>(
 ) -> Result<(), CommandError> {
     let mut from = pin!(from);
     while let Some(chunk) = from.next().await {
-        let chunk = chunk.map_err(lost)?;
+        let chunk = chunk.map_err(session_error)?;
         let write = move || {
             let mut to = to();
             to.write_all(&chunk).and_then(|()| to.flush())
@@ -68,7 +68,7 @@ pub(super) async fn text(from: impl Stream<Item = Result<Bytes, SessionError>>) 
     let mut from = pin!(from);
     let mut kept = Vec::new();
     while let Some(chunk) = from.next().await {
-        let chunk = chunk.map_err(lost)?;
+        let chunk = chunk.map_err(session_error)?;
         kept.extend_from_slice(&chunk[..chunk.len().min(MAX_LENGTH - kept.len())]);
     }
     Ok(String::from_utf8_lossy(&kept).trim_end().to_owned())
@@ -117,7 +117,7 @@ pub(super) fn received(
 }
 
 /// Converts the error of a session.
-pub(super) fn lost(error: SessionError) -> CommandError {
+pub(super) fn session_error(error: SessionError) -> CommandError {
     match &error {
         SessionError::Refused(message) => CommandError::new(message.clone()),
         SessionError::Lost(source) => CommandError::caused_by(error.to_string(), source),

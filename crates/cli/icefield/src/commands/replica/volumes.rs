@@ -11,7 +11,7 @@ use icefield_client::{Client, Session, SessionError};
 use icefield_command::CommandError;
 use icefield_placement::ReplicaId;
 
-use super::streams::{file, lost, standard_input, text};
+use super::streams::{file, session_error, standard_input, text};
 use super::target::choose;
 use crate::output;
 
@@ -51,7 +51,7 @@ pub(crate) async fn export(client: &Client, arguments: &ExportArgs) -> Result<u8
         false => Box::new(create(&partial)?),
     };
     let session = client.session(&replica.service, replica.index, &SessionRequest::ExportVolumes).await?;
-    let archive = session.read("output").await.map_err(lost)?;
+    let archive = session.read("output").await.map_err(session_error)?;
     let (written, ended) = tokio::join!(write(archive, &mut to), ended(&session));
     let done = ended.and_then(|message| written.map(|size| (message, size)));
     let (message, size) = done.inspect_err(|_| {
@@ -92,12 +92,12 @@ pub(crate) async fn import(client: &Client, arguments: &VolumeImportArgs) -> Res
         message = ended(&session) => message?,
         () = send => return Ok(1),
     };
-    output::line(&format!("the volumes of {replica} are replaced; {}", refer(&replica, &message)))?;
+    output::line(&format!("the volumes of {replica} are replaced; {}", strip_replica_name(&replica, &message)))?;
     Ok(0)
 }
 
 /// Shortens a message about `replica` for a sentence that has its name already.
-fn refer(replica: &ReplicaId, message: &str) -> String {
+fn strip_replica_name(replica: &ReplicaId, message: &str) -> String {
     message.replacen(&replica.to_string(), "it", 1)
 }
 
@@ -115,7 +115,7 @@ async fn write(
 ) -> Result<u64, CommandError> {
     let mut size = 0;
     while let Some(chunk) = archive.next().await {
-        let chunk = chunk.map_err(lost)?;
+        let chunk = chunk.map_err(session_error)?;
         // While the output is blocked, the agent gets no keepalive, and eventually resumes the replica.
         to.write_all(&chunk)?;
         size += chunk.len() as u64;
@@ -126,8 +126,8 @@ async fn write(
 
 /// Waits for the remote side to finish, and returns its message.
 async fn ended(session: &Session) -> Result<String, CommandError> {
-    let message = text(session.read("errors").await.map_err(lost)?).await?;
-    match session.end().await.map_err(lost)?.code {
+    let message = text(session.read("errors").await.map_err(session_error)?).await?;
+    match session.end().await.map_err(session_error)?.code {
         0 => Ok(message),
         _ => Err(CommandError::new(message)),
     }

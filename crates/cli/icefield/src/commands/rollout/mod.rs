@@ -94,7 +94,7 @@ impl RolloutArgs {
     pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
         // On other platforms, this command may be all that drives the rollout, so it also waits after a promotion.
         const PROMOTE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
-        let (of, steering, timeout) = match &self.command {
+        let (of, rollout_request, timeout) = match &self.command {
             RolloutCommand::Status { of, json, on, .. } => return on_platform(on, of.as_deref(), *json),
             RolloutCommand::History { .. } => return Ok(None),
             RolloutCommand::Undo { of, to: None, follow } => (of, Some(RolloutRequest::Undo), follow.limit()),
@@ -108,10 +108,10 @@ impl RolloutArgs {
         if of.json.json {
             return Err(unsupported("--json", platform));
         }
-        let (RolloutTarget::Service(service), Some(steering)) = (&of.of, steering) else {
+        let (RolloutTarget::Service(service), Some(rollout_request)) = (&of.of, rollout_request) else {
             return Err(unsupported("a base, a pause or --to", platform));
         };
-        Ok(Some((platform, Task::Steer { on: &of.on, service, steering, timeout })))
+        Ok(Some((platform, Task::ControlRollout { on: &of.on, service, rollout_request, timeout })))
     }
 }
 

@@ -21,18 +21,18 @@ use crate::connect;
 pub(crate) struct RestartArgs {
     /// The service, or one of its replicas: `web`, `web/3`
     #[arg(value_name = "SERVICE[/N]")]
-    of: Restarted,
+    of: RestartTarget,
     #[command(flatten)]
     follow: WaitArgs,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Restarted {
+enum RestartTarget {
     Service(ServiceName),
     Replica(ReplicaId),
 }
 
-impl FromStr for Restarted {
+impl FromStr for RestartTarget {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -48,8 +48,8 @@ const MAX_EXITS: u32 = 3;
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &RestartArgs) -> Result<u8, CommandError> {
     let (service, action) = match &arguments.of {
-        Restarted::Service(service) => (service, RolloutAction::Restart),
-        Restarted::Replica(replica) => (&replica.service, RolloutAction::RestartReplica(replica.index)),
+        RestartTarget::Service(service) => (service, RolloutAction::Restart),
+        RestartTarget::Replica(replica) => (&replica.service, RolloutAction::RestartReplica(replica.index)),
     };
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
@@ -62,8 +62,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RestartArgs) -> Result<u8, 
             return Err(with_hint(&client, service, error).await);
         }
         match &arguments.of {
-            Restarted::Service(_) => follow(&client, service, arguments.follow, service_state).await,
-            Restarted::Replica(replica) => {
+            RestartTarget::Service(_) => follow(&client, service, arguments.follow, service_state).await,
+            RestartTarget::Replica(replica) => {
                 let replica = ReplicaId::new(service.clone(), replica.index);
                 follow(&client, service, arguments.follow, |service| replica_state(service, &replica)).await
             }

@@ -134,7 +134,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeArgs) -> Result<u8, C
             VolumeCommand::Release { owner, yes } => {
                 let owner = &full_owner(&client, owner).await?;
                 if !yes {
-                    agreed(&format!("{owner} will start with no data. Continue?"))?;
+                    require_confirmation(&format!("{owner} will start with no data. Continue?"))?;
                 }
                 client.release_volumes(owner).await?;
                 output::line(&format!("{owner} may start anywhere, with empty volumes"))?;
@@ -158,7 +158,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeArgs) -> Result<u8, C
                     None => format!("the orphaned volumes of {} on {node}", removal.owner),
                 };
                 if !yes {
-                    agreed(&format!("All data in {what} will be lost. Continue?"))?;
+                    require_confirmation(&format!("All data in {what} will be lost. Continue?"))?;
                 }
                 client.remove_volumes(&removal).await?;
                 output::line(&format!("removed {what}"))?;
@@ -178,7 +178,7 @@ async fn resume(client: &Client, yes: bool) -> Result<(), CommandError> {
     if let Some(recovery) = status.conditions.iter().find(|condition| condition.kind == ConditionKind::Recovering) {
         output::line(&recovery.message)?;
         if !yes {
-            agreed("Resume anyway?")?;
+            require_confirmation("Resume anyway?")?;
         }
     }
     client.call(ResumeVolumes, [], &()).await?;
@@ -186,6 +186,6 @@ async fn resume(client: &Client, yes: bool) -> Result<(), CommandError> {
 }
 
 /// Prompts for confirmation; fails if the user declines.
-pub(super) fn agreed(question: &str) -> Result<(), CommandError> {
+pub(super) fn require_confirmation(question: &str) -> Result<(), CommandError> {
     if apply::confirmed(question)? { Ok(()) } else { Err(CommandError::new("nothing was changed")) }
 }

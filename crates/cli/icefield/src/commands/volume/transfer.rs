@@ -7,7 +7,7 @@ use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
 use icefield_spec::{Millis, Name};
 
-use super::{agreed, full_owner};
+use super::{require_confirmation, full_owner};
 use crate::render::{LiveText, amount};
 use crate::{connect, output};
 
@@ -42,7 +42,7 @@ pub(super) async fn run(client: &Client, arguments: &MoveArgs) -> Result<u8, Com
         let preview = client.preview_volume_move(owner, node).await?;
         output::line(&describe(owner, node, &preview))?;
         if preview.runs && !arguments.yes {
-            agreed("Continue?")?;
+            require_confirmation("Continue?")?;
         }
     }
     let begin = Instant::now();

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::render::count;
 
 /// Returns the machines that are kept but are not members of their cluster.
-fn strays<'a>(survey: &'a Survey, member_states: &MemberStates) -> Vec<&'a Name> {
+fn unjoined_machines<'a>(survey: &'a Survey, member_states: &MemberStates) -> Vec<&'a Name> {
     let staying = survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
     staying
         .map(|(machine, _)| &machine.node)
@@ -58,7 +58,7 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, member_states: &Membe
     if !survey.has_changes() {
         text.push_str("no changes\n");
     }
-    if let all @ [first, ..] = &strays(survey, member_states)[..] {
+    if let all @ [first, ..] = &unjoined_machines(survey, member_states)[..] {
         let which = names(all.iter().copied());
         let _ = writeln!(
             text,
@@ -113,6 +113,6 @@ pub(super) fn json(survey: &Survey, member_states: &MemberStates) -> Value {
         "schema": 1,
         "changes": survey.changes().map(change).collect::<Value>(),
         "deferred": survey.deferred.iter().map(|state| state.name.as_str()).collect::<Value>(),
-        "not_joined": strays(survey, member_states),
+        "not_joined": unjoined_machines(survey, member_states),
     })
 }
