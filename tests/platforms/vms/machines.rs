@@ -203,7 +203,7 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
     workstation.create(&["--count=2", "--seed=smbios,fw-cfg", "--no-wait"]);
     let cable = |state| run(Command::new("ip").args(["link", "set", "icefield0-11", state]));
     cable("down");
-    until("it has tried in vain", || workstation.console(1).contains("cannot join: no server"));
+    until("it has tried in vain", || workstation.console(1).contains("cannot join: cannot reach any server"));
     cable("up");
     workstation.create(&["--count=2"]);
     workstation.serving(|_| true);
