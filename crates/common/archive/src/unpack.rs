@@ -103,7 +103,7 @@ pub fn unpack(from: impl Read, destination: &Path, mut skipped: impl FnMut(&str)
 /// The ancestors of the current directory. They stay open, so that none can be swapped for a symlink.
 struct Tree {
     base: OwnedFd,
-    /// The name that the copy gets, if not its own.
+    /// Overrides the name of the top-level entry.
     top: Option<Vec<u8>>,
     levels: Vec<Level>,
 }
@@ -150,7 +150,7 @@ impl Tree {
         Ok(Self { base, top, levels: Vec::new() })
     }
 
-    /// Returns the names that lead to an entry of the archive; `None` if it would be outside of the destination.
+    /// Returns an entry's destination path components; `None` if it would escape the destination.
     fn place(&self, path: &[u8]) -> Option<Vec<Vec<u8>>> {
         let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty() && *name != b".");
         let mut names: Vec<Vec<u8>> = names.map(<[u8]>::to_vec).collect();
@@ -245,7 +245,7 @@ fn rename_into_place(directory: &OwnedFd, temporary: &str, name: &[u8]) -> io::R
     })
 }
 
-/// True if a link that is below `depth` directories leads to something in the copy. The first of these directories is the copy itself.
+/// True if a symlink at `depth` resolves inside the copy. The copy's root counts as the first level.
 fn stays_inside(depth: usize, target: &[u8]) -> bool {
     let names = target.split(|byte| *byte == b'/').filter(|name| !name.is_empty() && *name != b".");
     let ups = names.clone().take_while(|name| *name == b"..").count();

@@ -15,12 +15,12 @@ pub struct HeartbeatBackoff {
     is_small: bool,
     /// The part of the lease that is left when a heartbeat is due.
     slack: Duration,
-    /// The number of attempts in a row that a server was too busy for.
+    /// The number of consecutive attempts that failed due to server overload.
     busy: u32,
 }
 
 impl HeartbeatBackoff {
-    /// The shortest and the maximum timeout of a response.
+    /// The minimum and maximum response timeout.
     const RESPONSE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(8));
     /// The maximum backoff, unless the fleet is known to be small.
     const MAX_BACKOFF: Duration = Duration::from_secs(15);
@@ -34,7 +34,7 @@ impl HeartbeatBackoff {
         interval <= Self::MIN_BACKOFF
     }
 
-    /// Notes a response.
+    /// Records a successful heartbeat.
     pub fn answered(&mut self, reply: &HeartbeatReply) {
         let lease = reply.fence.map_or(reply.lease, |fence| fence.min(reply.lease));
         *self = Self {
@@ -71,13 +71,13 @@ impl HeartbeatBackoff {
         jitter((first * (1 << self.busy.saturating_sub(1))).min(longest))
     }
 
-    /// Returns the random time by which a new agent puts off its first sample, if heartbeats are `interval` apart. It is zero in a small
-    /// fleet, and up to two minutes in the largest. After a power cut, the servers then get to the registrations first.
+    /// Returns a random delay for a new agent's first sample, given the heartbeat `interval`: zero in a small fleet, up to two minutes in
+    /// the largest. After a power outage, this lets servers handle registrations first.
     pub fn sample_delay(interval: Duration) -> Duration {
         up_to(interval.saturating_sub(Self::MIN_BACKOFF) * 4)
     }
 
-    /// Does the same for the report that its certificate and its bundle are still the current ones: up to ten minutes.
+    /// Like [`Self::sample_delay`], for the first certificate and trust bundle report: up to ten minutes.
     pub fn certificate_delay(interval: Duration) -> Duration {
         Self::sample_delay(interval) * 5
     }

@@ -24,7 +24,7 @@ pub struct Http {
 pub struct HttpOptions {
     /// The timeout for connecting.
     pub connect: Duration,
-    /// The time for which an idle connection is kept.
+    /// The idle connection timeout.
     pub idle: Duration,
     /// True if each request has its own connection (HTTP/1.1), so that large bodies do not block other requests.
     pub separate_connections: bool,

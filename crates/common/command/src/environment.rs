@@ -9,8 +9,7 @@ use icefield_spec::Timestamp;
 
 use crate::CommandError;
 
-/// Returns the directory for this user's state that belongs to no project: `$ICEFIELD_HOME`, else `$XDG_STATE_HOME/icefield`, else
-/// `~/.local/state/icefield`.
+/// Returns the per-user state directory: `$ICEFIELD_HOME`, else `$XDG_STATE_HOME/icefield`, else `~/.local/state/icefield`.
 pub fn home() -> Result<PathBuf, CommandError> {
     let directory = |name: &str| variable(name).map(PathBuf::from);
     directory("ICEFIELD_HOME")
@@ -42,7 +41,7 @@ pub fn own_binary() -> OsString {
     }
 }
 
-/// Returns the time by the clock of this machine.
+/// Returns the current wall-clock time.
 pub fn now() -> Timestamp {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp::EPOCH + now.into()

@@ -3,7 +3,7 @@
 use icefield_spec::Timestamp;
 use jiff::tz::TimeZone;
 
-/// Returns a number with its noun: `"1 node"`, `"2 nodes"`.
+/// Formats a count with a pluralized noun: `"1 node"`, `"2 nodes"`.
 pub fn count(number: u64, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")

@@ -18,5 +18,5 @@ pub mod token_argument;
 pub use error::CommandError;
 pub use reporter::{MessageKind, Reporter};
 
-/// The file that is read if a directory is named.
+/// The default entry file of a project directory.
 pub const ROOT_FILE: &str = "icefield.star";

@@ -8,7 +8,7 @@ use crate::CommandError;
 use crate::environment::variable;
 use crate::token_argument::token_or_file;
 
-/// The largest value, which is also that of Kubernetes.
+/// The maximum secret size in bytes, as in Kubernetes.
 const MAX_SIZE: u64 = 1 << 20;
 
 /// Returns the name of the variable with a secret's value.

@@ -19,7 +19,7 @@ static MARK: LazyLock<String> = LazyLock::new(|| {
 
 const ESCAPE: char = '\u{1b}';
 
-/// A value as text with a style, which is omitted if the output has no colours.
+/// Styled text. The style is ignored if colour output is disabled.
 #[derive(Debug, Clone)]
 pub struct Painted {
     text: String,

@@ -10,13 +10,12 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
-/// The event that a file must survive.
+/// The durability guarantee of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
-    /// The exit of the process that wrote it. After a power cut it may be empty, so readers must be able to do without it.
-    /// Several processes may write such a file at once.
+    /// Survives process exit, but may be empty after power loss, which readers must tolerate. Concurrent writers are allowed.
     ThisBoot,
-    /// A power cut. Only one process may write such a file at a time.
+    /// Survives power loss. Requires a single writer.
     PowerLoss,
 }
 

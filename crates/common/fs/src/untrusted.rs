@@ -29,7 +29,7 @@ pub fn nonblocking() -> OpenOptions {
     options
 }
 
-/// A file of any type. It stays the same file, whatever happens to its name.
+/// A handle to an inode of any type, unaffected by later renames.
 #[derive(Debug)]
 pub struct Handle {
     /// An `O_PATH` descriptor: opening it neither blocks on a FIFO nor activates a device.

@@ -17,7 +17,7 @@ use crate::limits::SlotLimits;
 use crate::pool::Pool;
 use crate::{ConnectionSlot, Host, Limits, NewClient};
 
-/// The delay after a connection could not be accepted.
+/// The retry delay after `accept` fails.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The listen backlog; capped by `net.core.somaxconn`. Beyond it the kernel drops SYNs, so a stalled agent looks like a dead machine, and a
@@ -142,7 +142,7 @@ fn register_here(socket: &mut TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Completes when the listener ends.
+/// Waits for the listener to shut down.
 pub(crate) async fn ended(shutdown: &mut watch::Receiver<bool>) {
     // A dropped sender means that the listener has ended, too.
     drop(shutdown.wait_for(|shutdown| *shutdown).await);

@@ -18,7 +18,7 @@ pub(crate) struct HandshakeLimiter {
 struct Waiting<'a>(&'a AtomicUsize);
 
 impl HandshakeLimiter {
-    /// The handshakes that begin in one round of the runtime's tasks.
+    /// The maximum number of handshakes started per scheduler tick.
     const MAX_CONCURRENT: usize = 2;
     /// The maximum number of connections that wait, and the maximum wait. Clients give a connection two seconds.
     const MAX_QUEUED: usize = 1_024;

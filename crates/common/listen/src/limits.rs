@@ -15,7 +15,7 @@ pub struct Limits {
     pub connections: usize,
     /// The time that a client has to authenticate, including the TLS handshake.
     pub authentication_timeout: Duration,
-    /// The time that a client has to send the head of a request. Idle HTTP/1.1 connections are closed after the same time.
+    /// The timeout for reading request headers. Also the idle timeout of HTTP/1.1 connections.
     pub head_timeout: Duration,
     /// The maximum size of the head of an HTTP/2 request, in bytes.
     pub head_bytes: u32,
@@ -23,7 +23,7 @@ pub struct Limits {
     pub headers: usize,
     /// The size of an HTTP/1.1 connection's receive buffer, in bytes. The head of a request must fit into it.
     pub buffer: usize,
-    /// The maximum time that a client may accept no data while some is waiting to be sent.
+    /// The timeout for a stalled write.
     pub write_timeout: Duration,
     /// The limits for HTTP/2 clients. With `None`, only HTTP/1.1 is served.
     pub http2: Option<Http2>,
@@ -38,11 +38,11 @@ pub struct Http2 {
     pub window: Option<u32>,
     /// The time without a frame after which the client gets a PING.
     pub ping_interval: Duration,
-    /// The time that the client has to answer the PING.
+    /// The PING acknowledgement timeout.
     pub ping_timeout: Duration,
 }
 
-/// The numbers of connections that may be open at the same time.
+/// The limits on concurrent connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SlotLimits {
     pub(crate) all: usize,

@@ -20,7 +20,7 @@ pub(crate) struct Pool {
 /// The open connections of a [`Pool`].
 #[derive(Debug)]
 struct Open {
-    /// The number of the next connection.
+    /// The next connection ID.
     next: u64,
     /// Connections whose clients have not authenticated, by [`network`].
     unauthenticated: ConnectionGroups<IpAddr, Weak<ConnectionSlot>>,
@@ -49,7 +49,7 @@ enum Owner {
     Named(Arc<str>),
 }
 
-/// The error that all slots for authenticated clients are taken.
+/// The error returned when all authenticated connection slots are in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Full {
     /// The number of slots for authenticated clients.

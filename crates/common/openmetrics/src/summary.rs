@@ -10,7 +10,7 @@ use crate::text::{MetricKind, Reading};
 /// The prefixes of runtime and machine metrics. They would crowd out the application's own.
 const GENERIC: [&str; 9] =
     ["process_", "go_", "python_", "nodejs_", "jvm_", "dotnet_", "promhttp_", "node_", "target_"];
-/// The longest name of a metric that is kept.
+/// The maximum length of a retained metric name.
 const NAME: usize = 100;
 
 /// The totals of one scrape.
@@ -18,7 +18,7 @@ const NAME: usize = 100;
 pub struct Totals {
     requests: f64,
     errors: f64,
-    /// The requests without an error, by the bits of their bound, which sort like the positive numbers themselves.
+    /// Successful requests per bucket, keyed by the upper bound's bit pattern, which preserves the order of positive floats.
     buckets: BTreeMap<u64, f64>,
     values: BTreeMap<String, (MetricKind, f64)>,
 }
@@ -124,7 +124,7 @@ pub fn add_sample(sum: &mut ServiceSample, more: ServiceSample) {
     sum.problem = sum.problem.take().or(more.problem);
 }
 
-/// Returns the number of requests that are known to have succeeded within `seconds`: those of the last bucket that is no longer.
+/// Returns the number of requests known to have succeeded within `seconds`, from the largest bucket at or below that bound.
 pub fn within(sample: &ServiceSample, seconds: f64) -> f64 {
     sample.buckets.iter().rev().find(|(bound, _)| *bound <= seconds).map_or(0.0, |(_, count)| *count)
 }

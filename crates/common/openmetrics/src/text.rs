@@ -20,20 +20,20 @@ pub enum MetricKind {
 /// One sample line.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Reading<'a> {
-    /// The whole name: `http_request_duration_seconds_bucket`.
+    /// The full sample name: `http_request_duration_seconds_bucket`.
     pub name: &'a str,
-    /// The name of its metric, which the whole name begins with.
+    /// The metric family name, a prefix of `name`.
     pub family: &'a str,
     /// The type of its metric.
     pub kind: MetricKind,
     /// The labels.
     pub labels: Vec<(&'a str, Cow<'a, str>)>,
-    /// The value.
+    /// The sample value.
     pub value: f64,
 }
 
 impl Reading<'_> {
-    /// Returns the end of the name after that of its metric: `_bucket`.
+    /// Returns the suffix after the family name, such as `_bucket`.
     pub fn suffix(&self) -> &str {
         &self.name[self.family.len()..]
     }
@@ -70,9 +70,9 @@ pub struct TextReader {
 impl TextReader {
     /// The maximum line length, in bytes.
     const MAX_LINE_BYTES: usize = 16 << 10;
-    /// The maximum number of series that are read of one replica.
+    /// The maximum number of series scraped per replica.
     pub const MAX_REPLICA_SERIES: usize = 20_000;
-    /// The maximum number of bytes that are read of one replica.
+    /// The maximum scrape size per replica, in bytes.
     pub const MAX_REPLICA_BYTES: usize = 4 << 20;
 
     /// Creates a reader that rejects more than `max_series`.

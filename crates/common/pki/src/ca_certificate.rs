@@ -16,7 +16,7 @@ pub struct CaCertificate {
     der: CertificateDer<'static>,
     /// The start and the end of its validity, in seconds since the Unix epoch.
     pub(crate) validity: [i64; 2],
-    /// The point of its public key.
+    /// The public key, as an encoded EC point.
     pub(crate) public: Vec<u8>,
 }
 

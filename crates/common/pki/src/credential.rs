@@ -29,7 +29,7 @@ impl Credential {
         Ok(Self { chain: chain.into(), key: key.into(), certified: certified.into() })
     }
 
-    /// Creates a request for another certificate for the same key.
+    /// Creates a renewal CSR for the same key.
     ///
     /// # Errors
     /// [`PkiError::Unwritable`], if signing fails.

@@ -3,7 +3,7 @@ use icefield_spec::Timestamp;
 /// The reason why a key, a certificate or a bundle cannot be created or read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PkiError {
-    /// The system's source of random numbers failed.
+    /// The system RNG failed.
     #[error("cannot generate a secret: the system random number generator failed")]
     NoRandomness,
     /// The input is malformed.
@@ -32,7 +32,7 @@ pub enum PkiError {
     /// A certificate or request could not be written.
     #[error("cannot write {what}: {reason}")]
     Unwritable {
-        /// The name of what should have been written.
+        /// The kind of object being encoded.
         what: &'static str,
         /// The cause.
         reason: String,

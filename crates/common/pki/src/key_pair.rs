@@ -12,7 +12,7 @@ use crate::{PkiError, SigningRequest};
 pub struct KeyPair(rcgen::KeyPair);
 
 impl KeyPair {
-    /// Generates a key pair from the system's random numbers.
+    /// Generates a key pair with the system RNG.
     ///
     /// # Errors
     /// [`PkiError::NoRandomness`].

@@ -6,7 +6,7 @@ use rustls::pki_types::pem::PemObject;
 
 use crate::PkiError;
 
-/// The longest text that is read, in bytes. No chain or bundle of ours is as long. The limit keeps hostile texts cheap.
+/// The maximum PEM input size in bytes. It exceeds any valid chain or bundle, and bounds the cost of hostile input.
 const MAX_LEN: usize = 64 * 1024;
 
 /// Reads all certificates in `text`. There must be at least one.

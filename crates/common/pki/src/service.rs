@@ -64,12 +64,12 @@ impl ServiceCredential {
         Ok(Self { certified: Arc::new(certified.map_err(|_| PkiError::ForeignKey)?), expires })
     }
 
-    /// Returns the time at which half of its life is over.
+    /// Returns the renewal time: halfway through the validity period.
     pub fn renew_at(&self) -> Timestamp {
         Timestamp::from_millis(self.expires.millis().saturating_sub(Millis::from(Self::VALIDITY / 2).get()))
     }
 
-    /// Returns the configuration for calling other services as this one.
+    /// Returns the mTLS configuration for this service's outbound connections.
     pub fn client_config(&self, bundle: &Bundle) -> Arc<ClientConfig> {
         let mut config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(VERSIONS)
@@ -81,7 +81,7 @@ impl ServiceCredential {
         Arc::new(config)
     }
 
-    /// Returns the configuration for being called as this service. Callers must have a certificate; see [`service_of`].
+    /// Returns the mTLS configuration for this service's inbound connections. Client certificates are required; see [`service_of`].
     pub fn server_config(&self, bundle: &Bundle) -> Arc<ServerConfig> {
         let verifier = WebPkiClientVerifier::builder_with_provider(bundle.roots(), provider()).build();
         let mut config = ServerConfig::builder_with_provider(provider())

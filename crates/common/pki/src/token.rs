@@ -67,7 +67,7 @@ impl TokenKind for User {
 /// An error from parsing a token. It never quotes the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
-    /// The text does not start like a token.
+    /// The input lacks the token prefix.
     #[error("invalid token: must start with icefield-{wanted}.")]
     Foreign {
         /// The expected kind.
@@ -81,7 +81,7 @@ pub enum InvalidToken {
         /// The expected kind.
         wanted: &'static str,
     },
-    /// A part of the token is missing or wrong.
+    /// The token is truncated or corrupt.
     #[error("the token is truncated or mistyped; copy the whole token again")]
     Damaged,
 }

@@ -14,12 +14,12 @@ const OVERHEAD: u64 = 128 << 20;
 /// The limits of a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// The memory in bytes, in addition to what the program itself needs.
+    /// The memory limit in bytes, on top of the executable's baseline.
     pub memory: u64,
     /// The timeout from the first request to the last response. It also limits CPU time, rounded down to whole seconds, so that an orphaned
     /// worker still terminates.
     pub time: Duration,
-    /// The size of all responses together, in bytes.
+    /// The maximum total output size, in bytes.
     pub answer: usize,
 }
 

@@ -9,7 +9,7 @@ use icefield_spec::{Millis, Name, Objective, Service, ServiceName};
 use crate::history::{DAY, History, HistoryError, Points};
 use crate::recorder::{ROUTED_ERRORS, ROUTED_REQUESTS, Subject, slow_column};
 
-/// One condition for an alert.
+/// A burn-rate alerting rule.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct BurnRule {
     /// The alert that it raises.

@@ -51,12 +51,12 @@ fn remove_nulls(value: &mut Value) {
     }
 }
 
-/// The readings of one source that wait to be sent.
+/// A batch of samples from one resource, pending export.
 #[derive(Debug)]
 pub struct MetricBatch {
     resource: Resource,
     time: u64,
-    /// The points of each metric, by its name and by true for a counter.
+    /// Data points, keyed by metric name and whether it is a counter.
     numbers: BTreeMap<(String, bool), Vec<NumberDataPoint>>,
     /// The points of each histogram, by their labels.
     histograms: BTreeMap<String, BTreeMap<Vec<(String, String)>, HistogramPoint>>,
@@ -143,7 +143,7 @@ impl MetricBatch {
 impl HistogramPoint {
     fn encode(mut self, labels: &[(String, String)], time: u64) -> HistogramDataPoint {
         self.buckets.sort_by(|one, other| one.0.total_cmp(&other.0));
-        // OTLP counts each bucket by itself.
+        // OTLP bucket counts are not cumulative.
         let mut below = 0;
         let cumulative = self.buckets.iter().map(|(_, count)| *count as u64).chain([self.count as u64]);
         let bucket_counts = cumulative
@@ -165,20 +165,20 @@ impl HistogramPoint {
     }
 }
 
-/// A finished part of a trace.
+/// A completed trace span.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FinishedSpan {
-    /// Its trace and its own id.
+    /// The trace ID and span ID.
     pub id: TraceParent,
-    /// The id of the span that it is a part of.
+    /// The parent span ID.
     pub parent: Option<u64>,
-    /// Its name.
+    /// The span name.
     pub name: String,
-    /// Its start and its end.
+    /// The start and end timestamps.
     pub time: (Timestamp, Timestamp),
-    /// Its attributes.
+    /// The span attributes.
     pub attributes: Vec<(&'static str, String)>,
-    /// The reason why it has failed.
+    /// The error message, if the span failed.
     pub error: Option<String>,
 }
 

@@ -13,7 +13,7 @@ use icefield_spec::{
 use crate::deadline;
 use crate::history::{Interval, Points};
 
-/// The things that the history has a table for.
+/// The entity that a table of time series describes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Subject<'a> {
     /// The whole cluster.
@@ -47,12 +47,12 @@ pub fn slow_column(limit: Millis) -> String {
 pub(crate) const ROUTED_REQUESTS: &str = "gateway_requests_total";
 pub(crate) const ROUTED_ERRORS: &str = "gateway_errors_total";
 
-/// The values that the history takes each second. This bounds its size, because the step gets longer as the fleet grows.
+/// The ingestion budget, in values per second. The step grows with the fleet to stay within it, which bounds the history's size.
 const VALUES_PER_SECOND: usize = 3_000;
-/// The maximum number of values of one step. Beyond that, single replicas and the own values of services are omitted.
+/// The maximum number of values per step. Beyond it, per-replica and application metrics are dropped.
 const MAX_VALUES: usize = 200_000;
 
-/// Returns the seconds between two measurements: at least `every`, and more if a step has many `values`.
+/// Returns the sampling interval in seconds: at least `every`, and longer if a step has many `values`.
 pub fn step_seconds(every: Millis, values: usize) -> u32 {
     let needed = (every.get().div_ceil(1_000) as usize).max(values / VALUES_PER_SECOND);
     // All of them divide half an hour.
@@ -62,13 +62,13 @@ pub fn step_seconds(every: Millis, values: usize) -> u32 {
 /// The resource usage of a node's replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct NodeLoad {
-    /// The cores.
+    /// CPU usage, in cores.
     pub cpu: f32,
-    /// The bytes of memory.
+    /// Memory usage, in bytes.
     pub memory: f32,
     /// The used fraction of the disk.
     pub disk: Option<f32>,
-    /// The round trips to another node.
+    /// Round-trip times to a peer node.
     pub path: Option<RoundTrips>,
 }
 
@@ -105,10 +105,10 @@ pub struct Recorder {
 
 #[derive(Debug, Default)]
 struct Tally {
-    /// The cores and the bytes of each replica.
+    /// The CPU (cores) and memory (bytes) usage of each replica.
     replicas: BTreeMap<ReplicaIndex, (Option<f32>, f32)>,
     own: Option<ServiceSample>,
-    /// The seconds that the last start of each replica took.
+    /// The latest startup duration of each replica, in seconds.
     starts: BTreeMap<ReplicaIndex, f32>,
 }
 

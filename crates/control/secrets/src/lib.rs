@@ -39,7 +39,7 @@ pub enum VaultError {
     /// The key is wrong, or the ciphertext was modified.
     #[error("decryption failed: wrong key or modified ciphertext")]
     Closed,
-    /// No server has the key any more that it was sealed with.
+    /// No server has the encryption key any more.
     #[error("no server has the encryption key any more")]
     Lost,
     /// A key or a ciphertext is malformed.

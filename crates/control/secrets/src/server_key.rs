@@ -64,7 +64,7 @@ impl PublicKey {
 }
 
 impl SealedClusterKey {
-    /// Returns the text to send.
+    /// Returns the base64 ciphertext.
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 pub struct Clock {
     wall: Timestamp,
     start: Instant,
-    /// A number that tells it from the clocks of other servers and of earlier starts.
+    /// An ID that distinguishes this clock across servers and restarts.
     id: u32,
 }
 

@@ -10,7 +10,7 @@ pub type Evaluator = fn(EvaluateRequest, Option<Spec>) -> EvaluateResponse;
 /// Optional server components that the binary supplies.
 #[derive(Debug, Clone, Default)]
 pub struct Extras {
-    /// Pages that anybody may get, at `/` and below `/dashboard/`.
+    /// Unauthenticated routes, at `/` and under `/dashboard/`.
     pub pages: Router,
     /// The evaluation of files that are dropped on the dashboard.
     pub evaluator: Option<Evaluator>,

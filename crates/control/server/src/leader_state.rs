@@ -30,7 +30,7 @@ pub struct LeaderState {
 /// The lease that the leader grants to a node with each heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseTerms {
-    /// The time until its next heartbeat.
+    /// The heartbeat interval.
     pub interval: Millis,
     /// The time without a heartbeat after which it may be declared lost.
     pub lease: Millis,
@@ -110,7 +110,7 @@ impl LeaderState {
         Arc::clone(&self.seen).lock_owned().await
     }
 
-    /// Locks the observations if nobody has them or waits for them.
+    /// Locks the observations if the lock is uncontended.
     pub(crate) fn try_lock_observations(&self) -> Option<MutexGuard<'_, Option<Observations>>> {
         self.seen.try_lock().ok()
     }

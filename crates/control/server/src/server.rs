@@ -382,7 +382,7 @@ fn url(api: &str, scheme: &str) -> String {
     if api.contains("://") { api.to_owned() } else { format!("{scheme}://{api}") }
 }
 
-/// Returns the way in which the server gets into its group. If it is to join one, this asks the group.
+/// Determines how the server enters its Raft group, sending a join request if needed.
 async fn start(
     start_mode: StartMode,
     name: &str,

@@ -7,7 +7,7 @@ use std::path::Path;
 use rustix::fs::{XattrFlags, getxattr, listxattr, lsetxattr};
 use rustix::io::Errno;
 
-/// The beginning of the key of a record with an attribute. GNU tar, libarchive and others know it.
+/// The PAX key prefix for extended attributes, as used by GNU tar and libarchive.
 pub(super) const KEY: &str = "SCHILY.xattr.";
 
 /// Returns the extended attributes that are safe to copy. Others could grant privileges to whoever runs the file.

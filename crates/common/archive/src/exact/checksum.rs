@@ -7,7 +7,7 @@ use tar::{Builder, Entry, EntryType, Header};
 
 use super::records::{self, BLOCK, Records};
 
-/// The beginning of the comment with the checksum.
+/// The prefix of the checksum comment.
 const COMMENT: &str = "icefield blake3 ";
 
 /// The maximum number of bytes that the headers of one entry may have. Attributes and paths need far less.
@@ -69,9 +69,9 @@ pub(super) struct ReadState {
     position: u64,
     /// True while headers are read, and not the content of an entry.
     reads_headers: bool,
-    /// The headers of the current entry, after the rest of the last block before them.
+    /// The headers of the current entry, preceded by the previous entry's padding.
     headers: Vec<u8>,
-    /// The position at which these begin.
+    /// The archive offset of `headers`.
     start: u64,
     /// True after an error or the end of the archive.
     failed: bool,
@@ -102,7 +102,7 @@ impl<R: Read> Read for ChecksumReader<R> {
 }
 
 impl ReadState {
-    /// Keeps what is read until [`Self::begin_content`], and limits it, because the library keeps it as well.
+    /// Buffers input until [`Self::begin_content`]. The size is capped, because the tar library buffers it too.
     pub(super) fn begin_headers(&mut self) {
         self.reads_headers = true;
         self.start = self.position;

@@ -1,4 +1,4 @@
-//! The extended records of an entry, as POSIX defines them for `pax`: `LENGTH KEY=VALUE` and the end of the line.
+//! POSIX PAX extended header records: `LENGTH KEY=VALUE`, terminated by a newline.
 
 use tar::{EntryType, Header};
 

@@ -114,7 +114,7 @@ struct Unpacker<'a> {
     path_bytes: usize,
 }
 
-/// A directory whose mode and time are set when its files are there.
+/// A directory whose mode and mtime are set after its contents are unpacked.
 struct Directory {
     path: PathBuf,
     mode: u32,
@@ -215,7 +215,7 @@ impl Unpacker<'_> {
     }
 }
 
-/// Returns a path without `.`; `None` if it is not within the archive.
+/// Normalizes a path by dropping `.` components; `None` if it escapes the archive.
 fn plain(path: &Path) -> Option<PathBuf> {
     let mut plain = PathBuf::new();
     for part in path.components() {

@@ -202,7 +202,7 @@ impl Client {
         self.send_json(call.query_if("epoch", known.map(|known| known.epoch))).await
     }
 
-    /// Measures what the replicas of `service`, or of all services, use.
+    /// Returns the resource usage of the replicas of `service`, or of all services.
     pub async fn usage(&self, service: Option<&ServiceName>) -> Result<Usage, ClientError> {
         let service = service.map(ServiceName::file_name);
         self.send_json(self.prepare(GetUsage, [], &())?.query_if("service", service)).await

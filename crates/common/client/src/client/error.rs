@@ -23,7 +23,7 @@ pub enum ClientError {
     InvalidResponse {
         /// The server.
         server: String,
-        /// The problem of the response.
+        /// A description of the protocol violation.
         reason: String,
     },
 }

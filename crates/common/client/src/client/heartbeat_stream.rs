@@ -21,7 +21,7 @@ pub struct HeartbeatStream {
 #[derive(Debug)]
 struct OpenStream {
     server: String,
-    /// The state of the certificates that its connection was made with; see [`crate::Http::replacements`].
+    /// The TLS configuration version that the connection was opened with; see [`crate::Http::replacements`].
     certificates: u64,
     heartbeats: DuplexStream,
     responses: Response,

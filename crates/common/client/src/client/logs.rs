@@ -9,16 +9,16 @@ use icefield_spec::{Name, ReplicaIndex, ServiceName, Timestamp};
 
 use super::{Client, ClientError};
 
-/// The lines of a log that a client asks for.
+/// The filters and options of a log query.
 #[derive(Debug, Clone, Default)]
 pub struct LogRequest {
-    /// The number of last lines; `None` for all.
+    /// The number of lines to tail; `None` for all.
     pub tail: Option<u32>,
     /// True to keep streaming new lines.
     pub follow: bool,
-    /// The time of the first line.
+    /// The start of the time range.
     pub since: Option<Timestamp>,
-    /// The time before which a line must have been written.
+    /// The end of the time range (exclusive).
     pub until: Option<Timestamp>,
     /// The regular expression that each line must match.
     pub grep: Option<String>,
@@ -38,11 +38,11 @@ pub struct LogLine {
 /// A log that is being received.
 pub struct LogStream {
     body: Pin<Box<dyn Stream<Item = Result<Bytes, reqwest::Error>> + Send>>,
-    /// The beginning of a line whose end has not arrived yet.
+    /// The buffered partial line.
     unfinished: Vec<u8>,
 }
 
-/// The lines that have arrived together.
+/// A batch of log lines.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct LogLines {
     /// The lines, oldest first.
@@ -63,21 +63,21 @@ impl Client {
         let call = self.prepare(GetLogs, [service, &index], &())?.query("follow", follow).query_if("tail", *tail);
         let call = call.query_if("since", since.map(Timestamp::millis)).query_if("until", until.map(Timestamp::millis));
         let call = call.query_if("grep", grep.as_ref()).query_if("node", node.as_ref()).query("times", true);
-        // The log of a busy service takes as long as its reader.
+        // No timeout: a busy service's log streams at the reader's pace.
         let call = call.timeout(None);
         let answered = self.try_each_server(&call.request, |response| async { Ok(response) }).await;
         let (response, _) = answered.map_err(|attempt| attempt.error)?;
         Ok(LogStream { body: Box::pin(response.bytes_stream()), unfinished: Vec::new() })
     }
 
-    /// Returns the logs of replicas of `service` that no longer run where they were.
+    /// Lists the archived logs of stopped or moved replicas of `service`.
     pub async fn archived_logs(&self, service: &ServiceName) -> Result<ArchivedLogs, ClientError> {
         self.call(ListArchivedLogs, [service], &()).await
     }
 }
 
 impl LogStream {
-    /// Returns the next lines; `None` at the end of the log. If this is cancelled, no line is lost.
+    /// Returns the next lines; `None` at the end of the log. Cancel-safe.
     ///
     /// # Errors
     /// The log is interrupted.

@@ -47,7 +47,7 @@ pub struct Client {
     trust_keyring: Option<Keyring>,
     /// The CA that the token names, if removed servers must be recognised without a keyring.
     authority: Option<Fingerprint>,
-    /// The URLs of servers that the user has named; see [`Keyring::discover`].
+    /// The seed server URLs that the user configured; see [`Keyring::discover`].
     named: Arc<[String]>,
     /// Set once the known servers were asked for the trust settings.
     discovered: Arc<OnceCell<()>>,
@@ -149,7 +149,7 @@ impl Client {
         Self { retry_for: time, ..self }
     }
 
-    /// Calls `on_expiry` once if the token expires soon, with the time of that.
+    /// Calls `on_expiry` once with the expiry time if the token is about to expire.
     pub fn on_token_expiry(self, on_expiry: fn(Timestamp)) -> Self {
         Self { token_expiry: Some(on_expiry), ..self }
     }

@@ -15,7 +15,7 @@ use tokio_util::io::ReaderStream;
 
 use super::{Client, ClientError};
 
-/// The bytes of a streamed body that may wait to be sent.
+/// The send buffer size for a streaming body, in bytes.
 const STREAM_BUFFER: usize = 64 << 10;
 
 /// A call of the operation `O`, which decides the type of the response.
@@ -35,9 +35,9 @@ pub(super) struct Request {
     content_type: &'static str,
     /// The idempotency key, if the request changes something.
     key: Option<IdempotencyKey>,
-    /// The span that the request is a part of.
+    /// The parent trace span.
     parent: Option<TraceParent>,
-    /// A further header.
+    /// An extra header.
     header: Option<(&'static str, String)>,
     /// The timeout of each attempt.
     timeout: Option<Duration>,
@@ -115,13 +115,13 @@ impl<O> Call<O> {
         self
     }
 
-    /// Makes the request a part of a trace.
+    /// Sets the parent trace span.
     pub(super) fn within(mut self, parent: Option<TraceParent>) -> Self {
         self.request.parent = parent;
         self
     }
 
-    /// Makes a part of a file the body.
+    /// Sets the body to a file chunk.
     pub(super) fn with_part(mut self, part: Bytes) -> Self {
         self.request.body = Some(part);
         self.request.content_type = "application/octet-stream";

@@ -42,7 +42,7 @@ impl Client {
         self.call(GetNodeSecrets, [node], &()).await
     }
 
-    /// Does the same, but only for these versions.
+    /// Like [`Self::node_secrets`], but only for the given versions.
     pub async fn some_node_secrets(
         &self,
         node: &Name,
@@ -59,7 +59,7 @@ impl Client {
         self.call(RegisterServerKey, [&server], request).await
     }
 
-    /// Returns the key that opens the secrets of a backup, sealed.
+    /// Returns the backup recovery key, encrypted for the caller.
     pub async fn backup_key(&self, request: &BackupKeyRequest) -> Result<BackupKeyResponse, ClientError> {
         self.call(GetBackupKey, [], request).await
     }

@@ -233,13 +233,13 @@ fn leader(response: &Response, servers: &[String]) -> Option<usize> {
     servers.iter().position(|server| server == leader)
 }
 
-/// The error of a request that no server has responded.
+/// A request attempt that failed on every server.
 pub(super) struct FailedAttempt {
     pub(super) error: ClientError,
     policy: RetryPolicy,
 }
 
-/// The decision about sending a request again.
+/// The retry decision for a failed attempt.
 enum RetryPolicy {
     /// Do not retry: the response is final, or no server was reachable.
     Never,

@@ -59,7 +59,7 @@ impl Session {
     const PING_INTERVAL: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(20));
     /// The flow control window of each stream, in bytes.
     const WINDOW: u32 = 1 << 20;
-    /// The bytes of a forwarded connection that may wait to be sent.
+    /// The send buffer size for a forwarded connection, in bytes.
     const BUFFER: usize = 64 << 10;
 
     async fn over(

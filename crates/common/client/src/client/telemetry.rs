@@ -25,7 +25,7 @@ pub enum MetricsOf<'a> {
     Server,
     /// A node and its replicas.
     Node(&'a Name),
-    /// A replica's own.
+    /// A replica's application metrics.
     Replica(&'a ReplicaId),
 }
 
@@ -50,7 +50,7 @@ impl Client {
         self.send_json(self.prepare(GetSlos, [], &())?.query("since", since).query_if("service", service)).await
     }
 
-    /// Returns the measurements of a service over the time `since`.
+    /// Returns a service's time series over the window `since`.
     pub async fn service_series(&self, service: &ServiceName, since: Millis) -> Result<TimeSeries, ClientError> {
         self.send_json(self.prepare(GetSeries, [], &())?.query("service", service).query("since", since)).await
     }

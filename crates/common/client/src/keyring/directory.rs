@@ -35,7 +35,7 @@ pub enum IdentityError {
     Corrupt {
         /// The file.
         path: PathBuf,
-        /// The problem of the file.
+        /// The parse error.
         #[source]
         source: PkiError,
     },
@@ -57,7 +57,7 @@ impl IdentityDirectory {
         self.path.join("joining.pem")
     }
 
-    /// Deletes the key and the request of a join that was begun, so that the next one makes new ones.
+    /// Deletes the key and CSR of a pending join, so that the next attempt generates new ones.
     ///
     /// # Errors
     /// They cannot be deleted.

@@ -26,8 +26,8 @@ pub trait ServerDiscovery: Sync {
     /// The error if no response can be trusted.
     type Error: Display;
 
-    /// Returns the responses of all `servers` (URLs) that response in time, the fastest first. Once `quorum` have responded, it need not
-    /// wait for the others if the responses contain nothing new.
+    /// Queries `servers` (URLs) and returns the responses that arrive in time, fastest first. May return early once `quorum` have responded
+    /// with no new information.
     fn ask(
         &self,
         servers: &[String],
@@ -40,8 +40,7 @@ pub trait ServerDiscovery: Sync {
 pub struct DiscoveryResult {
     /// The URLs of the servers that have responded, the fastest first.
     pub answered: Vec<String>,
-    /// True if enough servers have answered: a majority of the known ones, or a majority of the servers on one list that
-    /// all answer with this list.
+    /// True if a quorum responded: either of the known servers, or of one member list that they all reported.
     pub has_quorum: bool,
     /// The servers that this majority names. If fewer have responded, the servers that all responses name.
     pub servers: Vec<KnownServer>,
@@ -49,7 +48,7 @@ pub struct DiscoveryResult {
     pub as_of: LogIndex,
     /// The URLs of the servers that any response names. A rogue server may have made them up.
     pub mentioned: BTreeSet<String>,
-    /// The number of responses that is enough.
+    /// The quorum size.
     quorum: usize,
     /// The revoked certificates, from each response.
     revoked: Vec<Revocations>,
@@ -170,7 +169,7 @@ fn confirmed(responses: &[ServerList]) -> Option<(Vec<KnownServer>, usize)> {
     Some((list.servers.clone(), majority(&list.servers)))
 }
 
-/// Returns the number of servers that must agree to a list of these `servers`.
+/// Returns the quorum size for the member list `servers`.
 fn majority(servers: &[KnownServer]) -> usize {
     (servers.len() / 2 + 1).max(2)
 }
@@ -302,7 +301,7 @@ mod tests {
         }
     }
 
-    /// Servers that response at the first address of their name. All others are down.
+    /// Fake servers that respond at their original address. All others are down.
     struct FakeServers(Vec<ServerList>);
 
     impl ServerDiscovery for FakeServers {

@@ -10,7 +10,7 @@ pub(super) enum KeyringTask {
     Nothing,
     /// Report which bundle the machine has, and get the current one.
     Report,
-    /// Do the same, and also ask for the next certificate.
+    /// Report the bundle and renew the certificate.
     Renew,
 }
 

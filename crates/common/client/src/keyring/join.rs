@@ -18,7 +18,7 @@ pub enum JoinError {
     Foreign {
         /// The directory.
         path: PathBuf,
-        /// Its owner.
+        /// The identity stored in the directory.
         found: Identity,
         /// The machine that wants to join.
         identity: Identity,
@@ -38,7 +38,7 @@ pub enum JoinError {
         #[source]
         source: Box<ClientError>,
     },
-    /// The cluster that answered is not the one that the token names.
+    /// The cluster's CA does not match the one pinned in the token.
     #[error("the cluster's trust bundle does not contain the CA pinned by the token; nothing was saved")]
     Unpinned,
 }
@@ -48,7 +48,7 @@ pub enum JoinError {
 pub struct JoiningMachine {
     /// The identity that it asks for; `None` for the next free name of its token's pool.
     pub identity: Option<Identity>,
-    /// Its properties.
+    /// The machine's facts.
     pub facts: Option<MachineFacts>,
 }
 

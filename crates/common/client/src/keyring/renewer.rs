@@ -50,7 +50,7 @@ impl CertRenewer {
         self.run().await;
     }
 
-    /// Runs for as long as the future is awaited, or until `mark` has no sender any more.
+    /// Runs until cancelled, or until the sender of `mark` is dropped.
     pub async fn run(mut self) {
         let jitter = RandomState::new().hash_one(0) as f64 / u64::MAX as f64;
         let mut reported = None;
@@ -150,7 +150,7 @@ impl NextKey {
     }
 }
 
-/// Returns the time by the clock of this machine.
+/// Returns the current wall-clock time.
 fn now() -> Timestamp {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp::EPOCH + now.into()

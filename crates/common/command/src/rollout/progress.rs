@@ -81,7 +81,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Returns the progress of all together.
+    /// Returns the overall progress.
     pub fn progress(self, unplaceable: usize) -> Progress {
         let Self { waiting, asking, following, failed } = self;
         // A failure is final only when nothing else is in progress, so that the message also tells how a rollback ended.
@@ -116,8 +116,8 @@ pub enum Unfinished {
     Failed(String),
 }
 
-/// Returns what a service waits for, or why it has failed; `None` if it is up to date. `without_place` is the number of
-/// unschedulable replicas and are not waited for.
+/// Returns why a service is pending or has failed; `None` if it is up to date. `without_place` is the number of unschedulable replicas to
+/// ignore.
 pub fn service_progress(service: &ServiceStatus, without_place: usize) -> Option<Unfinished> {
     let name = &service.name;
     if let Some(rollout) = &service.rollout {

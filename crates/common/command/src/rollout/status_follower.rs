@@ -13,7 +13,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The retry delay while no server is reachable.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Reads the status of a cluster again whenever it changes, for a command that follows a change.
+/// Long-polls the cluster status on behalf of a command that waits for a change.
 pub struct StatusFollower<'a> {
     client: &'a Client,
     /// The index of the last status.

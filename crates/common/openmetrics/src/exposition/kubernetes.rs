@@ -41,7 +41,7 @@ impl Pod<'_> {
     }
 }
 
-/// Returns the kind of object that a service would be.
+/// Returns the Kubernetes workload kind that corresponds to a service.
 fn kind_of(service: &Service) -> &'static str {
     match service {
         Service { daemon: true, .. } => "DaemonSet",

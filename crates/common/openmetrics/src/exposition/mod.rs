@@ -51,7 +51,7 @@ impl<F: Fn(&mut Exposition<'_>) -> fmt::Result + Send + Sync + 'static> Collecto
     }
 }
 
-/// The metrics that are being written. Its methods fail if the output does.
+/// An OpenMetrics encoder. Its methods propagate write errors.
 #[derive(Debug)]
 pub struct Exposition<'a>(DescriptorEncoder<'a>);
 
@@ -68,7 +68,7 @@ impl Exposition<'_> {
         Ok(Family { encoder: self.0.encode_descriptor(name, help, None, MetricType::Gauge)?, is_counter: false })
     }
 
-    /// Begins a counter. Its series are called `name` and `_total`.
+    /// Starts a counter family. Its series get the suffix `_total`.
     pub fn counter<'s>(&'s mut self, name: &'s str, help: &str) -> Result<Family<'s>, fmt::Error> {
         Ok(Family { encoder: self.0.encode_descriptor(name, help, None, MetricType::Counter)?, is_counter: true })
     }
@@ -137,7 +137,7 @@ macro_rules! word {
 }
 use word;
 
-/// Reads the resources of the calling process.
+/// Reads the resource usage of the current process.
 pub fn own_process() -> ProcessCounters {
     let stat = procfs::process::Process::myself().and_then(|process| process.stat());
     stat.map_or_else(

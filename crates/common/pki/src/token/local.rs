@@ -21,7 +21,7 @@ impl LocalToken {
     /// The context with which [`LocalToken::of_node`] derives secrets.
     const NODE_CONTEXT: &'static str = "icefield 2026 local token of a node";
 
-    /// Generates a token from the system's random numbers.
+    /// Generates a token with the system RNG.
     ///
     /// # Errors
     /// [`PkiError::NoRandomness`].

@@ -6,7 +6,7 @@ use super::{InvalidToken, Join, TokenId, TokenKind, User};
 
 /// The length in bytes of the checksum, which distinguishes a corrupt token from an unknown one.
 const CHECK_LEN: usize = 5;
-/// The longest text that is decoded, in bytes. No token is as long.
+/// The maximum input length in bytes. It exceeds that of any valid token.
 const MAX_LEN: usize = 256;
 
 type Parts = ([u8; TokenId::LEN], [u8; 32], [u8; 32]);

@@ -33,9 +33,9 @@ const CHUNKS: TableDefinition<'_, (u64, &str), &[u8]> = TableDefinition::new("ch
 /// The points that each block has for certain. They are written after its chunks.
 const BLOCKS: TableDefinition<'_, u64, Vec<Interval>> = TableDefinition::new("blocks");
 
-/// The seconds of a fine block, and so of a coarse point.
+/// The duration of a fine block, and of a coarse point, in seconds.
 pub const HALF_HOUR: u32 = 1_800;
-/// The seconds of a coarse block.
+/// The duration of a coarse block, in seconds.
 pub const DAY: u32 = 86_400;
 /// The maximum number of columns of a chunk.
 const COLUMNS: usize = 160;
@@ -103,7 +103,7 @@ pub struct History {
 }
 
 impl History {
-    /// The memory for pages of the database, in bytes.
+    /// The database page cache size, in bytes.
     const CACHE: usize = 16 << 20;
 
     /// Opens the file `path`, or creates it.
@@ -129,7 +129,7 @@ impl History {
         self.add(Tier::Fine.key(start), subjects, times)
     }
 
-    /// Does the same for a day of coarse points.
+    /// Like [`Self::record_half_hour`], for a day of coarse points.
     pub fn record_day(
         &self,
         start: u32,
@@ -253,7 +253,7 @@ impl Tables<'_> {
         }
     }
 
-    /// Does the same for the list of a block's points.
+    /// Merges intervals into a block's index.
     fn join_times(&mut self, key: u64, times: &[Interval]) -> Result<()> {
         if times.is_empty() {
             return Ok(());

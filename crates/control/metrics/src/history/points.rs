@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-/// The time of a point in Unix seconds, and the number of seconds from then on that it covers.
+/// A point's start time in Unix seconds, and its duration in seconds.
 pub type Interval = (u32, u32);
 
 /// The measurements of one subject, as a table.
@@ -10,7 +10,7 @@ pub type Interval = (u32, u32);
 /// Names with a dot always take the mean.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Points {
-    /// The rows, by rising time.
+    /// The interval of each row, in ascending order.
     pub times: Vec<Interval>,
     /// The columns. Each has a value for each row, which is NaN if nothing was measured.
     pub columns: BTreeMap<String, Vec<f32>>,
@@ -132,7 +132,7 @@ impl Points {
     }
 }
 
-/// Returns true if the values of a column add up.
+/// Returns true if the column is a counter, which aggregates by sum.
 pub fn is_count(name: &str) -> bool {
     name.ends_with("_total") && !name.contains('.')
 }

@@ -50,7 +50,7 @@ impl From<ApiError> for AcmeError {
     }
 }
 
-/// The failures for one host name.
+/// The retry state of one host name.
 struct Backoff {
     /// The settings that have failed. Others are tried at once.
     acme: Acme,
@@ -59,7 +59,7 @@ struct Backoff {
     until: Instant,
 }
 
-/// The work for one gateway.
+/// One issuance pass for a gateway.
 struct Round<'a> {
     app: &'a Arc<App>,
     name: &'a ServiceName,

@@ -88,7 +88,7 @@ impl AgentClient {
         body::json(self.bytes(path, time_limit, max).await?).await.map_err(|_| self.unreadable())
     }
 
-    /// Does the same for a response that is not JSON.
+    /// Like [`Self::json`], but returns the raw body.
     pub(crate) async fn bytes(&self, path: &str, time_limit: Duration, max: usize) -> Result<Bytes, ApiError> {
         read(self.get(path, time_limit).await?, max, time_limit).await.ok_or_else(|| self.unreadable())
     }
@@ -97,12 +97,12 @@ impl AgentClient {
         ApiError::new(ErrorCode::Conflict, format!("invalid response from the agent on node {}", self.node))
     }
 
-    /// Makes the agent remove something. `time_limit` is the timeout.
+    /// Sends a DELETE request to the agent, with the timeout `time_limit`.
     pub(crate) async fn delete(&self, path: &str, time_limit: Duration) -> Result<(), ApiError> {
         self.call(Method::DELETE, path, time_limit).await.map(drop)
     }
 
-    /// Opens a session with a replica. `body` goes on as long as the response does.
+    /// Opens a session with a replica. `body` and the response stream in full duplex.
     pub(crate) async fn session(
         &self,
         path: &str,

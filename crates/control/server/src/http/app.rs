@@ -42,7 +42,7 @@ pub(crate) struct App {
     pub(crate) relay: Relay,
     pub(crate) clock: Clock,
     pub(crate) timings: Timings,
-    /// The URL at which this server is reached.
+    /// This server's advertised URL.
     pub(crate) api: String,
     /// This server's certificate and key, and the CAs that it trusts; `None` without TLS.
     pub(crate) keyring: Option<Keyring>,
@@ -58,13 +58,13 @@ pub(crate) struct App {
     pub(crate) packages: Arc<PackageReplicator>,
     /// The HTTP client for the other servers.
     pub(crate) http: Http,
-    /// Limits the entries about rejected requests in the audit log.
+    /// Rate-limits audit entries for denied requests.
     pub(crate) throttle: parking_lot::Mutex<RejectionThrottle>,
-    /// Limits the entries in the Raft log that each machine causes by reporting its certificate.
+    /// Rate-limits each machine's certificate reports, which cause Raft log entries.
     pub(crate) renewal_limits: parking_lot::Mutex<RateLimits<Identity>>,
-    /// Limits the events about calls that the mesh does not allow.
+    /// Rate-limits events for calls that the mesh denies.
     pub(crate) denial_limits: parking_lot::Mutex<super::DenialLimits>,
-    /// Limits the checks that each node's reports about other nodes cause.
+    /// Rate-limits the probes triggered by each node's unreachability reports.
     pub(crate) unreachable_limits: parking_lot::Mutex<RateLimits<Name>>,
     /// Limits the short requests of machines that are forwarded at once. Each needs a connection to the leader.
     pub(crate) forward_permits: tokio::sync::Semaphore,
@@ -72,7 +72,7 @@ pub(crate) struct App {
     pub(crate) open_streams: OpenStreams,
     /// The node names reserved for pool machines that are joining.
     pub(crate) joining_names: JoiningNames,
-    /// Limits the entries about secrets given to nodes in the audit log.
+    /// Limits audit entries for secret reads by nodes.
     pub(crate) secret_reads: parking_lot::Mutex<SecretReads>,
     /// Timestamps requests, for the expiry of idempotency keys.
     pub(crate) request_clock: parking_lot::Mutex<RequestClock>,
@@ -94,9 +94,9 @@ pub(crate) struct App {
     pub(crate) parse_memory: ParseMemory,
     /// Keeps requests that all agents send at once from blocking Raft.
     pub(crate) compute_limit: ComputeLimit,
-    /// The same for reports. They have separate permits, so that lease renewals do not queue behind node configs.
+    /// The compute limit for reports. It is separate, so that lease renewals do not queue behind node configs.
     pub(crate) report_limit: ComputeLimit,
-    /// The history, and the other work for metrics.
+    /// The metrics history and monitoring state.
     pub(crate) monitoring: Monitoring,
     pub(crate) live: LiveView,
     pub(crate) logins: Logins,
@@ -150,7 +150,7 @@ impl App {
         settle(self.offer(write, command).await?)
     }
 
-    /// Does the same for a command that `prepare` makes from the state. `prepare` is not called if the request was executed before.
+    /// Replicates a command that `prepare` builds from the state. `prepare` is skipped for a duplicate request.
     pub(crate) async fn prepare_change<F>(
         &self,
         write: &Write,
@@ -266,8 +266,8 @@ impl App {
         super::blocking::blocking(move || inspect(&state, seen.as_ref())).await
     }
 
-    /// Does the same with a copy of the observations, for work that takes time for each replica. Heartbeats and decisions go on
-    /// meanwhile.
+    /// Like [`Self::inspect`], but on a snapshot of the observations, so that per-replica work blocks neither heartbeats nor
+    /// reconciliation.
     pub(crate) async fn inspect_snapshot<T: Send + 'static>(
         &self,
         state: Arc<State>,

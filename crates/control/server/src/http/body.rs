@@ -56,7 +56,7 @@ pub(crate) async fn read(
     }
 }
 
-/// Returns the minimum size of a body in bytes, according to its sender.
+/// Returns the lower bound of a body's size hint, in bytes.
 fn least(body: &Body) -> u64 {
     hyper::body::Body::size_hint(body).lower()
 }

@@ -61,7 +61,7 @@ impl ApiError {
         Self { body, retry: Some(NOT_APPLIED) }
     }
 
-    /// Rejects a request because there has been no leader for a while. `unreachable` are the servers that are unreachable.
+    /// Rejects a request after a prolonged time without a leader, listing the `unreachable` servers.
     pub(crate) fn leaderless(unreachable: &[String]) -> Self {
         let mut failure = Self::not_leader();
         if !unreachable.is_empty() {

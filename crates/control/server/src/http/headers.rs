@@ -10,7 +10,7 @@ pub(crate) const FORWARDED: HeaderName = HeaderName::from_static("icefield-forwa
 /// The header that names the original sender of a forwarded request. It is trusted only from servers.
 pub(crate) const PEER: HeaderName = HeaderName::from_static("icefield-peer");
 
-/// The header with the span that a request is a part of.
+/// The W3C `traceparent` header.
 pub(crate) const TRACE: HeaderName = HeaderName::from_static(TraceParent::HEADER);
 
 /// The header of a node's config with the spans of its replicas.

@@ -57,10 +57,10 @@ pub(crate) const MIN_RESPONSE_CHARGE: usize = 4 << 10;
 /// that server is free again.
 pub(crate) const MAX_BUFFERED_RESPONSE: u64 = 256 << 10;
 
-/// The time after which a client may repeat a rejected request, in seconds.
+/// The `Retry-After` value for shed requests, in seconds.
 pub(crate) const RETRY_AFTER: u32 = 1;
 
-/// The limit on the requests of one kind that are in progress at once.
+/// The concurrency limit for one kind of request.
 pub(crate) struct RequestLimit {
     /// The maximum number of these requests.
     pub(crate) total: usize,

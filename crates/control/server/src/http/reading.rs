@@ -23,7 +23,7 @@ pub(crate) struct ReadQuery {
     pub(crate) stale: bool,
 }
 
-/// The state from which a response is made.
+/// The state snapshot that serves a read.
 pub(crate) struct Read {
     pub(crate) state: Arc<State>,
     /// The age of the state, if it may be out of date.
@@ -64,7 +64,7 @@ impl Read {
     }
 }
 
-/// A response that is already written as JSON. It has a value of type `T`.
+/// A response of type `T`, already serialized as JSON.
 pub(crate) struct Encoded<T> {
     response: Response,
     value: PhantomData<fn() -> T>,

@@ -13,7 +13,7 @@ use super::error::ApiError;
 
 /// The maximum time that a watch may wait.
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(60);
-/// The same for an agent's long polls for its node config and for endpoints. A large fleet would otherwise poll thousands of times a
+/// The maximum wait of an agent's long polls for its node config and endpoints. A large fleet would otherwise poll thousands of times a
 /// second.
 pub(crate) const MAX_AGENT_WAIT: Duration = Duration::from_secs(300);
 
@@ -89,7 +89,7 @@ impl Watch {
     }
 }
 
-/// Returns the time for which a server that forwards a request waits for the head of the response.
+/// Returns the response header timeout for a forwarded request.
 pub(crate) fn forward_timeout(operation: &Operation, uri: &Uri) -> Duration {
     const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
     let wait = Query::<Wait>::try_from_uri(uri).ok().and_then(|query| query.0.wait).unwrap_or(0);

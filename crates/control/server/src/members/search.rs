@@ -12,7 +12,7 @@ use super::{PeerReports, key};
 /// A server that was offline has a stale membership. The current leader may have joined since or have another key. This server may even
 /// have been removed, which a partitioned leader is never told. So it queries its known peers for the current list.
 pub struct Search<A> {
-    /// This server's part of the group.
+    /// This server's Raft handle.
     pub group: Arc<Group>,
     /// The transport for querying other servers.
     pub others: A,

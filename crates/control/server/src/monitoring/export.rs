@@ -21,7 +21,7 @@ use super::external::{ExternalError, collector_url};
 use super::{ServerMetrics, add_event, node_metrics, replica_metrics};
 use crate::http::App;
 
-/// The number of nodes and replicas that are read at the same time.
+/// The maximum number of concurrent node and replica scrapes.
 const MAX_CONCURRENT: usize = 8;
 
 /// Exports during one term, whenever a collector is declared. A round that fails is not repeated: the next one has newer values.
@@ -130,7 +130,7 @@ impl Export<'_> {
     }
 }
 
-/// Turns text into the bodies of requests.
+/// Converts OpenMetrics text into OTLP request bodies.
 struct Batches {
     text: TextReader,
     batch: MetricBatch,

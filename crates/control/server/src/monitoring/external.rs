@@ -16,7 +16,7 @@ use tokio::sync::OnceCell;
 
 use crate::http::App;
 
-/// The time for a whole request.
+/// The total request timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An error from an external request. It omits the response body, which may echo a secret or come from an internal port (SSRF).
@@ -54,7 +54,7 @@ impl From<reqwest::Error> for ExternalError {
 /// The HTTP clients for such servers. They follow no redirects, because headers may hold secrets.
 pub(crate) struct ExternalClients {
     authorities: PathBuf,
-    /// The clients without and with TLS, which are made when they are first needed.
+    /// The plain HTTP and TLS clients, lazily initialized.
     clients: [OnceCell<Http>; 2],
 }
 
@@ -63,7 +63,7 @@ impl ExternalClients {
         Self { authorities: authorities.into(), clients: Default::default() }
     }
 
-    /// Begins a request.
+    /// Returns a request builder.
     pub(crate) async fn request(&self, method: Method, url: &str) -> Result<RequestBuilder, ExternalError> {
         let is_secure = url.starts_with("https:");
         let http = self.clients[usize::from(is_secure)].get_or_try_init(async || {
@@ -84,7 +84,7 @@ impl ExternalClients {
         Ok(http.await?.client().request(method, url).timeout(REQUEST_TIMEOUT))
     }
 
-    /// Begins a request with the headers of `endpoint`.
+    /// Returns a request builder with the headers of `endpoint`.
     pub(super) async fn request_to(
         &self,
         app: &App,

@@ -45,14 +45,14 @@ use self::store::HistoryStore;
 pub(crate) use self::traces::Traces;
 use crate::http::App;
 
-/// The data that a server's requests and tasks for metrics share.
+/// The state shared by monitoring tasks and handlers.
 pub(crate) struct Monitoring {
     /// The server's data directory.
     data: PathBuf,
     pub(crate) history: HistoryStore,
     pub(crate) traces: Traces,
     pub(crate) outside: ExternalClients,
-    /// The seconds between two measurements.
+    /// The sampling interval, in seconds.
     pub(crate) step: AtomicU32,
     /// Limits the scrapes of this server at a time. Each holds a status and a thread.
     pub(crate) scrapes: Arc<Semaphore>,
@@ -64,7 +64,7 @@ pub(crate) struct Monitoring {
     risks: Mutex<risks::RiskWatch>,
     hardware: Mutex<risks::HardwareReports>,
     traffic: Mutex<icefield_cluster::observe::TrafficAverages>,
-    /// The nodes whose last samples had a wrong time.
+    /// The nodes whose latest samples showed clock skew.
     clock_skews: Mutex<BTreeMap<Name, Condition>>,
     latest: Mutex<Arc<LatestMeasurements>>,
 }
@@ -94,7 +94,7 @@ impl Monitoring {
         skews.extend(symptoms::clock_skew(node, theirs, ours).map(|condition| (node.clone(), condition)));
     }
 
-    /// Creates it for the server with the directory `data`. `authorities` are those for servers outside the cluster.
+    /// Creates the monitoring state in the data directory `data`. `authorities` is the CA bundle for external services.
     pub(crate) fn new(data: &Path, authorities: &Path) -> Self {
         Self {
             data: data.to_owned(),

@@ -16,7 +16,7 @@ use icefield_spec::Name;
 
 use crate::http::{AgentClient, ApiError, App, blocking};
 
-/// The time for an agent's response.
+/// The timeout for scraping an agent.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Everything that the metrics of a server are computed from.

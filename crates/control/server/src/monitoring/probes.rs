@@ -1,4 +1,4 @@
-//! The leader's checks of what no heartbeat tells: whether nodes can be reached, and whether secrets and certificates can be used.
+//! Leader probes for what heartbeats do not cover: node reachability, and the validity of secrets and certificates.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::set_findings;
 use crate::http::App;
 
-/// The time between two rounds of handshakes, and the timeout of one.
+/// The probe interval and the handshake timeout.
 const ROUND: Duration = Duration::from_secs(4);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of nodes probed per round, and the maximum number of failing ones retried in addition.

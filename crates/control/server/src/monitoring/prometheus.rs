@@ -12,7 +12,7 @@ use serde::Deserialize;
 use super::external::{ExternalError, read_json};
 use crate::http::App;
 
-/// The time after which the cluster's own history is shown instead.
+/// The query timeout, after which charts fall back to the built-in history.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The response of `/api/v1/query_range`.

@@ -42,7 +42,7 @@ pub(crate) async fn outlook(app: &App, state: &State, ahead: Millis) -> Result<F
     Ok(Forecasts { usage, expected: expected.await?, until: app.clock.now() + ahead })
 }
 
-/// Makes and accepts plans by the spec's rule, during one term.
+/// Runs scheduled rebalancing under the spec's policy for one leader term.
 #[tracing::instrument(name = "rebalance", skip_all)]
 pub(super) async fn run(app: &Arc<App>) {
     let mut last = Instant::now();

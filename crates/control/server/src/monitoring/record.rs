@@ -18,10 +18,10 @@ use crate::http::App;
 
 /// The seconds that a new leader waits before evaluating anything. Until the nodes have reported, all services appear down.
 const WARMUP_SECONDS: u32 = 3;
-/// The seconds over which the live view shows the fraction of failed requests.
+/// The window of the live view's error ratio, in seconds.
 const RECENT: u32 = 120;
 
-/// Records during one term.
+/// Records metrics for one leader term.
 #[tracing::instrument(name = "metrics_recording", skip_all)]
 pub(super) async fn run(app: &Arc<App>) {
     let mut objectives = Objectives::default();

@@ -7,7 +7,7 @@ use icefield_autoscale::{Member, Risks};
 use icefield_cluster::State;
 use icefield_spec::{Name, Timestamp};
 
-/// The milliseconds by which a clock may differ from the median of all. A sample may take a while to arrive.
+/// The tolerated clock offset from the fleet median, in milliseconds. It allows for sample delivery latency.
 const CLOCK_TOLERANCE: u64 = 10_000;
 
 /// The leader's scores for the risks of nodes during one term.

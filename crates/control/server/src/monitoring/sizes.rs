@@ -21,7 +21,7 @@ use crate::http::App;
 
 /// The maximum number of intervals of a day.
 const INTERVALS: u32 = 288;
-/// The days whose peaks of memory count, and for which a service keeps the memory that it got after a kill.
+/// The lookback for memory peaks, in days. Memory added after an OOM kill is retained for as long.
 const MEMORY_DAYS: u32 = 7;
 /// The passes over all services in a day.
 const PASSES_PER_DAY: u32 = 48;
@@ -34,7 +34,7 @@ pub(super) struct MeasuredUsage {
     pub(super) used: Size,
     proposed: Size,
     load: Load,
-    /// The seconds that were measured in the last day.
+    /// The measurement coverage of the last day, in seconds.
     measured: u32,
     was_killed: bool,
 }
@@ -49,7 +49,7 @@ impl MeasuredUsage {
 /// The usage history of one service.
 #[derive(Debug, Default)]
 struct UsageHistory {
-    /// The cores of a replica in each interval of the day before the last one, and of the last one.
+    /// Per-replica CPU usage in cores for each interval of the last two days, oldest first.
     cores: [Vec<f32>; 2],
     /// A replica's peak memory on each day, oldest first.
     peaks: Vec<f32>,
@@ -117,7 +117,7 @@ pub(super) fn near_limits(state: &State, frame: &Frame) -> Vec<SizeChange> {
     state.services.iter().filter_map(|(name, record)| change(name, record.target_unit()?)).collect()
 }
 
-/// Learns during one term, with at most a fifth of a CPU.
+/// Updates size recommendations for one leader term, using at most a fifth of a CPU.
 #[tracing::instrument(name = "right_sizing", skip_all)]
 pub(super) async fn learn(app: &Arc<App>) {
     let mut last = Instant::now();
@@ -181,7 +181,7 @@ async fn pass(app: &App) -> Option<()> {
     Some(())
 }
 
-/// Returns the use of services with the same `day`.
+/// Computes the usage of services that share the same `day` length.
 fn evaluate(
     state: &State,
     (day, now): (u32, u32),

@@ -23,7 +23,7 @@ impl HistoryStore {
         Self { path, open: Arc::default(), readers: Semaphore::new(4) }
     }
 
-    /// Uses the history for a client.
+    /// Runs a client's query against the history, subject to the reader limit.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         work: impl FnOnce(&History) -> Result<T, HistoryError> + Send + 'static,

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use icefield_api::{Condition, ConditionKind, Severity};
 use icefield_spec::{Millis, Name, RoutedRequests, ServiceName, Timestamp};
 
-/// The fraction of failed requests from which a step is bad.
+/// The error ratio threshold for a bad step.
 const ERROR_RATIO_THRESHOLD: f64 = 0.05;
 /// The seconds in which half of the steps must be bad. There are at least four steps, so one failover is not enough.
 const WINDOW: u32 = 40;
-/// The offset from which a clock is wrong.
+/// The threshold for reporting clock skew.
 const MAX_CLOCK_OFFSET: Millis = Millis::new(30_000);
 
 /// The requests that gateways have routed to each service in the last steps, the newest first.

@@ -31,7 +31,7 @@ pub(crate) struct PackageReplicator {
 impl PackageReplicator {
     /// The minimum time between checks of the state.
     const MIN_INTERVAL: Duration = Duration::from_millis(500);
-    /// The time after which a package that no server has is looked for again.
+    /// The retry delay for a package that no server has.
     const RETRY: Duration = Duration::from_secs(10);
     /// The garbage collection interval.
     const GC_INTERVAL: Duration = Duration::from_secs(600);

@@ -27,7 +27,7 @@ pub(super) struct DelegatedNodes {
 struct DelegatedNode {
     alive: Alive,
     received: Instant,
-    /// The time from which the leader is asked again.
+    /// The expiry of the cached response.
     until: Instant,
     generation: GenerationNumber,
     watch: Option<WatchedNode>,
@@ -50,7 +50,7 @@ impl Default for DelegatedNodes {
 impl DelegatedNodes {
     /// The delay after which a heartbeat is overdue.
     const OVERDUE_AFTER: Duration = Duration::from_millis(300);
-    /// The maximum time for which the leader's response is used.
+    /// The TTL of the leader's cached response.
     const REFRESH: Duration = Duration::from_secs(300);
 
     pub(super) fn is_empty(&self) -> bool {

@@ -22,14 +22,14 @@ use crate::http::{ApiError, App, MAX_AGENT_WAIT};
 pub(crate) struct EndpointFeed {
     /// `None` until somebody has asked for it, and the leader has responded.
     table: watch::Sender<Option<EndpointTable>>,
-    /// The services that were asked for, each with the time of the last request.
+    /// The subscribed services, each with the time of its last request.
     wanted: Mutex<HashMap<ServiceName, Instant>>,
     /// Notified when a request needs something that the table lacks.
     lacking: Notify,
     waiters: Waiters<(), EndpointTable>,
 }
 
-/// The time for which the services of a request are kept after it began.
+/// The TTL of a subscription, from the start of its request.
 const SUBSCRIPTION_TTL: Duration = MAX_AGENT_WAIT.saturating_add(Duration::from_secs(60));
 /// The maximum number of responses a second that changes may cause. The more agents they concern, the less often they are sent.
 const MAX_RESPONSES_PER_SECOND: f64 = 1_000.0;

@@ -165,7 +165,7 @@ enum KeySyncError {
     Propose(ProposeError),
 }
 
-/// Does what is due now. Returns true if it did anything.
+/// Runs the pending cluster key task. Returns true if there was one.
 async fn reconcile(group: &Group, vault: &SecretStore, http: &Http, clock: Clock) -> Result<bool, KeySyncError> {
     let leader = group.leader().borrow().clone();
     let (step, public) = {

@@ -24,7 +24,7 @@ pub(crate) struct AuditFeed {
 /// A sink's position in the audit file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct FeedPosition {
-    /// The number of the last entry that the sink has received.
+    /// The sequence number of the last entry delivered to the sink.
     number: u64,
     /// The offset of the next entry in bytes, unless the file was replaced since.
     offset: u64,

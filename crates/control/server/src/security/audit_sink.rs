@@ -48,7 +48,7 @@ impl AuditSink {
     /// The timeout for sending a batch.
     const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-    /// Sends entries, one a line.
+    /// Sends newline-delimited entries.
     ///
     /// # Errors
     /// Sending failed. Some of the entries may have arrived, and all must be sent again.

@@ -40,7 +40,7 @@ impl Bootstrap {
         data.join("admin-token")
     }
 
-    /// Reads what an earlier start has made and not yet stored in the state.
+    /// Loads uncommitted bootstrap data from an earlier start.
     pub(crate) fn begun(data: &Path) -> Result<Option<Self>, SecurityError> {
         let path = Self::path(data);
         let text = match fs::read(&path) {

@@ -41,7 +41,7 @@ impl LongRequest {
     /// tell who is authorized.
     const MAX_CHECKS_WITHOUT_QUORUM: u32 = 5;
 
-    /// Creates the value for a request that `sender` may make. Returns `None` if the request is answered at once.
+    /// Starts tracking an authorized request. Returns `None` if it is not long-running.
     pub(crate) fn new(app: &Arc<App>, operation: &'static Operation, parts: &Parts, sender: &Sender) -> Option<Self> {
         let kind = operation.kind_of(parts.uri.query());
         let is_stream = matches!(kind, RequestKind::Stream | RequestKind::Session);

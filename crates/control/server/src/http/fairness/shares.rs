@@ -13,9 +13,9 @@ use super::requester::Requester;
 #[derive(Debug)]
 pub(crate) struct Shares {
     total: usize,
-    /// The number of parts into which the free amount is divided. Each requester may hold one of them.
+    /// Each requester may hold 1/`divisor` of the free capacity.
     divisor: usize,
-    /// The amount that each requester may hold in any case, as long as it is free.
+    /// The guaranteed minimum per requester, if capacity is available.
     minimum: usize,
     held: Arc<Mutex<Usage>>,
 }
@@ -28,7 +28,7 @@ struct Usage {
     by: HashMap<Arc<Requester>, usize>,
 }
 
-/// The amount that one requester holds. It is given back when this value is dropped.
+/// One requester's allocation, released on drop.
 #[derive(Debug)]
 pub(crate) struct Share {
     held: Arc<Mutex<Usage>>,

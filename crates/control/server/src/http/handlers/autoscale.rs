@@ -44,7 +44,7 @@ pub(crate) async fn forecast(
     autoscale::forecast(&app, name, service).await.map(Json)
 }
 
-/// Runs the history of a service through all rules.
+/// Replays a service's load history against each autoscaling rule.
 pub(crate) async fn replay(
     State(app): State<Arc<App>>,
     Path(service): Path<String>,

@@ -78,7 +78,7 @@ pub(crate) async fn repository(
     Ok(Json(found(&*app.state().await?, &name)))
 }
 
-/// Takes a step of a push.
+/// Executes one step of a git push.
 pub(crate) async fn change(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,

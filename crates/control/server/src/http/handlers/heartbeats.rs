@@ -97,7 +97,7 @@ struct StreamedHeartbeats {
     sender: Sender,
     body: RequestLines,
     lines: HeartbeatLines,
-    /// The time before which the next heartbeat is not responded.
+    /// The earliest time for the next response.
     earliest: Instant,
 }
 

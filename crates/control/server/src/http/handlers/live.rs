@@ -42,7 +42,7 @@ struct CachedView {
     view: Arc<LiveUpdate>,
     /// The index of the status and the step that it was made from.
     from: (u64, Arc<LatestMeasurements>),
-    /// The time until which it is not recomputed, even after changes.
+    /// The earliest time to recompute the view, even after changes.
     until: Instant,
 }
 
@@ -235,7 +235,7 @@ pub(crate) async fn caller(sender: Sender) -> Result<Json<CallerStatus>, ApiErro
     }))
 }
 
-/// Evaluates files.
+/// Evaluates Starlark files.
 pub(crate) async fn evaluate(
     State(app): State<Arc<App>>,
     sender: Sender,

@@ -1,4 +1,4 @@
-//! The operations for Prometheus: metrics, and the targets that have them.
+//! Prometheus endpoints: metrics and HTTP service discovery.
 
 use std::fmt;
 use std::io;
@@ -30,7 +30,7 @@ use crate::http::names::readable;
 use crate::http::watch::query;
 use crate::monitoring::{ServerMetrics, node_metrics, replica_metrics};
 
-/// Returns the metrics of this server. They are sent while they are written.
+/// Streams this server's metrics.
 pub(crate) async fn of_server(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     let turn = Arc::clone(&app.monitoring.scrapes).try_acquire_owned();
     let turn = turn.map_err(|_| ApiError::overloaded("too many concurrent scrapes"))?;
@@ -133,7 +133,7 @@ fn address(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Returns the nodes: at `port`, or else spread over the servers at `ways`.
+/// Returns the node scrape targets: directly at `port`, or else proxied through the servers at `ways`.
 fn nodes(state: &Agreed, ways: &[String], port: Option<u16>) -> Vec<TargetGroup> {
     let nodes = state.nodes.iter().zip(ways.iter().cycle()).filter(|((_, record), _)| !record.removed);
     let groups = nodes.map(|((node, record), way)| match port {

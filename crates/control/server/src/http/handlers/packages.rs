@@ -32,7 +32,7 @@ struct PartQuery {
     size: u64,
 }
 
-/// Stores the next part of a package. Once all are here, the other servers get the package.
+/// Stores the next chunk of a package upload, and replicates the package once it is complete.
 pub(crate) async fn receive(
     State(app): State<Arc<App>>,
     sender: Sender,
@@ -93,7 +93,7 @@ fn store_part(
     Ok(received)
 }
 
-/// Returns the space that the packages of a tenant with these namespaces may take.
+/// Returns the package storage quota of a tenant with these namespaces.
 pub(crate) fn quota_of(state: &Agreed, tenant: &BTreeSet<Name>) -> icefield_spec::Bytes {
     let declared = |team| state.spec.as_ref()?.namespaces.get::<Name>(team)?.packages;
     let each = tenant.iter().map(|team| declared(team).unwrap_or(Quota::DEFAULT_PACKAGES).get());
@@ -128,7 +128,7 @@ pub(crate) fn check_possessed(app: &App, state: &Agreed, sender: &Sender, spec: 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct InfoQuery {
-    /// True if this server is to get the package from the others, if it lacks it.
+    /// True to fetch a missing package from peer servers.
     #[serde(default)]
     fetch: bool,
     /// Tells [`crate::http::peer::dispatch`] that this server is meant, and not the leader.

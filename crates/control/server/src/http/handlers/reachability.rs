@@ -16,9 +16,9 @@ use crate::http::app::{App, name};
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 
-/// The limit on the reports of one node.
+/// The per-node rate limit for unreachability reports.
 pub(crate) const UNREACHABLE_REPORTS: Rate = Rate { burst: 10, refill: Millis::new(1_000) };
-/// The number of other nodes that are asked.
+/// The number of peer nodes that probe the suspect.
 const WITNESSES: usize = 2;
 /// The minimum and maximum handshake timeout.
 const WAIT_TIMEOUT: (Millis, Millis) = (Millis::new(150), Millis::new(1_000));

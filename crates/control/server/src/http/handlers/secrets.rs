@@ -110,10 +110,9 @@ pub(crate) async fn set_own_secret(app: &App, name: Name, value: &SecretValue, b
     settle(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?).map(drop)
 }
 
-/// Rejects a new secret in a namespace that has many, if `is_restricted` is true: a deployer of some namespaces must not use up the space
-/// for secrets in the cluster.
+/// Enforces the per-namespace secret quota if `is_restricted`, so that a namespaced deployer cannot exhaust the cluster's secret storage.
 fn check_quota(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), ApiError> {
-    /// The number of secrets in a namespace from which such a deployer may not add another one.
+    /// The maximum number of secrets per namespace for a restricted deployer.
     const MAX_SECRETS: usize = 1_000;
     let records = &state.secrets.records;
     // A team can have any number of environments, so they count together.

@@ -68,7 +68,7 @@ fn check_own(sender: &Sender, server: &str) -> Result<(), ApiError> {
     }
 }
 
-/// Records the URL at which a server is reached now.
+/// Updates a server's advertised URL.
 pub(crate) async fn relocate(
     State(app): State<Arc<App>>,
     Path(server): Path<String>,

@@ -87,7 +87,7 @@ pub(crate) async fn logs(
     Ok(add_age_header(stale, log))
 }
 
-/// Lists the logs of replicas that no longer run where they were.
+/// Lists the archived logs of stopped or moved replicas.
 pub(crate) async fn archived_logs(
     State(app): State<Arc<App>>,
     Path(service): Path<String>,

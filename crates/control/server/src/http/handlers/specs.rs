@@ -182,7 +182,7 @@ fn redact(applied: Applied, namespaces: &BTreeSet<Name>) -> Applied {
     }
 }
 
-/// Sets the numbers of replicas of the services in `spec`, in their order.
+/// Sets the replica counts of the services in `spec`, in order.
 fn set_numbers(spec: &mut Spec, numbers: &[u32]) {
     for (service, number) in spec.services.values_mut().zip(numbers) {
         service.replicas = *number;

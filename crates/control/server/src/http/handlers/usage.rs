@@ -19,7 +19,7 @@ use crate::http::error::ApiError;
 use crate::http::names::readable;
 use crate::http::watch::query;
 
-/// The number of agents that are asked at the same time.
+/// The maximum number of agents queried concurrently.
 const MAX_CONCURRENT: usize = 64;
 /// The maximum size of an agent's response, in bytes. It has room for ten thousand replicas.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;

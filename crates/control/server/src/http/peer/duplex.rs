@@ -1,4 +1,4 @@
-//! Requests whose body goes on while the response is sent: sessions with replicas, and streams of heartbeats.
+//! Full-duplex requests: replica sessions and heartbeat streams.
 
 use std::io;
 use std::sync::Arc;
@@ -97,7 +97,7 @@ impl RequestLines {
         Self(StreamReader::new(body.into_data_stream().map_err(io::Error::other as _)))
     }
 
-    /// Reads a line with its end.
+    /// Reads a line, including its newline.
     ///
     /// # Errors
     /// The line has more than `longest` bytes, or is not complete within [`BODY_IDLE_TIMEOUT`].

@@ -1,4 +1,4 @@
-//! Decides which conditions fire, and what a receiver has to be told of them.
+//! Debounces conditions into alerts, and computes the changes to send to each receiver.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -59,17 +59,17 @@ impl Debounce {
     }
 }
 
-/// The content of a notification.
+/// The alert changes to send in one notification.
 #[derive(Debug, PartialEq)]
 pub(super) struct Difference {
     pub(super) firing: Vec<Condition>,
     pub(super) resolved: Vec<Condition>,
-    /// All that the receiver knows as firing afterwards.
+    /// The alerts that the receiver considers firing after delivery.
     pub(super) known: Vec<Condition>,
 }
 
 impl Difference {
-    /// Returns what a receiver that knows `known` must be told while `firing` fire; `None` if nothing.
+    /// Diffs the receiver's `known` alerts against those `firing`; `None` if nothing changed.
     pub(super) fn between(known: &[Condition], firing: &[Condition]) -> Option<Self> {
         let mut unmatched: BTreeMap<_, &Condition> = known.iter().map(|known| (known.key(), known)).collect();
         let matched: Vec<_> = firing.iter().map(|condition| (condition, unmatched.remove(&condition.key()))).collect();

@@ -14,14 +14,14 @@ const BLOCKED_STEPS: u32 = 3;
 #[derive(Debug, Clone)]
 pub(crate) struct Autoscaler {
     pub(in crate::monitoring) auto: Autoscale,
-    /// The size of a replica. Needs that were measured with another one mean nothing.
+    /// The CPU size of a replica. Changing it invalidates earlier demand measurements.
     cpu: Cpu,
     meter: Meter,
     pub(super) scaler: Scaler,
     pub(super) lessons: LearnedPolicy,
     learned: Option<u32>,
     pub(super) need: Option<f32>,
-    /// The number of replicas that it would have, if changes are only proposed.
+    /// The recommended replica count, in recommendation-only mode.
     pub(super) proposed: Option<u32>,
     /// The blocker in the last step, and the number of steps for which it has lasted.
     pub(super) blocker: Option<(ScalingBlocker, u32)>,

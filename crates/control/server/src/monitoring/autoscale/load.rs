@@ -5,7 +5,7 @@ use icefield_metrics::history::{DAY, History, HistoryError, Points};
 use icefield_metrics::recorder::{Subject, slow_column};
 use icefield_spec::{Autoscale, LoadTarget, Service, ServiceName};
 
-/// The column with the longest start of each step, in seconds.
+/// The column with the maximum startup duration per step, in seconds.
 pub(super) const STARTS: &str = "start_seconds_max";
 
 /// Returns a value of a table; `None` if it was not measured.
@@ -70,7 +70,7 @@ impl PastLoads {
     }
 }
 
-/// Rounds the time of a start. A node may lie about it, so it is at most an hour.
+/// Rounds a startup duration, capped at an hour because nodes are untrusted.
 pub(super) fn start_seconds(measured: f32) -> u32 {
     (measured.round() as u32).min(3_600)
 }

@@ -26,10 +26,10 @@ pub(crate) use self::view::{forecast, replay};
 use super::{Monitoring, now};
 use crate::http::App;
 
-/// The maximum number of events of one step that change nothing.
+/// The maximum number of informational events per step.
 const NOTES: usize = 20;
 
-/// The results of one step.
+/// The autoscaling decisions of one step.
 #[derive(Default)]
 pub(super) struct ScalingDecisions {
     changes: Vec<ReplicaChange>,

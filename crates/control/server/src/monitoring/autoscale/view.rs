@@ -11,7 +11,7 @@ use super::load::PastLoads;
 use crate::http::{ApiError, App};
 use crate::monitoring::now;
 
-/// The parts of a day in a forecast.
+/// The number of forecast buckets per day.
 const PARTS: u32 = 36;
 /// The maximum number of changes in a forecast.
 const CHANGES: usize = 12;
@@ -92,7 +92,7 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
     response.await
 }
 
-/// Returns the expected need in the `day` after `now`.
+/// Returns the forecast demand for the `day` after `now`.
 fn expected_trace(profile: &Profile, need: Option<f32>, (now, step): (u32, u32), day: u32) -> Trace {
     let today = (now, need.unwrap_or_else(|| profile.usual(now)));
     Trace {
@@ -121,7 +121,7 @@ fn changes(autoscaler: &Autoscaler, trace: &Trace, mut replicas: u32) -> impl It
     trace.needs.iter().enumerate().filter_map(change)
 }
 
-/// Runs the last `days` of a service through all rules.
+/// Replays the last `days` of a service's load against each autoscaling rule.
 pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days: u32) -> Result<Replay, ApiError> {
     let usual = || {
         Autoscale::new(
