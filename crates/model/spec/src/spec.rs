@@ -159,7 +159,7 @@ impl Spec {
         self.nodes.len() as u64 + self.pools.values().map(|pool| u64::from(pool.count)).sum::<u64>()
     }
 
-    /// Returns the number of replicas that the spec declares. A daemon counts once forevery node, although its rules may exclude some.
+    /// Returns the number of replicas that the spec declares. A daemon counts once for every node, although its rules may exclude some.
     pub fn replica_count(&self) -> u64 {
         let nodes = self.node_count();
         let replicas = |service: &Service| if service.daemon { nodes } else { service.replicas.into() };

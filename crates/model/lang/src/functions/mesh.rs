@@ -139,7 +139,7 @@ pub(crate) struct UnresolvedRule {
     origin: Origin,
 }
 
-/// Attaches each rule to its service, and makes the proxy eligible forevery node.
+/// Attaches each rule to its service, and makes the proxy eligible for every node.
 pub(crate) fn complete_mesh(session: &Session<'_>) {
     /// The maximum number of rules with unqualified service names, each of which scans all services.
     const SEARCHES: usize = 2_000;

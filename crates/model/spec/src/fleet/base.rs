@@ -48,7 +48,7 @@ pub struct Base {
     /// A command that checks a node after it has switched to a new system, in addition to its replicas' health checks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
-    /// True if a node is rebooted forevery new system, instead of only for a new kernel.
+    /// True if a node is rebooted for every new system, instead of only for a new kernel.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub reboot: bool,
 }

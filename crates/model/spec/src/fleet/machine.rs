@@ -61,7 +61,7 @@ impl Machine {
         Bytes::new((mib - mib / 16).saturating_sub(256).max(64) << 20)
     }
 
-    /// Creates a machine with this capacity and defaults foreverything else.
+    /// Creates a machine with this capacity and defaults for everything else.
     pub fn new(cpu: Cpu, memory: Bytes) -> Self {
         Self {
             base: None,

@@ -58,7 +58,7 @@ impl Job {
         Millis::new(3_600_000)
     }
 
-    /// Creates a job that runs `unit`, with defaults foreverything else.
+    /// Creates a job that runs `unit`, with defaults for everything else.
     pub fn new(unit: Unit) -> Self {
         Self {
             namespace: None,

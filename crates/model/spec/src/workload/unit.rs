@@ -104,7 +104,7 @@ impl Unit {
         Millis::new(2_000)
     }
 
-    /// Creates a unit with this program and these resources, and defaults foreverything else.
+    /// Creates a unit with this program and these resources, and defaults for everything else.
     pub fn new(run: Run, cpu: Cpu, memory: Bytes) -> Self {
         Self {
             run,
