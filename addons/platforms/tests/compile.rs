@@ -173,7 +173,7 @@ for name, space in [("outer", None), ("near", "x"), ("far", "y"), ("api", "x")]:
         let caller = &callers[caller];
         let name = ports[port].parse().unwrap();
         let expected = match Allow::permission(&rules, caller, &callers[3], &name) {
-            Permission::SomeRequests => rules.iter().any(|rule| rule.is_for(caller, &name) && rule.admits(&method, &path)),
+            Permission::PerRequest => rules.iter().any(|rule| rule.is_for(caller, &name) && rule.admits(&method, &path)),
             permission => permission == Permission::Everything,
         };
         let principal = format!("cluster.local/ns/c{}/sa/{}", caller.namespace().map(|own| format!("-{own}")).unwrap_or_default(), caller.name());

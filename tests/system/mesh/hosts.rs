@@ -150,7 +150,7 @@ service("neighbour", run = exec(["python3", "PROGRAM"]), ports = {"orders": dyna
     assert_eq!(status(&neighbour, direct.clone()), 0);
     assert_eq!(get(&format!("http://{}/", at("api", 2, "http"))), None);
     let user = config(&cluster, "n1")["local"]["web"]["users"][0].as_u64().unwrap();
-    let as_web = icefield_spec::MeshConfig::address_of_user(user.try_into().unwrap());
+    let as_web = icefield_spec::MeshConfig::address_for_uid(user.try_into().unwrap());
     assert_eq!(status(&other, json!({"to": "", "at": [as_web, icefield_spec::Mesh::OUTBOUND_PORT]})), 0);
 
     impostors_fail(&cluster, &hosts, by_name["at"][0].as_str().unwrap(), &seen);

@@ -54,7 +54,7 @@ impl Selection {
                 .hint(format!("`icefield apply -s {owner} FILE` changes that one")));
         }
         let base = applied.revision();
-        let applied = applied.into_part(None);
+        let applied = applied.into_stack(None);
         let untouched = untouched(&applied, &file, names);
         let mut spec = merged(applied, file, names);
         // The applied spec is already built.

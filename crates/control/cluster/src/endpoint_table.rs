@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_api::{EndpointDifference, EndpointUpdate, EndpointWatch, Endpoints, NameChanges};
+use icefield_api::{EndpointDelta, EndpointUpdate, EndpointWatch, Endpoints, NameChanges};
 use icefield_spec::{Name, Revision, ServiceName};
 use imbl::OrdMap;
 use serde::Serialize;
@@ -141,7 +141,7 @@ impl EndpointTable {
         let difference = |(service, versions): (&ServiceName, &Vec<Arc<Endpoints>>)| {
             let known = watch.services.get(service).copied().flatten();
             let before = versions.iter().find(|version| Some(version.revision) == known);
-            Some((service.clone(), EndpointDifference::between(before.map(Arc::as_ref), versions.last()?)))
+            Some((service.clone(), EndpointDelta::between(before.map(Arc::as_ref), versions.last()?)))
         };
         let is_known = watch.directory == Some(self.directory);
         let earlier = self.earlier.iter().find(|(revision, _)| watch.directory == Some(*revision));

@@ -15,7 +15,7 @@ use axum::http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use hyper_util::service::TowerToHyperService;
-use icefield_api::{ErrorBody, ErrorCode, admit_local};
+use icefield_api::{ErrorBody, ErrorCode, authorize_local};
 use icefield_client::Client;
 use icefield_listen::{ConnectionSlot, Host, HttpService, Limits, NewClient, Security};
 use icefield_pki::LocalToken;
@@ -60,7 +60,7 @@ async fn relay(
     request: Request,
 ) -> Response {
     let answered = async {
-        admit_local(&token, request.headers())?;
+        authorize_local(&token, request.headers())?;
         slot.authenticate(None).map_err(|_| ErrorBody::new(ErrorCode::Overloaded, "too many connections"))?;
         let (head, body) = request.into_parts();
         let body = to_bytes(body, MAX_BODY_BYTES)

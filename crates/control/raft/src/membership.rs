@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use icefield_api::ServerPresence;
+use icefield_api::ServerHealth;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
@@ -207,14 +207,14 @@ impl Group {
     }
 
     /// Probes the health of all members; `None` stands for an unreachable server.
-    pub async fn probe_all(&self) -> Vec<(MemberInfo, Option<ServerPresence>)> {
+    pub async fn probe_all(&self) -> Vec<(MemberInfo, Option<ServerHealth>)> {
         let member_infos = self.member_infos();
         let answers = self.probe_alive(&member_infos.iter().collect::<Vec<_>>()).await;
         member_infos.into_iter().zip(answers).collect()
     }
 
     /// Probes the health of servers; `None` stands for an unreachable one.
-    async fn probe_alive(&self, member_infos: &[&MemberInfo]) -> Vec<Option<ServerPresence>> {
+    async fn probe_alive(&self, member_infos: &[&MemberInfo]) -> Vec<Option<ServerHealth>> {
         let ask = |info: &&MemberInfo| {
             let message =
                 Message { to: info.member.clone(), group: self.group_name().into(), rpc: Rpc::Alive, body: Vec::new() };

@@ -1,16 +1,16 @@
 //! Health probes between servers.
 
 use bytes::Bytes;
-use icefield_api::{ClusterVersion, FullDisk, ServerPresence};
+use icefield_api::{ClusterVersion, FullDisk, ServerHealth};
 
 use super::group::Group;
 use super::rpc::RpcError;
 
 impl Group {
     /// Returns this server's health report.
-    pub(super) fn presence(&self) -> ServerPresence {
+    pub(super) fn presence(&self) -> ServerHealth {
         let disk = self.full().map(|full| FullDisk::new(full.free, &full.path));
-        ServerPresence { supports: ClusterVersion::SUPPORTED, disk }
+        ServerHealth { supports: ClusterVersion::SUPPORTED, disk }
     }
 
     /// Handles another server's health probe.

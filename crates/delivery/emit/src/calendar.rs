@@ -7,7 +7,7 @@ use icefield_spec::{CalendarFields, Schedule};
 const WEEKDAYS: [&str; 7] = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
 
 /// Converts a schedule to values of `OnCalendar=`. Returns `None` for an invalid schedule. Unlike Icefield's own
-/// [`Timetable`](icefield_spec::Timetable), systemd omits times that the clock skips in spring.
+/// [`ParsedSchedule`](icefield_spec::Timetable), systemd omits times that the clock skips in spring.
 ///
 /// If a schedule has both days of the month and days of the week, a day only needs to match one of the two. systemd
 /// requires both to match, so such a schedule becomes two values.

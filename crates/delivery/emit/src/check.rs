@@ -12,7 +12,7 @@ const SYSTEMD: &str = "the environment of a systemd unit";
 /// commands. Spec validation catches most of these, but a node config may come from anywhere.
 pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> {
     let mut known: BTreeSet<String> =
-        unit.given_variables().into_iter().chain(unit.discovery_variable_names()).collect();
+        unit.builtin_variables().into_iter().chain(unit.discovery_variable_names()).collect();
     // Containers get their variables as arguments. All others get them from systemd.
     let in_systemd = matches!(unit.run, Run::Exec { .. } | Run::Nix { .. } | Run::Nixos(_) | Run::Microvm { .. });
     for (variable, value) in &unit.env {

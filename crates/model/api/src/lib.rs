@@ -15,10 +15,10 @@ mod storage;
 mod workloads;
 
 pub use auth::access::Access;
-pub use auth::audit::{AuditBreak, AuditEntry, AuditFacts, AuditLog};
+pub use auth::audit::{AuditChainError, AuditEntry, AuditRecord, AuditLog};
 pub use auth::enroll::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse};
 pub use auth::join_token::{JoinRole, JoinTokenRequest, JoinTokenStatus, JoinTokens, PoolLimit};
-pub use auth::local::{admit_local, is_local_url};
+pub use auth::local::{authorize_local, is_local_url};
 pub use auth::login::{DeviceAuthorization, LoginGrant, LoginOptions, LoginRequest, LoginResponse, SessionToken};
 pub use auth::mesh::{DeniedCalls, ServiceCertificate, ServiceCertificateRequest};
 pub use auth::registry_login::{RegistryLogin, RegistryLoginRequest};
@@ -43,7 +43,7 @@ pub use delivery::gitops::{
 };
 pub use delivery::package::{FilePart, PackageProgress};
 pub use delivery::repository::{
-    BranchTrial, GitCredential, GitLease, GitUser, HostKeySeed, Repositories, Repository, RepositoryChange,
+    PendingBranchUpdate, GitCredential, GitLease, GitUser, HostKeySeed, Repositories, Repository, RepositoryChange,
     RepositoryStep, StoredPack,
 };
 pub use fleet::agent_url::{AgentUrl, InvalidAgentUrl};
@@ -56,12 +56,12 @@ pub use fleet::driver::{Driver, InvalidDriver};
 pub use fleet::heartbeat::{Alive, Capacity, Endpoints, Exit, Heartbeat, HeartbeatReply, ReplicaReport};
 pub use fleet::heartbeat_lines::HeartbeatLines;
 pub use fleet::node::{NodeAction, NodeAddresses, NodeState};
-pub use fleet::node_condition::{FullDisk, NodeCondition, NodeConditionKind, describe_runaway};
+pub use fleet::node_condition::{FullDisk, NodeCondition, NodeConditionKind, describe_clock_drift};
 pub use fleet::past_generation::PastGeneration;
 pub use fleet::reachability::{Reach, Unreachable, WatchedNode};
 pub use fleet::relay::{LivenessReport, NodeMessage, NodeResponse, RelayBatch, RelayResponse};
 pub use fleet::risk::{FailureSignal, Hardware, Risk, RiskLevel};
-pub use fleet::server::{JoinRequest, JoinResponse, KnownServer, ServerEntry, ServerMove, ServerPresence, Servers};
+pub use fleet::server::{JoinRequest, JoinResponse, KnownServer, ServerEntry, ServerMove, ServerHealth, Servers};
 pub use observability::archived_log::{ArchivedLog, ArchivedLogs};
 pub use observability::condition::{Alert, Condition, ConditionKind};
 pub use observability::counters::{
@@ -72,7 +72,7 @@ pub use observability::dashboard::{
     CallerStatus, EvaluateRequest, EvaluateResponse, LiveNode, LiveService, LiveUpdate, NodeReplicas, ServiceDetail,
 };
 pub use observability::event::{Event, EventKind, Events, NoteRequest, NoteResponse};
-pub use observability::log_entry::{LogEntry, TIMED_LOG};
+pub use observability::log_entry::{LogEntry, TIMESTAMPED_LOG};
 pub use observability::log_sink::LogSinkFailure;
 pub use observability::sample::{NodeSample, RoundTrips, SampleResponse, ServiceSample};
 pub use observability::series::{BlockPage, HistoryBlocks, SeriesSource, TimeSeries};
@@ -97,23 +97,23 @@ pub use protocol::stale::Stale;
 pub use protocol::state_version::StateVersion;
 pub use protocol::trace_parent::{InvalidTraceParent, TraceParent};
 pub use scheduling::autoscaling::{
-    ExpectedLoad, Forecast, ForecastUse, PastLoad, Replay, RuleOutcome, ScaleReason, ScalingBlocker, ScalingRule,
+    ExpectedLoad, Forecast, ForecastStatus, PastLoad, Replay, RuleOutcome, ScaleReason, ScalingBlocker, ScalingRule,
 };
 pub use scheduling::explain::{ExplainedReplica, ServiceExplanation};
 pub use scheduling::rebalance::{
     MeasuredInputs, ProblemBasis, RebalanceLayout, RebalanceProblem, RebalanceProblemRequest, RebalanceProposal,
     RebalanceRequest, RebalanceResponse, RebalanceStart, RebalanceStatus, RebalanceStop, Reservation, SolverOutcome,
 };
-pub use scheduling::sizes::{SizeReason, Sizing};
+pub use scheduling::sizes::{ResizeReason, Sizing};
 pub use storage::volume::{
-    InvalidVolumeOwner, OrphanReason, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeMoving,
+    InvalidVolumeOwner, OrphanReason, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeMoveStatus,
     VolumeOwner, VolumeRelease, VolumeRemoval, VolumeSize, VolumeState, VolumeStatus, Volumes,
 };
 pub use storage::volume_copy::{CopyFailure, CopyProgress, CopyState, VolumeCopy};
 pub use storage::volume_inventory::{StatefulReplica, StoredVolume, VolumeFault, VolumeInventory, VolumeMetadata};
 pub use workloads::apply::{ApplyRequest, ApplyResponse, History, HistoryEntry, PlanBasis};
 pub use workloads::endpoints::{
-    EndpointChanges, EndpointCursor, EndpointDifference, EndpointUpdate, EndpointWatch, NameChanges, ServiceEndpoints,
+    EndpointChanges, EndpointCursor, EndpointDelta, EndpointUpdate, EndpointWatch, NameChanges, ServiceEndpoints,
 };
 pub use workloads::job::{
     AttemptOutcome, JobAttempt, JobHistory, JobRun, JobRunRequest, JobRunResponse, JobStatus, Jobs, RunCause,

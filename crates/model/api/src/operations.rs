@@ -91,19 +91,19 @@ operations! {
     /// Returns the applied spec.
     GetSpec() -> Spec = get("spec", "/v1/spec", Viewer, Read).query(READ);
     /// Shows what an apply would change; changes nothing.
-    Plan(ApplyRequest) -> PlanReport = post("plan", "/v1/plan", Deployer, Compute).body(Large).works_for(300).changes_nothing();
+    Plan(ApplyRequest) -> PlanReport = post("plan", "/v1/plan", Deployer, Compute).body(Large).max_duration_secs(300).read_only();
     /// Applies a spec.
-    Apply(ApplyRequest) -> ApplyResponse = post("apply", "/v1/apply", Deployer, Compute).body(Large).works_for(300);
+    Apply(ApplyRequest) -> ApplyResponse = post("apply", "/v1/apply", Deployer, Compute).body(Large).max_duration_secs(300);
     /// Searches for a better layout and proposes it; changes nothing.
     ProposeRebalance(RebalanceRequest) -> RebalanceProposal = post("rebalance", "/v1/rebalance", DeployerOfAll, Compute)
-        .works_for(RebalanceRequest::MAX_SECONDS)
-        .changes_nothing();
+        .max_duration_secs(RebalanceRequest::MAX_SECONDS)
+        .read_only();
     /// Returns the placement problem for an external solver; changes nothing.
     GetRebalanceProblem(RebalanceProblemRequest) -> RebalanceProblem =
-        post("rebalance-problem", "/v1/rebalance/problem", DeployerOfAll, Compute).works_for(60).changes_nothing();
+        post("rebalance-problem", "/v1/rebalance/problem", DeployerOfAll, Compute).max_duration_secs(60).read_only();
     /// Checks an external solver's layout and turns it into a proposal; changes nothing.
     ProposeLayout(RebalanceLayout) -> RebalanceProposal =
-        post("rebalance-layout", "/v1/rebalance/layout", DeployerOfAll, Compute).body(Large).works_for(60).changes_nothing();
+        post("rebalance-layout", "/v1/rebalance/layout", DeployerOfAll, Compute).body(Large).max_duration_secs(60).read_only();
     /// Starts to apply a rebalance proposal, a few moves at a time.
     StartRebalance(RebalanceStart) -> RebalanceResponse =
         post("rebalance-start", "/v1/rebalance/start", DeployerOfAll, Write).body(Large);
@@ -171,7 +171,7 @@ operations! {
 
     /// Opens a session with a running replica, which exposes its secrets. The body's first line is JSON; see docs/debugging.md.
     OpenSession(SessionRequest) -> Text =
-        post("session", "/v1/services/{service}/replicas/{index}/session", Deployer, Session).changes_nothing().duplex();
+        post("session", "/v1/services/{service}/replicas/{index}/session", Deployer, Session).read_only().duplex();
 
     /// Returns the current resource usage of replicas, queried from their nodes.
     GetUsage() -> Usage = get("usage", "/v1/usage", Viewer, Compute)
@@ -209,7 +209,7 @@ operations! {
     /// Reports a node's state. The first heartbeat registers the node.
     SendHeartbeat(Heartbeat) -> HeartbeatReply = post("heartbeat", "/v1/nodes/{node}/heartbeat", Node, Report)
         .body(BodySize::Heartbeat)
-        .changes_nothing()
+        .read_only()
         .relayed();
 
     /// Lists the local volumes, including orphaned ones.
@@ -223,11 +223,11 @@ operations! {
     /// Ends the recovery after a restore, although nodes differ from the restored state or have not reported.
     ResumeVolumes() -> Volumes = post("volume-resume", "/v1/volumes/resume", DeployerOfAll, Write);
     /// Deletes orphaned volumes, with their data.
-    RemoveVolumes(VolumeRemoval) -> Volumes = post("volume-remove", "/v1/volumes/remove", DeployerOfAll, Write).works_for(30);
+    RemoveVolumes(VolumeRemoval) -> Volumes = post("volume-remove", "/v1/volumes/remove", DeployerOfAll, Write).max_duration_secs(30);
 
     /// Checks whether the volumes of a replica can move to another node; changes nothing.
     PreviewVolumeMove(VolumeMoveRequest) -> VolumeMovePreview =
-        post("volume-move-check", "/v1/volumes/move/preview", DeployerOfAll, Compute).works_for(30).changes_nothing();
+        post("volume-move-check", "/v1/volumes/move/preview", DeployerOfAll, Compute).max_duration_secs(30).read_only();
     /// Begins to move the volumes of a replica to another node. The replica stops until they are copied.
     MoveVolumes(VolumeMoveRequest) -> Volumes = post("volume-move", "/v1/volumes/move", DeployerOfAll, Write);
     /// Cancels a volume move. The replica resumes on its original node.
@@ -282,9 +282,9 @@ operations! {
     GetNodeAddresses() -> NodeAddresses = get("node-addresses", "/v1/nodes/{node}/addresses", Node, Read);
     /// Issues the mesh certificate of a service on the node.
     IssueServiceCertificate(ServiceCertificateRequest) -> ServiceCertificate =
-        post("service-certificate", "/v1/nodes/{node}/service-certificate", Node, Write).changes_nothing();
+        post("service-certificate", "/v1/nodes/{node}/service-certificate", Node, Write).read_only();
     /// Records denied mesh calls as events, subject to a rate limit.
-    ReportDeniedCalls(DeniedCalls) -> Done = post("denied-calls", "/v1/nodes/{node}/denied-calls", Node, Write).changes_nothing();
+    ReportDeniedCalls(DeniedCalls) -> Done = post("denied-calls", "/v1/nodes/{node}/denied-calls", Node, Write).read_only();
     /// Lists the nodes that a node may fetch a closure from, nearest first.
     GetClosurePeers() -> ClosurePeers = get("node-peers", "/v1/nodes/{node}/peers", Node, NodeConfig)
         .query(&[("hash", "The hash at the start of the closure's store path: 32 characters.")]);
@@ -295,14 +295,14 @@ operations! {
     /// Uploads the next chunk of a package: a directory of files that a workload needs.
     SendPackage(FilePart) -> PackageProgress = post("package-send", "/v1/packages/{package}", Deployer, Write)
         .body(BodySize::Part)
-        .changes_nothing()
+        .read_only()
         .query(&[
             ("at", "The byte offset of this part. A part at the wrong offset is ignored; send an empty one to query the progress."),
             ("size", "The size of the whole package, in bytes."),
         ]);
     /// Adds a Nix closure to the cluster's cache, so that nodes trust it. A token for some namespaces can do so only by `git push`.
     PublishClosure(ClosureManifest) -> ClosureProgress =
-        post("closure-publish", "/v1/closures", Deployer, Write).body(BodySize::Large).works_for(60);
+        post("closure-publish", "/v1/closures", Deployer, Write).body(BodySize::Large).max_duration_secs(60);
     /// Returns the contents of a closure in the cluster's cache, by the last part of its path.
     GetClosure() -> ClosureManifest = get("closure", "/v1/closures/{closure}", DeployerOfAll, Read);
     /// Returns the narinfo of a package, like a Nix binary cache.
@@ -317,7 +317,7 @@ operations! {
     ]);
     /// Sends a keepalive, which confirms an agent's last report.
     SendKeepalive(Alive) -> HeartbeatReply =
-        post("alive", "/v1/nodes/{node}/alive", Node, Report).changes_nothing().relayed();
+        post("alive", "/v1/nodes/{node}/alive", Node, Report).read_only().relayed();
 
     /// Lists the repositories of the user's namespaces.
     ListRepositories() -> Repositories = get("repositories", "/v1/repositories", Deployer, Read);
@@ -325,20 +325,20 @@ operations! {
     GetRepository() -> Repository = get("repository", "/v1/repositories/{repository}", Deployer, Read);
     /// Executes a step of a push. Restricted to a server's git endpoint, acting for a user.
     ChangeRepository(RepositoryChange) -> Repository =
-        post("push", "/v1/repositories/{repository}", Deployer, Write).works_for(10);
+        post("push", "/v1/repositories/{repository}", Deployer, Write).max_duration_secs(10);
     /// Returns the user that a key or a token belongs to.
-    IdentifyGitUser(GitCredential) -> GitUser = post("git-user", "/v1/git/user", Server, Read).changes_nothing();
+    IdentifyGitUser(GitCredential) -> GitUser = post("git-user", "/v1/git/user", Server, Read).read_only();
     /// Returns the secret of the git endpoints' host key, and creates it if there is none.
-    GetHostKeySeed() -> HostKeySeed = post("git-host-key", "/v1/git/host-key", Server, Write).changes_nothing();
+    GetHostKeySeed() -> HostKeySeed = post("git-host-key", "/v1/git/host-key", Server, Write).read_only();
     /// Lists the GitOps sources.
     ListGitopsSources() -> GitopsSources = get("gitops", "/v1/gitops", Known, Read);
     /// Creates, updates or removes a GitOps source.
     SetGitopsSource(GitopsSourceRequest) -> GitopsSources = post("gitops-set", "/v1/gitops", Deployer, Write);
     /// Triggers, starts or finishes a GitOps sync.
-    StepSync(SyncStep) -> SyncResponse = post("gitops-sync", "/v1/gitops/sync", Server, Write).changes_nothing();
+    StepSync(SyncStep) -> SyncResponse = post("gitops-sync", "/v1/gitops/sync", Server, Write).read_only();
 
     /// Returns the metrics of this server as OpenMetrics. The leader adds those of the whole cluster.
-    GetMetrics() -> Text = get("metrics", "/metrics", ViewerOfAll, Read).local().works_for(30);
+    GetMetrics() -> Text = get("metrics", "/metrics", ViewerOfAll, Read).local().max_duration_secs(30);
     /// Returns the metrics of a node and of its replicas as OpenMetrics.
     GetNodeMetrics() -> Text = get("node-metrics", "/v1/nodes/{node}/metrics", ViewerOfAll, Stream).local();
     /// Returns a replica's own metrics as it serves them.
@@ -349,9 +349,9 @@ operations! {
         .query(&[("port", "The port of `icefield agent --metrics`, to scrape nodes there and not through the servers.")]);
     /// Reports the measurements of a node, and returns what to measure next.
     SendSample(NodeSample) -> SampleResponse =
-        post("sample", "/v1/nodes/{node}/sample", Node, NodeConfig).body(BodySize::Heartbeat).changes_nothing().relayed();
+        post("sample", "/v1/nodes/{node}/sample", Node, NodeConfig).body(BodySize::Heartbeat).read_only().relayed();
     /// Returns the measurements of a subject over time.
-    GetSeries() -> TimeSeries = get("series", "/v1/series", Viewer, Read).local().works_for(5).query(&[
+    GetSeries() -> TimeSeries = get("series", "/v1/series", Viewer, Read).local().max_duration_secs(5).query(&[
         ("service", "A service. Without it and without `node`, the subject is the cluster."),
         ("replica", "The index of a replica of that service."),
         ("node", "A node."),
@@ -359,14 +359,14 @@ operations! {
         ("points", "The maximum number of points; 240 by default, at most 3000."),
     ]);
     /// Returns the SLIs and SLOs of services.
-    GetSlos() -> SloReport = get("slos", "/v1/slos", Viewer, Compute).works_for(60).query(&[
+    GetSlos() -> SloReport = get("slos", "/v1/slos", Viewer, Compute).max_duration_secs(60).query(&[
         ("service", "Only this service."),
         ("since", "The lookback window, such as `7d`; 24 hours by default."),
     ]);
     /// Returns the load forecast of an autoscaled service.
-    GetForecast() -> Forecast = get("forecast", "/v1/services/{service}/forecast", Viewer, Compute).works_for(60);
+    GetForecast() -> Forecast = get("forecast", "/v1/services/{service}/forecast", Viewer, Compute).max_duration_secs(60);
     /// Replays a service's load history against each autoscaling rule.
-    GetReplay() -> Replay = get("replay", "/v1/services/{service}/replay", Viewer, Compute).works_for(60).query(&[
+    GetReplay() -> Replay = get("replay", "/v1/services/{service}/replay", Viewer, Compute).max_duration_secs(60).query(&[
         ("days", "The number of days of history to replay; 7 by default, at most 30."),
     ]);
     /// Lists the blocks of this server's history.
@@ -382,31 +382,31 @@ operations! {
     WatchFleet() -> Text = get("live", "/v1/live", Viewer, Stream);
     /// Evaluates Starlark files; changes nothing.
     Evaluate(EvaluateRequest) -> EvaluateResponse =
-        post("evaluate", "/v1/evaluate", Deployer, Compute).body(BodySize::Part).works_for(30).changes_nothing();
+        post("evaluate", "/v1/evaluate", Deployer, Compute).body(BodySize::Part).max_duration_secs(30).read_only();
     /// Returns the caller's name and permissions.
     GetCaller() -> CallerStatus = get("caller", "/v1/caller", Viewer, Read);
     /// Returns the ways to log in besides a token.
-    GetLoginOptions() -> LoginOptions = get("login-options", "/v1/login", Anyone, Read).works_for(20);
+    GetLoginOptions() -> LoginOptions = get("login-options", "/v1/login", Anyone, Read).max_duration_secs(20);
     /// Exchanges an OpenID Connect grant for a short-lived token.
-    LogIn(LoginRequest) -> LoginResponse = post("login", "/v1/login", Anyone, Read).works_for(40).changes_nothing();
+    LogIn(LoginRequest) -> LoginResponse = post("login", "/v1/login", Anyone, Read).max_duration_secs(40).read_only();
     /// Starts a login with a device code.
-    AuthorizeDevice() -> DeviceAuthorization = post("login-device", "/v1/login/device", Anyone, Read).works_for(30).changes_nothing();
+    AuthorizeDevice() -> DeviceAuthorization = post("login-device", "/v1/login/device", Anyone, Read).max_duration_secs(30).read_only();
     /// Returns the single sign-on configuration.
     GetSso() -> SsoConfig = get("sso", "/v1/sso", Admin, Read);
     /// Replaces the single sign-on configuration, and ends the sessions of role bindings that it no longer has.
-    SetSso(SsoConfig) -> Done = post("sso-set", "/v1/sso", Admin, Write).works_for(30);
+    SetSso(SsoConfig) -> Done = post("sso-set", "/v1/sso", Admin, Write).max_duration_secs(30);
     /// Forwards a batch of agent messages to the leader.
-    Relay(RelayBatch) -> RelayResponse = post("relay", "/v1/relay", Server, Report).body(BodySize::Large).changes_nothing();
+    Relay(RelayBatch) -> RelayResponse = post("relay", "/v1/relay", Server, Report).body(BodySize::Large).read_only();
     /// Long-polls the endpoints of some services, and returns deltas.
     WatchEndpoints(EndpointWatch) -> EndpointUpdate = post("watch-endpoints", "/v1/endpoints/watch", Machine, NodeConfig)
         .body(BodySize::Heartbeat)
-        .works_for(300)
-        .changes_nothing()
+        .max_duration_secs(300)
+        .read_only()
         .relayed();
     /// Reports that the peer which this node probes is unreachable. The leader then has other nodes probe it.
     ReportUnreachable(Unreachable) -> Reach =
-        post("unreachable", "/v1/nodes/{node}/unreachable", Node, Report).changes_nothing();
+        post("unreachable", "/v1/nodes/{node}/unreachable", Node, Report).read_only();
     /// Confirms an agent's last report with each line. An empty line repeats the last heartbeat; a number repeats the last response at that time.
     StreamHeartbeats(Alive) -> Text =
-        post("alive-stream", "/v1/nodes/{node}/alive/stream", Node, Report).changes_nothing().relayed().duplex();
+        post("alive-stream", "/v1/nodes/{node}/alive/stream", Node, Report).read_only().relayed().duplex();
 }

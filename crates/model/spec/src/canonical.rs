@@ -23,7 +23,7 @@ impl Spec {
     /// Returns one problem with line and column if the text is not a spec, otherwise everything that [`Spec::validate`] finds.
     pub fn from_json(text: &str) -> Result<Self, Problems> {
         let mut spec: Self = serde_json::from_str(text).map_err(|error| Problem::new("", error.to_string()))?;
-        spec.with_namespaces().map_err(|error| Problem::new("", error.to_string()))?;
+        spec.qualify_names().map_err(|error| Problem::new("", error.to_string()))?;
         let problems = spec.validate();
         if problems.is_empty() { Ok(spec) } else { Err(problems) }
     }

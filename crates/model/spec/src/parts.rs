@@ -20,8 +20,8 @@ impl Spec {
     }
 
     /// Extracts one stack.
-    pub fn into_part(mut self, part: Option<&StackName>) -> Self {
-        self.retain_parts(|owner| owner == part);
+    pub fn into_stack(mut self, part: Option<&StackName>) -> Self {
+        self.retain_stacks(|owner| owner == part);
         self.declared_by.clear();
         self.namespaces.retain(|_, quota| quota.team.is_none());
         if part.is_some() { self.into_workloads() } else { self }
@@ -29,7 +29,7 @@ impl Spec {
 
     /// Replaces one stack with `new`. It takes ownership of names that other stacks declare; see [`Self::declared_elsewhere`].
     pub fn with_part(mut self, part: Option<&StackName>, mut new: Self) -> Self {
-        self.retain_parts(|owner| owner != part);
+        self.retain_stacks(|owner| owner != part);
         for name in new.workloads() {
             self.services.remove(name);
             self.jobs.remove(name);
@@ -50,7 +50,7 @@ impl Spec {
         self.services.append(&mut new.services);
         self.jobs.append(&mut new.jobs);
         self.log_sinks.append(&mut new.log_sinks);
-        self.imply_namespaces();
+        self.sync_implicit_namespaces();
         self
     }
 
@@ -65,7 +65,7 @@ impl Spec {
         taken.map(|name| (name, self.declared_by.get(name))).filter(|(_, owner)| *owner != part).collect()
     }
 
-    fn retain_parts(&mut self, keeps: impl Fn(Option<&StackName>) -> bool) {
+    fn retain_stacks(&mut self, keeps: impl Fn(Option<&StackName>) -> bool) {
         let owners = &self.declared_by;
         self.services.retain(|name, _| keeps(owners.get(name)));
         self.jobs.retain(|name, _| keeps(owners.get(name)));
@@ -74,7 +74,7 @@ impl Spec {
     }
 
     /// Adds the namespaces that teams use and the fleet does not declare, and removes those that are no longer used.
-    fn imply_namespaces(&mut self) {
+    fn sync_implicit_namespaces(&mut self) {
         self.namespaces.retain(|_, quota| quota.team.is_none());
         for (name, owner) in &self.declared_by {
             let team = owner.team();
@@ -117,8 +117,8 @@ mod tests {
             .with_part(Some(&bank), declaring(&["bank/vault"]))
             .with_part(Some(&shop), declaring(&["shop/web"]))
             .with_part(None, fleet(7, &["shop/db"]));
-        assert_eq!(whole.clone().into_part(None), fleet(7, &["shop/db"]));
-        assert_eq!(whole.clone().into_part(Some(&shop)), declaring(&["shop/web"]));
+        assert_eq!(whole.clone().into_stack(None), fleet(7, &["shop/db"]));
+        assert_eq!(whole.clone().into_stack(Some(&shop)), declaring(&["shop/web"]));
         assert_eq!(whole.namespaces["shop-staging"].replicas, Some(7), "an environment has its team's limits");
         assert_eq!(whole.namespaces["shop-staging"].team.as_ref(), Some(shop.team()));
         let rest =
@@ -135,6 +135,6 @@ mod tests {
         let whole = fleet.clone().with_part(Some(&shop), new.clone());
         assert_eq!(whole.declared_elsewhere(Some(&shop), &new), []);
         assert_eq!(whole.declared_elsewhere(None, &fleet), [(&"shop/db".parse().unwrap(), Some(&shop))]);
-        assert_eq!(whole.with_part(None, fleet).into_part(Some(&shop)), declaring(&["shop/web"]));
+        assert_eq!(whole.with_part(None, fleet).into_stack(Some(&shop)), declaring(&["shop/web"]));
     }
 }

@@ -17,13 +17,13 @@ impl Spec {
     /// dependencies their full names. Units keep the names that they use, because these are part of their revisions;
     /// see [`Self::used_services`].
     pub fn resolve(mut self) -> ResolvedSpec {
-        self.fill_in_ports();
-        self.fill_in_names();
-        self.fill_in_callers();
+        self.resolve_ports();
+        self.resolve_names();
+        self.resolve_callers();
         ResolvedSpec(self)
     }
 
-    fn fill_in_callers(&mut self) {
+    fn resolve_callers(&mut self) {
         let ruled = self.services.iter().filter(|(_, service)| !service.allow.is_empty());
         let completed: Vec<_> = ruled.map(|(name, _)| (name.clone(), self.rules_of(name))).collect();
         for (name, allow) in completed {
@@ -37,7 +37,7 @@ impl Spec {
         rules.map(|rule| Allow { caller: self.find_caller(name, &rule.caller), ..rule.clone() }).collect()
     }
 
-    fn fill_in_names(&mut self) {
+    fn resolve_names(&mut self) {
         let services: Vec<ServiceName> = self.services.keys().cloned().collect();
         let jobs: Vec<ServiceName> = self.jobs.keys().cloned().collect();
         let services = ServiceIndex::of(&services);

@@ -52,7 +52,7 @@ impl Spec {
 
     /// Validates the spec after a change to one stack (the fleet's if `part` is `None`). Other teams' stacks were valid when applied; their
     /// references may now dangle, which must not block this change.
-    pub fn validate_change_of(&self, part: Option<&StackName>) -> Problems {
+    pub fn validate_stack_change(&self, part: Option<&StackName>) -> Problems {
         self.validate_only(|name| self.declared_by.get(name).is_none_or(|owner| Some(owner) == part))
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use icefield_api::ForecastUse;
+use icefield_api::ForecastStatus;
 use icefield_spec::Autoscale;
 
 use crate::{ForecastAccuracy, LearnedPolicy};
@@ -58,13 +58,13 @@ pub struct Scaler {
 
 impl Scaler {
     /// Returns the status of predictive scaling.
-    pub fn forecasts(&self, auto: &Autoscale, policy: &LearnedPolicy, step: u32) -> ForecastUse {
+    pub fn forecasts(&self, auto: &Autoscale, policy: &LearnedPolicy, step: u32) -> ForecastStatus {
         match &policy.profile {
-            _ if !auto.learn => ForecastUse::Off,
-            None => ForecastUse::NoPattern,
-            Some(_) if policy.start < step => ForecastUse::QuickStart,
-            Some(_) if self.accuracy.is_lost => ForecastUse::Inaccurate,
-            Some(_) => ForecastUse::Used,
+            _ if !auto.learn => ForecastStatus::Off,
+            None => ForecastStatus::NoPattern,
+            Some(_) if policy.start < step => ForecastStatus::QuickStart,
+            Some(_) if self.accuracy.is_lost => ForecastStatus::Inaccurate,
+            Some(_) => ForecastStatus::Used,
         }
     }
 
@@ -123,7 +123,7 @@ impl Scaler {
             return 0;
         }
         self.accuracy.expect(seen.now.saturating_add(lead), peak);
-        let is_used = self.forecasts(auto, policy, seen.step) == ForecastUse::Used;
+        let is_used = self.forecasts(auto, policy, seen.step) == ForecastStatus::Used;
         if is_used { (peak / (1.0 + TOLERANCE)).ceil() as u32 } else { 0 }
     }
 

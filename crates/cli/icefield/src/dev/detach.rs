@@ -132,7 +132,7 @@ async fn applied_revision(client: &Client, spec: &Spec) -> Option<Revision> {
     }
     let found = client.spec().await.ok()??;
     let revision = found.revision();
-    let mut found = found.into_part(None);
+    let mut found = found.into_stack(None);
     found.services.values_mut().for_each(|service| service.unit.secrets.clear());
     for service in &status.services {
         if let (Some(scale), Some(found)) = (&service.scale, found.services.get_mut(&service.name)) {

@@ -139,7 +139,7 @@ fn root_services(spec: Option<&Spec>) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use icefield_api::{AuditFacts, JoinRole, Role, SCHEMA};
+    use icefield_api::{AuditRecord, JoinRole, Role, SCHEMA};
     use icefield_spec::{Bytes, Cpu, Name, Quota, Run, Service};
 
     use super::*;
@@ -150,7 +150,7 @@ mod tests {
         let text = String::new;
         let operation = operation.to_owned();
         let facts =
-            AuditFacts { at, who: text(), from: text(), operation, subject: text(), revision: None, outcome: text() };
+            AuditRecord { at, who: text(), from: text(), operation, subject: text(), revision: None, outcome: text() };
         AuditEntry::following(None, facts)
     }
 

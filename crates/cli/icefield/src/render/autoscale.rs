@@ -1,4 +1,4 @@
-use icefield_api::{Forecast, ForecastUse, Replay, ScalingRule};
+use icefield_api::{Forecast, ForecastStatus, Replay, ScalingRule};
 use icefield_command::paint::style;
 use icefield_spec::Autoscale;
 
@@ -31,11 +31,11 @@ pub(crate) fn forecast(forecast: &Forecast) -> String {
         "reactive: keeps"
     };
     let forecasts = match forecast.forecasts {
-        ForecastUse::Used => format!("scale up early, for a startup time of {start}"),
-        ForecastUse::Off => "disabled by learn = False".into(),
-        ForecastUse::NoPattern => "none, until two days show a similar pattern".into(),
-        ForecastUse::QuickStart => "not needed: replicas start faster than the load is measured".into(),
-        ForecastUse::Inaccurate => "suspended until they are accurate again".into(),
+        ForecastStatus::Used => format!("scale up early, for a startup time of {start}"),
+        ForecastStatus::Off => "disabled by learn = False".into(),
+        ForecastStatus::NoPattern => "none, until two days show a similar pattern".into(),
+        ForecastStatus::QuickStart => "not needed: replicas start faster than the load is measured".into(),
+        ForecastStatus::Inaccurate => "suspended until they are accurate again".into(),
     };
     let errors = if *judged > 0 { format!("; {too_high} of {judged} were too high") } else { String::new() };
     text += &format!(

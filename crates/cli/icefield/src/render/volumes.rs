@@ -1,4 +1,4 @@
-use icefield_api::{CopyProgress, VolumeMoving, VolumeState, VolumeStatus};
+use icefield_api::{CopyProgress, VolumeMoveStatus, VolumeState, VolumeStatus};
 
 use super::{Table, amount, time};
 
@@ -21,7 +21,7 @@ pub(crate) fn volumes(volumes: &[VolumeStatus]) -> String {
     table.render()
 }
 
-fn moving(moving: &VolumeMoving) -> String {
+fn moving(moving: &VolumeMoveStatus) -> String {
     match moving.progress {
         None => format!("moving to {}", moving.to),
         Some(CopyProgress { copied, total }) => {

@@ -42,7 +42,7 @@ impl Client {
         O: TypedOperation<Request: Serialize>,
     {
         let call = Call::new(operation, path, body)?;
-        let stale = self.stale && O::OPERATION.may_be_stale();
+        let stale = self.stale && O::OPERATION.allows_stale_reads();
         Ok(if stale { call.query("stale", true) } else { call })
     }
 

@@ -95,7 +95,7 @@ impl Client {
         let call =
             self.prepare(GetNodeConfig, [node], &())?.wait(Some(after), wait).header(Generation::KNOWN_UNITS, known);
         let read = |response: Response| async {
-            let header = response.headers().get(TraceParent::OF_REPLICAS).and_then(|value| value.to_str().ok());
+            let header = response.headers().get(TraceParent::REPLICAS_HEADER).and_then(|value| value.to_str().ok());
             let entries = header.unwrap_or_default().split(',').filter_map(|entry| entry.split_once('='));
             let spans = entries.filter_map(|(replica, span)| replica.parse().ok().zip(span.parse().ok())).collect();
             Ok((Self::whole(response).await?, spans))

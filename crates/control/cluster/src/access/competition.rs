@@ -93,7 +93,7 @@ fn settle(sample: &mut Sample) -> Vec<Unplaced> {
 /// Returns `spec` with the namespaces in the names of its services, as a server keeps it.
 fn qualified(spec: &Spec) -> Spec {
     let mut spec = spec.clone();
-    spec.with_namespaces().unwrap();
+    spec.qualify_names().unwrap();
     spec
 }
 

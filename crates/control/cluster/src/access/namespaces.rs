@@ -111,7 +111,7 @@ mod tests {
             service.namespace = (!namespace.is_empty()).then(|| name(namespace));
             spec.services.insert(name(text), service);
         }
-        spec.with_namespaces().unwrap();
+        spec.qualify_names().unwrap();
         spec
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use icefield_api::{ClusterVersion, FullDisk, ServerPresence};
+use icefield_api::{ClusterVersion, FullDisk, ServerHealth};
 use icefield_pki::Identity;
 use icefield_spec::{Name, Timestamp};
 
@@ -55,12 +55,12 @@ impl ServerObservation {
 
 impl Observations {
     /// Stores the probe results of all servers as (name, is voter, response). `None` means no response.
-    pub fn survey(&mut self, answers: impl IntoIterator<Item = (Name, bool, Option<ServerPresence>)>, now: Timestamp) {
+    pub fn survey(&mut self, answers: impl IntoIterator<Item = (Name, bool, Option<ServerHealth>)>, now: Timestamp) {
         let mut before = std::mem::take(&mut self.watch.servers);
-        let observed = |(name, votes, answer): (Name, bool, Option<ServerPresence>)| {
+        let observed = |(name, votes, answer): (Name, bool, Option<ServerHealth>)| {
             let before = before.remove(&name);
             let observed = match answer {
-                Some(ServerPresence { supports, disk }) => {
+                Some(ServerHealth { supports, disk }) => {
                     ServerObservation { votes, supports: Some(supports), disk, unanswered: None }
                 }
                 None => {
@@ -122,7 +122,7 @@ mod tests {
     fn a_server_is_unreachable_after_several_missed_probes() {
         let mut seen = Observations::new(time(0));
         let mut ask = |answers: bool, now| {
-            let presence = ServerPresence { supports: ClusterVersion::FIRST, disk: None };
+            let presence = ServerHealth { supports: ClusterVersion::FIRST, disk: None };
             seen.survey([(name("s2"), true, answers.then_some(presence))], now);
             seen.servers()["s2"].unreachable_since().map(Timestamp::millis)
         };

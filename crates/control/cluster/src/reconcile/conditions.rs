@@ -114,7 +114,7 @@ fn over(state: &State, seen: &Observations, node_condition: &NodeCondition) -> O
 mod tests {
     use std::sync::Arc;
 
-    use icefield_api::{ClusterVersion, FullDisk, Heartbeat, ServerPresence};
+    use icefield_api::{ClusterVersion, FullDisk, Heartbeat, ServerHealth};
     use icefield_placement::ChangeKind;
 
     use super::*;
@@ -139,7 +139,7 @@ mod tests {
         fn pass(&mut self, s2: bool, s3: bool) {
             self.now += Millis::new(1_000);
             let servers = [("s1", true), ("s2", s2), ("s3", s3)];
-            let presence = || ServerPresence { supports: ClusterVersion::FIRST, disk: None };
+            let presence = || ServerHealth { supports: ClusterVersion::FIRST, disk: None };
             self.seen.survey(servers.map(|(server, responds)| (name(server), true, responds.then(presence))), self.now);
             let mut reconciler = Reconciler::new();
             for _ in 0..10 {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_api::{SizeReason, StateVersion};
+use icefield_api::{ResizeReason, StateVersion};
 use icefield_autoscale::overload::growth_capacity;
 use icefield_placement::ReplicaId;
 use icefield_spec::{Bytes, Cpu, Name, Service, ServiceName, Size, Timestamp, Unit};
@@ -28,7 +28,7 @@ pub(super) fn after_oom_kills(state: &State, seen: &Observations, now: Timestamp
         let is_true = state.placed.get(replica)?.node == *node && state.size_of(replica)?.memory == *limit;
         let to = unit.nearest_size(Size { memory: Bytes::new(limit.get().saturating_mul(2)), ..from });
         let service = replica.service.clone();
-        let reason = SizeReason::Killed(*limit);
+        let reason = ResizeReason::Killed(*limit);
         (is_true && from.memory <= *limit && to.memory > from.memory).then_some(SizeChange {
             service,
             from,
@@ -135,7 +135,7 @@ impl GrantRound<'_> {
             if to == from {
                 continue;
             }
-            if unit.restarts_to_resize(from, to)
+            if unit.resize_needs_restart(from, to)
                 && ReplicaView::new(state, seen, replica, service.update.healthy_for, now).health != ReplicaHealth::Down
             {
                 let left = restarts.get_or_insert_with(|| may_go_down(state, seen, self.planner.wanted(), name, now));

@@ -16,7 +16,7 @@ pub(super) fn due(state: &State, seen: &Observations) -> Option<Command> {
 
 #[cfg(test)]
 mod tests {
-    use icefield_api::{ClusterVersion, ServerPresence};
+    use icefield_api::{ClusterVersion, ServerHealth};
 
     use super::*;
     use crate::Applied;
@@ -27,7 +27,7 @@ mod tests {
     fn the_cluster_version_is_the_newest_that_all_servers_support() {
         let mut sample = Sample::default();
         let mut seen = Observations::new(time(0));
-        let presence = |number| ServerPresence { supports: ClusterVersion::new(number), disk: None };
+        let presence = |number| ServerHealth { supports: ClusterVersion::new(number), disk: None };
         for ([s1, s2, learner], expected, reason) in [
             ([Some(2), Some(1), Some(1)], 1, "only one server is upgraded"),
             ([Some(2), Some(2), Some(1)], 1, "a server without a vote counts"),

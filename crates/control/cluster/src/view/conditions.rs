@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use icefield_api::Severity::{Page, Ticket};
 use icefield_api::{
     Condition, ConditionKind, JobStatus, NodeCondition, NodeConditionKind, NodeState, NodeStatus, ReplicaState,
-    ReplicaStatus, RolloutState, RunOutcome, ServiceStatus, Status, describe_runaway,
+    ReplicaStatus, RolloutState, RunOutcome, ServiceStatus, Status, describe_clock_drift,
 };
 use icefield_pki::Identity;
 use icefield_spec::{Millis, Spec, Timestamp};
@@ -91,7 +91,7 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
                 .hint("free some space there")
         }
         NodeConditionKind::RunawayClock { ppm } => {
-            let what = format!("has a clock that {}, but leases tolerate only 2% drift", describe_runaway(*ppm));
+            let what = format!("has a clock that {}, but leases tolerate only 2% drift", describe_clock_drift(*ppm));
             new(ConditionKind::ClockSkew, Ticket, what)
                 .hint("check its time daemon and hypervisor, or the leader's if many nodes report this")
         }

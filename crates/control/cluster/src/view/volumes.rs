@@ -1,4 +1,4 @@
-use icefield_api::{CopyProgress, CopyState, SCHEMA, VolumeMoving, VolumeOwner, VolumeState, VolumeStatus, Volumes};
+use icefield_api::{CopyProgress, CopyState, SCHEMA, VolumeMoveStatus, VolumeOwner, VolumeState, VolumeStatus, Volumes};
 use icefield_plan::VolumeId;
 
 use crate::State;
@@ -24,7 +24,7 @@ pub fn volumes(state: &State, seen: Option<&Observations>) -> Volumes {
         },
         fault: record.fault.clone(),
         moving: if record.is_attached() {
-            state.move_of(owner).map(|running| VolumeMoving {
+            state.move_of(owner).map(|running| VolumeMoveStatus {
                 to: running.to.clone(),
                 since: running.since,
                 progress: seen.and_then(|seen| progress(seen, running, record.id)),

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use icefield_api::{ClusterVersion, RolloutAction, RolloutState, ServerPresence};
+use icefield_api::{ClusterVersion, RolloutAction, RolloutState, ServerHealth};
 use icefield_cluster::{Command, view};
 use icefield_spec::{Base, Millis, Spec, Update};
 
@@ -50,7 +50,7 @@ fn settled() -> World {
 /// Makes n2, n3 and n4 the servers.
 fn survey(world: &mut World, down: Option<&str>) {
     let presence =
-        |server| (Some(server) != down).then_some(ServerPresence { supports: ClusterVersion::SUPPORTED, disk: None });
+        |server| (Some(server) != down).then_some(ServerHealth { supports: ClusterVersion::SUPPORTED, disk: None });
     world.seen.survey(["n2", "n3", "n4"].map(|server| (name(server), true, presence(server))), world.time());
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use icefield_api::SizeReason;
+use icefield_api::ResizeReason;
 use icefield_autoscale::overload::Load;
 use icefield_cluster::state::SizeChange;
 use icefield_cluster::{Applied, Command};
@@ -30,7 +30,7 @@ fn auto(mut service: Service) -> Service {
 
 fn want(world: &mut World, service: &str, to: Size) -> Applied {
     let from = world.state.services[service].desired_size(&world.state.spec.as_ref().unwrap().services[service].unit);
-    let changes = vec![SizeChange { service: name(service), from, to, reason: SizeReason::Use(to) }];
+    let changes = vec![SizeChange { service: name(service), from, to, reason: ResizeReason::Use(to) }];
     world.propose(Command::Resize { at: world.time(), changes })
 }
 

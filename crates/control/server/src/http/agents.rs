@@ -7,7 +7,7 @@ use axum::http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream::unfold;
-use icefield_api::{AgentUrl, ErrorBody, ErrorCode, Line, TIMED_LOG};
+use icefield_api::{AgentUrl, ErrorBody, ErrorCode, Line, TIMESTAMPED_LOG};
 use icefield_client::{read_body, send_untrusted};
 use icefield_cluster::State;
 use icefield_spec::Name;
@@ -55,8 +55,8 @@ impl AgentClient {
     /// followed.
     pub(crate) async fn log(&self, path: &str, time_limit: Duration, follow: bool) -> Result<Response, ApiError> {
         let answer = self.get(path, time_limit).await?;
-        let has_times = answer.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == TIMED_LOG);
-        let kind = if has_times { TIMED_LOG } else { "text/plain; charset=utf-8" };
+        let has_times = answer.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == TIMESTAMPED_LOG);
+        let kind = if has_times { TIMESTAMPED_LOG } else { "text/plain; charset=utf-8" };
         let body = unfold(Some(answer), move |answer| async move {
             let mut answer = answer?;
             let chunk = match follow {

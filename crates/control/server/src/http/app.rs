@@ -1,7 +1,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use icefield_api::{AuditFacts, ErrorBody, ErrorCode, NodeCondition, ServerStatus, Stale, StateVersion, Status};
+use icefield_api::{AuditRecord, ErrorBody, ErrorCode, NodeCondition, ServerStatus, Stale, StateVersion, Status};
 use icefield_client::{Http, HttpOptions, Keyring};
 use icefield_cluster::access::{RejectionThrottle, SecretReads};
 use icefield_cluster::observe::Observations;
@@ -141,7 +141,7 @@ impl App {
     }
 
     /// Writes an entry into the audit log for a request that changes nothing else in the state.
-    pub(crate) async fn audit(&self, facts: AuditFacts) -> Result<(), ApiError> {
+    pub(crate) async fn audit(&self, facts: AuditRecord) -> Result<(), ApiError> {
         settle(self.group.propose(Command::Audit { facts }).await?).map(drop)
     }
 

@@ -14,4 +14,4 @@ pub(crate) const PEER: HeaderName = HeaderName::from_static("icefield-peer");
 pub(crate) const TRACE: HeaderName = HeaderName::from_static(TraceParent::HEADER);
 
 /// The header of a node's config with the spans of its replicas.
-pub(crate) const TRACES_OF_REPLICAS: HeaderName = HeaderName::from_static(TraceParent::OF_REPLICAS);
+pub(crate) const TRACES_OF_REPLICAS: HeaderName = HeaderName::from_static(TraceParent::REPLICAS_HEADER);

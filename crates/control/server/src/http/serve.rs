@@ -14,7 +14,7 @@ use hyper::body::Incoming;
 use hyper::service::Service;
 use hyper::{Request, Response};
 use hyper_util::service::TowerToHyperService;
-use icefield_api::{ErrorCode, admit_local};
+use icefield_api::{ErrorCode, authorize_local};
 use icefield_client::Keyring;
 use icefield_cluster::access::{Credentials, Peer};
 use icefield_listen::{ConnectionSlot, Host, Http2, HttpService, Limits, NewClient, Security};
@@ -154,7 +154,7 @@ impl Service<Request<Incoming>> for Requests {
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         if let Some(token) = &self.token
-            && let Err(rejection) = admit_local(token, request.headers())
+            && let Err(rejection) = authorize_local(token, request.headers())
             // A browser has no token before it has the page.
             && !(rejection.code == ErrorCode::Unauthenticated && Extras::is_page(request.uri().path()))
         {

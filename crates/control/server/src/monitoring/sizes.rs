@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use icefield_api::{SizeReason, Sizing};
+use icefield_api::{ResizeReason, Sizing};
 use icefield_autoscale::overload::Load;
 use icefield_autoscale::seconds;
 use icefield_autoscale::size::{self, FleetDay};
@@ -111,7 +111,7 @@ pub(super) fn near_limits(state: &State, frame: &Frame) -> Vec<SizeChange> {
             service: name.clone(),
             from,
             to,
-            reason: SizeReason::NearLimit(size::mebibytes(used)),
+            reason: ResizeReason::NearLimit(size::mebibytes(used)),
         })
     };
     state.services.iter().filter_map(|(name, record)| change(name, record.target_unit()?)).collect()
@@ -228,7 +228,7 @@ fn change(state: &State, name: &ServiceName, known: &MeasuredUsage) -> Option<Si
     // The usage of the next revision is not known yet.
     let is_known = known.measured >= day * 9 / 10 && record.rollout.is_over();
     let to = unit.nearest_size(size::next_size(from, proposal(unit, known, from), is_known));
-    (to != from).then(|| SizeChange { service: name.clone(), from, to, reason: SizeReason::Use(known.used) })
+    (to != from).then(|| SizeChange { service: name.clone(), from, to, reason: ResizeReason::Use(known.used) })
 }
 
 impl UsageHistory {

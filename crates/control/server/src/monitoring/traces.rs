@@ -72,7 +72,7 @@ impl Traces {
         Some(trace)
     }
 
-    /// Returns the value of the header [`TraceParent::OF_REPLICAS`] for a node's config, if it has replicas that are traced.
+    /// Returns the value of the header [`TraceParent::REPLICAS_HEADER`] for a node's config, if it has replicas that are traced.
     pub(crate) fn of_node(&self, state: &State, node: &Name) -> Option<String> {
         let traces: Vec<Arc<Trace>> = self.0.lock().iter().rev().filter_map(Weak::upgrade).collect();
         traces.first()?;

@@ -77,7 +77,7 @@ fn append(path: &Path, entries: &[Arc<AuditEntry>]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use icefield_api::AuditFacts;
+    use icefield_api::AuditRecord;
 
     use icefield_spec::Timestamp;
 
@@ -88,7 +88,7 @@ mod tests {
         let data_dir = tempfile::tempdir().unwrap();
         let path = data_dir.path().join("audit.jsonl");
         assert_eq!(last_number(&path), 0);
-        let facts = AuditFacts {
+        let facts = AuditRecord {
             at: Timestamp::from_millis(1),
             who: "user anna".into(),
             from: "::1".into(),

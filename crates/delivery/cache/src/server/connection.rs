@@ -4,7 +4,7 @@ use std::sync::Arc;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use icefield_api::admit_local;
+use icefield_api::authorize_local;
 use icefield_client::Keyring;
 use icefield_listen::{Host, Http2, HttpService, NewClient, network};
 use icefield_pki::LocalToken;
@@ -84,7 +84,7 @@ impl Host for Authenticator {
             let service = Arc::clone(&service);
             let client = Arc::clone(&client);
             let rejection = match (&token, &shown) {
-                (Some(token), _) => admit_local(token, request.headers()).err().map(Rejection::from),
+                (Some(token), _) => authorize_local(token, request.headers()).err().map(Rejection::from),
                 // The machine may have been removed after it connected.
                 (None, Some((members, chain))) if members.member(chain).is_none() => Some(Rejection::removed()),
                 (None, _) => None,

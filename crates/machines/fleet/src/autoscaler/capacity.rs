@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use icefield_api::{Forecast, ForecastUse, NodeState, NodeStatus, ScalingBlocker, Status};
+use icefield_api::{Forecast, ForecastStatus, NodeState, NodeStatus, ScalingBlocker, Status};
 use icefield_cluster::reconcile::place_offline;
 use icefield_spec::{Millis, Name, Spec, Timestamp};
 
@@ -16,7 +16,7 @@ pub(super) fn expected_replicas(forecast: &Forecast, now: Timestamp, startup_tim
     let planned = forecast
         .changes
         .iter()
-        .filter(|(at, _)| forecast.forecasts != ForecastUse::Inaccurate && *at <= now + startup_time + forecast.start)
+        .filter(|(at, _)| forecast.forecasts != ForecastStatus::Inaccurate && *at <= now + startup_time + forecast.start)
         .map(|(_, replicas)| *replicas);
     planned.chain(unmet).map(|replicas| forecast.autoscale.clamp(replicas)).fold(forecast.replicas, u32::max)
 }
@@ -118,7 +118,7 @@ mod tests {
             scale_down_delay: Autoscale::SCALE_DOWN_DELAY,
             follows_trend: false,
             start: Millis::new(10_000),
-            forecasts: ForecastUse::Used,
+            forecasts: ForecastStatus::Used,
             judged: 0,
             too_high: 0,
             past: Vec::new(),

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The content of an audit entry (caller, operation and outcome), without its position in the hash chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct AuditFacts {
+pub struct AuditRecord {
     /// The time of the request, in Unix milliseconds.
     pub at: Timestamp,
     /// The caller: `user anna`, `node n1`, `server s1`, `local` in a cluster without TLS, or `anonymous`.
@@ -29,7 +29,7 @@ pub struct AuditEntry {
     pub number: u64,
     /// The details of the request.
     #[serde(flatten)]
-    pub facts: AuditFacts,
+    pub facts: AuditRecord,
     /// The hash of the previous entry; none for the first entry.
     pub before: Option<Revision>,
     /// The hash of all fields above.
@@ -47,7 +47,7 @@ pub struct AuditLog {
 
 /// A break in the audit log's hash chain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum AuditBreak {
+pub enum AuditChainError {
     /// An entry was changed after it was written.
     #[error("entry {0} was changed: its hash does not match its content")]
     Changed(u64),
@@ -65,7 +65,7 @@ pub enum AuditBreak {
 
 impl AuditEntry {
     /// Creates the entry that follows `last`, or the first one.
-    pub fn following(last: Option<&Self>, facts: AuditFacts) -> Self {
+    pub fn following(last: Option<&Self>, facts: AuditRecord) -> Self {
         let (number, before) = last.map_or((1, None), |last| (last.number + 1, Some(last.hash)));
         let hash = Self::hash_of(number, &facts, before);
         Self { number, facts, before, hash }
@@ -75,23 +75,23 @@ impl AuditEntry {
     ///
     /// # Errors
     /// The first place where the chain is broken.
-    pub fn verify<'a>(entries: impl IntoIterator<Item = &'a Self>) -> Result<(), AuditBreak> {
+    pub fn verify<'a>(entries: impl IntoIterator<Item = &'a Self>) -> Result<(), AuditChainError> {
         let mut last: Option<&Self> = None;
         for entry in entries {
             if entry.hash != Self::hash_of(entry.number, &entry.facts, entry.before) {
-                return Err(AuditBreak::Changed(entry.number));
+                return Err(AuditChainError::Changed(entry.number));
             }
             if let Some(last) = last
                 && (entry.before != Some(last.hash) || entry.number != last.number + 1)
             {
-                return Err(AuditBreak::Unlinked { before: last.number, number: entry.number });
+                return Err(AuditChainError::Unlinked { before: last.number, number: entry.number });
             }
             last = Some(entry);
         }
         Ok(())
     }
 
-    fn hash_of(number: u64, facts: &AuditFacts, before: Option<Revision>) -> Revision {
+    fn hash_of(number: u64, facts: &AuditRecord, before: Option<Revision>) -> Revision {
         Revision::of(&(number, facts, before))
     }
 }
@@ -100,9 +100,9 @@ impl AuditEntry {
 mod tests {
     use super::*;
 
-    fn facts(at: u64) -> AuditFacts {
+    fn facts(at: u64) -> AuditRecord {
         let at = Timestamp::from_millis(at);
-        AuditFacts {
+        AuditRecord {
             at,
             who: "user anna".into(),
             from: "10.0.0.9".into(),
@@ -135,18 +135,18 @@ mod tests {
     fn any_change_is_found_at_its_place() {
         let mut changed = chain(5);
         changed[2].facts.who = "user eve".into();
-        assert_eq!(AuditEntry::verify(&changed), Err(AuditBreak::Changed(3)));
+        assert_eq!(AuditEntry::verify(&changed), Err(AuditChainError::Changed(3)));
         let mut dropped = chain(5);
         dropped.remove(2);
-        assert_eq!(AuditEntry::verify(&dropped), Err(AuditBreak::Unlinked { before: 2, number: 4 }));
+        assert_eq!(AuditEntry::verify(&dropped), Err(AuditChainError::Unlinked { before: 2, number: 4 }));
         let mut swapped = chain(5);
         swapped.swap(1, 2);
-        assert_eq!(AuditEntry::verify(&swapped), Err(AuditBreak::Unlinked { before: 1, number: 3 }));
+        assert_eq!(AuditEntry::verify(&swapped), Err(AuditChainError::Unlinked { before: 1, number: 3 }));
         // A change with a recomputed hash is found at the next entry.
         let mut forged = chain(5);
         let mut other = facts(2);
         other.who = "user eve".into();
         forged[2] = AuditEntry::following(Some(&forged[1].clone()), other);
-        assert_eq!(AuditEntry::verify(&forged), Err(AuditBreak::Unlinked { before: 3, number: 4 }));
+        assert_eq!(AuditEntry::verify(&forged), Err(AuditChainError::Unlinked { before: 3, number: 4 }));
     }
 }

@@ -13,7 +13,7 @@ use crate::{ErrorBody, ErrorCode};
 ///
 /// # Errors
 /// The request is rejected. The error is the response to send, which says what is missing.
-pub fn admit_local(token: &LocalToken, headers: &HeaderMap) -> Result<(), ErrorBody> {
+pub fn authorize_local(token: &LocalToken, headers: &HeaderMap) -> Result<(), ErrorBody> {
     let forbidden = |message: &str| Err(ErrorBody::new(ErrorCode::Forbidden, message));
     let mut hosts = headers.get_all(HOST).iter().map(HeaderValue::to_str);
     let (Some(Ok(host)), None) = (hosts.next(), hosts.next()) else {
@@ -57,7 +57,7 @@ mod tests {
 
     fn status(token: &LocalToken, head: &[(HeaderName, &str)]) -> u16 {
         let headers = head.iter().map(|(name, value)| (name.clone(), value.parse().unwrap())).collect();
-        admit_local(token, &headers).map_or_else(|rejection| rejection.code.status(), |()| 200)
+        authorize_local(token, &headers).map_or_else(|rejection| rejection.code.status(), |()| 200)
     }
 
     #[test]

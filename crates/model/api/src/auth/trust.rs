@@ -94,10 +94,10 @@ pub struct RotateRequest {
     pub finish: bool,
     /// The minimum time for distributing the new CA before it issues certificates. Logged-in users pick it up with their first command in
     /// that window.
-    #[serde(default = "no_time")]
+    #[serde(default = "zero_duration")]
     pub spread: Millis,
 }
 
-fn no_time() -> Millis {
+fn zero_duration() -> Millis {
     Millis::new(0)
 }

@@ -23,12 +23,12 @@ pub struct Repository {
     pub queue: Vec<GitLease>,
     /// The branch update whose deployment is still in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub trial: Option<BranchTrial>,
+    pub trial: Option<PendingBranchUpdate>,
 }
 
 /// A commit that is deployed before its branch moves. It lets the leader undo a push that was interrupted in between.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct BranchTrial {
+pub struct PendingBranchUpdate {
     /// The ID of the push's lease.
     pub turn: u64,
     /// The branch.
@@ -97,7 +97,7 @@ pub enum RepositoryStep {
         /// The commits of the repository whose parents are missing.
         shallow: BTreeSet<CommitId>,
     },
-    /// Begins a [`BranchTrial`].
+    /// Begins a [`PendingBranchUpdate`].
     Try {
         /// The branch.
         branch: BranchName,

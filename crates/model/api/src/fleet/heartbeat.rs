@@ -128,7 +128,7 @@ impl Heartbeat {
     /// The maximum number of foreign ports that are kept.
     pub const MAX_FOREIGN_PORTS: usize = 256;
     /// The maximum number of entries of [`Self::killed`].
-    pub const MAX_KILLED: usize = 64;
+    pub const MAX_OOM_KILLED: usize = 64;
     /// The maximum number of replicas with logs that are kept.
     pub const MAX_ARCHIVED_LOGS: usize = 256;
     /// The maximum number of copies of volumes that are kept.

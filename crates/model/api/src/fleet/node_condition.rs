@@ -63,7 +63,7 @@ impl fmt::Display for FullDisk {
 }
 
 /// Describes a clock that gains `ppm` parts per million: `"runs 0.8% slower than its server's"`.
-pub fn describe_runaway(ppm: i32) -> String {
+pub fn describe_clock_drift(ppm: i32) -> String {
     let direction = if ppm < 0 { "slower" } else { "faster" };
     format!("runs {:.1}% {direction} than its server's", f64::from(ppm).abs() / 1e4)
 }

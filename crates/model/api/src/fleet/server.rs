@@ -33,7 +33,7 @@ pub struct ServerEntry {
 
 /// A server's response to the leader's health poll.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServerPresence {
+pub struct ServerHealth {
     /// The newest cluster version that it supports.
     pub supports: crate::ClusterVersion,
     /// The server's disk, if it is nearly full.

@@ -1,7 +1,7 @@
 use icefield_spec::Timestamp;
 
 /// The content type of a log with timestamped lines; see [`LogEntry`].
-pub const TIMED_LOG: &str = "text/plain; charset=utf-8; lines=timed";
+pub const TIMESTAMPED_LOG: &str = "text/plain; charset=utf-8; lines=timed";
 
 /// A timestamped log line: `1798113600123 GET / 200`. The timestamp is in Unix milliseconds, or `-` if unknown. An empty line means that
 /// the stream has caught up.

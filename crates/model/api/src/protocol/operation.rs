@@ -69,7 +69,7 @@ pub(crate) const fn get(id: &'static str, path: &'static str, access: Access, ki
     declare(Method::GET, id, path, access, kind, false)
 }
 
-/// Declares an operation that changes the replicated state, unless [`Operation::changes_nothing`] follows.
+/// Declares an operation that changes the replicated state, unless [`Operation::read_only`] follows.
 pub(crate) const fn post(id: &'static str, path: &'static str, access: Access, kind: RequestKind) -> Operation {
     declare(Method::POST, id, path, access, kind, true)
 }
@@ -119,7 +119,7 @@ impl Operation {
     }
 
     /// Sets the maximum processing time, in seconds.
-    pub(crate) const fn works_for(mut self, seconds: u64) -> Self {
+    pub(crate) const fn max_duration_secs(mut self, seconds: u64) -> Self {
         self.work = Duration::from_secs(seconds);
         self
     }
@@ -143,7 +143,7 @@ impl Operation {
     }
 
     /// Declares that the operation leaves the replicated state as it is, so that its requests need no idempotency key.
-    pub(crate) const fn changes_nothing(mut self) -> Self {
+    pub(crate) const fn read_only(mut self) -> Self {
         self.is_write = false;
         self
     }
@@ -172,7 +172,7 @@ impl Operation {
     }
 
     /// Returns true if the operation allows stale reads (`stale=true`).
-    pub fn may_be_stale(&self) -> bool {
+    pub fn allows_stale_reads(&self) -> bool {
         self.query.iter().any(|(name, _)| *name == STALE.0)
     }
 }

@@ -16,7 +16,7 @@ impl TraceParent {
     /// The name of the environment variable with the same content.
     pub const VARIABLE: &str = "TRACEPARENT";
     /// The node config response header with the trace contexts of starting replicas: `web/0=00-…-01,web/3=00-…-01`.
-    pub const OF_REPLICAS: &str = "icefield-traces";
+    pub const REPLICAS_HEADER: &str = "icefield-traces";
 }
 
 impl fmt::Display for TraceParent {

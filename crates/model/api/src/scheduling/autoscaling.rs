@@ -96,7 +96,7 @@ impl ScalingRule {
 /// The effect of a service's forecasts on autoscaling, or the reason why they are ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum ForecastUse {
+pub enum ForecastStatus {
     /// Forecasts trigger scale-ups.
     Used,
     /// The service has `learn = False`.
@@ -133,7 +133,7 @@ pub struct Forecast {
     /// The 99th percentile of its replicas' startup time.
     pub start: Millis,
     /// The usage of its forecasts.
-    pub forecasts: ForecastUse,
+    pub forecasts: ForecastStatus,
     /// The number of forecasts that called for a scale-up during this leader's term.
     pub judged: u32,
     /// The number of those that were too high.

@@ -20,7 +20,7 @@ pub struct RebalanceRequest {
     /// The solvers; `search` by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub solver: Option<SolverChoice>,
-    /// The horizon for reserving capacity for forecast replicas: at most [`Self::MAX_AHEAD`]; none by default.
+    /// The horizon for reserving capacity for forecast replicas: at most [`Self::MAX_HORIZON`]; none by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ahead: Option<Millis>,
 }
@@ -29,7 +29,7 @@ impl RebalanceRequest {
     /// The longest search, in seconds.
     pub const MAX_SECONDS: u64 = 60;
     /// The maximum reservation horizon: a day.
-    pub const MAX_AHEAD: Millis = Millis::new(24 * 3_600_000);
+    pub const MAX_HORIZON: Millis = Millis::new(24 * 3_600_000);
 }
 
 /// Requests the placement problem, to solve it outside the servers.

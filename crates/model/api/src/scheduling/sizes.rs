@@ -45,7 +45,7 @@ impl Sizing {
 /// The reason for a resize.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum SizeReason {
+pub enum ResizeReason {
     /// The measured usage fits it; see [`Sizing::used`].
     Use(Size),
     /// A replica uses this much memory, which is near its limit.
@@ -54,7 +54,7 @@ pub enum SizeReason {
     Killed(Bytes),
 }
 
-impl fmt::Display for SizeReason {
+impl fmt::Display for ResizeReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Use(Size { cpu, memory }) => {

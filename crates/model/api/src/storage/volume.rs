@@ -43,12 +43,12 @@ pub struct VolumeStatus {
     pub fault: Option<VolumeFault>,
     /// The move to another node in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub moving: Option<VolumeMoving>,
+    pub moving: Option<VolumeMoveStatus>,
 }
 
 /// A move of volumes to another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct VolumeMoving {
+pub struct VolumeMoveStatus {
     /// The destination node.
     pub to: Name,
     /// The time when it began, in Unix milliseconds.

@@ -116,7 +116,7 @@ impl HistoryEntry {
 
     /// Returns true if all specs after the one with `revision` have changed other stacks than `part`. `entries` has the
     /// newest one first. Returns false if that spec is not among them.
-    pub fn only_others_since<'a>(
+    pub fn only_other_stacks_changed_since<'a>(
         entries: impl IntoIterator<Item = &'a Self>,
         revision: Revision,
         part: Option<&StackName>,

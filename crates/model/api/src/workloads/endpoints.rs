@@ -80,7 +80,7 @@ pub struct EndpointUpdate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name_changes: Option<NameChanges>,
     /// The services whose endpoints are not the known ones.
-    pub services: BTreeMap<ServiceName, EndpointDifference>,
+    pub services: BTreeMap<ServiceName, EndpointDelta>,
 }
 
 /// The delta between two sets of services.
@@ -111,7 +111,7 @@ impl NameChanges {
 
 /// The delta between two lists of a service's endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct EndpointDifference {
+pub struct EndpointDelta {
     /// The hash of the list that it starts from; absent for an empty one.
     pub from: Option<Revision>,
     /// The hash of the resulting list.
@@ -123,7 +123,7 @@ pub struct EndpointDifference {
     pub removed: Vec<ReplicaIndex>,
 }
 
-impl EndpointDifference {
+impl EndpointDelta {
     /// Compares two lists, which are sorted by index.
     pub fn between(before: Option<&Endpoints>, after: &Endpoints) -> Self {
         fn find(list: &[Endpoint], index: ReplicaIndex) -> Option<&Endpoint> {

@@ -15,7 +15,7 @@ impl Spec {
     ///
     /// # Errors
     /// One is declared in both forms. The spec is then unchanged.
-    pub fn with_namespaces(&mut self) -> Result<(), SameName> {
+    pub fn qualify_names(&mut self) -> Result<(), SameName> {
         let new = |name: &ServiceName, namespace: Option<&Name>| match name.namespace() {
             Some(_) => name.clone(),
             None => name.in_namespace(namespace),
@@ -73,9 +73,9 @@ mod tests {
     #[test]
     fn names_get_their_namespaces() {
         let mut declared = spec(&[("db", None), ("web", Some("shop"))]);
-        declared.with_namespaces().unwrap();
+        declared.qualify_names().unwrap();
         assert_eq!(declared, spec(&[("db", None), ("shop/web", Some("shop"))]));
         let mut twice = spec(&[("shop/web", Some("shop")), ("web", Some("shop"))]);
-        assert_eq!(twice.with_namespaces(), Err(SameName("shop/web".parse().unwrap())));
+        assert_eq!(twice.qualify_names(), Err(SameName("shop/web".parse().unwrap())));
     }
 }

@@ -61,7 +61,7 @@ impl Unit {
 impl Spec {
     /// Writes the fixed ports of the services that each unit uses into the unit. They are part of its replicas'
     /// environment, so a changed port makes a new revision.
-    pub(crate) fn fill_in_ports(&mut self) {
+    pub(crate) fn resolve_ports(&mut self) {
         let all: BTreeMap<ServiceName, BTreeMap<Name, u16>> =
             self.services.iter().map(|(name, service)| (name.clone(), service.unit.fixed_ports())).collect();
         let index = ServiceIndex::of(all.keys());
@@ -124,7 +124,7 @@ mod tests {
             spec.services.insert(name(service).into(), Service::new(1, unit));
         }
         let before = spec.services["web"].revision();
-        spec.fill_in_ports();
+        spec.resolve_ports();
         let web = &spec.services["web"];
         let variables = web.unit.discovery_variables("shop", &BTreeMap::new());
         assert_eq!(variables["ORDER_LOG_HOST"], "order-log.shop.icefield");

@@ -53,7 +53,7 @@ pub enum Permission {
     /// Connections are denied.
     Nothing,
     /// Each of its requests must be checked with [`Allow::admits`].
-    SomeRequests,
+    PerRequest,
     /// All traffic is allowed.
     Everything,
 }
@@ -115,7 +115,7 @@ impl Allow {
             return Permission::Everything;
         }
         let permission =
-            |rule: &Self| if rule.is_for_http() { Permission::SomeRequests } else { Permission::Everything };
+            |rule: &Self| if rule.is_for_http() { Permission::PerRequest } else { Permission::Everything };
         rules.iter().filter(|rule| rule.is_for(caller, port)).map(permission).max().unwrap_or(Permission::Nothing)
     }
 
@@ -223,7 +223,7 @@ mod tests {
             Allow { port: Some(http.clone()), paths: vec!["/v1/*".into()], ..Allow::everything(name("shop/web")) };
         let rules = std::slice::from_ref(&rule);
         let ruled = ["shop/web", "public", "shop/api"].map(|caller| of(rules, caller, &http));
-        assert_eq!(ruled, [Permission::SomeRequests, Permission::Nothing, Permission::Everything]);
+        assert_eq!(ruled, [Permission::PerRequest, Permission::Nothing, Permission::Everything]);
         assert_eq!(of(rules, "shop/web", &admin), Permission::Nothing);
         assert!(rule.admits("PUT", "/v1/a") && !rule.admits("PUT", "/v10"));
         assert_eq!(

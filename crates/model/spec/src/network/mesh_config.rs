@@ -89,13 +89,13 @@ impl Flow {
     /// The file in which the proxy lists the largest flows of its node's callers. It is in its working directory.
     pub const FILE: &str = "traffic.json";
     /// The maximum number of flows of one node.
-    pub const OF_NODE: usize = 256;
+    pub const MAX_PER_NODE: usize = 256;
 }
 
 impl MeshConfig {
     /// Returns the address that the firewall redirects a UID's connections to. It identifies the caller to the proxy even after the caller
     /// has closed its socket. `None` if the UID is too large to encode.
-    pub fn address_of_user(user: u32) -> Option<Ipv4Addr> {
+    pub fn address_for_uid(user: u32) -> Option<Ipv4Addr> {
         const FIRST: u32 = Ipv4Addr::new(127, 128, 0, 1).to_bits();
         (user < (1 << 23) - 2).then(|| (FIRST + user).into())
     }

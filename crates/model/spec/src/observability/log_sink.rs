@@ -31,7 +31,7 @@ pub enum SinkTarget {
     Loki {
         /// The server.
         endpoint: HttpEndpoint,
-        /// Labels of all lines, besides [`LogSink::OWN_LABELS`].
+        /// Labels of all lines, besides [`LogSink::RESERVED_LABELS`].
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         labels: BTreeMap<String, String>,
     },
@@ -87,7 +87,7 @@ impl SyslogProtocol {
 
 impl LogSink {
     /// The labels that Icefield gives to lines in Loki.
-    pub const OWN_LABELS: [&'static str; 4] = ["namespace", "node", "replica", "service"];
+    pub const RESERVED_LABELS: [&'static str; 4] = ["namespace", "node", "replica", "service"];
     /// The maximum number of sinks per namespace, and without a namespace. Each uses memory on the nodes.
     pub const MAX_PER_NAMESPACE: usize = 8;
 

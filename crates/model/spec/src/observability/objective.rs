@@ -49,9 +49,9 @@ impl Objective {
     /// The maximum and default window, which equals the metrics retention.
     pub const MAX_WINDOW: Millis = Millis::new(30 * 24 * 3_600_000);
     /// The maximum number of SLOs of one service.
-    pub const PER_SERVICE: usize = 8;
+    pub const MAX_PER_SERVICE: usize = 8;
     /// The maximum number of SLOs of one namespace.
-    pub const PER_NAMESPACE: usize = 100;
+    pub const MAX_PER_NAMESPACE: usize = 100;
     /// The maximum number of SLOs of all namespaces together, and of the services without one.
     pub const MAX_TOTAL: usize = 1_000;
 

@@ -82,7 +82,7 @@ impl Unit {
     }
 
     /// True if resizing needs a restart. The memory of containers and VMs is fixed at start, as is a VM's vCPU count.
-    pub fn restarts_to_resize(&self, from: Size, to: Size) -> bool {
+    pub fn resize_needs_restart(&self, from: Size, to: Size) -> bool {
         let cores = |size: Size| size.cpu.millis().div_ceil(1_000);
         let has_other_vcpus = self.run.vm().is_some_and(|vm| vm.vcpus.is_none()) && cores(from) != cores(to);
         self.run.is_sandboxed() && (from.memory != to.memory || has_other_vcpus)

@@ -117,7 +117,7 @@ impl<'a> Check<'a> {
     }
 
     pub(super) fn secret_env(&mut self, path: &str, unit: &Unit) {
-        let given = unit.given_variables();
+        let given = unit.builtin_variables();
         for variable in unit.secret_env.keys() {
             let at = format!("{path}.secret_env.{variable}");
             if !is_variable(variable) {

@@ -8,7 +8,7 @@ const MAX_HEADERS: usize = 32;
 /// The longest name or value of a header.
 const MAX_HEADER: usize = 4_096;
 /// The headers that describe the connection and the empty body.
-const OWN_HEADERS: [&str; 5] = ["connection", "content-length", "transfer-encoding", "te", "upgrade"];
+const RESERVED_HEADERS: [&str; 5] = ["connection", "content-length", "transfer-encoding", "te", "upgrade"];
 
 impl Check<'_> {
     pub(super) fn health(&mut self, at: &str, unit: &Unit, health: &Health) {
@@ -77,7 +77,7 @@ impl Check<'_> {
         let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
         if name.is_empty() || name.len() > MAX_HEADER || !name.bytes().all(is_token) {
             self.report(at, format!("invalid header name {name:?}"));
-        } else if OWN_HEADERS.iter().any(|own| name.eq_ignore_ascii_case(own)) {
+        } else if RESERVED_HEADERS.iter().any(|own| name.eq_ignore_ascii_case(own)) {
             self.report(at, format!("{sender} sets the header {name} itself"));
         }
     }

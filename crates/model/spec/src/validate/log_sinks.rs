@@ -117,7 +117,7 @@ impl<'a> Check<'a> {
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         if label.is_empty() || label.len() > MAX_LABEL || !is_name {
             self.report(at, format!("invalid Loki label name {label:?}: use letters, digits and '_'"));
-        } else if LogSink::OWN_LABELS.contains(&label) {
+        } else if LogSink::RESERVED_LABELS.contains(&label) {
             self.report(at, format!("Icefield sets the label {label} itself"));
         }
         if value.is_empty() || value.len() > MAX_LABEL {

@@ -53,7 +53,7 @@ impl Check<'_> {
             self.report(at, format!("invalid working directory {workdir:?}"));
             return;
         }
-        let mut known: BTreeSet<String> = unit.given_variables().into_iter().collect();
+        let mut known: BTreeSet<String> = unit.builtin_variables().into_iter().collect();
         known.extend(self.discovery_variables(unit));
         known.extend(unit.env.keys().cloned());
         self.text(at, workdir, &known, unit);

@@ -29,7 +29,7 @@ impl Check<'_> {
         if program.is_empty() {
             self.report(at, "the executable name is empty");
         }
-        let mut known: BTreeSet<String> = unit.given_variables().into_iter().collect();
+        let mut known: BTreeSet<String> = unit.builtin_variables().into_iter().collect();
         known.extend(self.discovery_variables(unit));
         known.extend(unit.env.keys().cloned());
         for argument in command {

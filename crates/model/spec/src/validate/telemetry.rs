@@ -58,8 +58,8 @@ impl Check<'_> {
                 self.report(&at, format!("the window of SLO {name} must be from 1h to 30d"));
             }
         }
-        if service.objectives.len() > Objective::PER_SERVICE {
-            self.report(&at, format!("{} SLOs; the limit is {}", service.objectives.len(), Objective::PER_SERVICE));
+        if service.objectives.len() > Objective::MAX_PER_SERVICE {
+            self.report(&at, format!("{} SLOs; the limit is {}", service.objectives.len(), Objective::MAX_PER_SERVICE));
         }
     }
 
@@ -75,7 +75,7 @@ impl Check<'_> {
             ("all namespaces together have".to_owned(), counts.values().sum(), Objective::MAX_TOTAL),
         ];
         let of_one = |(namespace, count): (Option<&str>, usize)| {
-            (format!("the namespace {} has", namespace.unwrap_or_default()), count, Objective::PER_NAMESPACE)
+            (format!("the namespace {} has", namespace.unwrap_or_default()), count, Objective::MAX_PER_NAMESPACE)
         };
         limits.extend(counts.into_iter().map(of_one));
         for (owner, count, max) in limits.into_iter().filter(|(_, count, max)| count > max) {

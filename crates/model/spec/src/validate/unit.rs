@@ -44,7 +44,7 @@ impl<'a> Check<'a> {
         self.needs(&format!("{path}.resources"), &unit.resources);
         self.volumes(path, unit);
         self.fixed_ports(path, unit);
-        let given: BTreeSet<String> = unit.given_variables().into_iter().collect();
+        let given: BTreeSet<String> = unit.builtin_variables().into_iter().collect();
         let discovery = self.discovery_variables(unit);
         let known = given.iter().cloned().chain(discovery.iter().cloned()).collect();
         for (variable, value) in &unit.env {

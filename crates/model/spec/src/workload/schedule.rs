@@ -22,7 +22,7 @@ pub struct Schedule {
 
 /// A parsed schedule with its time zone.
 #[derive(Debug, Clone)]
-pub struct Timetable {
+pub struct ParsedSchedule {
     cron: croner::Cron,
     zone: TimeZone,
     /// True if the pattern admits every hour.
@@ -61,7 +61,7 @@ impl Schedule {
     ///
     /// # Errors
     /// Returns the error in the pattern or the time zone. [`InvalidSchedule::help`] has advice on it.
-    pub fn timetable(&self) -> Result<Timetable, InvalidSchedule> {
+    pub fn timetable(&self) -> Result<ParsedSchedule, InvalidSchedule> {
         if self.cron.len() > Self::MAX_LEN {
             let pattern = self.cron[..self.cron.floor_char_boundary(40)].to_owned();
             return Err(InvalidSchedule::Pattern {
@@ -88,7 +88,7 @@ impl Schedule {
             .get(&self.timezone)
             .map_err(|_| InvalidSchedule::Timezone { name: self.timezone.clone() })?;
         let is_every_hour = cron.pattern.hours.values().len() == 24;
-        let timetable = Timetable { cron, zone, is_every_hour };
+        let timetable = ParsedSchedule { cron, zone, is_every_hour };
         if !timetable.has_days() || timetable.after(Timestamp::EPOCH).is_none() {
             return Err(pattern("it never matches a date".into()));
         }
@@ -96,7 +96,7 @@ impl Schedule {
     }
 }
 
-impl Timetable {
+impl ParsedSchedule {
     /// Returns the first time after `at`, or `None` if there is none.
     pub fn after(&self, at: Timestamp) -> Option<Timestamp> {
         let at = jiff::Timestamp::from_millisecond(i64::try_from(at.millis()).ok()?).ok()?;

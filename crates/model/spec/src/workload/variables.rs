@@ -98,7 +98,7 @@ const FIXED: [&str; 7] = [
 impl Unit {
     /// Returns the names of the variables that Icefield sets for each replica: `ICEFIELD_…`, `PACKAGE`, `PORT_…`, `VOLUME_…`
     /// and `FILE_…`.
-    pub fn given_variables(&self) -> Vec<String> {
+    pub fn builtin_variables(&self) -> Vec<String> {
         let fixed = FIXED.iter().map(|name| (*name).to_owned());
         let fixed = fixed.chain(matches!(self.run, Run::Package { .. }).then(|| PACKAGE.to_owned()));
         let own = self.ports.keys().map(port_variable).chain(self.volumes.keys().map(volume_variable));
@@ -282,7 +282,7 @@ mod tests {
         assert_eq!(variables["PORT_RAFT_RPC"], "7000");
         assert_eq!(variables["VOLUME_WRITE_LOG"], "/volumes/db-3/write-log");
         assert_eq!(variables["LOG"], "/volumes/db-3/write-log/log");
-        let mut given = unit.given_variables();
+        let mut given = unit.builtin_variables();
         given.push("LOG".into());
         assert!(variables.keys().all(|variable| given.contains(variable)));
         assert_eq!(variables.len(), given.len());

@@ -34,7 +34,7 @@ pub(super) async fn identify(proxy: &Proxy, socket: &TcpStream) -> Option<Arc<Id
         return tokio::task::spawn_blocking(move || by_socket(&identities, own, peer)).await.ok()?;
     }
     if own.ip().is_loopback() {
-        let has_address = |user: &u32| MeshConfig::address_of_user(*user) == Some(*own.ip());
+        let has_address = |user: &u32| MeshConfig::address_for_uid(*user) == Some(*own.ip());
         return only(&identities, |identity| identity.local.users.iter().any(has_address));
     }
     // The agent learns the address of a container only when that runs already.

@@ -43,7 +43,7 @@ pub(crate) async fn serve_inbound(proxy: Arc<Proxy>, socket: TcpStream, last_unk
     }
     let load = call.replica(&table.mesh).and_then(|own| own.pick(&[], Instant::now()));
     drop(table);
-    if permission == Permission::SomeRequests {
+    if permission == Permission::PerRequest {
         if send_status(&mut tunnel, CONNECTED).await {
             Box::pin(http::serve_tunnel(proxy, tunnel, slot, call)).await;
         }

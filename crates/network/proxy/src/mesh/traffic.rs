@@ -119,6 +119,6 @@ fn take_flows(seconds: f64) -> Vec<Flow> {
         *rate >= MIN_RATE || Arc::strong_count(bytes) > 1
     });
     flows.sort_by_key(|flow| std::cmp::Reverse(flow.rate));
-    flows.truncate(Flow::OF_NODE);
+    flows.truncate(Flow::MAX_PER_NODE);
     flows
 }

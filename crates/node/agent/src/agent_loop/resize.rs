@@ -40,7 +40,7 @@ impl ResizeState {
     /// Returns the recent kills.
     pub(super) fn killed(&mut self, now: Moment) -> Vec<(ReplicaId, Bytes)> {
         self.killed.retain(|_, (_, at)| now < *at + REPORT_TTL);
-        self.killed.iter().take(Heartbeat::MAX_KILLED).map(|(id, (limit, _))| (id.clone(), *limit)).collect()
+        self.killed.iter().take(Heartbeat::MAX_OOM_KILLED).map(|(id, (limit, _))| (id.clone(), *limit)).collect()
     }
 
     /// Schedules a resize check of all runs.

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::OptionFuture;
 use futures_util::stream::unfold;
 use futures_util::{Stream, TryStreamExt as _};
-use icefield_api::{ErrorCode, LogEntry, TIMED_LOG};
+use icefield_api::{ErrorCode, LogEntry, TIMESTAMPED_LOG};
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::DataDir;
 use icefield_spec::{ServiceName, Timestamp};
@@ -88,7 +88,7 @@ pub(super) async fn logs(
     let filter = LineFilter { since: query.since, until: query.until, grep };
     if query.times || !filter.matches_all() || !is_here {
         let lines = LineStream { follow, timed: query.times, paused: false };
-        let kind = if query.times { TIMED_LOG } else { "text/plain; charset=utf-8" };
+        let kind = if query.times { TIMESTAMPED_LOG } else { "text/plain; charset=utf-8" };
         return ([(header::CONTENT_TYPE, kind)], Body::from_stream(lines.read(paths, filter, query.tail)))
             .into_response();
     }

@@ -13,7 +13,7 @@ use hyper::body::Incoming;
 use hyper::service::Service;
 use hyper::{Request, Response};
 use hyper_util::service::TowerToHyperService;
-use icefield_api::{ErrorCode, admit_local};
+use icefield_api::{ErrorCode, authorize_local};
 use icefield_client::Keyring;
 use icefield_listen::{ConnectionSlot, Host, HttpService, Limits, NewClient, network};
 use icefield_pki::{Chain, Identity, LocalToken};
@@ -105,7 +105,7 @@ async fn authenticate_node(State(keyring): State<Keyring>, mut request: AxumRequ
 
 /// Admits only requests with the agent's token, in a cluster without TLS.
 async fn admit(State(token): State<LocalToken>, request: AxumRequest, next: Next) -> AxumResponse {
-    if let Err(rejection) = admit_local(&token, request.headers()) {
+    if let Err(rejection) = authorize_local(&token, request.headers()) {
         return error_response(rejection.code, rejection.message);
     }
     if let Some(connection) = request.extensions().get::<Arc<Connection>>()

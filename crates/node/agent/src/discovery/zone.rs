@@ -284,7 +284,7 @@ impl Discovery {
 
 #[cfg(test)]
 mod tests {
-    use icefield_api::EndpointDifference;
+    use icefield_api::EndpointDelta;
     use icefield_pki::LocalToken;
     use icefield_spec::ReplicaIndex;
     use serde_json::json;
@@ -310,7 +310,7 @@ mod tests {
             weight: None,
         };
         let whole = |count| {
-            EndpointDifference::between(None, &Endpoints::new(ReplicaIndex::first(count).map(endpoint).collect()))
+            EndpointDelta::between(None, &Endpoints::new(ReplicaIndex::first(count).map(endpoint).collect()))
         };
         let services: BTreeMap<_, _> = services.iter().map(|(service, count)| (*service, whole(*count))).collect();
         json!({"cluster": "shop", "on_demand": false, "directory": Revision::of(&names), "names": names, "services": services})

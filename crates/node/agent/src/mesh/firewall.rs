@@ -71,7 +71,7 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
     let range = redirected_range();
     let outbound = Mesh::OUTBOUND_PORT;
     let users = config.local.values().flat_map(|local| &local.users);
-    let users = set(users.filter_map(|user| Some(format!("{user} : {}", MeshConfig::address_of_user(*user)?))));
+    let users = set(users.filter_map(|user| Some(format!("{user} : {}", MeshConfig::address_for_uid(*user)?))));
     let divert =
         users.map(|users| format!("ip daddr {range} meta l4proto tcp dnat ip to meta skuid map {users} : {outbound}"));
     let divert = divert.unwrap_or_default();
@@ -123,7 +123,7 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
 fn owner_chains(input: &MeshInput) -> String {
     let mut chains = String::new();
     let users = input.config.local.values().flat_map(|local| &local.users);
-    let callers: Vec<_> = users.filter_map(|user| Some((user, MeshConfig::address_of_user(*user)?))).collect();
+    let callers: Vec<_> = users.filter_map(|user| Some((user, MeshConfig::address_for_uid(*user)?))).collect();
     let pairs = set(callers.iter().map(|(user, address)| format!("{user} . {address}")));
     if let Some((pairs, addresses)) = pairs.zip(set(callers.iter().map(|(_, address)| address))) {
         // Conntrack keeps the NAT entry of a reset connection, and applies it to the next user of the same port.

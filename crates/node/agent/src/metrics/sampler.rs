@@ -127,7 +127,7 @@ fn read_traffic(meter: &Meter, proxy: &ReplicaId) -> Option<Vec<Flow>> {
     let path = meter.dirs.replica(proxy).work().join(Flow::FILE);
     let age = path.symlink_metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
     let mut flows: Vec<Flow> = (age < RETRY_DELAY).then(|| crate::mesh::read_from_proxy(&path))??;
-    flows.truncate(Flow::OF_NODE);
+    flows.truncate(Flow::MAX_PER_NODE);
     Some(flows)
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use icefield_api::{AuditEntry, AuditFacts, NodeAction, RepositoryChange, RepositoryStep};
+use icefield_api::{AuditEntry, AuditRecord, NodeAction, RepositoryChange, RepositoryStep};
 use icefield_pki::TokenId;
 use icefield_spec::StackName;
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,7 @@ impl Audit {
     }
 
     /// Adds an entry.
-    pub(in crate::state) fn add(&mut self, facts: AuditFacts) {
+    pub(in crate::state) fn add(&mut self, facts: AuditRecord) {
         let entry = AuditEntry::following(self.entries.back().map(|last| &**last), facts);
         self.entries.push_back(Arc::new(entry));
         while self.entries.len() > MAX_ENTRIES {
@@ -129,7 +129,7 @@ mod tests {
         for at in 0..10_500 {
             let [who, from, operation, subject, outcome] =
                 ["user anna", "::1", "apply", "/v1/apply", "done"].map(String::from);
-            audit.add(AuditFacts { at: time(at), who, from, operation, subject, revision: None, outcome });
+            audit.add(AuditRecord { at: time(at), who, from, operation, subject, revision: None, outcome });
         }
         let numbers = |after| audit.after(after).map(|entry| entry.number).collect::<Vec<u64>>();
         assert_eq!((numbers(0).len(), numbers(0)[0]), (10_000, 501));

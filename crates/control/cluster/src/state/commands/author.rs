@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use icefield_api::AuditFacts;
+use icefield_api::AuditRecord;
 use icefield_spec::{Name, Revision, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -30,9 +30,9 @@ impl Author {
     pub const SUBJECT: usize = 300;
 
     /// Returns the entry for the audit log.
-    pub fn facts(self, revision: Option<Revision>, outcome: String) -> AuditFacts {
+    pub fn facts(self, revision: Option<Revision>, outcome: String) -> AuditRecord {
         let Self { at, who, from, operation, subject, .. } = self;
-        AuditFacts { at, who, from, operation, subject, revision, outcome }
+        AuditRecord { at, who, from, operation, subject, revision, outcome }
     }
 
     /// Returns true if this author may change things of `namespace`; `None` stands for things of no namespace.

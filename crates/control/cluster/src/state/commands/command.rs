@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use icefield_api::{
-    AuditFacts, Capacity, ClusterVersion, Condition, EventKind, GitopsSourceRequest, NodeAction, NodeCondition,
+    AuditRecord, Capacity, ClusterVersion, Condition, EventKind, GitopsSourceRequest, NodeAction, NodeCondition,
     RepositoryChange, RolloutAction, Stack, StateVersion, SyncStep, SystemEntry,
 };
 use icefield_placement::{Change, ReplicaId};
@@ -323,7 +323,7 @@ pub enum Command {
     /// secrets.
     Audit {
         /// The author, the operation and its outcome.
-        facts: AuditFacts,
+        facts: AuditRecord,
     },
 }
 

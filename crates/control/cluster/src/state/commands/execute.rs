@@ -30,7 +30,7 @@ impl State {
         let mut lasting = None;
         // The spec must be complete before it is compared with the current one.
         if let Command::Apply { spec, .. } = &mut command {
-            if let Err(same) = spec.with_namespaces() {
+            if let Err(same) = spec.qualify_names() {
                 return Applied::Rejected(SpecRejection::DuplicateName(same.0).into());
             }
             lasting = Some(self.scales.lasting(spec));

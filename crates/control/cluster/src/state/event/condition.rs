@@ -1,4 +1,4 @@
-use icefield_api::{FullDisk, NodeCondition, NodeConditionKind, describe_runaway};
+use icefield_api::{FullDisk, NodeCondition, NodeConditionKind, describe_clock_drift};
 use icefield_pki::Identity;
 use icefield_spec::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -77,7 +77,7 @@ impl NodeConditionEvent {
                 days => format!("certificate was not renewed and expires in {}", count(days, "day")),
             },
             Self::Renewed => "certificate renewed".into(),
-            Self::RunawayClock { ppm } => format!("clock {}; leases tolerate 2% drift", describe_runaway(*ppm)),
+            Self::RunawayClock { ppm } => format!("clock {}; leases tolerate 2% drift", describe_clock_drift(*ppm)),
             Self::SteadyClock => "clock drift is back within tolerance".into(),
         }
     }

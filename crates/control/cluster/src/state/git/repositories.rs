@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use icefield_api::{
-    BranchName, BranchTrial, CommitId, GitLease, Repository, RepositoryChange, RepositoryStep, Stack, StoredPack,
+    BranchName, PendingBranchUpdate, CommitId, GitLease, Repository, RepositoryChange, RepositoryStep, Stack, StoredPack,
 };
 use icefield_spec::{Bytes, PushPolicy, RepositoryName, Spec, StackName, Timestamp};
 
@@ -48,7 +48,7 @@ impl State {
                 repository.trial.take_if(|trial| trial.turn == turn && !self.is_applied(&name, trial));
             }
             (RepositoryStep::Try { branch, environment, to }, Some(0)) => {
-                repository.trial = Some(BranchTrial { turn, branch, environment, to, since: self.version });
+                repository.trial = Some(PendingBranchUpdate { turn, branch, environment, to, since: self.version });
             }
             (RepositoryStep::Settle, None) => {
                 let trial = repository.trial.take_if(|trial| trial.turn == turn);
@@ -85,7 +85,7 @@ impl State {
     }
 
     /// Returns true if a push in progress has applied its commit, or has removed its stack.
-    fn is_applied(&self, name: &RepositoryName, trial: &BranchTrial) -> bool {
+    fn is_applied(&self, name: &RepositoryName, trial: &PendingBranchUpdate) -> bool {
         match self.releases.of(&stack_of(name, trial)).first() {
             Some(release) => trial.to.is_some() && release.commit == trial.to && release.entry.version > trial.since,
             None => trial.to.is_none(),
@@ -94,7 +94,7 @@ impl State {
 
     /// Returns the command that rolls back an interrupted push; `None` if that is unnecessary or impossible. Rollbacks and deletions are
     /// not reverted.
-    pub(crate) fn undo_trial(&self, name: &RepositoryName, trial: &BranchTrial, at: Timestamp) -> Option<Command> {
+    pub(crate) fn undo_trial(&self, name: &RepositoryName, trial: &PendingBranchUpdate, at: Timestamp) -> Option<Command> {
         let stack = stack_of(name, trial);
         let before = self.releases.of(&stack).get(1);
         if trial.to.is_none() || !self.is_applied(name, trial) || before.is_some_and(|before| before.withdrawn) {
@@ -106,7 +106,7 @@ impl State {
         let (commit, variables) =
             before.map(|before| (before.commit.clone(), before.variables.clone())).unwrap_or_default();
         let stack = Stack { name: stack, commit, variables, withdraws: true };
-        whole.validate_change_of(Some(&stack.name)).is_empty().then_some(Command::Declare {
+        whole.validate_stack_change(Some(&stack.name)).is_empty().then_some(Command::Declare {
             at,
             stack,
             spec,
@@ -131,7 +131,7 @@ impl State {
     }
 }
 
-fn stack_of(repository: &RepositoryName, trial: &BranchTrial) -> StackName {
+fn stack_of(repository: &RepositoryName, trial: &PendingBranchUpdate) -> StackName {
     StackName { repository: repository.clone(), branch: trial.environment.clone() }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use icefield_api::{SizeReason, StateVersion};
+use icefield_api::{ResizeReason, StateVersion};
 use icefield_placement::ReplicaId;
 use icefield_plan::NodeConfig;
 use icefield_spec::{Name, ReplicaIndex, ServiceName, Size, Spec, Timestamp, Unit};
@@ -40,7 +40,7 @@ pub struct SizeChange {
     /// The new size.
     pub to: Size,
     /// The reason.
-    pub reason: SizeReason,
+    pub reason: ResizeReason,
 }
 
 /// New sizes of replicas with their indexes, by service. A command cannot hold a map with numbers as keys, because it is read through a buffer.
@@ -144,7 +144,7 @@ impl State {
                     }
                 });
                 sizes.wanted = change.to;
-                sizes.killed = matches!(change.reason, SizeReason::Killed(_)).then_some(at).or(sizes.killed);
+                sizes.killed = matches!(change.reason, ResizeReason::Killed(_)).then_some(at).or(sizes.killed);
                 events.add(EventDetails::Spec(SpecEvent::Resized(change)));
                 effect = Effect::Noted;
             }
@@ -170,7 +170,7 @@ impl State {
             for (index, node, unit) in self.waiting_for_size(&service) {
                 let (Some(to), Some(record)) = (sizes.get(&index), self.services.get(&service)) else { continue };
                 granted.push((index, *to));
-                restarts.extend(unit.restarts_to_resize(record.size_of(index, unit), *to).then_some(index));
+                restarts.extend(unit.resize_needs_restart(record.size_of(index, unit), *to).then_some(index));
                 nodes.insert(node.clone());
             }
             self.change_sizes(&service, |sizes| sizes.granted.extend(granted));

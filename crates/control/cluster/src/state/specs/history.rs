@@ -152,7 +152,7 @@ impl State {
 
 /// Returns a spec without the teams' stacks, which have their own release history.
 fn of_fleet(spec: Arc<Spec>) -> Arc<Spec> {
-    if spec.declared_by.is_empty() { spec } else { Arc::new(Arc::unwrap_or_clone(spec).into_part(None)) }
+    if spec.declared_by.is_empty() { spec } else { Arc::new(Arc::unwrap_or_clone(spec).into_stack(None)) }
 }
 
 #[cfg(test)]

@@ -74,10 +74,10 @@ fn solvers(choice: SolverChoice) -> &'static [&'static dyn Solver] {
 }
 
 fn check_ahead(ahead: Millis) -> Result<(), ApiError> {
-    if ahead > RebalanceRequest::MAX_AHEAD {
+    if ahead > RebalanceRequest::MAX_HORIZON {
         return Err(ApiError::invalid(format!(
             "invalid ahead {ahead}: must be at most {}",
-            RebalanceRequest::MAX_AHEAD
+            RebalanceRequest::MAX_HORIZON
         )));
     }
     Ok(())
@@ -137,11 +137,11 @@ pub(crate) async fn start_command(
     let is_possible = |own: &Reservation| {
         let is_declared =
             |spec: &Spec| spec.services.contains_key(&own.service) && spec.fleet_node(own.node.as_str()).is_some();
-        own.until <= at + RebalanceRequest::MAX_AHEAD && state.spec.as_deref().is_some_and(is_declared)
+        own.until <= at + RebalanceRequest::MAX_HORIZON && state.spec.as_deref().is_some_and(is_declared)
     };
     if reservations.len() > Reservation::MAX || !reservations.iter().all(is_possible) {
         let max = Reservation::MAX;
-        let furthest = RebalanceRequest::MAX_AHEAD;
+        let furthest = RebalanceRequest::MAX_HORIZON;
         let message = format!(
             "invalid reservations: at most {max} are allowed, only for declared services and nodes, and for at most {furthest}"
         );

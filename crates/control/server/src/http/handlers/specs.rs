@@ -153,7 +153,7 @@ pub(crate) async fn apply(
                         // The Raft log gets the file's replica counts, not manual overrides.
                         let mut spec = spec.into_spec();
                         set_numbers(&mut spec, &numbers);
-                        let spec = Box::new(spec.into_part(None));
+                        let spec = Box::new(spec.into_stack(None));
                         app.offer(&write, Command::Apply { at, spec, expect }).await?
                     }
                 }
@@ -254,7 +254,7 @@ fn check_plan(
 
 /// Checks a spec in which `part` has changed, without regard to the state. Its templates must have been checked.
 pub(crate) fn checked(spec: Spec, part: Option<&StackName>) -> Result<Spec, ApiError> {
-    invalid(&spec.validate_change_of(part))?;
+    invalid(&spec.validate_stack_change(part))?;
     invalid(&unsent(&spec))?;
     Ok(spec)
 }

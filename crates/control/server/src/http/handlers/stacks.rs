@@ -38,14 +38,14 @@ pub(crate) async fn releases(
 pub(crate) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), ApiError> {
     let empty = Spec::empty(request.spec.cluster.clone());
     let mut spec = std::mem::replace(&mut request.spec, empty);
-    spec.with_namespaces().map_err(|same| ApiError::new(ErrorCode::InvalidSpec, same.to_string()))?;
+    spec.qualify_names().map_err(|same| ApiError::new(ErrorCode::InvalidSpec, same.to_string()))?;
     if app.extras.is_local {
         spec.make_gateways_local();
     }
     let Some(stack) = &request.stack else {
         // A client may send the applied spec back with its changes. The fleet's part must hold without the others, which
         // their teams can remove at any time.
-        let mut own = spec.into_part(None);
+        let mut own = spec.into_stack(None);
         invalid(&app.templates.check(&mut own))?;
         request.spec = checked(own, None)?;
         return Ok(());
@@ -143,7 +143,7 @@ pub(crate) fn own_basis(state: &Agreed, request: &ApplyRequest) -> Option<PlanBa
     let mut basis = request.expect?;
     if basis
         .spec
-        .is_some_and(|planned| HistoryEntry::only_others_since(state.history.iter().rev(), planned, request.part()))
+        .is_some_and(|planned| HistoryEntry::only_other_stacks_changed_since(state.history.iter().rev(), planned, request.part()))
     {
         basis.spec = state.history.back().map(|entry| entry.revision);
     }
