@@ -182,7 +182,7 @@ fn a_directory_is_filled_served_verified_and_cleaned_up() {
     let public = environment.ok(["cache", "key", "generate", "shop-1", "--out", "key"]);
     let pushed =
         environment.json(["cache", "push", &path, "--to", "cache", "--store-root", root, "--key", "key", "--json"]);
-    assert_eq!((pushed["sent"].as_array().unwrap().len(), pushed["there"].as_u64()), (1, Some(0)));
+    assert_eq!((pushed["sent"].as_array().unwrap().len(), pushed["already_present"].as_u64()), (1, Some(0)));
     let again = environment.ok(["cache", "push", &path, "--to", "cache", "--store-root", root, "--key", "key"]);
     assert_eq!(again, "0 paths sent (0 B), 1 already present\n");
     let serving = CacheServer::start(&environment, &["--dir", "cache"]);

@@ -65,7 +65,7 @@ pub async fn run(
             webhook::serve(listener, tls, Arc::clone(&scheduler)),
             scheduler.cache.watch(&scheduler.api, &scheduler.metrics),
             scheduler.campaign(),
-            scheduler.place(),
+            scheduler.scheduling_loop(),
             scheduler.repeat(Duration::from_secs(1), async || scheduler.advance_rollouts().await),
             scheduler.repeat(Duration::from_secs(5), async || scheduler.sweep().await),
         )

@@ -36,7 +36,7 @@ struct Timers {
 
 impl Controller {
     /// Runs the scheduling loop, which only acts while this instance is the leader.
-    pub(super) async fn place(&self) {
+    pub(super) async fn scheduling_loop(&self) {
         let mut timers = Timers::default();
         let mut failures = 0;
         loop {

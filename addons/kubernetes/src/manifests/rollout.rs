@@ -5,7 +5,7 @@
 //! revision that the Service selects ([`Record::pin`]).
 //!
 //! ```text
-//! Waiting ─▶ Trying ─▶ Holding ─▶ Switched ─▶ Rolling ─▶ Done      (rolling updates skip the middle, canaries skip Switched)
+//! Waiting ─▶ Starting ─▶ Baking ─▶ Switched ─▶ Rolling ─▶ Done      (rolling updates skip the middle, canaries skip Switched)
 //!               └─────────┴───────────┴──────────┴─▶ RollingBack ─▶ RolledBack, or Failed without a revision to go back to
 //! ```
 

@@ -88,7 +88,7 @@ async fn supervise(
                         status.map_or_else(|error| error.to_string(), |status| format!("exited ({status})"))
                     }
                     _ = stop.changed() => {
-                        spec.end(&mut child).await;
+                        spec.terminate(&mut child).await;
                         pid.send_replace(None);
                         return;
                     }
@@ -125,7 +125,7 @@ impl ProcessSpec {
             .spawn()
     }
 
-    async fn end(&self, child: &mut Child) {
+    async fn terminate(&self, child: &mut Child) {
         if let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
             // The process may have already exited.
             let _ = kill_process(pid, self.end);

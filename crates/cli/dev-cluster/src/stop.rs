@@ -37,7 +37,7 @@ pub fn stop(data: Option<PathBuf>, reporter: &dyn Reporter) -> Result<(), Comman
         },
     };
     if layout.is_locked() {
-        end(&layout)?;
+        terminate(&layout)?;
     }
     clear(&registry, &layout, reporter);
     reporter.info("stopped the dev cluster");
@@ -45,7 +45,7 @@ pub fn stop(data: Option<PathBuf>, reporter: &dyn Reporter) -> Result<(), Comman
 }
 
 /// Terminates the process that holds the data directory's lock, and waits for it to exit.
-fn end(layout: &Layout) -> Result<(), CommandError> {
+fn terminate(layout: &Layout) -> Result<(), CommandError> {
     let fail = |error: &dyn std::error::Error| CommandError::caused_by("cannot stop the dev cluster", error);
     let running = layout.read_running();
     let pid = running

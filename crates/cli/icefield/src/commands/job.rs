@@ -76,7 +76,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
         }
         JobCommand::History { job, json, stale } => {
             let client = connect::require_for_read(cluster, *stale)?;
-            let history = runtime.block_on(async { known(&client, client.job(job).await, job).await })?;
+            let history = runtime.block_on(async { with_hint(&client, client.job(job).await, job).await })?;
             if json.json {
                 output::json(&history)?;
             } else {
@@ -89,7 +89,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
             let client = connect::require(cluster)?;
             runtime.block_on(async {
                 let job = &full_name(&client, job).await?;
-                let run = known(&client, client.call(CancelJob, [job], &()).await, job).await?.run;
+                let run = with_hint(&client, client.call(CancelJob, [job], &()).await, job).await?.run;
                 output::line(&format!("run {run} of {job} is cancelled"))?;
                 Ok(0)
             })
@@ -98,7 +98,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
             let client = connect::require(cluster)?;
             runtime.block_on(async {
                 let job = &full_name(&client, job).await?;
-                let run = known(&client, client.run_job(job).await, job).await?.run;
+                let run = with_hint(&client, client.run_job(job).await, job).await?.run;
                 if *no_wait {
                     output::line(&format!("started run {run} of {job}; check it with `icefield job history {job}`"))?;
                     return Ok(0);
@@ -126,7 +126,7 @@ async fn follow(client: &Client, job: &ServiceName, run: u64, limit: Duration) -
             return Err(CommandError::new(format!("job {job} was removed from the spec")));
         };
         let Some(current) = known.run.as_ref().filter(|current| current.number == run) else {
-            return ended(client, job, run).await;
+            return report_outcome(client, job, run).await;
         };
         let attempt = current.open().and_then(|attempt| Some((attempt.index, attempt.node.as_ref()?)));
         let line = match (&known.message, attempt) {
@@ -141,7 +141,7 @@ async fn follow(client: &Client, job: &ServiceName, run: u64, limit: Duration) -
     }
 }
 
-async fn ended(client: &Client, job: &ServiceName, run: u64) -> Result<u8, CommandError> {
+async fn report_outcome(client: &Client, job: &ServiceName, run: u64) -> Result<u8, CommandError> {
     let runs = client.job(job).await?.runs;
     let Some(ended) = runs.iter().find(|ended| ended.number == run) else {
         return Err(CommandError::new(format!("run {run} of {job} is no longer in the job history")));
@@ -153,7 +153,7 @@ async fn ended(client: &Client, job: &ServiceName, run: u64) -> Result<u8, Comma
 }
 
 /// Adds a spelling suggestion to a job-not-found error.
-async fn known<T>(client: &Client, response: Result<T, ClientError>, job: &ServiceName) -> Result<T, CommandError> {
+async fn with_hint<T>(client: &Client, response: Result<T, ClientError>, job: &ServiceName) -> Result<T, CommandError> {
     match response {
         Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => {
             let jobs = client.jobs().await?.jobs;

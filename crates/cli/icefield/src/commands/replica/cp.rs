@@ -75,7 +75,7 @@ async fn download(client: &Client, replica: &ReplicaId, path: &str, to: &Path) -
             }
         }
         drop(sender);
-        ended(&session).await
+        wait_for_exit(&session).await
     };
     let to = to.to_owned();
     let unpacking = tokio::task::spawn_blocking(move || {
@@ -107,14 +107,14 @@ async fn upload(client: &Client, replica: &ReplicaId, from: PathBuf, path: &str)
         }
     });
     // The other side may reject the rest; it says why in its errors.
-    let (_, ended) = tokio::join!(session.write(received(chunks)), ended(&session));
+    let (_, ended) = tokio::join!(session.write(received(chunks)), wait_for_exit(&session));
     drop(session);
     packing.await.map_err(io::Error::other)?;
     finish(replica, ended?)
 }
 
 /// Waits for the remote side to exit. Returns its exit code and stderr.
-async fn ended(session: &Session) -> Result<(u8, String), CommandError> {
+async fn wait_for_exit(session: &Session) -> Result<(u8, String), CommandError> {
     let errors = text(session.read("errors").await.map_err(session_error)?).await?;
     Ok((session.end().await.map_err(session_error)?.code, errors))
 }

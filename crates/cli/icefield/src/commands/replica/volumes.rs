@@ -52,7 +52,7 @@ pub(crate) async fn export(client: &Client, arguments: &ExportArgs) -> Result<u8
     };
     let session = client.session(&replica.service, replica.index, &SessionRequest::ExportVolumes).await?;
     let archive = session.read("output").await.map_err(session_error)?;
-    let (written, ended) = tokio::join!(write(archive, &mut to), ended(&session));
+    let (written, ended) = tokio::join!(write(archive, &mut to), wait_for_exit(&session));
     let done = ended.and_then(|message| written.map(|size| (message, size)));
     let (message, size) = done.inspect_err(|_| {
         if !is_output {
@@ -89,7 +89,7 @@ pub(crate) async fn import(client: &Client, arguments: &VolumeImportArgs) -> Res
         std::future::pending::<()>().await;
     };
     let message = tokio::select! {
-        message = ended(&session) => message?,
+        message = wait_for_exit(&session) => message?,
         () = send => return Ok(1),
     };
     output::line(&format!("the volumes of {replica} are replaced; {}", strip_replica_name(&replica, &message)))?;
@@ -125,7 +125,7 @@ async fn write(
 }
 
 /// Waits for the remote side to finish, and returns its message.
-async fn ended(session: &Session) -> Result<String, CommandError> {
+async fn wait_for_exit(session: &Session) -> Result<String, CommandError> {
     let message = text(session.read("errors").await.map_err(session_error)?).await?;
     match session.end().await.map_err(session_error)?.code {
         0 => Ok(message),
