@@ -266,7 +266,7 @@ pub(crate) async fn control_rollout(
         }
         RolloutRequest::Promote => {
             let promote = |record: &mut crate::manifests::rollout::Record, _| {
-                record.is_promoted = record.phase == Phase::Holding;
+                record.is_promoted = record.phase == Phase::Baking;
                 record.is_promoted
             };
             (rollout.change(&api, promote).await?, "is not waiting for promotion")

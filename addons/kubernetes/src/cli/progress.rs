@@ -76,17 +76,17 @@ fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, 
             "waiting for the previous candidate pods to terminate".into()
         }
         Phase::Waiting => rollout.pending_dependency(all).map_or("begins".into(), |name| format!("waiting for {name}")),
-        Phase::Trying => {
-            let healthy = rollout.candidate_counts().map_or(0, |trial| trial.healthy_new());
-            return (format!("{healthy}/{} candidate replicas of {target} healthy", record.trial.unwrap_or(0)), true);
+        Phase::Starting => {
+            let healthy = rollout.candidate_counts().map_or(0, |candidates| candidates.healthy_new());
+            return (format!("{healthy}/{} candidate replicas of {target} healthy", record.candidates.unwrap_or(0)), true);
         }
-        Phase::Holding if record.needs_promotion() => {
+        Phase::Baking if record.needs_promotion() => {
             format!(
                 "{target} is healthy; continue with `icefield rollout promote {} --on kubernetes`",
                 record.policy.service
             )
         }
-        Phase::Holding => format!("{target} is healthy; waiting for the bake time to elapse"),
+        Phase::Baking => format!("{target} is healthy; waiting for the bake time to elapse"),
         Phase::Switched => format!("switched to {target}; waiting to scale down the old replicas"),
         Phase::Done if counts.is_complete() => String::new(),
         Phase::Rolling | Phase::Done if counts.is_job => return ("runs".into(), true),

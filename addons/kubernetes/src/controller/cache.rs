@@ -20,14 +20,14 @@ const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The cached objects of one kind, by UID.
 struct Store<T> {
     /// `None` until the first list is complete.
-    known: Option<HashMap<String, Arc<T>>>,
+    objects: Option<HashMap<String, Arc<T>>>,
     /// The buffer for a relist in progress.
     pending_list: HashMap<String, Arc<T>>,
 }
 
 impl<T> Default for Store<T> {
     fn default() -> Self {
-        Self { known: None, pending_list: HashMap::new() }
+        Self { objects: None, pending_list: HashMap::new() }
     }
 }
 
@@ -38,15 +38,15 @@ impl<T> Store<T> {
         facts: impl FnOnce(&K, Option<&Arc<T>>) -> Option<Arc<T>>,
     ) {
         let uid = |object: &K| object.meta().uid.clone().unwrap_or_default();
-        match (event, &mut self.known) {
+        match (event, &mut self.objects) {
             (Event::Init, _) => self.pending_list.clear(),
             (Event::InitApply(object), _) => self.pending_list.extend(facts(object, None).map(|facts| (uid(object), facts))),
-            (Event::InitDone, _) => self.known = Some(std::mem::take(&mut self.pending_list)),
-            (Event::Apply(object), Some(known)) => {
-                let old = known.remove(&uid(object));
-                known.extend(facts(object, old.as_ref()).map(|facts| (uid(object), facts)));
+            (Event::InitDone, _) => self.objects = Some(std::mem::take(&mut self.pending_list)),
+            (Event::Apply(object), Some(objects)) => {
+                let old = objects.remove(&uid(object));
+                objects.extend(facts(object, old.as_ref()).map(|facts| (uid(object), facts)));
             }
-            (Event::Delete(object), Some(known)) => drop(known.remove(&uid(object))),
+            (Event::Delete(object), Some(objects)) => drop(objects.remove(&uid(object))),
             (_, None) => {}
         }
     }
@@ -124,21 +124,21 @@ impl Cache {
     /// True once the node and pod caches have synced.
     pub(super) fn is_complete(&self) -> bool {
         let contents = self.lock();
-        contents.nodes.known.is_some() && contents.pods.known.is_some()
+        contents.nodes.objects.is_some() && contents.pods.objects.is_some()
     }
 
     /// Returns a snapshot, or `None` if no pod is pending.
     pub(super) fn snapshot(&self) -> Option<Snapshot> {
         let contents = self.lock();
-        let nodes = contents.nodes.known.as_ref()?;
-        let pods = contents.pods.known.as_ref()?;
+        let nodes = contents.nodes.objects.as_ref()?;
+        let pods = contents.pods.objects.as_ref()?;
         let has_work = pods.values().any(|pod| pod.node.is_none());
         has_work.then(|| Snapshot { nodes: nodes.values().cloned().collect(), pods: pods.values().cloned().collect() })
     }
 
     /// Records a decision before the watch reports it, so that the next round does not allocate the same capacity twice.
     pub(super) fn assume(&self, uid: &str, chosen: Option<String>) {
-        if let Some(pod) = self.lock().pods.known.as_mut().and_then(|pods| pods.get_mut(uid)).filter(|pod| pod.is_gated)
+        if let Some(pod) = self.lock().pods.objects.as_mut().and_then(|pods| pods.get_mut(uid)).filter(|pod| pod.is_gated)
         {
             let pod = Arc::make_mut(pod);
             pod.is_gated = false;

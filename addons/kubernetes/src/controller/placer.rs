@@ -134,7 +134,7 @@ impl Controller {
         timers.delegated.retain(|_, since| since.elapsed() < DELEGATION_PERIOD);
         for pod in rejected {
             let timeout =
-                if pod.place().is_some_and(is_emptying) { 6 * SCHEDULING_TIMEOUT } else { SCHEDULING_TIMEOUT };
+                if pod.assigned_node().is_some_and(is_emptying) { 6 * SCHEDULING_TIMEOUT } else { SCHEDULING_TIMEOUT };
             if timers.rejected[&pod.uid].elapsed() > timeout {
                 tracing::info!("replacing {}: kube-scheduler rejected its assigned node", pod.id);
                 timers.delegated.extend(pod.owner.as_ref().map(|(_, uid)| (uid.clone(), now)));

@@ -29,7 +29,7 @@ impl WorkloadReader<'_, '_> {
         let port = |path: &str| {
             let wanted = probe.at(path).as_text();
             let mut ports = self.workload.exposure.ports.iter();
-            let found = ports.clone().find(|own| own.inner.to_string() == wanted);
+            let found = ports.clone().find(|own| own.container_port.to_string() == wanted);
             found
                 .or_else(|| {
                     ports.find(|own| number(probe.at(path)).is_none() && own.aliases.iter().any(|own| own == wanted))
@@ -128,7 +128,7 @@ impl WorkloadReader<'_, '_> {
             self.workload.template.at("metadata.annotations").get(&format!("prometheus.io/{name}")).map(Yaml::as_text)
         };
         let port =
-            self.workload.exposure.ports.iter().find(|own| Some(own.inner.to_string().as_str()) == annotation("port"));
+            self.workload.exposure.ports.iter().find(|own| Some(own.container_port.to_string().as_str()) == annotation("port"));
         if let Some(port) = port
             && annotation("scrape") == Some("true")
         {

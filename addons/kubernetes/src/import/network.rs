@@ -11,9 +11,9 @@ use super::{Imported, Manifest, Project, matches, number};
 pub(super) struct ImportedPort {
     pub(super) name: String,
     /// The container port.
-    pub(super) inner: u32,
+    pub(super) container_port: u32,
     /// The port that clients connect to, if it is exposed.
-    pub(super) outer: Option<u32>,
+    pub(super) exposed_port: Option<u32>,
     pub(super) is_udp: bool,
     /// The names and numbers that routes can use to refer to this port.
     pub(super) aliases: Vec<String>,
@@ -57,34 +57,34 @@ impl<'a> Exposure<'a> {
             let is_target =
                 |own: &&Yaml| ["name", "containerPort"].iter().any(|field| own.at(field).as_text() == target.as_text());
             let listening = declared.iter().find(is_target);
-            let inner = port_number(listening.map_or(target, |own| own.at("containerPort")));
-            exposure.add([port, listening.unwrap_or(port)], inner, port_number(port.at("port")));
+            let container_port = port_number(listening.map_or(target, |own| own.at("containerPort")));
+            exposure.add([port, listening.unwrap_or(port)], container_port, port_number(port.at("port")));
         }
         let is_on_host = template.at("spec.hostNetwork").as_text() == "true";
         for port in declared {
-            let inner = port_number(port.at("containerPort"));
-            let on_host = if is_on_host { inner } else { None };
-            exposure.add([port, port], inner, port_number(port.at("hostPort")).or(on_host));
+            let container_port = port_number(port.at("containerPort"));
+            let on_host = if is_on_host { container_port } else { None };
+            exposure.add([port, port], container_port, port_number(port.at("hostPort")).or(on_host));
         }
         exposure
     }
 
-    fn add(&mut self, descriptions: [&Yaml; 2], inner: Option<u32>, outer: Option<u32>) {
-        let (Some(inner), is_udp) = (inner, descriptions[0].at("protocol").as_text() == "UDP") else { return };
+    fn add(&mut self, descriptions: [&Yaml; 2], container_port: Option<u32>, exposed_port: Option<u32>) {
+        let (Some(container_port), is_udp) = (container_port, descriptions[0].at("protocol").as_text() == "UDP") else { return };
         let names = descriptions.map(|own| own.at("name").as_text());
         let aliases = names
             .into_iter()
             .filter(|name| !name.is_empty())
             .map(str::to_owned)
-            .chain(outer.map(|outer| outer.to_string()));
+            .chain(exposed_port.map(|exposed_port| exposed_port.to_string()));
         let is_same = |own: &&mut ImportedPort| {
-            own.is_udp == is_udp && (own.inner == inner || outer.is_some() && own.outer == outer)
+            own.is_udp == is_udp && (own.container_port == container_port || exposed_port.is_some() && own.exposed_port == exposed_port)
         };
         if let Some(port) = self.ports.iter_mut().find(is_same) {
-            port.outer = port.outer.or(outer);
+            port.exposed_port = port.exposed_port.or(exposed_port);
             return port.aliases.extend(aliases);
         }
-        let usual = match outer.unwrap_or(inner) {
+        let usual = match exposed_port.unwrap_or(container_port) {
             80 | 3000 | 5000 | 8000 | 8080 => "http",
             443 => "https",
             3306 => "mysql",
@@ -95,7 +95,7 @@ impl<'a> Exposure<'a> {
         let name =
             names.into_iter().find(|name| name.starts_with(|first: char| first.is_ascii_alphabetic())).unwrap_or(usual);
         let name = unique_name(name, |name| self.ports.iter().any(|own| own.name == name));
-        self.ports.push(ImportedPort { name, inner, outer, is_udp, aliases: aliases.collect() });
+        self.ports.push(ImportedPort { name, container_port, exposed_port, is_udp, aliases: aliases.collect() });
     }
 }
 
@@ -106,7 +106,7 @@ impl Project<'_> {
             |service: &&Manifest| ["LoadBalancer", "NodePort"].contains(&service.yaml.at("spec.type").as_text());
         let is_needed =
             workload.exposure.services.iter().any(is_public) || !self.is_routed(workload) || self.is_called(workload);
-        if is_needed { port.outer } else { None }
+        if is_needed { port.exposed_port } else { None }
     }
 
     /// Says how many nodes the fixed ports need.

@@ -61,9 +61,9 @@ pub enum Phase {
     /// Dependencies are not done, or the workload is not yet back at its good revision.
     Waiting,
     /// The candidate pods are starting.
-    Trying,
+    Starting,
     /// The candidate pods are healthy, and wait for the bake time or manual promotion.
-    Holding,
+    Baking,
     /// The Service selects the candidate pods, and the old ones are kept.
     Switched,
     /// Kubernetes replaces the workload's own pods.
@@ -86,7 +86,7 @@ pub struct Record {
     /// The declared workload.
     pub target: Object,
     /// The last successfully rolled-out workload.
-    pub good: Option<Object>,
+    pub last_good: Option<Object>,
     /// The current phase.
     pub phase: Phase,
     /// The time of the last progress by the API server's clock, in seconds since the Unix epoch.
@@ -94,13 +94,13 @@ pub struct Record {
     /// The highest count of healthy new pods in this phase.
     pub progress: u32,
     /// The number of candidate pods, while there are any.
-    pub trial: Option<u32>,
+    pub candidates: Option<u32>,
     /// The only revision that the Service selects.
     pub pin: Option<String>,
     /// True if the workload did not exist before, and so has no pods while it waits.
     pub is_first: bool,
     /// True if the rollout completed with zero replicas, so the target revision is untested.
-    pub is_untried: bool,
+    pub is_untested: bool,
     /// True if an operator has promoted the candidate pods.
     pub is_promoted: bool,
     /// The reason for a failure or a rollback.
@@ -146,7 +146,7 @@ impl Record {
 
     /// Returns the record that follows `before`. `exists` is true if there is a workload.
     fn after(before: Option<Self>, target: Object, policy: Policy, exists: bool, now: i64) -> Self {
-        let is_due = |before: &Self| before.is_untried && !policy.is_scaled_to_zero();
+        let is_due = |before: &Self| before.is_untested && !policy.is_scaled_to_zero();
         if let Some(before) =
             before.as_ref().filter(|before| revision_of(&before.target) == revision_of(&target) && !is_due(before))
         {
@@ -159,35 +159,35 @@ impl Record {
         let is_steady = |before: &&Self| !matches!(before.phase, Phase::Rolling | Phase::RollingBack | Phase::Failed);
         let was_steady = before.iter().find(is_steady).is_some();
         let is_return =
-            |before: &Self| before.good.as_ref().is_none_or(|good| revision_of(good) == revision_of(&target));
+            |before: &Self| before.last_good.as_ref().is_none_or(|last_good| revision_of(last_good) == revision_of(&target));
         let mut earlier =
             before.clone().filter(|before| before.has_switched() && !is_return(before) && !policy.is_scaled_to_zero());
         if let Some(Strategy::BlueGreen { keep, .. }) = earlier.as_mut().map(|earlier| &mut earlier.policy.update.kind)
         {
             *keep = Millis::new(0);
         }
-        let good = before.and_then(|before| {
-            if before.phase == Phase::Done && !before.is_untried { Some(before.target) } else { before.good }
+        let last_good = before.and_then(|before| {
+            if before.phase == Phase::Done && !before.is_untested { Some(before.target) } else { before.last_good }
         });
         let pin =
-            if was_steady && policy.switches() { good.as_ref().map(|good| revision_of(good).to_owned()) } else { None };
+            if was_steady && policy.switches() { last_good.as_ref().map(|last_good| revision_of(last_good).to_owned()) } else { None };
         let pin = earlier.as_ref().map_or(pin, |earlier| earlier.pin.clone());
-        let good = good.filter(|good| revision_of(good) != revision_of(&target));
+        let last_good = last_good.filter(|last_good| revision_of(last_good) != revision_of(&target));
         // Without a good revision, there is nothing that could run meanwhile.
-        let phase = if is_first || good.is_some() { Phase::Waiting } else { Phase::Rolling };
+        let phase = if is_first || last_good.is_some() { Phase::Waiting } else { Phase::Rolling };
         let reason = String::new();
-        let trial = None;
+        let candidates = None;
         Self {
             policy,
             target,
-            good,
+            last_good,
             phase,
             since: now,
             progress: 0,
-            trial,
+            candidates,
             pin,
             is_first,
-            is_untried: false,
+            is_untested: false,
             is_promoted: false,
             reason,
             earlier: earlier.map(Box::new),
@@ -221,31 +221,31 @@ impl Record {
     fn step(&mut self, observed: &Observed) {
         let Observed { now, main, next, is_pinned, may_start } = observed;
         let target = revision_of(&self.target).to_owned();
-        let trial = next.as_ref().filter(|next| next.revision == target);
+        let candidates = next.as_ref().filter(|next| next.revision == target);
         let has_passed = |time: Millis| {
             time.get() == 0 || now.saturating_sub(self.since).saturating_mul(1000) > time.get().cast_signed()
         };
         let is_late = has_passed(self.policy.update.deadline);
         // Terminating pods get no traffic, but on a dead node they never finish. So they only block a step until the deadline.
-        let is_cleared = next.is_none() || self.trial.is_none() && is_late;
+        let is_cleared = next.is_none() || self.candidates.is_none() && is_late;
         let is_tidy = is_cleared && *is_pinned;
         match self.phase {
-            Phase::Trying | Phase::Holding | Phase::Switched if self.policy.is_scaled_to_zero() => {
-                self.trial = None;
+            Phase::Starting | Phase::Baking | Phase::Switched if self.policy.is_scaled_to_zero() => {
+                self.candidates = None;
                 self.pin = None;
                 self.enter(Phase::Rolling, *now);
             }
             Phase::Waiting if !may_start || !is_cleared => {}
             Phase::Waiting => self.begin(main, is_late, *now),
-            Phase::Trying if trial.is_some_and(ReplicaCounts::is_complete) => self.enter(Phase::Holding, *now),
-            Phase::Trying if is_late && next.is_some() && trial.is_none() => {
+            Phase::Starting if candidates.is_some_and(ReplicaCounts::is_complete) => self.enter(Phase::Baking, *now),
+            Phase::Starting if is_late && next.is_some() && candidates.is_none() => {
                 self.fail("the previous candidate pods are stuck terminating; see `kubectl get pods`", *now);
             }
-            Phase::Trying => self.watch(trial.map_or(0, ReplicaCounts::healthy_new), is_late, *now),
-            Phase::Holding | Phase::Switched if !trial.is_some_and(ReplicaCounts::is_complete) => {
+            Phase::Starting => self.watch(candidates.map_or(0, ReplicaCounts::healthy_new), is_late, *now),
+            Phase::Baking | Phase::Switched if !candidates.is_some_and(ReplicaCounts::is_complete) => {
                 self.fail("a candidate replica became unhealthy", *now);
             }
-            Phase::Holding => match self.policy.update.kind {
+            Phase::Baking => match self.policy.update.kind {
                 Strategy::Canary { wait, .. } | Strategy::BlueGreen { wait, .. }
                     if !self.is_promoted && !matches!(wait, Wait::Hold(time) if has_passed(time)) => {}
                 Strategy::BlueGreen { .. } => {
@@ -262,13 +262,13 @@ impl Record {
                 _ => self.enter(Phase::Rolling, *now),
             },
             Phase::Rolling | Phase::Failed if main.revision == target && main.is_complete() => {
-                self.trial = None;
+                self.candidates = None;
                 if !self.policy.switches() {
                     self.pin = None;
                 }
                 if is_tidy {
                     self.reason.clear();
-                    self.is_untried = self.policy.is_scaled_to_zero();
+                    self.is_untested = self.policy.is_scaled_to_zero();
                     self.enter(Phase::Done, *now);
                 }
             }
@@ -284,14 +284,14 @@ impl Record {
     }
 
     fn begin(&mut self, main: &ReplicaCounts, is_late: bool, now: i64) {
-        let good = match self.good.as_ref() {
-            Some(good) if main.desired > 0 => good,
+        let last_good = match self.last_good.as_ref() {
+            Some(last_good) if main.desired > 0 => last_good,
             _ => {
                 self.pin = None;
                 return self.enter(Phase::Rolling, now);
             }
         };
-        self.trial = match self.policy.update.kind {
+        self.candidates = match self.policy.update.kind {
             Strategy::Rolling => {
                 self.pin = None;
                 return self.enter(Phase::Rolling, now);
@@ -300,11 +300,11 @@ impl Record {
             _ if !main.is_uniform() && !is_late => return,
             Strategy::Canary { share, .. } => Some(share.of(main.desired)),
             Strategy::BlueGreen { .. } => {
-                self.pin = Some(revision_of(good).to_owned());
+                self.pin = Some(revision_of(last_good).to_owned());
                 Some(main.desired)
             }
         };
-        self.enter(Phase::Trying, now);
+        self.enter(Phase::Starting, now);
     }
 
     fn enter(&mut self, phase: Phase, now: i64) {
@@ -328,7 +328,7 @@ impl Record {
             self.reason = reason.to_owned();
             // Without a rollback, the workload keeps its template. Candidate pods stay only if it is the good one.
             if self.runs_target() {
-                self.trial = None;
+                self.candidates = None;
                 self.pin = None;
             }
             self.enter(Phase::Failed, now);
@@ -337,12 +337,12 @@ impl Record {
 
     /// Rolls back to the last good revision. Returns false if there is none.
     pub fn roll_back(&mut self, reason: &str, now: i64) -> bool {
-        let Some(good) = &self.good else { return false };
+        let Some(last_good) = &self.last_good else { return false };
         if !matches!(self.phase, Phase::RollingBack | Phase::RolledBack) {
             if self.earlier.is_none() {
-                self.pin = (self.pin.is_some() && !self.runs_target()).then(|| revision_of(good).to_owned());
+                self.pin = (self.pin.is_some() && !self.runs_target()).then(|| revision_of(last_good).to_owned());
             }
-            self.trial = None;
+            self.candidates = None;
             self.reason = reason.to_owned();
             self.enter(Phase::RollingBack, now);
         }
@@ -355,8 +355,8 @@ impl Record {
         if is_over {
             let phase = if self.runs_target() { Phase::Rolling } else { Phase::Waiting };
             if phase == Phase::Waiting {
-                self.trial = None;
-                self.pin = self.pin.as_ref().and(self.good.as_ref()).map(|good| revision_of(good).to_owned());
+                self.candidates = None;
+                self.pin = self.pin.as_ref().and(self.last_good.as_ref()).map(|last_good| revision_of(last_good).to_owned());
             }
             self.is_promoted = false;
             self.reason = String::new();
@@ -369,8 +369,8 @@ impl Record {
     fn runs_target(&self) -> bool {
         match self.phase {
             Phase::Rolling | Phase::Done => true,
-            Phase::Failed => self.trial.is_none(),
-            _ => self.good.is_none(),
+            Phase::Failed => self.candidates.is_none(),
+            _ => self.last_good.is_none(),
         }
     }
 
@@ -380,7 +380,7 @@ impl Record {
             self.policy.update.kind,
             Strategy::Canary { wait: Wait::Promotion, .. } | Strategy::BlueGreen { wait: Wait::Promotion, .. }
         );
-        asks && self.phase == Phase::Holding && !self.is_promoted
+        asks && self.phase == Phase::Baking && !self.is_promoted
     }
 
     /// True if the workload still needs reconciling.

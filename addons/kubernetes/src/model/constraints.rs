@@ -17,10 +17,10 @@ pub(super) struct Constraints {
     /// The rules that depend on no other pod.
     pub(super) rules: Rules,
     pub(super) tolerations: Vec<Toleration>,
-    pub(super) near: Vec<PodTerm>,
-    pub(super) far: Vec<PodTerm>,
+    pub(super) pod_affinity: Vec<PodTerm>,
+    pub(super) pod_anti_affinity: Vec<PodTerm>,
     /// The pod selector of each `maxSkew` constraint.
-    pub(super) counted: Vec<LabelSelector>,
+    pub(super) spread_selectors: Vec<LabelSelector>,
     /// The reason the pod must be delegated to kube-scheduler, if any.
     pub(super) unsupported: Option<&'static str>,
 }
@@ -112,7 +112,7 @@ impl Constraints {
                     .match_labels
                     .get_or_insert_default()
                     .extend(keys.map(|(key, value)| (key.clone(), value.clone())));
-                own.counted.push(selector);
+                own.spread_selectors.push(selector);
             }
         }
         // kube-scheduler spreads the pods of a controller unless they say otherwise, and their authors rely on that.
@@ -122,18 +122,18 @@ impl Constraints {
         }
         let affinity = spec.affinity.clone().unwrap_or_default();
         own.node_affinity(&affinity.node_affinity.unwrap_or_default(), spec);
-        let near = affinity.pod_affinity.unwrap_or_default().required_during_scheduling_ignored_during_execution;
-        own.near = near.iter().flatten().map(|term| own.term(term, namespace)).collect();
-        let far = affinity.pod_anti_affinity.unwrap_or_default();
-        for term in far.required_during_scheduling_ignored_during_execution.iter().flatten().take(MAX_RULES) {
+        let pod_affinity = affinity.pod_affinity.unwrap_or_default().required_during_scheduling_ignored_during_execution;
+        own.pod_affinity = pod_affinity.iter().flatten().map(|term| own.term(term, namespace)).collect();
+        let pod_anti_affinity = affinity.pod_anti_affinity.unwrap_or_default();
+        for term in pod_anti_affinity.required_during_scheduling_ignored_during_execution.iter().flatten().take(MAX_RULES) {
             let converted = own.term(term, namespace);
             if converted.namespaces.iter().any(|own| own == namespace) && selects(term.label_selector.as_ref(), labels)
             {
                 own.spread(&term.topology_key).max = Some(1);
             }
-            own.far.push(converted);
+            own.pod_anti_affinity.push(converted);
         }
-        for wish in far.preferred_during_scheduling_ignored_during_execution.iter().flatten().take(MAX_RULES) {
+        for wish in pod_anti_affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten().take(MAX_RULES) {
             if selects(wish.pod_affinity_term.label_selector.as_ref(), labels) {
                 own.spread(&wish.pod_affinity_term.topology_key);
             }
@@ -199,7 +199,7 @@ impl Constraints {
         let has_other_gates = spec.scheduling_gates.iter().flatten().any(|gate| gate.name != keys::PLACEMENT);
         self.unsupported_if(has_other_gates, "it has other scheduling gates");
         let Rules { require, prefer, spread, .. } = &self.rules;
-        if require.len() + prefer.len() + spread.len() + self.near.len() + self.far.len() > MAX_RULES {
+        if require.len() + prefer.len() + spread.len() + self.pod_affinity.len() + self.pod_anti_affinity.len() > MAX_RULES {
             *self = Self { unsupported: Some("it has too many rules"), ..Self::default() };
         }
     }

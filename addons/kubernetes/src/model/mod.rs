@@ -145,14 +145,14 @@ impl SnapshotContext<'_> {
         rules.tolerate =
             self.taints.iter().filter(|(_, taint)| is_tolerated(taint)).map(|(name, _)| name.clone()).collect();
         if !pod.is_terminating {
-            for term in constraints.far.iter() {
+            for term in constraints.pod_anti_affinity.iter() {
                 let others = self.services(term).into_iter().filter(|service| *service != own);
                 rules.anti_affinity.extend(others.map(|service| Affinity { service, label: term.label.clone() }));
             }
         }
         if is_free {
             // Being near any one of the selected pods is enough.
-            rules.affinity.extend(constraints.near.iter().map(|term| Affinity {
+            rules.affinity.extend(constraints.pod_affinity.iter().map(|term| Affinity {
                 service: self.services(term).pop_first().unwrap_or_else(|| engine_name("no such pod").into()),
                 label: term.label.clone(),
             }));
@@ -201,7 +201,7 @@ impl SnapshotContext<'_> {
             });
             let demand = &mut classes[position].1;
             demand.indexes.push(index);
-            if let Some(node) = pod.place()
+            if let Some(node) = pod.assigned_node()
                 && !is_free(pod)
             {
                 demand.pins.insert(index, engine_name(node));
@@ -238,7 +238,7 @@ impl Snapshot {
             by_namespace: BTreeMap::new(),
         };
         let mut services: BTreeMap<ServiceName, Vec<&Arc<PodInfo>>> = BTreeMap::new();
-        for pod in self.pods.iter().filter(|pod| is_free(pod) || pod.place().is_some()) {
+        for pod in self.pods.iter().filter(|pod| is_free(pod) || pod.assigned_node().is_some()) {
             services.entry(service_of(pod)).or_default().push(pod);
             replica_context
                 .by_namespace
@@ -253,7 +253,7 @@ impl Snapshot {
             for (index, pod) in ReplicaIndex::all().zip(pods) {
                 let replica = ReplicaId::new(service.clone(), index);
                 // The replacement of an evicted pod is tried where the rebalancing wants it, and moved if it does not fit.
-                if let Some(node) = pod.place().or(pod.move_to.as_deref()).map(engine_name) {
+                if let Some(node) = pod.assigned_node().or(pod.move_to.as_deref()).map(engine_name) {
                     placement
                         .insert(replica.clone(), Assignment { node, revision: revision(), ports: BTreeMap::new() });
                 }
@@ -275,7 +275,7 @@ impl Snapshot {
             others.any(|other| selects(Some(selector), &other.labels) != pod.is_spread_with(other))
         };
         let is_mixed = || {
-            pod.constraints.counted.iter().any(differs).then_some("its topology spread counts pods of other workloads")
+            pod.constraints.spread_selectors.iter().any(differs).then_some("its topology spread counts pods of other workloads")
         };
         pod.constraints.unsupported.or_else(is_mixed)
     }
@@ -301,7 +301,7 @@ impl Snapshot {
         };
         let mut decisions: BTreeMap<String, Decision> = BTreeMap::new();
         let mut decide = |pod: &Arc<PodInfo>, node: Option<String>, reason: String| {
-            let may_wait = node.is_none() && is_free(pod) && !pod.constraints.near.is_empty();
+            let may_wait = node.is_none() && is_free(pod) && !pod.constraints.pod_affinity.is_empty();
             decisions.extend(
                 is_waiting(pod).then(|| (pod.uid.clone(), Decision { pod: Arc::clone(pod), node, reason, may_wait })),
             );
@@ -327,7 +327,7 @@ impl Snapshot {
         }
         let mut decisions: Vec<Decision> = decisions.into_values().collect();
         decisions.sort_by_key(|Decision { pod, node, .. }| {
-            (node.is_none(), !pod.constraints.near.is_empty(), std::cmp::Reverse(pod.priority), pod.created)
+            (node.is_none(), !pod.constraints.pod_affinity.is_empty(), std::cmp::Reverse(pod.priority), pod.created)
         });
         decisions
     }
@@ -341,7 +341,7 @@ impl Snapshot {
         let explained = explanations.into_iter().map(|mut explanation| {
             let pod = Arc::clone(&pods[&explanation.replica]);
             // The engine explains where it would have the pod, which may not be where it is.
-            let node = pod.place().map(engine_name);
+            let node = pod.assigned_node().map(engine_name);
             if node.is_some() && explanation.assignment.as_ref().map(|own| &own.node) != node.as_ref() {
                 explanation.assignment =
                     node.map(|node| Assignment { node, revision: revision(), ports: BTreeMap::new() });

@@ -126,7 +126,7 @@ impl PodInfo {
     }
 
     /// Returns the node whose capacity it consumes.
-    pub(crate) fn place(&self) -> Option<&str> {
+    pub(crate) fn assigned_node(&self) -> Option<&str> {
         if self.is_gated { self.node.as_deref() } else { self.node.as_deref().or(self.chosen.as_deref()) }
     }
 

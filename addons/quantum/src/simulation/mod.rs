@@ -69,7 +69,7 @@ trait Work {
     /// Returns the number of steps.
     fn steps(&self) -> u64;
     /// Returns the completed fraction after `steps` steps.
-    fn share(&self, steps: u64) -> f64;
+    fn fraction_done(&self, steps: u64) -> f64;
     /// Initializes the state, or restores a checkpoint written by [`Self::save`].
     fn start(&mut self, saved: Option<&mut dyn Read>) -> Result<(), SimulationError>;
     fn step(&mut self, step: u64) -> Result<(), SimulationError>;
@@ -118,8 +118,8 @@ fn run_steps(
     let checkpoints = directory.map(|directory| Checkpoints::new(directory, identity(), links));
     let mut restored = checkpoints.as_ref().map(Checkpoints::restore).transpose()?.flatten();
     let first = restored.as_ref().map_or(0, |(step, _)| *step);
-    let resumed = restored.is_some().then(|| work.share(first));
-    let mut progress = Progress { done: work.share(first), saved: resumed, resumed, ..Progress::default() };
+    let resumed = restored.is_some().then(|| work.fraction_done(first));
+    let mut progress = Progress { done: work.fraction_done(first), saved: resumed, resumed, ..Progress::default() };
     report(&progress);
     let start = Instant::now();
     let mut last_saved = Instant::now();
@@ -127,8 +127,8 @@ fn run_steps(
     work.start(restored.as_mut().map(|(_, state)| state as &mut dyn Read))?;
     for step in first..work.steps() {
         exchanges.count(links, || work.step(step))?;
-        progress.done = work.share(step + 1);
-        let speed = (progress.done - work.share(first)) / start.elapsed().as_secs_f64();
+        progress.done = work.fraction_done(step + 1);
+        let speed = (progress.done - work.fraction_done(first)) / start.elapsed().as_secs_f64();
         progress.seconds_left = Some((1.0 - progress.done) / speed).filter(|left| left.is_finite());
         // The replicas' clocks differ, so they vote.
         if let Some(checkpoints) = checkpoints.as_ref()

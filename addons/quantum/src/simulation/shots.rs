@@ -101,7 +101,7 @@ impl Work for Shots<'_> {
         self.batches.len() as u64
     }
 
-    fn share(&self, steps: u64) -> f64 {
+    fn fraction_done(&self, steps: u64) -> f64 {
         f64::from(self.batches.iter().take(steps as usize).sum::<u32>()) / f64::from(self.task.settings.shots.max(1))
     }
 

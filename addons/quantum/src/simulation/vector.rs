@@ -128,7 +128,7 @@ impl Work for FinalVector<'_> {
         self.gates.len().div_ceil(self.gates_per_step) as u64
     }
 
-    fn share(&self, steps: u64) -> f64 {
+    fn fraction_done(&self, steps: u64) -> f64 {
         (steps as f64 * self.gates_per_step as f64 / self.gates.len().max(1) as f64).min(1.0)
     }
 

@@ -96,7 +96,7 @@ impl DevCluster {
                 arguments,
                 log: self.layout.log(name),
                 power_off_marker: None,
-                end: Signal::TERM,
+                stop_signal: Signal::TERM,
                 shutdown_timeout: SERVER_TIMEOUT,
             };
             let url = format!("http://127.0.0.1:{port}");
@@ -125,7 +125,7 @@ impl DevCluster {
             arguments,
             log,
             power_off_marker: None,
-            end: Signal::TERM,
+            stop_signal: Signal::TERM,
             shutdown_timeout: SERVER_TIMEOUT,
         };
         self.git = Some((ports, Supervised::start(spec, self.notes.clone())));
@@ -156,7 +156,7 @@ impl DevCluster {
                 arguments,
                 log: self.layout.log(&format!("node-{name}")),
                 power_off_marker: Some(self.layout.power_off_marker(name.as_str())),
-                end: Signal::INT,
+                stop_signal: Signal::INT,
                 shutdown_timeout: AGENT_TIMEOUT,
             };
             specs.push((name.clone(), dns, spec));

@@ -32,7 +32,7 @@ pub(super) struct ProcessSpec {
     /// The marker file of a powered-off node. While it exists, the process is not started.
     pub(super) power_off_marker: Option<PathBuf>,
     /// The signal for graceful shutdown.
-    pub(super) end: Signal,
+    pub(super) stop_signal: Signal,
     /// The grace period before it is killed.
     pub(super) shutdown_timeout: Duration,
 }
@@ -128,7 +128,7 @@ impl ProcessSpec {
     async fn terminate(&self, child: &mut Child) {
         if let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
             // The process may have already exited.
-            let _ = kill_process(pid, self.end);
+            let _ = kill_process(pid, self.stop_signal);
         }
         if tokio::time::timeout(self.shutdown_timeout, child.wait()).await.is_err() {
             let _ = child.kill().await;

@@ -8,7 +8,7 @@ use crate::manifests::{Object, keys};
 impl Record {
     /// Returns the workloads that this record may still apply.
     pub fn workloads(&self) -> impl Iterator<Item = &Object> {
-        [&self.target].into_iter().chain(&self.good).chain(self.earlier.iter().map(|earlier| &earlier.target))
+        [&self.target].into_iter().chain(&self.last_good).chain(self.earlier.iter().map(|earlier| &earlier.target))
     }
 
     /// Returns the workload whose pod template applies in the current phase.
@@ -16,7 +16,7 @@ impl Record {
         match &self.earlier {
             _ if self.runs_target() => &self.target,
             Some(earlier) => earlier.applied(),
-            None => self.good.as_ref().unwrap_or(&self.target),
+            None => self.last_good.as_ref().unwrap_or(&self.target),
         }
     }
 
@@ -56,7 +56,7 @@ impl Record {
         if let Some(earlier) = &self.earlier {
             return earlier.next(live);
         }
-        let replicas = self.trial?;
+        let replicas = self.candidates?;
         if live.text("/kind") != "Deployment" {
             return None;
         }

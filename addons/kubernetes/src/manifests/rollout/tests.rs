@@ -203,7 +203,7 @@ fn a_forged_record_writes_nothing_but_its_own_workload() {
     let mut record = ModelCluster::running(CANARY).record;
     record.target =
         Object(json!({ "kind": "Secret", "metadata": { "name": "x", "namespace": "kube-system" }, "spec": 3 }));
-    record.trial = Some(1);
+    record.candidates = Some(1);
     let live = Object(json!({ "kind": "Job", "metadata": { "name": "own", "namespace": "team" } }));
     assert_eq!(record.main(Some(&live)).id(), live.id());
     assert_eq!(record.next(&live), None);

@@ -45,7 +45,7 @@ struct PushJson {
     schema: u32,
     sent: Vec<String>,
     sent_bytes: u64,
-    there: usize,
+    already_present: usize,
 }
 
 pub(super) fn run(arguments: PushArgs) -> Result<u8, CommandError> {
@@ -63,7 +63,7 @@ pub(super) fn run(arguments: PushArgs) -> Result<u8, CommandError> {
     let push = Push { store, to, keys, level: Some(arguments.level).filter(|level| *level > 0) };
     let mut report = PushJson { schema: 1, ..PushJson::default() };
     let pushed = connect::runtime()?.block_on(push.run(&paths, &mut |pushed| match pushed {
-        Pushed::AlreadyPresent(_) => report.there += 1,
+        Pushed::AlreadyPresent(_) => report.already_present += 1,
         Pushed::Sent(path, bytes) => {
             if !arguments.json.json {
                 output::print_to_stderr(&format!("sent {path} ({})\n", size(bytes)));
@@ -78,7 +78,7 @@ pub(super) fn run(arguments: PushArgs) -> Result<u8, CommandError> {
     } else {
         let sent = count(report.sent.len() as u64, "path");
         let size = size(report.sent_bytes);
-        output::line(&format!("{sent} sent ({size}), {} already present", report.there))?;
+        output::line(&format!("{sent} sent ({size}), {} already present", report.already_present))?;
     }
     Ok(0)
 }
