@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::lookup::Lookup;
 use crate::zone::{Replica, Service, TTL, Zone};
 
-/// The largest answer over UDP, in bytes. It passes all common networks without fragmentation.
+/// The maximum UDP response size, in bytes. It avoids IP fragmentation on all common networks.
 pub(crate) const MAX_UDP_ANSWER: u16 = 1232;
 
 /// The size of a UDP answer that every client accepts, in bytes.
@@ -63,7 +63,7 @@ type Target = StaticCompressor<Vec<u8>>;
 /// Answers `query` from `zone`, and writes the answer to `out`.
 pub(crate) fn answer(zone: &Zone, query: &[u8], context: QueryContext, out: &mut Vec<u8>) -> Verdict {
     let Ok(message) = Message::from_slice(query) else { return Verdict::Drop };
-    // Answering an answer could start an endless exchange between two servers.
+    // Replying to a response could cause a packet loop between two servers.
     if message.header().qr() {
         return Verdict::Drop;
     }
@@ -96,7 +96,7 @@ pub(crate) fn answer(zone: &Zone, query: &[u8], context: QueryContext, out: &mut
     if matches!(found, Some(Lookup::Listed)) { Verdict::NotLoaded } else { Verdict::Answered }
 }
 
-/// Writes an answer without any records.
+/// Writes an error response with `rcode` and no records.
 pub(crate) fn refuse(query: &[u8], rcode: Rcode, recursive: bool, out: &mut Vec<u8>) {
     out.clear();
     let Ok(message) = Message::from_slice(query) else { return };
@@ -230,7 +230,7 @@ impl Answer<'_> {
         };
         if opt.is_some() {
             additional.set_push_limit(limit + OPT_LENGTH);
-            // The limit up to here has left enough room for it.
+            // The size limit above reserved space for the OPT record.
             let _ = additional.opt(|opt| {
                 opt.set_udp_payload_size(MAX_UDP_ANSWER);
                 if bad_version {
@@ -306,7 +306,7 @@ impl Answer<'_> {
         authority.additional()
     }
 
-    /// Adds the addresses of the replicas that the answer names, as long as there is room.
+    /// Adds the addresses of the SRV targets to the additional section, as far as they fit.
     fn addresses(&self, found: Option<Lookup<'_>>, answer: AnswerBuilder<Target>) -> AdditionalBuilder<Target> {
         let mut additional = answer.additional();
         let Some(Lookup::Port(service, port)) = found else { return additional };
@@ -323,7 +323,7 @@ impl Answer<'_> {
         additional
     }
 
-    /// Returns all items of `list`, starting with a different one for each query.
+    /// Iterates over `list`, starting at the query's round-robin offset.
     fn rotated<'l, T>(&self, list: &'l [T]) -> impl Iterator<Item = &'l T> {
         let first = usize::try_from(self.context.rotation % (list.len().max(1) as u64)).unwrap_or(0);
         let (before, from) = list.split_at(first);

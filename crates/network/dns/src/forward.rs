@@ -19,7 +19,7 @@ use crate::resolv_conf::nameservers;
 pub enum Forward {
     /// A fixed list of resolvers, tried in order.
     To(Vec<SocketAddr>),
-    /// Those in a file like `/etc/resolv.conf`. Changes of the file take effect within two seconds.
+    /// The name servers in a `resolv.conf` file. Changes take effect within two seconds.
     ResolvConf(PathBuf),
 }
 
@@ -50,7 +50,7 @@ impl Forwarder {
     const MAX_QUERIES: usize = 256;
     /// The timeout for each resolver.
     const TIMEOUT: Duration = Duration::from_millis(1_500);
-    /// The longest UDP answer that is passed on, in bytes.
+    /// The maximum size of a forwarded UDP response, in bytes.
     const MAX_ANSWER: usize = 4_096;
 
     /// Creates a forwarder to the resolvers of `forward`, without the server's own address `own`.
@@ -97,7 +97,7 @@ impl Forwarder {
     }
 }
 
-/// Forwards a query over UDP. The port and the query's ID are random, so that only somebody who sees the query can forge an answer.
+/// Forwards a query over UDP. The source port and query ID are randomized against off-path spoofing.
 async fn query_udp(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
     let any = match resolver {
         SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),

@@ -6,7 +6,7 @@ use crate::Zone;
 use crate::answer::{QueryContext, Transport, Verdict, answer, max_udp_length};
 use crate::client::Client;
 
-/// Panics unless every response to `query` is well-formed, has its ID, and respects the limit against amplification.
+/// Panics unless every response to `query` is well-formed, echoes its ID, and stays within the amplification limit.
 pub fn query(zone: &Zone, query: &[u8]) {
     for transport in [Transport::Udp, Transport::Tcp] {
         for client in [Client::Local, Client::Remote] {

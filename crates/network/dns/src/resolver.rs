@@ -56,7 +56,7 @@ impl Resolver {
         true
     }
 
-    /// Answers from the zone. Only programs on this machine get queries for other names forwarded.
+    /// Answers from the zone. External names are forwarded only for local clients.
     pub(crate) fn answer_from_zone(
         &self,
         query: &[u8],

@@ -26,9 +26,9 @@ pub enum DnsError {
     /// The server cannot listen on the address.
     #[error("cannot serve DNS on {address}: {source}")]
     Listen {
-        /// The address.
+        /// The listen address.
         address: SocketAddr,
-        /// The reason.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -142,7 +142,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
             let (length, from) = match socket.try_recv_from(&mut query) {
                 Ok(received) => received,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                // The error belongs to an earlier answer, whose receiver was gone.
+                // The error is for an earlier response whose client was unreachable.
                 Err(_) => continue,
             };
             let query = query.get(..length).unwrap_or_default();

@@ -23,13 +23,13 @@ pub struct Zone {
     namespaces: HashMap<String, usize>,
     /// The resolved addresses of nodes that are known by a host name.
     hosts: HashMap<String, Vec<IpAddr>>,
-    /// Notified when a query needs the endpoints of a service that is only listed.
+    /// Notified when a query needs endpoints that have not been loaded.
     pub(crate) cache_miss: Arc<Notify>,
-    /// Notified when a listed service gets its endpoints.
+    /// Notified when the endpoints of a lazily loaded service arrive.
     pub(crate) loaded: Arc<Notify>,
 }
 
-/// A service.
+/// The DNS records of one service.
 #[derive(Debug, Default)]
 pub(crate) struct Service {
     /// The labels between a replica's index and the cluster: `web`, or `web` and its namespace.
@@ -128,7 +128,7 @@ impl Zone {
         self.services.get_mut(service).into_iter().for_each(|entry| entry.is_only_listed = true);
     }
 
-    /// Returns the signal that a query needs the endpoints of a listed service.
+    /// Returns the notifier that fires when a query needs endpoints that have not been loaded.
     pub fn cache_miss(&self) -> Arc<Notify> {
         Arc::clone(&self.cache_miss)
     }

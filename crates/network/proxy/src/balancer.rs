@@ -37,7 +37,7 @@ struct Group {
     far: Vec<Arc<Replica>>,
 }
 
-/// A replica as the servers list it.
+/// A replica from service discovery, with its weight and locality.
 pub(crate) struct Candidate {
     pub(crate) replica: Arc<Replica>,
     pub(crate) weight: u16,
@@ -79,8 +79,8 @@ impl Balancer {
         self.groups.iter().flat_map(|(_, group)| group.replicas())
     }
 
-    /// Picks a group by its share, and a replica of it. Replicas that were `tried` or are ejected are taken only if there is no other
-    /// one. Returns `None` if there is no replica.
+    /// Picks a group by weight, then one of its replicas. Ejected and already `tried` replicas are a last resort. Returns `None` if there
+    /// are no replicas.
     pub(crate) fn pick(&self, tried: &[SocketAddr], now: Instant) -> Option<Load> {
         let is_new = |replica: &Replica| !tried.contains(&replica.address);
         let replica = RANDOM.with_borrow_mut(|random| {

@@ -31,7 +31,7 @@ pub(crate) struct Certificates {
     by_name: HashMap<String, Arc<Certificate>>,
     /// The first valid certificate, for clients that send no SNI.
     first: Option<Arc<CertifiedKey>>,
-    /// The certificate for all other names.
+    /// The self-signed fallback certificate for unmatched host names.
     self_signed: Option<Arc<CertifiedKey>>,
     tls_challenges: HashMap<String, Arc<CertifiedKey>>,
     /// The responses for HTTP-01, by token.
@@ -91,7 +91,7 @@ impl Certificates {
     }
 }
 
-/// Returns a self-signed certificate for `names`: the saved one if it has them all.
+/// Returns a self-signed certificate for `names`, reusing the saved one if it covers them all.
 fn self_signed(names: Vec<String>) -> Option<Arc<CertifiedKey>> {
     let saved = fs::read_to_string(SELF_SIGNED).ok().and_then(|pem| SiteCertificate::from_pem(&pem).ok());
     if let Some(saved) = saved.filter(|saved| names.iter().all(|name| saved.names.contains(name))) {

@@ -90,7 +90,7 @@ impl ReplicaRegistry {
         endpoints.iter().filter_map(candidate).collect()
     }
 
-    /// Returns the replica at a port of `host`; `None` if that name has no address.
+    /// Returns the replica at a port of `host`; `None` if the host name does not resolve.
     pub(crate) fn replica(
         &mut self,
         host: &str,
@@ -106,7 +106,7 @@ impl ReplicaRegistry {
         ))
     }
 
-    /// Returns the address of `host`; `None` if that name has none.
+    /// Resolves `host` to an IP address; `None` if resolution fails.
     pub(crate) fn address_of(&mut self, host: &str) -> Option<IpAddr> {
         host.parse().ok().or_else(|| *self.hosts.entry(host.into()).or_insert_with(|| look_up(host)))
     }

@@ -14,7 +14,7 @@
 //! - A replica of the mesh starts only once the firewall has its user and ports, and the proxy has reported its certificate.
 //! - A node gets certificates only for the services that are placed on it. Rules are applied on the node of the called replica.
 //!
-//! # Words
+//! # Terminology
 //!
 //! - **gateway**: the ingress, a daemon that forwards external traffic to services according to its *routes*. It runs the *proxy*.
 //! - **mesh**: the per-node proxies that carry connections between services in mTLS *tunnels*.

@@ -30,7 +30,7 @@ struct Counts {
 /// A permit for one connection, stream or session. Dropping it releases the permit.
 pub(crate) struct Slot {
     counts: Arc<Mutex<Counts>>,
-    /// The address that it was taken for.
+    /// The address that the permit is counted against.
     pub(crate) address: IpAddr,
     /// The number of its responses that wait for the client to read them.
     pub(crate) unread: Arc<AtomicU32>,

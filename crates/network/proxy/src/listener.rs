@@ -81,8 +81,8 @@ impl ListeningPort {
     }
 }
 
-/// Leads all connections to the second socket that listens at the address of `socket`, for as long as there is one; see
-/// `SO_ATTACH_REUSEPORT_CBPF` in socket(7). The first one can then empty its queue and close without resetting a connection.
+/// Steers all new connections to the second socket in the `SO_REUSEPORT` group, if there is one; see `SO_ATTACH_REUSEPORT_CBPF` in
+/// socket(7). The first can then drain its accept queue and close without resetting connections.
 #[expect(unsafe_code, reason = "neither rustix nor socket2 has this option")]
 fn prefer_second(socket: &OwnedFd) {
     let mut return_one = libc::sock_filter { code: (libc::BPF_RET | libc::BPF_K) as u16, jt: 0, jf: 0, k: 1 };

@@ -19,7 +19,7 @@ use crate::worker::Proxy;
 
 /// The interval at which memory usage is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The bytes that an unfinished handshake or head can take. All that a client holds is counted in these units.
+/// The unit of per-client memory accounting: the bytes that an incomplete handshake or request head can use.
 const UNIT_BYTES: u64 = 80 << 10;
 /// The cost of an unread response, in units.
 const UNREAD_RESPONSE_UNITS: u32 = 4;
@@ -44,7 +44,7 @@ pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
         let mut tasks = tasks.0.lock();
         tasks.retain(|(.., task)| !task.is_finished());
         let Some(used) = (!tasks.is_empty()).then(anonymous_memory).flatten() else { continue };
-        // The allocator returns memory late, so a high number alone does not show that it is in use.
+        // The allocator releases memory lazily, so high usage alone does not indicate memory pressure.
         if std::mem::replace(&mut before, used) >= used || used < limit.get() / 3 * 2 {
             continue;
         }

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// A stream that defers a write error until EOF. A replica may reject an upload, and close without reading it.
 pub(crate) struct ReadToEnd<S> {
     stream: S,
-    /// The error of a write. All later bytes are dropped.
+    /// The deferred write error. Later writes are discarded.
     failure: Option<io::ErrorKind>,
 }
 

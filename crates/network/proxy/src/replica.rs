@@ -27,7 +27,7 @@ pub(crate) struct Replica {
     /// Limits concurrent tunnel handshakes, because the remote proxy limits them too.
     pub(crate) handshakes: Semaphore,
     pub(crate) stats: Mutex<ReplicaStats>,
-    /// The number of [`Load`]s.
+    /// The number of in-flight requests and connections; see [`Load`].
     load: AtomicU32,
     /// A lock-free copy of the ejection state in `stats`.
     is_ejected: AtomicBool,
@@ -84,7 +84,7 @@ impl Replica {
         }
     }
 
-    /// Readmits the replica if its ejection is over, and closes connections that nobody has needed.
+    /// Readmits the replica if its ejection has expired, and closes idle connections.
     pub(crate) fn sweep(&self, now: Instant) {
         let mut stats = self.stats.lock();
         if stats.ejected_until.take_if(|until| *until <= now).is_some() {

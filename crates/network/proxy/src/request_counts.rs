@@ -58,7 +58,7 @@ pub(crate) async fn report() {
 
 fn counts() -> BTreeMap<ServiceName, RoutedRequests> {
     let mut counters = COUNTERS.lock();
-    // No route leads to the others any more.
+    // Drop the counters that no route references.
     counters.retain(|_, counter| Arc::strong_count(counter) > 1);
     let read = |counter: &RequestCounter| {
         // In this order, there are never more errors than requests.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// The time in seconds after which a peak of the latency has decayed to 37 %.
+/// The decay time constant of the peak latency, in seconds.
 const PEAK_DECAY_SECS: f32 = 2.0;
 /// The time constant, in seconds, with which the baseline adapts to a higher latency.
 const BASELINE_DECAY_SECS: f32 = 300.0;
@@ -28,7 +28,7 @@ pub(crate) struct ReplicaStats {
     failures: u32,
     next_ejection: Duration,
     pub(crate) ejected_until: Option<Instant>,
-    /// The time at which it appeared, unless it was there when the proxy started.
+    /// The time at which the replica was discovered; `None` if it was known at startup.
     appeared: Option<Instant>,
     retries: f32,
     refilled: Instant,

@@ -123,7 +123,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Opens the ports where browsers look for `localhost` and the names below it. Returns true if there are more sockets now.
+    /// Binds the loopback ports for `localhost` and its subdomains. Returns true if any listener was added.
     fn open_local_ports(&mut self, config: &ProxyConfig) -> bool {
         let before = self.listeners.len();
         if config.gateway.hosts().iter().any(|host| host.rsplit('.').next() == Some("localhost")) {

@@ -43,13 +43,13 @@ pub(crate) struct Rule {
     pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
 }
 
-/// A [`RouteAuth`] with everything that it refers to.
+/// A [`RouteAuth`] with its references resolved.
 pub(crate) enum Auth {
     Basic(Users),
     Forward { balancer: Balancer, path: String, headers: Vec<HeaderName> },
 }
 
-/// The newest table.
+/// A shared handle to the current routing table.
 #[derive(Clone)]
 pub(crate) struct CurrentTable(watch::Sender<Arc<Table>>);
 
@@ -71,7 +71,7 @@ impl CurrentTable {
         self.0.subscribe()
     }
 
-    /// Waits for a table in which `find` finds something.
+    /// Waits for a routing table for which `find` returns `Some`.
     pub(crate) async fn until<T>(&self, find: impl Fn(&Table) -> Option<T>) -> T {
         let mut changes = self.changes();
         loop {

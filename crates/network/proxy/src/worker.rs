@@ -33,7 +33,7 @@ const BLOCKING_THREADS: usize = 4;
 pub(crate) struct Proxy {
     pub(crate) table: CurrentTable,
     pub(crate) tls: TlsAcceptor,
-    /// The number of the port for HTTPS, if there is one.
+    /// The HTTPS port, if any.
     pub(crate) https_port: Option<u16>,
     pub(crate) log: AccessLog,
     /// The open TCP connections.
@@ -42,7 +42,7 @@ pub(crate) struct Proxy {
     /// ones.
     pub(crate) unauthenticated: Slots,
     pub(crate) denials: mesh::Denials,
-    /// The requests in progress over HTTP/2, which has many for each connection.
+    /// The in-flight HTTP/2 streams.
     pub(crate) streams: Slots,
     /// The UDP sessions. Their addresses can be spoofed, so they are counted separately from connections.
     pub(crate) sessions: Slots,
@@ -173,13 +173,13 @@ async fn send_heartbeats(proxy: Arc<Proxy>) {
     }
 }
 
-/// Serves the connections at the socket of the port with the name `port`.
+/// Runs the accept loop for the listener of the named `port`.
 pub(crate) async fn accept(proxy: &Arc<Proxy>, port: &Arc<str>, listener: &TcpListener) {
     loop {
         match listener.accept().await {
             // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
             Ok((socket, peer)) => drop(spawn_connection(Arc::clone(proxy), port, socket, peer.ip().to_canonical())),
-            // The usual cause is a lack of file descriptors, which ends when connections do.
+            // Usually file descriptor exhaustion, which clears as connections close.
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     }
@@ -194,7 +194,7 @@ pub(crate) fn spawn_connection(
 ) -> Option<JoinHandle<()>> {
     let table = proxy.table();
     if &**port == Mesh::OUTBOUND {
-        // All callers have the node's address, so it is the called service that gets a quarter.
+        // All callers share the node's address, so the per-client limit is keyed by the target service.
         let target = mesh::dialled_address(&socket, &table.mesh)?;
         let slot = proxy.connections.take((*target.ip()).into(), &table.gateway)?;
         return Some(tokio::spawn(mesh::serve_outbound(proxy, socket, target, slot)));

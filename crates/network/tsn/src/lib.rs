@@ -7,7 +7,7 @@
 //! The schedules are *no-wait* schedules (Dürr and Nayak, RTNS 2016): each gate is open when its frame arrives. So no frame
 //! waits in a switch, and none can take the window of another.
 //!
-//! # Words
+//! # Terminology
 //!
 //! - **flow**: one datagram in each period, with a deadline. On each link it has a *window*, in which *gates* hold all other frames back.
 

@@ -1,4 +1,4 @@
-//! A schedule as commands of iproute2.
+//! Renders a schedule as iproute2 commands.
 //!
 //! Each flow gets a VLAN interface at both ends. A filter there gives UDP datagrams a priority from 15 downwards, which the kernel
 //! gives no other traffic by itself. That priority selects the flow's queue and its priority code point.
@@ -8,17 +8,17 @@ use icefield_spec::Name;
 use crate::schedule::TOP_PRIORITY;
 use crate::{PortSchedule, Schedule, ScheduledFlow, Shaper};
 
-/// The distance between a flow's priority code point and its priority in the kernel.
+/// The offset from a flow's priority code point to its kernel priority.
 const KERNEL_PRIORITIES: u8 = 8;
-/// The time by which an interface with launch times gets a frame early, in nanoseconds.
+/// The lead time with which a frame is handed to a NIC with launch time offload, in nanoseconds.
 const OFFLOAD_LEAD: u64 = 300_000;
 
-/// The commands for one node. No word in a command needs quotes.
+/// The setup and teardown commands for one node. No argument needs shell quoting.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeSetup {
     /// The commands that set its flows up.
     pub start: Vec<String>,
-    /// The commands that remove them. Each fails if its part is not there.
+    /// The teardown commands. Each fails if its target does not exist.
     pub stop: Vec<String>,
     /// For each interface whose gates the kernel runs, a shell script without `$` and quotes that must keep running after the start.
     pub watchers: Vec<(String, String)>,

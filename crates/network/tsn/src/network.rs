@@ -16,7 +16,7 @@ pub struct Network {
     pub switches: Vec<Switch>,
     /// The stations that are not cluster nodes.
     pub devices: Vec<Name>,
-    /// The cables.
+    /// The physical links.
     pub links: Vec<Link>,
     /// The flows. They get their VLANs and addresses in this order.
     pub flows: Vec<PeriodicFlow>,
@@ -54,9 +54,9 @@ impl Default for NetworkSettings {
 pub struct Switch {
     /// Its name.
     pub name: Name,
-    /// The names of its ports in the order of their numbers, which begin with 1.
+    /// The port names, ordered by port number starting at 1.
     pub ports: Vec<String>,
-    /// The time from the end of a frame's arrival until it can be sent on.
+    /// The forwarding latency, measured from the end of frame reception.
     pub latency: Nanos,
     /// The maximum number of entries that the gate list of a port can have.
     pub entries: u32,
@@ -67,7 +67,7 @@ pub struct Switch {
 pub struct PortName {
     /// The switch or station.
     pub owner: Name,
-    /// The port's name there.
+    /// The port or interface name.
     pub port: String,
 }
 
@@ -77,10 +77,10 @@ impl fmt::Display for PortName {
     }
 }
 
-/// A full-duplex cable.
+/// A full-duplex link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
-    /// Its ends.
+    /// The two ports that the link connects.
     pub ends: [PortName; 2],
     /// Its speed, in megabits per second.
     pub megabits: u32,
@@ -117,21 +117,20 @@ pub enum Shaper {
 pub struct PeriodicFlow {
     /// Its name.
     pub name: Name,
-    /// The station that sends.
+    /// The sending station (talker).
     pub source: Name,
-    /// The station that receives.
+    /// The receiving station (listener).
     pub to: Name,
-    /// The period.
+    /// The transmission period.
     pub every: Nanos,
     /// The payload size of the datagram.
     pub bytes: u32,
-    /// The longest time from the opening of the first gate until the frame has arrived.
+    /// The maximum end-to-end latency, measured from the opening of the first gate.
     pub deadline: Nanos,
 }
 
 impl PeriodicFlow {
-    /// The bytes that a datagram needs beside its data: the headers of UDP (8), IPv4 (20) and tagged Ethernet (22), the preamble
-    /// (8) and the gap between frames (12).
+    /// The per-datagram overhead in bytes: UDP (8), IPv4 (20) and tagged Ethernet (22) headers, preamble (8) and interframe gap (12).
     pub const OVERHEAD: u32 = 70;
     /// The maximum payload of one frame, in bytes.
     pub const MAX_BYTES: u32 = 1_472;

@@ -8,7 +8,7 @@ use crate::PortName;
 pub struct Rejection {
     /// The offending element.
     pub part: Part,
-    /// The reason.
+    /// The cause of the rejection.
     pub reason: Box<Reason>,
 }
 
@@ -76,7 +76,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Returns advice on how to get a schedule.
+    /// Returns a hint for making the network schedulable.
     pub fn help(&self) -> Option<&'static str> {
         Some(match self {
             Self::UnknownOwner(_) => "declare it with node(), device() or switch()",

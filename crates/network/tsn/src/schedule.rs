@@ -15,12 +15,12 @@ pub(crate) const TOP_PRIORITY: u8 = 7;
 /// The maximum number of entries that `tc` of iproute2 6.1 can give to `taprio`.
 const TC_ENTRIES: u32 = 31;
 
-/// The windows of all flows. Cycles and periods count from time 0 of TAI.
+/// The transmission windows of all flows. Cycles and periods are aligned to the TAI epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Schedule {
     /// The flows, in the order of their declaration.
     pub flows: Vec<ScheduledFlow>,
-    /// The ports that send flows.
+    /// The schedules of the egress ports that carry flows.
     pub ports: Vec<PortSchedule>,
     /// The switches.
     #[serde(skip)]
@@ -42,7 +42,7 @@ pub struct ScheduledFlow {
     /// The time within the period that the sender must give each frame with `SO_TXTIME`. Only for [`Shaper::LaunchTime`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub launch: Option<Nanos>,
-    /// The longest time from the opening of the first window until the frame has arrived.
+    /// The worst-case end-to-end latency, measured from the start of the first window.
     pub latency: Nanos,
     /// Its windows, from the sender to the receiver.
     pub hops: Vec<Hop>,
@@ -51,28 +51,28 @@ pub struct ScheduledFlow {
 /// The window of a flow on one link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Hop {
-    /// The port that sends.
+    /// The egress port.
     pub from: PortName,
-    /// The port that receives.
+    /// The ingress port.
     pub to: PortName,
-    /// The opening within the period.
+    /// The gate opening time, as an offset into the period.
     pub opens: Nanos,
-    /// The closing within the period.
+    /// The gate closing time, as an offset into the period.
     pub closes: Nanos,
 }
 
-/// The gate list of a port.
+/// The gate control list of an egress port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PortSchedule {
-    /// The port.
+    /// The egress port.
     pub from: PortName,
     /// The port at the other end.
     pub to: PortName,
-    /// The time after which the list repeats.
+    /// The cycle time of the gate control list.
     pub cycle: Nanos,
-    /// The list. Its lengths add up to the cycle.
+    /// The gate control list. Its durations add up to the cycle time.
     pub gates: Vec<GateEntry>,
-    /// The link.
+    /// The link attached to the port.
     #[serde(skip)]
     pub link: Link,
 }
@@ -82,7 +82,7 @@ pub struct PortSchedule {
 pub struct GateEntry {
     /// The only priority that may be sent; `None` for all traffic but the flows.
     pub priority: Option<u8>,
-    /// The entry's length.
+    /// The entry's duration.
     pub length: Nanos,
 }
 
@@ -208,7 +208,7 @@ fn gate_list<'a>(
 }
 
 impl PortSchedule {
-    /// Returns the share of the time that belongs to flows, from 0 to 1.
+    /// Returns the fraction of the cycle reserved for flows, from 0 to 1.
     pub fn load(&self) -> f64 {
         let reserved: u64 =
             self.gates.iter().filter(|gate| gate.priority.is_some()).map(|gate| gate.length.get()).sum();

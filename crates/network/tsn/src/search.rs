@@ -23,11 +23,11 @@ const MAX_DETOURS: usize = 4;
 /// The maximum number of links of a route. It limits the size of the files that are written.
 const MAX_HOPS: usize = 64;
 
-/// The time for which a flow has a port to itself, in nanoseconds.
+/// A flow's exclusive transmission window on a port, in nanoseconds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Window {
     pub(crate) port: Egress,
-    /// The opening, counted from that of the first window. Clocks differ, so it may be negative.
+    /// The start time relative to the first window. The margin for clock skew can make it negative.
     lead: i64,
     pub(crate) length: u64,
 }
@@ -36,11 +36,11 @@ pub(crate) struct Window {
 #[derive(Debug, Clone)]
 pub(crate) struct Path {
     pub(crate) windows: Vec<Window>,
-    /// The longest time from the opening of the first window until the frame has arrived.
+    /// The worst-case end-to-end latency, measured from the start of the first window.
     pub(crate) latency: u64,
-    /// The opening of the first window within the period.
+    /// The offset of the first window into the period.
     offset: u64,
-    /// The latest such opening at which the last window ends within the period; `None` if there is none.
+    /// The maximum offset at which the last window still ends within the period, if any.
     latest: Option<u64>,
 }
 
@@ -68,7 +68,7 @@ impl Path {
         Self { windows, latency: reached + settings.jitter.get(), offset, latest }
     }
 
-    /// Returns the opening of one of its windows within the period.
+    /// Returns the offset of `window` into the period.
     pub(crate) fn opening(&self, window: &Window) -> u64 {
         self.offset.saturating_add_signed(window.lead)
     }
@@ -79,12 +79,12 @@ impl Path {
 struct Timeline {
     /// The busy intervals, as a map from start to end.
     busy: BTreeMap<u64, u64>,
-    /// The sum of their lengths.
+    /// The total busy time.
     load: u64,
 }
 
 impl Timeline {
-    /// Returns the end of the last stretch that overlaps the time from `start` to `end`.
+    /// Returns the end of the last busy interval that overlaps `start..end`.
     fn blocked_until(&self, start: u64, end: u64) -> Option<u64> {
         self.busy.range(..end).next_back().map(|(_, until)| *until).filter(|until| *until > start)
     }
@@ -228,7 +228,7 @@ impl Search<'_> {
         Some(path)
     }
 
-    /// Returns the time by which a window must at least open later; `None` if it is free in all periods.
+    /// Returns the minimum delay that a window needs to clear a conflict; `None` if it is free in all periods.
     fn wait_for(&mut self, window: &Window, opening: u64, period: u64) -> Option<u64> {
         (opening..self.topology.cycle).step_by(period as usize).find_map(|start| {
             self.steps += 1;

@@ -1,4 +1,4 @@
-//! A checked network as a graph, and routes in it.
+//! Network validation, and routing on the resulting graph.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -27,7 +27,7 @@ struct Vertex<'a> {
 #[derive(Debug)]
 pub(crate) struct Topology<'a> {
     pub(crate) network: &'a Network,
-    /// The nanoseconds after which all flows repeat.
+    /// The hyperperiod of all flows, in nanoseconds.
     pub(crate) cycle: u64,
     vertices: Vec<Vertex<'a>>,
     by_name: BTreeMap<&'a Name, usize>,
@@ -44,7 +44,7 @@ pub(crate) fn lcm(one: u64, other: u64) -> u64 {
     one / gcd(one, other) * other
 }
 
-/// Refuses the first setting that is not within its range.
+/// Returns an error for the first out-of-range setting.
 fn check<const N: usize>(part: Part, settings: [(bool, &'static str, &'static str); N]) -> Result<(), Rejection> {
     match settings.into_iter().find(|(is_within, ..)| !is_within) {
         Some((_, setting, range)) => part.reject(Reason::OutOfRange { setting, range }),
@@ -187,7 +187,7 @@ impl<'a> Topology<'a> {
         &self.network.links[port / 2]
     }
 
-    /// Returns the port that sends, and the one that receives.
+    /// Returns the egress port and its peer.
     pub(crate) fn ends(&self, port: Egress) -> [PortName; 2] {
         [port % 2, 1 - port % 2].map(|end| self.link(port).ends[end].clone())
     }

@@ -31,7 +31,7 @@ impl ForecastAccuracy {
         self.open.clear();
     }
 
-    /// Compares the open forecasts with the need at `now`.
+    /// Evaluates the pending forecasts against the load observed at `now`.
     pub(crate) fn observe(&mut self, now: u32, need: f32) {
         self.open.iter_mut().for_each(|(_, _, highest)| *highest = highest.max(need));
         while let Some(&(_, expected, highest)) = self.open.front().filter(|(until, ..)| *until <= now) {

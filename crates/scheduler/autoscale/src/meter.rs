@@ -2,15 +2,15 @@
 
 use icefield_spec::{Level, LoadTarget, Service};
 
-/// The longest step whose requests are averaged with those of the two before, in seconds.
+/// The maximum sampling interval, in seconds, for which requests are averaged over three samples.
 const SHORT_STEP: u32 = 30;
 
-/// The measurements of all replicas of a service in one step. Each is `None` if nothing was measured.
+/// The aggregated metrics of a service for one sampling interval. Missing metrics are `None`.
 #[derive(Debug, Clone, Default)]
 pub struct Reading {
-    /// The length of the step.
+    /// The sampling interval, in seconds.
     pub seconds: u32,
-    /// The healthy replicas.
+    /// The number of healthy replicas.
     pub healthy: Option<f32>,
     /// The CPU usage, in cores.
     pub cpu: Option<f32>,
@@ -52,10 +52,10 @@ impl Signal {
     }
 }
 
-/// The replicas that a load needs.
+/// The replica count required to serve a load.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Need {
-    /// Their number: finite, and not negative.
+    /// The fractional replica count; finite and non-negative.
     pub replicas: f32,
     /// The signal that requires the most replicas.
     pub signal: Signal,
@@ -63,15 +63,15 @@ pub struct Need {
     pub is_complete: bool,
 }
 
-/// Computes the need of each step of one service.
+/// Converts a service's metric samples into required replica counts.
 #[derive(Debug, Clone, Default)]
 pub struct Meter {
-    /// The requests, the slow ones and the seconds of the last steps, newest first.
+    /// The request count, slow request count and duration of recent samples, newest first.
     recent: [[f32; 3]; 3],
 }
 
 impl Meter {
-    /// Returns the need of the next step; `None` if no part of the target has a plausible value.
+    /// Returns the replica count required by the next sample; `None` if no target metric has a plausible value.
     pub fn need(&mut self, service: &Service, target: &LoadTarget, reading: &Reading) -> Option<Need> {
         let plausible = |value: Option<f32>| value.filter(|value| (0.0..f32::INFINITY).contains(value));
         let requests = plausible(reading.requests);

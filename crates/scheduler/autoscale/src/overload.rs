@@ -16,7 +16,7 @@ const WEIGHT_EXPONENT: i32 = 10;
 const SPIKE_PROBABILITY: f64 = 0.001;
 /// The node size, in cores, below which such spikes are scaled down. Otherwise idle replicas would be moved off small nodes.
 const SMALL_NODE: f64 = 3.0;
-/// The deviation that even the steadiest replica is expected to have, as a share of its mean.
+/// The minimum standard deviation assumed for a replica, as a fraction of its mean.
 const MIN_DEVIATION: f64 = 0.1;
 /// The highest plausible CPU usage of a replica, in cores.
 const MAX_CORES: f32 = 1_000.0;
@@ -31,10 +31,10 @@ const REPLICAS_PER_MOVE: usize = 5;
 /// The percentage of a node's CPU that its replicas do not grow into.
 const HEADROOM: u64 = 10;
 
-/// The CPU that a replica, or all replicas of a node, are expected to use next.
+/// The predicted CPU usage distribution of a replica or node.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Load {
-    /// In cores.
+    /// The mean CPU usage, in cores.
     mean: f64,
     variance: f64,
     /// The third central moment. It is large if the variance comes from few high peaks.
@@ -46,7 +46,7 @@ pub struct Load {
 impl Load {
     /// Estimates the load from evenly spaced CPU samples of the last day, oldest first. NaN and negative values count as missing.
     ///
-    /// A use that drifts needs a short average, and one with peaks a long one. So several are combined by how well they have predicted.
+    /// Drifting usage needs a short averaging window and spiky usage a long one, so several are weighted by their prediction error.
     pub fn after(day: &[f32]) -> Self {
         let estimates = MEAN_RATES.map(|rate| Self::smoothed(day, rate));
         let least = estimates.iter().map(|estimate| estimate.variance).fold(f64::INFINITY, f64::min);
@@ -75,7 +75,7 @@ impl Load {
             error_weight *= error_decay;
             if *cores >= 0.0 {
                 let error = f64::from(cores.min(MAX_CORES)) - load.mean;
-                // Nothing has predicted the first value.
+                // The first sample has no prediction.
                 if mean_weight > 0.0 {
                     error_weight += 1.0;
                     load.variance += (error.powi(2) - load.variance) / error_weight;
@@ -128,7 +128,7 @@ pub struct LoadedNode {
     pub cpu: Cpu,
     /// The service of each replica, as an index of the loads.
     pub services: Vec<usize>,
-    /// The CPU that is reserved for further replicas, whose use is not known. It counts only when a replica would arrive.
+    /// The CPU reserved for replicas without usage metrics. It counts only when the node is a move's destination.
     pub unmeasured: Cpu,
 }
 
@@ -159,7 +159,7 @@ impl LoadedNode {
 pub struct RebalanceMove {
     /// The source node.
     pub from: usize,
-    /// Its position among the replicas there.
+    /// The replica's index on the source node.
     pub replica: usize,
     /// The destination node.
     pub to: usize,

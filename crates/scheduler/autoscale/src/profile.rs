@@ -11,15 +11,15 @@ pub(crate) const DAYS: u32 = 7;
 /// The share of the variance that the time of day must explain. Hyndman's `nsdiffs` uses the same limit.
 const MIN_SEASONAL_STRENGTH: f64 = 0.64;
 
-/// The need at each time of a day, by seasonal decomposition (STL; Cleveland and others, 1990).
+/// The expected load by time of day, from seasonal decomposition (STL; Cleveland et al., 1990).
 #[derive(Debug, Clone, PartialEq)]
 pub struct Profile {
     day: u32,
     /// The start time of the first bucket on some day.
     origin: u32,
-    /// The need in each bucket.
+    /// The required replica count in each bucket.
     parts: Vec<f32>,
-    /// The 10th and the 90th percentile of the differences between the past days and the profile.
+    /// The 10th and 90th percentiles of the residuals.
     pub band: [f32; 2],
 }
 
@@ -68,20 +68,20 @@ impl Profile {
         is_pattern.then_some(Self { day, origin, parts, band })
     }
 
-    /// Returns the usual need at a time.
+    /// Returns the seasonal baseline at `time`, in replicas.
     pub fn usual(&self, time: u32) -> f32 {
         let since = (i64::from(time) - i64::from(self.origin)).rem_euclid(self.day.into());
         self.parts[(since * self.parts.len() as i64 / i64::from(self.day)) as usize].max(0.0)
     }
 
-    /// Returns the need that is expected `ahead` seconds after `now`, when it is `need`. Today's difference from the usual fades within
-    /// an eighth of a day.
+    /// Forecasts the load `ahead` seconds after `now`, given the current `need`. The deviation from the baseline decays within an eighth of
+    /// a day.
     pub fn expected(&self, (now, need): (u32, f32), ahead: u32) -> f32 {
         let kept = (-8.0 * ahead as f32 / self.day as f32).exp();
         (self.usual(now.saturating_add(ahead)) + (need - self.usual(now)) * kept).max(0.0)
     }
 
-    /// Returns the times within `lead` seconds at which a peak can be.
+    /// Returns the offsets within the next `lead` seconds at which to check for a peak.
     pub(crate) fn moments(&self, lead: u32) -> impl Iterator<Item = u32> {
         (1..=lead.min(self.day)).rev().step_by((self.day as usize / self.parts.len()).max(1))
     }

@@ -11,9 +11,9 @@ use crate::{LearnedPolicy, Observation, Profile, Scaler, Trace, seconds};
 /// A trace and the service settings to replay scaling rules against.
 #[derive(Debug, Clone, Copy)]
 pub struct Replayer<'a> {
-    /// The need over time.
+    /// The recorded load.
     pub trace: &'a Trace,
-    /// The bounds and the target.
+    /// The autoscaling bounds and target.
     pub auto: &'a Autoscale,
     /// The startup time of a replica, in seconds.
     pub start: u32,
@@ -83,8 +83,8 @@ impl Replayer<'_> {
         f64::from(need) * f64::from(self.auto.target.cpu.unwrap_or(Autoscale::CPU))
     }
 
-    /// Lets `decide` choose the capacity after each step, from what it has seen and the capacity so far. What it adds is paid for at once,
-    /// and serves after the start.
+    /// Simulates the trace, calling `decide` for the new capacity after each step. Added capacity is billed immediately, but serves only
+    /// after the startup time.
     fn simulate(
         &self,
         rule: ScalingRule,
@@ -93,7 +93,7 @@ impl Replayer<'_> {
     ) -> RuleOutcome {
         let step = self.trace.step;
         let delay = self.start.div_ceil(self.trace.step) as usize;
-        // The capacities of the last steps that are below all later ones. The first is what is ready.
+        // A monotonic queue for the sliding minimum of the capacity. Its front is the capacity that is ready.
         let mut lows = VecDeque::<(usize, f64)>::new();
         let mut steps = 0.0;
         let mut paid = 0.0;
@@ -138,7 +138,7 @@ impl Replayer<'_> {
 /// rules are proposed.
 pub fn propose(outcomes: &[RuleOutcome], budget: f64) -> ScalingRule {
     let own = outcomes.iter().filter(|outcome| !matches!(outcome.rule, ScalingRule::Vpa | ScalingRule::Predictive));
-    // Of two that are as good, the later one can learn more.
+    // On a tie, prefer the later rule, which is more adaptive.
     let best = own.rev().min_by(|one, other| {
         one.lost.max(budget).total_cmp(&other.lost.max(budget)).then(one.replicas.total_cmp(&other.replicas))
     });

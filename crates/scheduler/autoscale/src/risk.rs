@@ -19,7 +19,7 @@ const DEDUP_WINDOW_SECS: u32 = 600;
 /// A node and its failure domains.
 #[derive(Debug, Clone, Copy)]
 pub struct Member<'a> {
-    /// Its name.
+    /// The node name.
     pub name: &'a Name,
     /// Its rack.
     pub rack: Option<&'a str>,

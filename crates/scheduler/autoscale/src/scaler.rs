@@ -15,20 +15,20 @@ const TOLERANCE: f32 = 0.1;
 /// The number of consecutive steps that may lack metrics before the scale-down delay restarts.
 const MAX_MISSED_STEPS: u32 = 2;
 
-/// The facts about a service at the end of a step.
+/// The observed state of a service at the end of a sampling interval.
 #[derive(Debug, Clone, Copy)]
 pub struct Observation {
-    /// The time.
+    /// The current time, in Unix seconds.
     pub now: u32,
-    /// The seconds between two steps; not 0.
+    /// The sampling interval in seconds; must not be 0.
     pub step: u32,
     /// The number of replicas.
     pub replicas: u32,
-    /// The number of those that are not healthy. Their load may be missing in `need`, so each counts as needed.
+    /// The number of unhealthy replicas. `need` may omit their load, so each counts as required.
     pub unhealthy: u32,
-    /// The replicas that the load needs; `None` if nothing was measured.
+    /// The required replica count; `None` without metrics.
     pub need: Option<f32>,
-    /// False during a rollout, and if only a part of the target was measured.
+    /// True if scale-down is allowed: no rollout is in progress, and no target metric is missing.
     pub may_shrink: bool,
 }
 
@@ -43,14 +43,14 @@ pub enum Cause {
     Forecast,
 }
 
-/// Chooses the number of replicas of one service, step by step.
+/// The horizontal autoscaler of one service.
 #[derive(Debug, Clone, Default)]
 pub struct Scaler {
     /// The timestamped recommendations within the scale-down delay, as a monotonic queue for the sliding maximum.
     recommendations: VecDeque<(u32, u32)>,
-    /// The time of the last step that was measured.
+    /// The timestamp of the last sample with metrics.
     measured: Option<u32>,
-    /// The needs of the last two steps, newest first.
+    /// The required replica counts of the last two samples, newest first.
     recent: [Option<f32>; 2],
     /// The track record of its forecasts.
     pub accuracy: ForecastAccuracy,
@@ -113,7 +113,7 @@ impl Scaler {
         self.recommendations.front().map_or(recommendation, |(_, highest)| *highest)
     }
 
-    /// Returns the replicas that the profile asks for; 0 if it expects no rise, or is not used.
+    /// Returns the forecast replica count; 0 if no increase is expected or forecasting is disabled.
     fn forecast(&mut self, auto: &Autoscale, policy: &LearnedPolicy, seen: Observation, need: f32) -> u32 {
         self.accuracy.observe(seen.now, need);
         let Some(profile) = &policy.profile else { return 0 };

@@ -29,10 +29,10 @@ const MIN_MEMORY: Bytes = Bytes::new(32 << 20);
 #[derive(Debug, Clone, Copy)]
 pub struct FleetDay<'a>(pub &'a [Vec<f32>]);
 
-/// The use of one node in one interval.
+/// The CPU utilization of one node in one interval.
 #[derive(Debug, Clone, Copy)]
 pub struct Utilization {
-    /// The use as a multiple of `size`.
+    /// The CPU usage as a multiple of `size`.
     factor: f32,
     /// The sum of the shares of its replicas, in cores.
     size: f32,
@@ -82,7 +82,7 @@ impl FleetDay<'_> {
     }
 }
 
-/// Returns the factor by which shares would have been enough on the following days, from their [`FleetDay::fullness`].
+/// Returns the safety margin with which past CPU shares would have covered the following day's usage; see [`FleetDay::fullness`].
 ///
 /// Each node counts by its size. One with a single small replica is often at a multiple of its share, and far from being overloaded.
 pub fn cpu_margin(mut fullness: Vec<Utilization>) -> f32 {
@@ -100,13 +100,13 @@ pub fn cpu_margin(mut fullness: Vec<Utilization>) -> f32 {
     fullness.iter().find(is_covered).map_or(least, |one| one.factor.min(most))
 }
 
-/// Returns the CPU to propose for a replica: its share with the margin, or more if it has `recent`ly used more.
+/// Returns a replica's CPU recommendation: its share times the margin, raised if `recent` usage is higher.
 pub fn proposed_cpu(share: f32, margin: f32, recent: f32) -> Cpu {
     Cpu::from_millis(rounded((share * margin).max(recent) * 1e3))
 }
 
-/// Returns the memory to propose for the peaks of days, oldest first, in bytes. The margin is the most by which a day has exceeded all
-/// days before it.
+/// Returns the memory recommendation for daily `peaks` in bytes, oldest first. The margin is the largest growth of a peak over all earlier
+/// ones.
 pub fn proposed_memory(peaks: &[f32]) -> Option<Bytes> {
     let [least, most] = MEMORY_MARGINS;
     let with_margin = peaks.iter().filter(|peak| **peak > 0.0).map(|peak| (*peak, least));
@@ -136,7 +136,7 @@ pub fn next_size(present: Size, proposed: Size, may_shrink: bool) -> Size {
     }
 }
 
-/// Rounds bytes up to mebibytes that are easy to read.
+/// Rounds `bytes` up to a round number of MiB.
 pub fn mebibytes(bytes: f32) -> Bytes {
     Bytes::new(rounded(bytes / 1_048_576.0).saturating_mul(1 << 20)).min(Bytes::MAX)
 }
@@ -147,7 +147,7 @@ fn rounded(amount: f32) -> u64 {
     amount.next_multiple_of(10_u64.pow(amount.max(100).ilog10() - 2))
 }
 
-/// Returns the mean of the values that were measured.
+/// Returns the mean, ignoring missing samples.
 pub fn mean(values: &[f32]) -> Option<f32> {
     let (sum, count) = values
         .iter()

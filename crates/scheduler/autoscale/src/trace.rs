@@ -1,11 +1,11 @@
 /// A service's need as an evenly sampled time series.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Trace {
-    /// The time of the first value.
+    /// The timestamp of the first sample, in Unix seconds.
     pub start: u32,
-    /// The seconds between two values; not 0.
+    /// The sampling interval in seconds; must not be 0.
     pub step: u32,
-    /// The values. They are NaN where nothing was measured.
+    /// The required replica counts; NaN for missing samples.
     pub needs: Vec<f32>,
 }
 
@@ -13,8 +13,7 @@ impl Trace {
     /// The maximum number of samples. Longer periods are downsampled.
     const MAX_SAMPLES: u32 = 100_000;
 
-    /// Creates a trace from measurements in the order of time, each with its start and its seconds. Of several within one step, the
-    /// highest counts.
+    /// Resamples chronological `((start, duration), value)` rows into a trace, taking the maximum within each step.
     pub fn of(rows: &[((u32, u32), f32)], step: u32) -> Self {
         let (Some(((start, _), _)), Some(((last, seconds), _))) = (rows.first(), rows.last()) else {
             return Self { step: step.max(1), ..Self::default() };
@@ -33,23 +32,23 @@ impl Trace {
         Self { start: *start, step, needs }
     }
 
-    /// Returns the time of a value.
+    /// Returns the timestamp of the sample at index `at`.
     pub fn time(&self, at: usize) -> u32 {
         self.start.saturating_add(self.step.saturating_mul(at as u32))
     }
 
-    /// Returns the time after its last value.
+    /// Returns the exclusive end timestamp.
     pub fn end(&self) -> u32 {
         self.time(self.needs.len())
     }
 
-    /// Returns the values whose steps begin at `from` or later, and before `to`.
+    /// Returns the samples with timestamps in `from..to`.
     pub fn between(&self, from: u32, to: u32) -> Self {
         let at = |time: u32| (time.saturating_sub(self.start).div_ceil(self.step) as usize).min(self.needs.len());
         Self { start: self.time(at(from)), step: self.step, needs: self.needs[at(from)..at(to.max(from))].to_vec() }
     }
 
-    /// Returns the values that were measured.
+    /// Iterates over the samples, skipping gaps.
     pub fn measured(&self) -> impl Iterator<Item = f32> {
         self.needs.iter().copied().filter(|need| !need.is_nan())
     }

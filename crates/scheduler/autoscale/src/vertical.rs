@@ -21,7 +21,7 @@ impl DecayingHistogram {
         self.weights[bucket.min(self.weights.len() - 1)] += days.min(1_000.0).exp2();
     }
 
-    /// Returns the size that the rule proposes; `None` without values.
+    /// Returns the recommended size; `None` if the histogram is empty.
     pub(crate) fn proposal(&self) -> Option<f64> {
         let mut left = self.weights.iter().sum::<f64>() * TARGET.0;
         let is_reached = |weight: &f64| {

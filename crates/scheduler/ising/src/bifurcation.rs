@@ -8,7 +8,7 @@ pub(crate) const LANES: usize = 16;
 /// One number for each trajectory.
 type Lanes = [f32; LANES];
 
-/// The greatest position and momentum at the start.
+/// The maximum initial position and momentum.
 const START_SPREAD: f32 = 0.1;
 
 /// Simulated bifurcation (Goto et al. 2021, "High-performance combinatorial optimization based on classical mechanics").

@@ -123,7 +123,7 @@ fn typical_cost(effects: &[([usize; 2], Effect)]) -> f64 {
     sizes.iter().sum::<f64>() / sizes.len() as f64
 }
 
-/// The use of one resource on one node of a neighbourhood.
+/// The usage of one resource on one node of a neighbourhood.
 #[derive(Debug)]
 struct Load {
     capacity: f64,
@@ -160,7 +160,7 @@ fn add_load(qubo: &mut Qubo, loads: &[Load], weight: f64) {
     let free_share = loads.iter().map(|load| load.free).sum::<f64>() / capacity.max(1.0);
     for load in loads {
         let all: f64 = load.amounts.iter().map(|(_, amount)| amount).sum();
-        // The square punishes packing, so it is omitted where no setting can exceed the capacity.
+        // The quadratic term penalizes bin packing, so it is omitted where no assignment can exceed the capacity.
         if load.amounts.is_empty() || all <= load.present + load.free {
             continue;
         }

@@ -1,7 +1,7 @@
 //! Quantum-inspired solvers: placement as an Ising model.
 //!
-//! An [`Ising`] model, written directly or as a [`Qubo`], has an energy for each setting of its spins. A [`Sampler`]
-//! looks for settings of low energy: [`SimulatedBifurcation`] or [`SpinAnnealing`].
+//! An [`Ising`] model, built directly or from a [`Qubo`], assigns an energy to each spin configuration. A [`Sampler`] searches for
+//! low-energy configurations: [`SimulatedBifurcation`] or [`SpinAnnealing`].
 //!
 //! The solver [`Bifurcation`] improves a layout by large neighbourhood search (Shaw 1998), in [`Rounds`]:
 //!
@@ -11,8 +11,8 @@
 //! 4. `repair` turns each setting into moves that the rules admit.
 //! 5. `rounds` keeps the best of them, unless it is worse than the layout before.
 //!
-//! The first and the fourth step never look at a cost, so the choice of good moves is the sampler's. [`Control`] runs
-//! the same rounds with random settings, to measure how much a sampler adds.
+//! Steps 1 and 4 ignore costs, so only the sampler selects good moves. [`Control`] runs the same rounds with random samples, to measure the
+//! sampler's contribution.
 //!
 //! Like `icefield-optimizer`, the crate knows only numbers: no names, no clock, no I/O.
 

@@ -18,18 +18,18 @@ pub struct Coupling {
     pub weight: f32,
 }
 
-/// An error for terms that do not make a model.
+/// An error constructing an Ising model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidModel {
-    /// A term names a spin that the model does not have.
+    /// A term refers to an out-of-range spin.
     #[error("a term names spin {spin}, but there are only {spins} (counted from 0)")]
     UnknownSpin {
-        /// The spin that is named.
+        /// The invalid spin index.
         spin: u32,
         /// The number of spins.
         spins: usize,
     },
-    /// A coupling names one spin twice.
+    /// A spin is coupled to itself.
     #[error("spin {0} is coupled to itself; name two different spins")]
     SelfCoupling(u32),
     /// A weight is infinite or NaN.
@@ -77,7 +77,7 @@ impl Ising {
         self.fields.len()
     }
 
-    /// Returns the energy of a setting. Spins that it lacks count as `false`.
+    /// Returns the energy of a spin configuration. Missing spins count as `false`.
     pub fn energy(&self, setting: &[bool]) -> f64 {
         let sign = |spin: usize| if setting.get(spin) == Some(&true) { 1.0 } else { -1.0 };
         let mut energy = 0.0;

@@ -4,8 +4,8 @@ use icefield_optimizer::{Problem, State};
 
 use crate::neighbourhood::{Choice, Neighbourhood, relocate};
 
-/// Turns settings of a neighbourhood's bits into moves that the rules admit, largest replica first, as in first-fit
-/// decreasing (Johnson 1973). It never looks at a cost, so it is no search of its own.
+/// Decodes samples into feasible moves, largest replica first, as in first-fit decreasing (Johnson 1973). It ignores costs, so it does no
+/// optimization itself.
 #[derive(Debug)]
 pub(crate) struct Repair<'n> {
     /// The choices of each replica and the position of their first bit, largest replica first.
@@ -28,7 +28,7 @@ impl<'n> Repair<'n> {
         Self { replicas }
     }
 
-    /// Moves the replicas as the setting says, and returns the choices that undo this.
+    /// Applies the moves encoded in a sample, and returns the choices that undo them.
     ///
     /// A replica stays if the bit of its current node is set, or none of its bits. The others go to their first chosen node that admits
     /// them. Those that are left try their former node, and then the other nodes. If one finds no place, the layout is restored and the

@@ -85,8 +85,8 @@ impl Rounds {
     }
 }
 
-/// Repairs each setting, and applies the best one that is in no respect worse than the layout before. One that is only as good counts,
-/// since it lets the search cross plateaus.
+/// Repairs each sample, and applies the best one that is no worse than the current layout in any respect. Ties are accepted, so that the
+/// search can cross plateaus.
 fn keep_best(
     problem: &Problem,
     state: &mut State<'_>,

@@ -7,11 +7,11 @@ pub type Spins = Vec<bool>;
 
 /// A method for finding low-energy spin configurations.
 pub trait Sampler {
-    /// Returns the settings of one run. Calls `stop` between its steps, and returns none once that is true.
+    /// Returns the samples of one run. Polls `stop` between steps, and returns no samples if cancelled.
     fn sample(&mut self, model: &Ising, random: &mut Random, stop: &dyn Fn() -> bool) -> Vec<Spins>;
 }
 
-/// A sampler that ignores the energy: every setting is as likely as any other.
+/// A sampler that draws spin configurations uniformly at random.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Uniform {
     pub(crate) samples: usize,

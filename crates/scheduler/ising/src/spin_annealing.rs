@@ -13,9 +13,9 @@ const THRESHOLDS: usize = 1 << 14;
 pub struct SpinAnnealing {
     /// The number of sweeps in a run.
     pub sweeps: u32,
-    /// The first temperature, relative to the typical force on a spin. It falls linearly.
+    /// The initial temperature, relative to the typical force on a spin. It decreases linearly.
     pub hot: f32,
-    /// The last temperature, in the same unit.
+    /// The final temperature, in the same unit.
     pub cold: f32,
 }
 

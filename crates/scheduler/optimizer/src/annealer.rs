@@ -29,14 +29,14 @@ const CLOCK_CHECK_INTERVAL: u64 = 256;
 pub(crate) struct Annealer<'p, 'a> {
     state: State<'p>,
     effort: &'a Effort<'a>,
-    /// The maximum number of steps that this thread may make.
+    /// The step budget of this thread.
     limit: Option<u64>,
     random: Random,
     noise: Noise,
     temperature: Temperature,
     best: Best,
-    /// True if this thread may exceed capacities for a while. Every second thread may, since large replicas get around
-    /// better that way. The others start at a higher temperature and stay valid, and so find the layouts that need it.
+    /// True if this thread may temporarily overcommit nodes, which makes large replicas easier to move. Every second thread does. The
+    /// others stay feasible and start hotter, to reach the layouts that need a high temperature.
     may_exceed: bool,
     excess_price: ExcessPrice,
     /// Replaces temperature and overcommit in every second thread, if replicas are small.
@@ -135,7 +135,7 @@ impl<'p, 'a> Annealer<'p, 'a> {
         }
     }
 
-    /// Goes to the best layout that any thread has found.
+    /// Restores the best layout found by any thread.
     fn go_to_best(&mut self, shared: &SharedBest) {
         let own = self.best.places(&self.state).to_vec();
         let (quality, places) = shared.exchange(self.best.quality(), &own).unwrap_or((self.best.quality(), own));
@@ -154,7 +154,7 @@ impl<'p, 'a> Annealer<'p, 'a> {
         self.unplaced = unplaced.collect();
     }
 
-    /// Puts replicas on other nodes. The caller has checked that this is admitted.
+    /// Reassigns replicas. The caller must have checked feasibility.
     fn change(&mut self, to: &[(u32, u32)]) {
         for (replica, _) in to {
             let from = self.state.take(*replica).unwrap_or(NO_NODE);

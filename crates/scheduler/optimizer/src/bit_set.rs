@@ -1,13 +1,13 @@
 use serde::{Deserialize, Serialize};
 
-/// A set of small numbers, stored as one bit each.
+/// A bit set of small integers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BitSet {
     words: Vec<u64>,
 }
 
 impl BitSet {
-    /// Adds a number.
+    /// Inserts `number` into the set.
     pub fn insert(&mut self, number: u32) {
         let word = number as usize / 64;
         if word >= self.words.len() {
@@ -21,7 +21,7 @@ impl BitSet {
         self.words.get(number as usize / 64).is_some_and(|word| word >> (number % 64) & 1 == 1)
     }
 
-    /// Returns the greatest number in the set.
+    /// Returns the largest element, if any.
     pub fn greatest(&self) -> Option<u32> {
         let (index, word) = self.words.iter().enumerate().rfind(|(_, word)| **word != 0)?;
         Some(index as u32 * 64 + 63 - word.leading_zeros())

@@ -7,8 +7,7 @@ use crate::{InvalidProblem, Kind, NO_DOMAIN, Problem, Service};
 type Checked = Result<(), InvalidProblem>;
 
 impl Problem {
-    /// Checks that the problem is valid: every list has the right length, every index refers to something, no number is
-    /// negative that must not be, and no sum can exceed 64 bits.
+    /// Validates the problem: list lengths, index bounds, signs, and that no sum can overflow 64 bits.
     ///
     /// # Errors
     /// The error says what is wrong, and where.

@@ -5,16 +5,15 @@ use crate::Cost;
 /// The settings and budget of a search.
 #[derive(Clone, Copy)]
 pub struct Effort<'a> {
-    /// The seed of the random choices.
+    /// The RNG seed.
     pub seed: u64,
     /// The number of threads, at least one. They share the best layout that they find.
     pub threads: usize,
-    /// The number of changes to consider in all; `None` to search until `stop` returns true.
+    /// The total step budget; `None` to search until `stop` returns true.
     pub steps: Option<u64>,
     /// Returns true when the search must stop. Every thread calls it every few hundred steps.
     pub stop: &'a (dyn Fn() -> bool + Sync),
-    /// Returns the fraction of the time that is spent, from 0 to 1, if that is known. The search then settles towards the end. It is not
-    /// called if there are `steps`.
+    /// Returns the elapsed fraction of the time budget, from 0 to 1, so that the search can converge in time. Unused if `steps` is set.
     pub spent: Option<&'a (dyn Fn() -> f64 + Sync)>,
 }
 
@@ -34,6 +33,6 @@ impl fmt::Debug for Effort<'_> {
 pub struct Progress {
     /// The cost of the best layout that the reporting thread knows.
     pub cost: Cost,
-    /// The number of changes that this thread has considered.
+    /// The number of candidate moves evaluated by this thread.
     pub steps: u64,
 }

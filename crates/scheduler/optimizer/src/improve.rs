@@ -12,7 +12,7 @@ pub struct Improved {
     pub assignment: Vec<Option<u32>>,
     /// The cost of the layout.
     pub cost: Cost,
-    /// The number of changes that were considered.
+    /// The number of candidate moves evaluated.
     pub steps: u64,
 }
 

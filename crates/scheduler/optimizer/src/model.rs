@@ -15,12 +15,12 @@ pub(crate) struct Model<'p> {
     pub(crate) nodes: usize,
     /// The cost of a unit above the soft capacity, by resource.
     pub(crate) weight: Vec<i64>,
-    /// The needs, by kind and resource.
+    /// The resource requests, by kind and resource.
     need: Vec<i64>,
-    /// The needs without the transient resources, by kind and resource. Transient resources stay held on a replica's
-    /// start node, whether the replica is there or not.
+    /// The non-transient resource requests, by kind and resource. Transient resources stay allocated on a replica's initial node even after
+    /// it moves.
     steady: Vec<i64>,
-    /// A need of 0, by resource.
+    /// An all-zero resource request.
     pub(crate) nothing: Vec<i64>,
     /// Capacity minus soft capacity, by node and resource.
     pub(crate) margin: Vec<i64>,
@@ -96,13 +96,13 @@ impl<'p> Model<'p> {
         self.service_of[self.kind(replica)] as usize
     }
 
-    /// Returns the amounts that a replica of the kind uses on its node.
+    /// Returns the resource requests of a replica of this kind.
     #[inline]
     pub(crate) fn need(&self, kind: usize) -> &[i64] {
         &self.need[kind * self.resources..][..self.resources]
     }
 
-    /// Returns the amounts that are taken on `node` in addition when the replica comes there.
+    /// Returns the additional resources allocated on `node` if the replica is placed there.
     #[inline]
     pub(crate) fn hold(&self, replica: u32, node: u32) -> &[i64] {
         let from = if self.start[replica as usize] == node { &self.steady } else { &self.need };
@@ -119,13 +119,13 @@ impl<'p> Model<'p> {
         self.problem.kinds[kind].allowed.as_ref().is_none_or(|allowed| allowed.contains(node))
     }
 
-    /// Returns the points that a replica of the kind on the node takes off the cost.
+    /// Returns the preference score of a replica of this kind on the node, which is subtracted from the cost.
     pub(crate) fn gain(&self, kind: usize, node: u32) -> i64 {
         let gains = self.problem.kinds[kind].gains.iter();
         gains.filter(|gain| self.domain(gain.label, node) == gain.domain).map(|gain| gain.points).sum()
     }
 
-    /// True if a replica that is on `node` has moved there from its start.
+    /// True if placing the replica on `node` counts as a move from its initial node.
     #[inline]
     pub(crate) fn is_away(&self, replica: u32, node: u32) -> bool {
         let start = self.start[replica as usize];
@@ -144,8 +144,7 @@ impl<'p> Model<'p> {
         self.move_cost[self.kind(replica)] + moves.node * distance
     }
 
-    /// Returns the share of the node that is used, in millionths: the greatest over its resources. `using` gives the
-    /// used amount of a resource.
+    /// Returns the utilization of the node's dominant resource, in millionths. `using` returns the usage of a resource.
     pub(crate) fn share(&self, node: u32, using: impl Fn(usize) -> i64) -> i64 {
         let capacity = self.problem.nodes[node as usize].capacity.iter().enumerate();
         let full = capacity.filter(|(r, capacity)| **capacity > 0 && self.problem.resources[*r].fills);

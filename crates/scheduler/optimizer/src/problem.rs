@@ -10,9 +10,9 @@ pub const NO_DOMAIN: u32 = u32::MAX;
 /// All sums must fit in 64 bits: [`Problem::check`] rejects a problem in which one may not.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Problem {
-    /// The resources that nodes have and replicas need.
+    /// The resource types.
     pub resources: Vec<Resource>,
-    /// The nodes that replicas can be on.
+    /// The candidate nodes.
     pub nodes: Vec<Node>,
     /// Pairs of resources that should stay free in proportion.
     pub balances: Vec<Balance>,
@@ -41,11 +41,11 @@ pub struct Resource {
     pub transient: bool,
     /// The cost of each unit that is used above a node's [soft capacity](Node::soft_capacity).
     pub load_weight: i64,
-    /// True if its use makes a node full; see [`Problem::fill_scale`].
+    /// True if the resource counts towards node utilization; see [`Problem::fill_scale`].
     pub fills: bool,
 }
 
-/// A node that replicas can be on.
+/// A node and its capacity.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Node {
     /// The capacity for each resource, which must not be exceeded.
@@ -59,7 +59,7 @@ pub struct Node {
 /// A cost of `weight` × max(0, `target` × free(`of`) − free(`against`)) on every node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Balance {
-    /// The resource whose free units are of little use alone.
+    /// The resource that is stranded unless `against` is free too.
     pub of: u32,
     /// The resource that should be free together with it.
     pub against: u32,
@@ -83,7 +83,7 @@ pub struct Label {
 pub struct Kind {
     /// The service that the replicas belong to.
     pub service: u32,
-    /// The amount of each resource that one replica needs.
+    /// The resource requests of one replica.
     pub need: Box<[i64]>,
     /// The cost of leaving one replica unplaced. It is compared before all other costs.
     pub importance: i64,
@@ -100,7 +100,7 @@ pub struct Kind {
 }
 
 impl Default for Kind {
-    /// Creates a kind that needs nothing, may be on any node and has the importance 1.
+    /// Creates a kind with no resource requests, no node restrictions and importance 1.
     fn default() -> Self {
         Self {
             service: 0,
@@ -178,7 +178,7 @@ pub struct MinDomains {
     pub count: u32,
 }
 
-/// A limit for the difference between the numbers of replicas in the eligible domains. No replica may be on a node without the label.
+/// A max-skew constraint on the replica counts of the eligible domains. Nodes without the label are excluded.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Skew {
     /// The topology label.
@@ -189,8 +189,8 @@ pub struct Skew {
     pub domains: Box<[u32]>,
 }
 
-/// A cost of unequal numbers. A domain with k replicas costs `step` × k (k − 1) / 2. A replica on a node without the
-/// label costs `step` × the number of replicas that the service has.
+/// A soft spread constraint. A domain with k replicas costs `step` × k (k − 1) / 2. A replica on a node without the label costs `step` ×
+/// the service's replica count.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Even {
     /// The topology label.
@@ -215,11 +215,11 @@ pub struct Replica {
     pub kind: u32,
     /// The node that the replica runs on now, from which moves are counted; `None` for a new replica.
     pub start: Option<u32>,
-    /// True if the search may move the replica from where it finds it.
+    /// True if the search may move the replica.
     pub movable: bool,
 }
 
-/// The cost of replicas that are not on the node that they started on.
+/// The cost weights for moving replicas off their initial nodes.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Moves {
     /// The cost for each unit of [`Kind::move_cost`] of every moved replica.
@@ -228,6 +228,6 @@ pub struct Moves {
     pub service: i64,
     /// The cost for each unit of distance of every moved replica.
     pub node: i64,
-    /// The distance from each node to each node, row by row; `None` if distance does not matter.
+    /// The node distance matrix in row-major order; `None` to ignore distance.
     pub distance: Option<Box<[i64]>>,
 }

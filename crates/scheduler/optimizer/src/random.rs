@@ -28,7 +28,7 @@ impl Random {
         (((self.bits() >> 32) * bound as u64) >> 32) as usize
     }
 
-    /// Returns a random number that is at least 0 and less than 1.
+    /// Returns a uniform random number in `[0, 1)`.
     #[inline]
     pub fn fraction(&mut self) -> f64 {
         (self.bits() >> 11) as f64 / (1_u64 << 53) as f64

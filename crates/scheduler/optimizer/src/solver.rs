@@ -1,6 +1,6 @@
 use crate::{Effort, Improved, InvalidProblem, Problem, Progress, improve};
 
-/// A method of finding a better layout.
+/// A placement optimization algorithm.
 pub trait Solver: Sync {
     /// Returns the user-facing name of the solver.
     fn name(&self) -> &'static str;

@@ -31,9 +31,9 @@ pub struct State<'p> {
     members: Vec<Vec<u32>>,
     /// The position of each replica among the members of its node.
     rank: Vec<u32>,
-    /// Use minus soft capacity, by node and resource.
+    /// Usage minus soft capacity, by node and resource.
     over: Vec<i64>,
-    /// Capacity minus use minus what is held for replicas that have left, by node and resource.
+    /// Capacity minus usage and the transient resources of moved replicas, by node and resource.
     free: Vec<i64>,
     /// The cost of each node by itself.
     node_cost: Vec<i64>,
@@ -51,7 +51,7 @@ pub struct State<'p> {
     keys: Vec<Vec<u32>>,
     move_counts: MoveCounts,
     cost: Cost,
-    /// The sum of all amounts above the capacities.
+    /// The total overcommit across all nodes and resources.
     excess: i64,
     /// The number of violations of all rules except capacities.
     broken: i64,

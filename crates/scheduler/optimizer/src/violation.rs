@@ -10,49 +10,49 @@ pub struct Violation {
 /// A hard rule, with the objects that it applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rule {
-    /// A node's capacity for a resource is not exceeded by what its replicas use and what is held for replicas that have left.
+    /// A node's usage of a resource, including transient usage by moved replicas, is within its capacity.
     Capacity {
-        /// The node.
+        /// The node index.
         node: u32,
-        /// The resource.
+        /// The resource index.
         resource: u32,
     },
     /// A replica is on a node that its kind allows.
     Allowed {
-        /// The replica.
+        /// The replica index.
         replica: u32,
     },
     /// An exclusive resource of a node is taken only once.
     Exclusive {
-        /// The node.
+        /// The node index.
         node: u32,
         /// The exclusive resource.
         key: u32,
     },
     /// The number of a service's replicas in a domain is within the limit.
     Limit {
-        /// The service.
+        /// The service index.
         service: u32,
         /// The topology label.
         label: u32,
     },
     /// Enough domains have a replica of a service.
     MinDomains {
-        /// The service.
+        /// The service index.
         service: u32,
         /// The topology label.
         label: u32,
     },
-    /// The numbers of a service's replicas in the domains do not differ too much.
+    /// The skew of a service's replicas across domains is within the limit.
     Skew {
-        /// The service.
+        /// The service index.
         service: u32,
         /// The topology label.
         label: u32,
     },
     /// Each replica of a service has one of another service in its domain.
     Near {
-        /// The service.
+        /// The service index.
         service: u32,
         /// The affinity target.
         other: u32,
@@ -61,7 +61,7 @@ pub enum Rule {
     },
     /// No replica of a service is in a domain with replicas of another service.
     Apart {
-        /// The service.
+        /// The service index.
         service: u32,
         /// The anti-affinity target.
         other: u32,

@@ -11,11 +11,11 @@ pub struct Demand {
     pub revision: Revision,
     /// The indexes of the replicas, in ascending order without duplicates.
     pub indexes: Vec<ReplicaIndex>,
-    /// The CPU time that one replica needs.
+    /// The CPU request per replica.
     pub cpu: Cpu,
-    /// The memory that one replica needs.
+    /// The memory request per replica.
     pub memory: Bytes,
-    /// The other resources that one replica needs, by name.
+    /// The custom resource requests per replica, by name.
     pub resources: BTreeMap<String, Amount>,
     /// The ports that one replica needs.
     pub ports: BTreeMap<Name, Port>,

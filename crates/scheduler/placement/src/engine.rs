@@ -87,7 +87,7 @@ pub struct Engine {
     current: Placement,
     quotas: BTreeMap<Name, Quota>,
     objective: Objective,
-    /// Placed replicas that no demand asks for.
+    /// Placed replicas that are no longer desired.
     obsolete: BTreeSet<ReplicaId>,
     /// The indexed form of the inputs above. Built lazily, and dropped when a change would invalidate the indexes.
     state: Option<State>,
@@ -158,7 +158,7 @@ impl Engine {
         }
     }
 
-    /// Sets the goals for the whole placement.
+    /// Sets the cluster-wide optimization objective.
     pub fn set_objective(&mut self, objective: Objective) {
         if self.objective != objective {
             self.objective = objective;
@@ -333,7 +333,7 @@ impl Engine {
         result
     }
 
-    /// Builds the state from all known facts.
+    /// Rebuilds the state from the current inputs.
     fn build(&mut self) -> State {
         let amounts = self.hosts.values().map(|host| &host.reserve.resources);
         let quotas = self.quotas.values().map(|quota| &quota.resources);

@@ -7,7 +7,7 @@ use crate::{Assignment, ReplicaId};
 /// The reasons why a replica is on its node, or unplaced.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Explanation {
-    /// The replica.
+    /// The replica being explained.
     pub replica: ReplicaId,
     /// The replica's assignment; `None` if it is unplaced.
     pub assignment: Option<Assignment>,
@@ -19,12 +19,12 @@ pub struct Explanation {
     pub excluded: Vec<Exclusion>,
 }
 
-/// The points that one soft rule gives a node.
+/// One soft rule's contribution to a node's score.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ScorePart {
     /// The rule: `"prefer zone=a"`, `"spread over zone"`, `"balanced"`.
     pub rule: String,
-    /// The points; more is better.
+    /// The score; higher is better.
     pub points: f64,
     /// The reason for the score: `"2 of 6 replicas are in zone a"`.
     pub fact: String,
@@ -33,9 +33,9 @@ pub struct ScorePart {
 /// Another node that could take the replica.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Alternative {
-    /// The node.
+    /// The node name.
     pub node: Name,
-    /// The parts of the node's score.
+    /// The breakdown of the node's score.
     pub score: Vec<ScorePart>,
 }
 

@@ -7,9 +7,9 @@ use icefield_spec::{Amount, Bytes, Cpu, FleetNode, Name, PortRange, Privilege, R
 pub struct Host {
     /// The node's name.
     pub name: Name,
-    /// The CPU time that the node has for replicas, including the reserve.
+    /// The node's CPU capacity, including the reserve.
     pub cpu: Cpu,
-    /// The memory that the node has for replicas, including the reserve.
+    /// The node's memory capacity, including the reserve.
     pub memory: Bytes,
     /// The node's other resources, by name.
     pub resources: BTreeMap<String, Amount>,
@@ -72,7 +72,7 @@ impl Host {
         self.drivers.as_ref().is_none_or(|drivers| drivers.contains(kind))
     }
 
-    /// True if the node's agent lets services have this, or if its capabilities are unknown.
+    /// True if the node's agent allows `privilege`, or if its capabilities are unknown.
     pub fn allows(&self, privilege: &Privilege) -> bool {
         let allows = |drivers: &BTreeSet<String>| {
             drivers.contains(privilege.any_driver()) || drivers.contains(&privilege.driver())

@@ -31,7 +31,7 @@ impl Objective {
 pub struct Weight {
     /// The cost of 2^`shift` units.
     pub factor: u64,
-    /// The number of times that the product is halved; at most 62.
+    /// The right shift applied to the product; at most 62.
     pub shift: u32,
 }
 
@@ -52,7 +52,7 @@ impl Weight {
 /// A cost of `weight` for each unit by which `target` × (free `resource`) exceeds `ratio` × (free `with`) on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Balance {
-    /// The resource that is of little use unless `with` is free too.
+    /// The resource that is stranded unless `with` is free too.
     pub resource: String,
     /// The resource that should be free together with `resource`.
     pub with: String,
@@ -81,19 +81,18 @@ pub struct Moves {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Distances {
     nodes: BTreeMap<Name, usize>,
-    /// The distance from each node to each node, row by row.
+    /// The distance matrix, in row-major order.
     ways: Vec<u32>,
 }
 
 impl Distances {
-    /// Creates the table. `ways` has the distance from each of `nodes` to each of them, row by row. Returns `None` if
-    /// the number of distances does not match.
+    /// Creates the table from `ways`, the row-major distances between `nodes`. Returns `None` if the dimensions do not match.
     pub fn new(nodes: impl IntoIterator<Item = Name>, ways: Vec<u32>) -> Option<Self> {
         let nodes: BTreeMap<Name, usize> = nodes.into_iter().zip(0..).collect();
         (nodes.len() * nodes.len() == ways.len()).then_some(Self { nodes, ways })
     }
 
-    /// Returns the distance from each of `nodes` to each of them, row by row. To or from an unknown node it is 0.
+    /// Returns the row-major distance matrix of `nodes`. Unknown nodes have distance 0.
     pub(crate) fn between(&self, nodes: &[&Name]) -> Box<[i64]> {
         let known: Vec<Option<usize>> = nodes.iter().map(|name| self.nodes.get(*name).copied()).collect();
         let way = |from: Option<usize>, to: Option<usize>| match (from, to) {

@@ -18,7 +18,7 @@ pub struct Solution {
 /// One difference between the current placement and the proposed one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Change {
-    /// The replica.
+    /// The affected replica.
     pub replica: ReplicaId,
     /// The kind of change.
     #[serde(flatten)]
@@ -58,7 +58,7 @@ pub enum ChangeKind {
 /// An unschedulable replica.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Unplaced {
-    /// The replica.
+    /// The affected replica.
     pub replica: ReplicaId,
     /// The rules that exclude the nodes. Identical replicas share this list. It is never empty.
     pub reasons: Arc<Vec<Exclusion>>,

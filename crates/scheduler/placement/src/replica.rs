@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// One instance of a service: `web/3`, or `shop/web/3` if the service is in a namespace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplicaId {
-    /// The service.
+    /// The service that the replica belongs to.
     pub service: ServiceName,
     /// The replica's index within the service, counted from 0.
     pub index: ReplicaIndex,

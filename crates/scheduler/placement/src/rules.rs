@@ -34,7 +34,7 @@ pub(crate) use pin::Pin;
 pub(crate) use service::ServiceRules;
 pub(crate) use traffic::Traffic;
 
-/// One point in the engine's units, billionths. Points are whole numbers, so that sums do not depend on their order.
+/// One point, in fixed-point billionths. Scores are integers, so that sums are order-independent.
 pub(crate) const POINT: i64 = 1_000_000_000;
 
 /// A constraint that filters nodes.
@@ -60,7 +60,7 @@ pub(crate) trait HardRule: Send + Sync {
         false
     }
 
-    /// Returns a number that changes when rejected nodes may be admitted, if the rule [may do that](Self::may_admit_later).
+    /// Returns a version that changes whenever rejected nodes may have become feasible; see [`Self::may_admit_later`].
     fn phase(&self, _state: &State) -> u64 {
         0
     }
@@ -80,7 +80,7 @@ pub(crate) trait HardRule: Send + Sync {
         false
     }
 
-    /// True if the result depends only on the node's own facts, and on no replica.
+    /// True if the result depends only on the node's attributes, not on any replica.
     fn is_static(&self) -> bool {
         false
     }
@@ -116,7 +116,7 @@ pub(crate) trait HardRule: Send + Sync {
         Some(self.remedy(excluded))
     }
 
-    /// Tells whether the rule would admit another node like `node`, on which nothing runs yet.
+    /// Evaluates the rule for a hypothetical empty copy of `node`.
     fn similar_node(&self, state: &State, node: NodeId) -> SimilarNode {
         if self.admits(state, node) { SimilarNode::Admitted } else { SimilarNode::Rejected }
     }
@@ -179,12 +179,12 @@ impl Remedy {
     }
 }
 
-/// The points that a rule gives to the domains of a label.
+/// A rule's scores for the domains of a label.
 pub(crate) struct ByDomain {
     pub(crate) label: LabelId,
-    /// The points of the nodes in each domain.
+    /// The score of the nodes in each domain.
     pub(crate) inside: Vec<i64>,
-    /// The points of nodes without the label.
+    /// The score of nodes without the label.
     pub(crate) outside: i64,
 }
 
@@ -212,7 +212,7 @@ pub(crate) trait SoftRule: Send + Sync {
     /// Returns an upper bound for the points of any node, if one is cheap to compute.
     fn upper_bound(&self, state: &State) -> Option<i64>;
 
-    /// True if the points depend only on the node and on the replica's size.
+    /// True if the score depends only on the node and the replica's size.
     fn is_by_size(&self) -> bool {
         false
     }

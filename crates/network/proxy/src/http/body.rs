@@ -18,7 +18,7 @@ use super::request::Exchange;
 
 pub(super) type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
-/// The body of a request on its way to a replica. The default is an empty one.
+/// The body of an upstream request. Defaults to empty.
 #[derive(Default)]
 pub(super) enum RequestBody {
     #[default]
@@ -124,7 +124,7 @@ impl Body for RequestBody {
     }
 }
 
-/// Returns all `bytes` as one frame, and the end after that.
+/// Yields `bytes` as a single frame, then end of stream.
 fn take_frame(bytes: &mut Bytes) -> Polled {
     Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))))
 }
@@ -165,11 +165,11 @@ impl Body for Content {
     }
 }
 
-/// The body of a response on its way to the client. The exchange ends when it is dropped.
+/// The body of a downstream response. Dropping it ends the exchange.
 pub(super) struct ResponseBody {
     content: Content,
     exchange: Exchange,
-    /// The error of the content, until the next poll.
+    /// A body error, deferred until the next poll.
     failure: Option<BoxError>,
 }
 

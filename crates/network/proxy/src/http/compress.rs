@@ -1,4 +1,4 @@
-//! The compression of responses with gzip.
+//! Gzip response compression.
 
 use std::io::Write as _;
 use std::pin::Pin;

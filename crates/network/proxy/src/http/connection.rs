@@ -34,9 +34,9 @@ const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The idle timeout while the worker drains. An active client gets `Connection: close` instead, which cannot race with its next request.
 const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The first bytes of HTTP/2.
+/// The start of the HTTP/2 connection preface.
 const PREFACE: [u8; 3] = *b"PRI";
-/// The largest head of a request or a response, in bytes.
+/// The maximum size of a request or response head, in bytes.
 pub(super) const MAX_HEAD: usize = 64 << 10;
 /// The number of cancelled requests by which a connection may exceed its completed ones (HTTP/2 Rapid Reset, CVE-2023-44487).
 const MAX_CANCELLED: u32 = 200;
@@ -53,7 +53,7 @@ pub(crate) enum Role {
     Inbound(InboundCall),
 }
 
-/// The state of a client's connection that its requests share.
+/// Per-connection state, shared by all requests on a client connection.
 pub(super) struct Connection {
     pub(super) id: ClientId,
     pub(super) proxy: Arc<Proxy>,
@@ -62,11 +62,11 @@ pub(super) struct Connection {
     pub(super) is_secure: bool,
     /// The number of requests that wait for a replica, and not for the client.
     pub(super) waiting: AtomicU32,
-    /// A number that changes whenever a request or a body makes progress.
+    /// A counter that advances whenever a request or body makes progress.
     pub(super) progress: AtomicU32,
     /// The number of cancelled requests, minus those completed since.
     pub(super) cancelled: AtomicU32,
-    /// True if the last request of HTTP/1.1 has a body.
+    /// True if the latest HTTP/1.1 request has a body.
     has_upload: AtomicBool,
 }
 
@@ -80,7 +80,7 @@ pub(crate) async fn serve_plain(proxy: Arc<Proxy>, socket: TcpStream, slot: Slot
     }
 }
 
-/// Serves a tunnel of the mesh, in the same protocols.
+/// Serves HTTP/1.1 or HTTP/2 over a mesh tunnel.
 pub(crate) async fn serve_tunnel(proxy: Arc<Proxy>, mut tunnel: TlsStream<TcpStream>, slot: Slot, call: InboundCall) {
     if let Ok(Ok(start @ [_, ..])) = timeout(IDLE_TIMEOUT, tunnel.fill_buf()).await {
         let is_http2 = start.starts_with(&PREFACE);

@@ -7,9 +7,9 @@ use hyper::header::HeaderName;
 
 use super::headers::set;
 
-/// The header with the time in milliseconds.
+/// The request timeout header, in milliseconds.
 const TIMEOUT: HeaderName = HeaderName::from_static("x-request-timeout-ms");
-/// The header of gRPC: at most eight digits and a unit.
+/// The gRPC timeout header: at most eight digits and a unit.
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// Returns the timeout in a request's headers.
@@ -17,7 +17,7 @@ pub(super) fn of(headers: &HeaderMap) -> Option<Duration> {
     [plain(headers), of_grpc(headers)].into_iter().flatten().min()
 }
 
-/// Tells a replica that the proxy waits for at most `timeout`.
+/// Propagates the proxy's `timeout` to the upstream in the request headers.
 pub(super) fn limit(headers: &mut HeaderMap, timeout: Duration) {
     set(headers, TIMEOUT, millis(plain(headers).map_or(timeout, |given| given.min(timeout))));
 }

@@ -46,7 +46,7 @@ impl Client {
     }
 }
 
-/// Returns the entries of a header that is a list.
+/// Returns the tokens of a comma-separated header.
 pub(super) fn tokens<'h>(
     headers: &'h HeaderMap,
     name: &HeaderName,
@@ -58,7 +58,7 @@ pub(super) fn tokens<'h>(
         .map(<[u8]>::trim_ascii)
 }
 
-/// True if a header that is a list has the entry `token`.
+/// True if a comma-separated header contains `token`.
 pub(super) fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
     tokens(headers, name).any(|entry| entry.eq_ignore_ascii_case(token.as_bytes()))
 }
@@ -149,8 +149,8 @@ pub(super) fn change(headers: &mut HeaderMap, changes: &[(HeaderName, HeaderValu
     }
 }
 
-/// True if the headers ask for a WebSocket, or grant one. No other protocol is allowed: after an upgrade to HTTP/2, a client could send
-/// requests that no route has seen.
+/// True if the headers request or accept a WebSocket upgrade. Other upgrades are not allowed: with h2c, a client could smuggle requests
+/// past the route rules.
 pub(super) fn is_websocket(headers: &HeaderMap) -> bool {
     has_token(headers, &UPGRADE, "websocket") && has_token(headers, &CONNECTION, "upgrade")
 }

@@ -146,9 +146,9 @@ pub(super) fn close_after(request: &mut Request<RequestBody>) {
     request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
 }
 
-/// True if another client's request may follow an exchange whose messages both end as announced.
+/// True if the connection is safe to reuse for another client once both messages are complete.
 fn allows_reuse(method: &Method, has_body: bool, response: &Response<Incoming>) -> bool {
-    // Many programs send a body in response to HEAD. If it came late, it would pass for the next response.
+    // Many servers send a body in response to HEAD. If it arrived late, it would be parsed as the next response.
     if method == Method::HEAD {
         return false;
     }

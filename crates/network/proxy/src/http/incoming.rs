@@ -26,8 +26,8 @@ impl IncomingBody {
         Self { body: Some(body), is_http2: version == Version::HTTP_2, lingers: false }
     }
 
-    /// Makes a dropped body of HTTP/2 keep its stream open for [`LINGER_TIMEOUT`]. Otherwise a reset follows the response immediately, and
-    /// curl 7.88 reports the reset instead of the response.
+    /// Keeps the HTTP/2 stream open for [`LINGER_TIMEOUT`] after the body is dropped. Otherwise a reset immediately follows the response,
+    /// and curl 7.88 reports the reset instead.
     pub(super) const fn linger(&mut self) {
         self.lingers = self.is_http2;
     }

@@ -19,7 +19,7 @@ pub(super) struct Lingering<S, F> {
     stream: S,
     /// Returns true if the client may still be sending a body.
     may_upload: F,
-    /// The end of the wait, once the stream is shut down.
+    /// The linger deadline, set on shutdown.
     deadline: Option<Pin<Box<Sleep>>>,
 }
 

@@ -29,7 +29,7 @@ use crate::replica::{Load, Replica};
 
 /// The maximum number of idle connections to one replica.
 const MAX_IDLE: usize = 1_024;
-/// The time for which an idle connection is kept.
+/// The idle timeout of pooled connections.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum age at which a connection is reused. It lets tunnels pick up new certificates, and a draining worker at the other end exit.
@@ -73,7 +73,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 /// The reusable connections to one replica.
 #[derive(Default)]
 pub(crate) struct Pool {
-    /// The idle connections for HTTP/1.1, each with the end of its last use. The newest is last.
+    /// Idle HTTP/1.1 connections with their last-used times, most recent last.
     http1: Mutex<Vec<(Http1, Instant)>>,
     /// The connections for HTTP/2. All requests of an owner share one.
     http2: Mutex<Vec<PooledConnection<http2::SendRequest<RequestBody>>>>,
@@ -85,7 +85,7 @@ pub(crate) struct Pool {
 pub(super) struct Lease {
     pub(super) load: Load,
     source: Source,
-    /// The start of the request, until it has an outcome.
+    /// The request's start time; `None` once its outcome is recorded.
     waits_since: Option<Instant>,
     /// True if the request has failed at this replica before. Its other idle connections may be just as stale.
     is_retry: bool,
@@ -130,7 +130,7 @@ impl From<NotConnected> for SendError {
 }
 
 impl Pool {
-    /// Closes the connections that are old, were idle for long, or were closed by the replica.
+    /// Evicts connections that exceeded their maximum age or idle timeout, or were closed by the replica.
     pub(crate) fn sweep(&self, now: Instant) {
         self.http1.lock().retain(|(open, used)| now.duration_since(*used) < IDLE_TIMEOUT && !open.sender.is_closed());
         self.http2.lock().retain(|open| !open.sender.is_closed() && now.duration_since(open.since) < MAX_AGE);
@@ -202,7 +202,7 @@ impl Lease {
                     self.source = Source::Http1(open);
                     return Ok(response);
                 }
-                // Closing an idle connection is no failure of the replica, and costs the request no attempt.
+                // A stale idle connection counts neither as a replica failure nor as an attempt.
                 Err(SendError::NotSent) => {}
                 Err(error) => return Err(error),
             }

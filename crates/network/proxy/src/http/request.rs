@@ -39,7 +39,7 @@ pub(super) struct Exchange {
     /// The response status; `None` if the client disconnected first.
     status: Option<StatusCode>,
     replica: Option<SocketAddr>,
-    /// The bytes of the response's body so far.
+    /// The number of response body bytes sent so far.
     pub(super) bytes: u64,
     is_waiting: bool,
     is_unread: bool,
@@ -127,7 +127,7 @@ impl Exchange {
         };
     }
 
-    /// Records if a part of the response waits for the client.
+    /// Records whether response data is buffered, waiting for the client to read it.
     pub(super) fn set_unread(&mut self, is_unread: bool) {
         match (std::mem::replace(&mut self.is_unread, is_unread), is_unread) {
             (false, true) => self.connection.slot.unread.fetch_add(1, Relaxed),

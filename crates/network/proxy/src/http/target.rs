@@ -1,4 +1,4 @@
-//! The host and the path that a request is for.
+//! Parsing and normalization of the request host and path.
 
 use std::borrow::Cow;
 

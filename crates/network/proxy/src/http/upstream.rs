@@ -34,7 +34,7 @@ pub(super) struct Upstream<'a> {
     pub(super) timeout: Option<Duration>,
 }
 
-/// Returns the client's side of a WebSocket, if the request asks for one.
+/// Returns the client's pending upgrade, if this is a WebSocket handshake.
 pub(super) fn websocket(request: &mut Request<IncomingBody>) -> Option<OnUpgrade> {
     (request.version() == Version::HTTP_11
         && headers::is_websocket(request.headers())
@@ -99,7 +99,7 @@ impl Upstream<'_> {
         Ok(response)
     }
 
-    /// Gets the head of a response from one of the replicas. The timeout starts again for as long as the request's body keeps arriving.
+    /// Sends the request upstream and waits for the response head. Upload progress resets the timeout.
     pub(super) async fn exchange(self, request: Box<Request<RequestBody>>) -> Result<Response<Content>, Rejection> {
         let upload = request.body().progress();
         let timeout = [self.timeout, deadline::of(request.headers())].into_iter().flatten().min();
@@ -183,7 +183,7 @@ fn client_error(upload: &UploadProgress) -> Option<Rejection> {
     upload.is_too_large().then_some(Rejection::TooLarge).or(malformed)
 }
 
-/// Connects the client with the replica that has granted it a WebSocket by `response`.
+/// Relays a WebSocket between the client and the replica that accepted the upgrade in `response`.
 fn open_websocket(
     connection: Arc<Connection>,
     (client, method, uri): (OnUpgrade, Method, Uri),

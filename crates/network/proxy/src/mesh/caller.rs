@@ -37,7 +37,7 @@ pub(super) async fn identify(proxy: &Proxy, socket: &TcpStream) -> Option<Arc<Id
         let has_address = |user: &u32| MeshConfig::address_for_uid(*user) == Some(*own.ip());
         return only(&identities, |identity| identity.local.users.iter().any(has_address));
     }
-    // The agent learns the address of a container only when that runs already.
+    // The agent learns a container's address only after the container has started.
     let find = |table: &Table| only(&table.mesh.identities, |identity| identity.local.containers.contains(peer.ip()));
     timeout(CONFIG_LAG_TIMEOUT, proxy.table.until(find)).await.ok()
 }
@@ -95,7 +95,7 @@ fn socket_owner(source: SocketAddrV4, target: SocketAddrV4) -> Option<(u32, u32)
     is_found.then(|| (number(80), number(84)))
 }
 
-/// Returns a process that has the socket with this inode.
+/// Returns the PID of a process that holds the socket with this inode.
 fn holder(inode: u32) -> Option<u32> {
     let link = format!("socket:[{inode}]");
     let holds = |process: &u32| {
@@ -120,7 +120,7 @@ fn parent(process: u32) -> Option<u32> {
     String::from_utf8_lossy(&status).rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()
 }
 
-/// Returns the service that a process is a shim of.
+/// Returns the service that `process` supervises, if it is a shim.
 fn supervised_by(identities: &Identities, process: u32) -> Option<Arc<Identity>> {
     let line = fs::read(format!("/proc/{process}/cmdline")).ok()?;
     let is_argument = |directory: &std::path::PathBuf| {

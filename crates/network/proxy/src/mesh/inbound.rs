@@ -62,7 +62,7 @@ pub(crate) async fn serve_inbound(proxy: Arc<Proxy>, socket: TcpStream, last_unk
     }
 }
 
-/// Returns the tunnel, and its call unless no replica has the port.
+/// Performs the mTLS handshake. Returns the tunnel, and the caller and target unless no replica has the port.
 async fn handshake(proxy: &Proxy, socket: TcpStream) -> Option<(Option<InboundCall>, TlsStream<TcpStream>)> {
     let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await.ok()?;
     let (service, number) = icefield_pki::parse_port_name(hello.client_hello().server_name()?)?;
@@ -92,7 +92,7 @@ impl InboundCall {
             .map_or(Permission::Nothing, |rules| Allow::permission(rules, &self.caller, &self.service, &self.port))
     }
 
-    /// Returns the replica that is called; `None` if it is gone, and its port may be another service's by now.
+    /// Returns the target replica; `None` if it was removed, since another service may have reused its port.
     pub(crate) fn replica<'m>(&self, mesh: &'m MeshTable) -> Option<&'m Balancer> {
         let has_port = mesh.identity(&self.service)?.local.ports.get(&self.number) == Some(&self.port);
         if has_port { mesh.own_replicas.get(&self.number) } else { None }

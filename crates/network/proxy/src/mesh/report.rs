@@ -98,7 +98,7 @@ async fn report_loop(proxy: &Arc<Proxy>, sockets: &mut OwnSockets) {
     }
 }
 
-/// Replaces a file for the agent.
+/// Writes a report file for the agent, replacing the previous one.
 pub(crate) fn write(file: &str, report: &impl serde::Serialize) -> io::Result<()> {
     icefield_fs::replace(file.as_ref(), &serde_json::to_vec(report)?, 0o644, Durability::ThisBoot)
 }

@@ -1,4 +1,4 @@
-//! The sockets that a worker opens by itself: without a firewall, one for each address that programs call.
+//! Listeners that the worker binds itself: one per mesh address, when no firewall redirects connections.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +13,7 @@ use super::MeshTable;
 use crate::listener::{BACKLOG, ListeningPort};
 use crate::worker::{Proxy, accept, spawn_connection};
 
-/// The tasks that accept connections at the addresses of the mesh.
+/// The accept loops for the mesh addresses.
 #[derive(Default)]
 pub(super) struct OwnSockets {
     open: BTreeMap<SocketAddrV4, AbortHandle>,
@@ -43,7 +43,7 @@ impl OwnSockets {
         Ok(())
     }
 
-    /// Waits until the worker drains, and has taken the last connection of each socket.
+    /// Waits until the worker is draining and every accept queue is empty.
     pub(super) async fn until_closed(mut self) {
         while self.tasks.join_next().await.is_some() {}
     }

@@ -16,7 +16,7 @@ use crate::replica::Replica;
 #[derive(Default)]
 pub(crate) struct Identities {
     pub(super) all: HashMap<ServiceName, Arc<Identity>>,
-    /// The hash of the configuration that they are from.
+    /// The hash of the config that the identities were loaded from.
     pub(super) config: Option<Revision>,
 }
 
@@ -35,9 +35,9 @@ pub(crate) struct MeshTable {
     pub(super) identities: Arc<Identities>,
     pub(super) is_redirected: bool,
     pub(super) report_only: bool,
-    /// The replicas of this node, by the number of their port.
+    /// The local replicas, by port number.
     pub(super) own_replicas: HashMap<u16, Balancer>,
-    /// The services that are called, by their first address.
+    /// The upstream services, by their first mesh address.
     targets: BTreeMap<Ipv4Addr, Target>,
 }
 
@@ -114,18 +114,18 @@ impl MeshTable {
         self.find(address).map(|(addresses, _)| addresses.is_balanced)
     }
 
-    /// Returns the replicas that an address leads to; `None` if there are none.
+    /// Returns the balancer for a mesh address; `None` if it has no replicas.
     pub(crate) fn replicas_at(&self, address: SocketAddrV4) -> Option<&Balancer> {
         let (addresses, replicas) = self.find(address)?;
         (*address.ip() == addresses.first && !replicas.single.is_empty()).then_some(&replicas.any)
     }
 
-    /// Returns the one replica that has an address of its own.
+    /// Returns the replica behind a per-replica mesh address.
     pub(super) fn replica_at(&self, address: SocketAddrV4) -> Option<&Arc<Replica>> {
         self.find(address)?.1.single.get(address.ip())
     }
 
-    /// Returns the addresses that the proxy must listen at by itself.
+    /// Returns the addresses that the worker must bind itself.
     pub(super) fn listening_addresses(&self) -> BTreeSet<SocketAddrV4> {
         /// Extra addresses to listen on. A caller may discover a new replica just before the proxy does.
         const SPARE_ADDRESSES: u32 = 2;

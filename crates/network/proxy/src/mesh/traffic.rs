@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// The time constant of the rate's moving average, in seconds: older traffic decays to 37 % in this time.
 const DECAY_SECS: f64 = 20.0;
-/// The bytes per second below which a flow is not listed.
+/// The minimum rate for a flow to be reported, in bytes per second.
 const MIN_RATE: f64 = 1_024.0;
 
 /// The counter of each caller and called service.
@@ -26,7 +26,7 @@ static COUNTERS: Mutex<BTreeMap<(ServiceName, ServiceName), Counter>> = Mutex::n
 
 #[derive(Default)]
 struct Counter {
-    /// The bytes since the last write of the file.
+    /// The bytes transferred since the last report.
     bytes: Arc<AtomicU64>,
     rate: f64,
 }

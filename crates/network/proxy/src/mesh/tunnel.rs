@@ -23,7 +23,7 @@ pub(super) const CONNECTED: u8 = 0;
 pub(super) const DENIED: u8 = 1;
 pub(super) const UNREACHABLE: u8 = 2;
 
-/// The reason why there is no connection to a replica.
+/// An error connecting to a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NotConnected {
     /// No rule allows the call, so another replica would refuse it, too.

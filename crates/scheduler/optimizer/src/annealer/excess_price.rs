@@ -1,24 +1,24 @@
 use crate::State;
 
-/// The fraction of the search after which capacities may no longer be exceeded.
+/// The fraction of the search after which overcommit is disabled.
 const END_FRACTION: f64 = 0.92;
 
-/// The initial price for exceeding a capacity by the average need of a replica, as a multiple of the initial temperature.
+/// The initial penalty for overcommitting by one average resource request, as a multiple of the initial temperature.
 const PRICE: f64 = 0.75;
 
-/// The number of times in the whole search that the price is checked.
+/// The number of penalty updates per search.
 const CHECKS: f64 = 400.0;
 
-/// The factor by which the price rises if it is too low.
+/// The growth factor of the penalty while it is too low.
 const PRICE_GROWTH: f64 = 1.03;
 
-/// The price for exceeding capacities, which is allowed for a part of the search. Without that, large replicas could not
-/// move around among small ones.
+/// The adaptive penalty for overcommitting nodes. Overcommit is allowed during part of the search, because small replicas would otherwise
+/// block large ones from moving.
 ///
-/// The price starts low and rises as long as the search meets no valid layout. So it ends up where layouts are just valid.
+/// The penalty starts low and grows while no feasible layout is found, so the search converges on the feasibility boundary.
 #[derive(Debug)]
 pub(super) struct ExcessPrice {
-    /// The price for exceeding a capacity by an average need; `None` while no capacity may be exceeded.
+    /// The penalty for overcommitting by one average resource request; `None` while overcommit is disabled.
     price: Option<f64>,
     /// The fraction of the search at which the price is checked next.
     next_check: f64,
@@ -31,13 +31,13 @@ impl ExcessPrice {
         Self { price: None, next_check: 0.0, was_acceptable: false }
     }
 
-    /// True if capacities may be exceeded.
+    /// True if overcommit is enabled.
     #[inline]
     pub(super) fn is_set(&self) -> bool {
         self.price.is_some()
     }
 
-    /// Allows capacities to be exceeded from now on.
+    /// Enables overcommit.
     pub(super) fn begin(&mut self, state: &mut State<'_>, temperature: f64) {
         let price = temperature * PRICE;
         self.price = Some(price);
@@ -50,7 +50,7 @@ impl ExcessPrice {
         self.was_acceptable |= is_acceptable;
     }
 
-    /// Updates the price. `spent` is the spent fraction of the search. Returns true if capacities may no longer be exceeded.
+    /// Updates the penalty, given the `spent` fraction of the budget. Returns true when the overcommit phase ends.
     pub(super) fn update(&mut self, spent: f64, state: &mut State<'_>) -> bool {
         let Some(price) = self.price else { return false };
         if spent >= END_FRACTION {

@@ -4,15 +4,15 @@ use crate::random::Random;
 /// The maximum number of pairs of a kind and a node that are checked. That takes a few hundredths of a second.
 const MAX_PAIRS: usize = 1 << 22;
 
-/// The nodes that could hold a replica of each kind that did not start there, whatever else moves away. Replicas that
-/// started on a node keep the transient resources there.
+/// The feasible destination nodes of each replica kind, assuming that all other replicas move away. Transient resources stay allocated on a
+/// replica's initial node.
 #[derive(Debug)]
 pub(super) struct PossibleNodes {
     /// The possible nodes of all kinds, kind by kind. Empty if there are too many pairs; every node then counts as possible.
     nodes: Vec<u32>,
     /// The start of each kind's nodes in `nodes`, and the end of the last.
     bounds: Vec<usize>,
-    /// Tells for each kind and node whether the node is possible.
+    /// The feasibility matrix, by kind and node.
     holds: Vec<bool>,
     /// The number of nodes.
     all: usize,
@@ -62,7 +62,7 @@ impl PossibleNodes {
     }
 }
 
-/// Returns the most that can be free on a node for replicas that did not start there, by node and resource.
+/// Returns the maximum capacity available to incoming replicas, by node and resource.
 fn available(model: &Model<'_>) -> Vec<i64> {
     let problem = model.problem;
     let mut available: Vec<i64> = problem.nodes.iter().flat_map(|node| node.capacity.iter().copied()).collect();

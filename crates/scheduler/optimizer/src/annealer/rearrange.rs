@@ -7,14 +7,14 @@ use crate::state::Quality;
 /// The maximum number of replicas evicted in one rearrangement.
 const MAX_EVICTIONS: usize = 7;
 
-/// The number of nodes that are tried for each of them.
+/// The number of candidate nodes tried per evicted replica.
 const CANDIDATE_NODES: usize = 64;
 
 /// The conditions for keeping a rearrangement.
 struct Goal {
     /// The quality of the layout before.
     quality: Quality,
-    /// The maximum amount that the cost may rise.
+    /// The maximum acceptable cost increase.
     max_rise: f64,
     /// True if the rearrangement places a replica that was unplaced.
     is_new: bool,
@@ -37,7 +37,7 @@ impl Goal {
 }
 
 impl Annealer<'_, '_> {
-    /// Places a replica on a random node by removing others from it, which then go to the best places that are found.
+    /// Moves a replica to a random node, evicting others as needed and reinserting them greedily.
     pub(super) fn rearrange(&mut self, replica: u32) {
         let replica = match self.unplaced.len() {
             0 => replica,

@@ -8,7 +8,7 @@ const SMALL_REPLICA_DENSITY: usize = 100;
 const INITIAL_WIDTH: f64 = 0.4;
 const FINAL_WIDTH: f64 = 0.005;
 
-/// The fraction of the search after which only the true cost counts.
+/// The fraction of the search after which smoothing is disabled.
 const END_FRACTION: f64 = 0.9;
 
 /// The number of times in the whole search that the width is set.
@@ -20,7 +20,7 @@ const BARRIER: f32 = 8.0;
 /// The maximum amount that the parabolas may cover, as a multiple of the load that is left to save. Wider ones would only cause moves.
 const REACH: f64 = 10.0;
 
-/// An addition to the cost that rounds off its kinks, for nodes with many small replicas.
+/// A cost term that smooths the objective's non-differentiable points, for nodes with many small replicas.
 ///
 /// Small replicas fill a node exactly to its soft capacity. Then a replica that comes costs its full weight and one that leaves saves
 /// nothing, so load no longer passes through the node to others, and single changes find no way down. Here a parabola replaces the kink
@@ -74,13 +74,13 @@ impl Smoothing {
         !self.parabolas.is_empty()
     }
 
-    /// Returns a number that orders replicas by size.
+    /// Returns the replica's normalized size, for comparisons.
     #[inline]
     pub(super) fn size(&self, replica: u32) -> f32 {
         self.sizes[replica as usize]
     }
 
-    /// Returns the change in the addition if the replica `joins` came to the node and `leaves` left it. The smoothing must be on.
+    /// Returns the delta of the smoothing term if `joins` is added to the node and `leaves` is removed. Smoothing must be enabled.
     #[inline]
     pub(super) fn change(&self, state: &State<'_>, node: u32, joins: Option<u32>, leaves: Option<u32>) -> f32 {
         let model = state.model();

@@ -44,7 +44,7 @@ impl Annealer<'_, '_> {
     /// Picks a movable replica. Among small ones it is mostly the largest of a few, which saves most for the price of one move.
     #[inline]
     fn pick(&mut self) -> u32 {
-        // The tiniest replicas get their turn too, above all where they are the last ones on a node.
+        // Occasionally pick uniformly, so that the smallest replicas move too, especially the last ones on a node.
         if self.smoothing.is_some() && self.random.below(8) == 0 {
             let node = self.random.below(self.state.model().nodes) as u32;
             if let Some(member) = self.any_member(node) {
@@ -79,7 +79,7 @@ impl Annealer<'_, '_> {
             as i64
     }
 
-    /// Returns a random node for a replica to go to.
+    /// Picks a random destination node for a replica.
     fn target(&mut self, replica: u32) -> Option<u32> {
         let model = self.state.model();
         let home = model.start[replica as usize];

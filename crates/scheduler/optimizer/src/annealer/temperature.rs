@@ -31,7 +31,7 @@ const FULL_SEARCH_STEPS: f64 = 4000.0;
 /// The length of the first cycle if the length of the search is unknown, in steps for each movable replica.
 const FIRST_CYCLE_STEPS: u64 = 2000;
 
-/// The temperature of simulated annealing, which decides how much worse a layout may become. It falls slowly and rises suddenly.
+/// The annealing schedule: gradual cooling, with reheats. The temperature controls the acceptance of worsening moves.
 #[derive(Debug)]
 pub(super) struct Temperature {
     now: f64,

@@ -74,7 +74,7 @@ impl Problem {
         self.check_fill(&uses)
     }
 
-    /// Returns the most of a resource that could be used on one node.
+    /// Returns an upper bound for the usage of a resource on one node.
     fn max_usage(&self, resource: usize) -> SumBound {
         sum(self.replicas.iter().map(|replica| self.kinds[replica.kind as usize].need[resource]))
     }

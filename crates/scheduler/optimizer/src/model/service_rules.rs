@@ -53,7 +53,7 @@ pub(crate) struct Step {
     pub(crate) step: i64,
 }
 
-/// A limit for the difference between the eligible domains.
+/// A max-skew constraint over the eligible domains.
 #[derive(Debug)]
 pub(crate) struct SkewRule {
     /// The index of this rule's histogram in the state.
@@ -65,7 +65,7 @@ pub(crate) struct SkewRule {
     pub(crate) domains: u32,
 }
 
-/// Two services that a rule binds to each other, over the domains of a label.
+/// Two services linked by a rule over a topology label.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Pair {
     pub(crate) label: u32,
@@ -78,7 +78,7 @@ pub(crate) struct Pair {
 }
 
 impl ServiceRules {
-    /// True if a rule binds this service and the other to each other.
+    /// True if a rule links this service with `other`.
     pub(crate) fn is_linked_with(&self, other: usize) -> bool {
         [&self.near, &self.needed_by, &self.apart].into_iter().flatten().any(|pair| pair.service == other)
             || self.flows.iter().any(|flow| flow.pair.service == other)

@@ -36,7 +36,7 @@ impl State<'_> {
         let away = self.away_change(first, one, two);
         let other_away = self.away_change(second, two, to);
         let mut cost = if service == other {
-            // To the rules of the service, this looks like one replica that goes all the way.
+            // For the service's rules, this is equivalent to a single move from the first node to the last.
             self.service_shift(model, &model.rules[service], service, one, to)?
                 + model.service_move * self.move_counts.change(service, away + other_away)
         } else {

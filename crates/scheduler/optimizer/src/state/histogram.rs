@@ -13,7 +13,7 @@ impl Histogram {
         Self { domains: vec![domains], min: 0, greatest: 0 }
     }
 
-    /// Returns the difference between the greatest and the least number of replicas.
+    /// Returns the difference between the maximum and minimum replica count.
     pub(crate) fn skew(&self) -> u32 {
         self.greatest - self.min
     }

@@ -1,4 +1,4 @@
-/// The number of moved replicas of each service, and the greatest of these numbers.
+/// The number of moved replicas per service, and their maximum.
 #[derive(Debug, Clone)]
 pub(crate) struct MoveCounts {
     /// The number of moved replicas of each service.
@@ -23,7 +23,7 @@ impl MoveCounts {
         self.greatest as i64
     }
 
-    /// Counts one more moved replica of the service.
+    /// Increments the service's move count.
     pub(crate) fn add(&mut self, service: usize) {
         let count = self.by_service[service] as usize;
         self.by_service[service] += 1;
@@ -32,7 +32,7 @@ impl MoveCounts {
         self.greatest = self.greatest.max(count + 1);
     }
 
-    /// Subtracts one moved replica of the service.
+    /// Decrements the service's move count.
     pub(crate) fn remove(&mut self, service: usize) {
         let count = self.by_service[service] as usize;
         self.by_service[service] -= 1;

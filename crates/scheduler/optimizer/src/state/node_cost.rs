@@ -2,7 +2,7 @@ use super::State;
 use crate::model::Model;
 
 impl State<'_> {
-    /// Returns the cost of the node by itself if its use changed by `change` and its sum of fill by `fill`.
+    /// Returns the node-local cost after adding `change` to its usage and `fill` to its fill sum.
     #[inline]
     pub(super) fn node_cost_with(&self, node: u32, change: impl Fn(usize) -> i64, fill: i64) -> i64 {
         let model = &*self.model;
@@ -38,7 +38,7 @@ impl State<'_> {
         (whole * i128::from(model.problem.nodes[node as usize].size) / 1_000_000) as i64
     }
 
-    /// Returns the change in the node's sum of fill if a replica of the kind `joins` came and one of the kind `leaves` left.
+    /// Returns the delta of the node's fill sum if a replica of kind `joins` is added and one of kind `leaves` is removed.
     pub(super) fn fill_change(&self, node: u32, joins: Option<usize>, leaves: Option<usize>) -> i64 {
         let model = &*self.model;
         if !model.fills {
@@ -48,7 +48,7 @@ impl State<'_> {
         fill(joins) - fill(leaves)
     }
 
-    /// Counts the use of a replica that comes to the node (`sign` 1) or leaves it (−1).
+    /// Updates the node's usage for an added (`sign` 1) or removed (−1) replica.
     pub(super) fn update_usage(&mut self, model: &Model<'_>, replica: u32, node: u32, sign: i64) {
         let kind = model.kind(replica);
         let base = node as usize * model.resources;

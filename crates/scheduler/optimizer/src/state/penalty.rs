@@ -9,7 +9,7 @@ impl State<'_> {
         }
     }
 
-    /// Returns the sum of all amounts above the capacities.
+    /// Returns the total overcommit across all nodes and resources.
     pub(crate) fn excess(&self) -> i64 {
         self.excess
     }

@@ -5,8 +5,8 @@ use crate::Cost;
 pub struct Quality {
     /// The number of violations of all rules except capacities.
     pub broken: i64,
-    /// The sum of all amounts above the capacities.
+    /// The total overcommit across all nodes and resources.
     pub excess: i64,
-    /// The cost.
+    /// The value of the objective function.
     pub cost: Cost,
 }

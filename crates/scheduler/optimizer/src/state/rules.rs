@@ -4,7 +4,7 @@ use crate::NO_DOMAIN;
 use crate::model::{Bound, Pair, ServiceRules, Step};
 
 impl State<'_> {
-    /// Counts a replica of the service that comes to the node.
+    /// Updates the counts for a replica of the service that is added to the node.
     pub(super) fn join(&mut self, rules: &ServiceRules, service: usize, node: u32) {
         let (broken, cost) = self.joining(rules, service, node);
         self.count(rules, service, node, true);
@@ -122,7 +122,7 @@ impl State<'_> {
     }
 }
 
-/// Returns by how much `occupied` domains are fewer than `placed` replicas must be in.
+/// Returns the number of domains by which `occupied` falls short of the minimum for `placed` replicas.
 pub(super) fn shortage(rules: &ServiceRules, min: &Bound, placed: u32, occupied: u32) -> i64 {
     let whole = placed == rules.size && placed > 0;
     let required = if whole { min.bound } else { min.bound.min(placed) };

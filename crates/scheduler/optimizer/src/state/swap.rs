@@ -1,8 +1,7 @@
 use super::State;
 
 impl State<'_> {
-    /// Returns the change in cost if two placed replicas had each other's node. Returns `None` if that would violate a rule, or if a rule
-    /// binds the services of the two replicas to each other.
+    /// Returns the cost delta of swapping two placed replicas; `None` if that would violate a rule, or if a rule links their services.
     pub fn swap(&self, first: u32, second: u32) -> Option<i64> {
         self.swap_if::<true>(first, second)
     }

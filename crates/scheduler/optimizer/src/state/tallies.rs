@@ -57,7 +57,7 @@ impl Tallies {
         self.occupied[tally]
     }
 
-    /// Counts one more replica in the domain.
+    /// Increments the domain's replica count.
     pub(crate) fn add(&mut self, tally: usize, domain: u32) {
         let table = self.tables[tally];
         let count = match table.mask {
@@ -72,7 +72,7 @@ impl Tallies {
         *count += 1;
     }
 
-    /// Counts one replica less in the domain, which must have some.
+    /// Decrements the domain's replica count, which must be positive.
     pub(crate) fn remove(&mut self, tally: usize, domain: u32) {
         let table = self.tables[tally];
         let slot = if table.mask == 0 { 0 } else { self.slot(table, domain) };
@@ -102,7 +102,7 @@ impl Tallies {
         }
     }
 
-    /// Empties a slot and moves later entries back, so that no lookup ends too early.
+    /// Removes an entry by backward-shift deletion, which keeps probe sequences intact.
     fn close(&mut self, table: Table, slot: usize) {
         let mut hole = slot - table.base;
         let mut at = hole;

@@ -12,8 +12,8 @@ const MAX_REPLICAS: usize = 40;
 /// The maximum number of placements that are tried in one search.
 const STEP_BUDGET: usize = 5_000;
 
-/// Places all of `missing` by trying every way to place them together with `may_move`. Returns false and leaves the state
-/// unchanged if it finds none within the limits. Where resources are scarce, there are few ways, so this ends soon.
+/// Places all of `missing` by backtracking over them and `may_move`. Returns false, with the state unchanged, if no solution is found
+/// within the budget. Scarce resources prune the search quickly.
 pub(super) fn place_all(state: &mut State, missing: &[ReplicaKey], may_move: &[ReplicaKey]) -> bool {
     if missing.len() + may_move.len() > MAX_REPLICAS {
         return false;
@@ -50,7 +50,7 @@ struct Trial {
     key: ReplicaKey,
     /// The replica's previous binding, if any.
     previous: Option<Binding>,
-    /// The node that the replica leaves unless it returns there. Until then it needs its transient resources on that node.
+    /// The replica's source node, which holds its transient resources unless it is placed there again.
     held_on: Option<NodeId>,
     /// The number of feasible nodes.
     choice: usize,

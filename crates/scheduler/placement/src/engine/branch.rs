@@ -8,8 +8,8 @@ use super::state::State;
 
 /// A branch of the tree: the candidates that share the labels of all levels above.
 ///
-/// The keys of the heaps may be outdated, but only too high, since no rule gives a node more points because another one
-/// got a replica. So a key is corrected when it comes to the top, and the top is the best as soon as its key is correct.
+/// Heap keys are updated lazily. A stale key can only be too high, since placing a replica never raises another node's score. So a key is
+/// refreshed when it reaches the top, and an up-to-date top is the best.
 ///
 /// A node that is rejected for now is parked. It is put back when a rule may admit it.
 pub(super) enum Branch {

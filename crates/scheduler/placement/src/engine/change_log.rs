@@ -6,15 +6,15 @@ use super::id::NodeId;
 /// The log never grows beyond a few entries per node.
 #[derive(Debug, Default)]
 pub(super) struct ChangeLog {
-    /// The changes with their numbers, ascending. Only the last one of each node counts.
+    /// The changes by ascending sequence number. Only the latest entry per node is live.
     changes: Vec<(u64, NodeId)>,
-    /// The number of each node's last change.
+    /// The sequence number of each node's latest change.
     last: Vec<u64>,
     now: u64,
 }
 
 impl ChangeLog {
-    /// Returns the number of the last change.
+    /// Returns the latest sequence number.
     pub(super) fn now(&self) -> u64 {
         self.now
     }

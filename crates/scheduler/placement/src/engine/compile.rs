@@ -5,7 +5,7 @@ use super::id::ServiceId;
 use super::state::State;
 use crate::rules::{self, ServiceRules};
 
-/// Compiles the rules of a service, and again those of every service that its rules mention or mentioned before.
+/// Compiles a service's rules, and recompiles those of every service that it references or used to reference.
 pub(crate) fn compile(state: &mut State, service: ServiceId) {
     let before = std::mem::take(&mut state.world.services[service.at()].mentioned);
     groups(state, service);

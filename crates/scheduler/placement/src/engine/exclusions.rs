@@ -9,11 +9,10 @@ use crate::rules::{ExcludedNode, HardRule, NewNodeValue, Pin, Remedy, SimilarNod
 /// The number of nodes that are named as examples.
 pub(super) const MAX_EXAMPLES: usize = 3;
 
-/// Returns the rules that keep a replica of `group` off the nodes, each with the smallest change that would let one in. The node `except`
-/// is omitted.
+/// Returns the rules that filter out nodes for a replica of `group`, each with a minimal fix. Skips the node `except`.
 ///
-/// A node counts for the first rule that excludes it. The change is for the node that is nearest to taking the replica:
-/// preferably one that only this rule excludes. Otherwise the text also names what else must change there.
+/// Each node is attributed to the first rule that excludes it. The fix targets the node closest to feasible, preferably one that only this
+/// rule excludes; otherwise it also lists the other required changes.
 pub(crate) fn exclusions(state: &State, group: &Group, pin: Option<&Pin>, except: Option<NodeId>) -> Vec<Exclusion> {
     let world = &state.world;
     if world.order().is_empty() {

@@ -63,7 +63,7 @@ pub(crate) fn equally_good(state: &mut State, key: ReplicaKey) -> Option<Vec<Nam
     Some(names)
 }
 
-/// Returns the nodes besides `here` that would take one more replica of `group`, with their points, sorted by name.
+/// Returns the feasible nodes other than `here` for a replica of `group`, with their scores, sorted by name.
 fn others(state: &State, group: &Group, pin: Option<&Pin>, here: Option<NodeId>) -> Vec<(i64, NodeId)> {
     let mut nodes = group.candidates(state, true);
     nodes.retain(|node| Some(*node) != here && pin.is_none_or(|pin| pin.admits(state, *node)));

@@ -94,7 +94,7 @@ fn prefer_lowest_indexes(problem: &search::Problem, mut layout: Vec<Option<u32>>
     layout
 }
 
-/// Returns the replicas that are unplaced only because of where others are.
+/// Returns the replicas that are pending only because other replicas block them.
 fn blocked_by_others(state: &State, evictions: &Evictions) -> Vec<ReplicaKey> {
     let unplaced =
         state.work_queue.unplaced.iter().chain(evictions.keys()).filter(|key| state.binding(**key).is_none());

@@ -27,7 +27,7 @@ pub(crate) struct FitIndex {
     order: BTreeSet<(i64, u32)>,
     /// Each node's entry in `order`.
     entries: Vec<Option<(i64, u32)>>,
-    /// The number of the last change that is taken into account.
+    /// The sequence number of the last change applied to this index.
     known: u64,
     last_used: u64,
 }

@@ -17,7 +17,7 @@ pub(crate) struct Group {
     pub(crate) need: Amounts,
     /// The ports of each replica, in the order of their names.
     pub(crate) ports: Vec<Port>,
-    /// The fixed ones among the ports.
+    /// The fixed ports.
     pub(crate) fixed: Vec<PortClaim>,
     /// The number of dynamic ports.
     pub(crate) dynamic: u32,

@@ -18,7 +18,7 @@ use crate::{Change, Unplaced};
 /// The settings and limits of the search for a better placement.
 #[derive(Clone, Copy)]
 pub struct Effort<'a> {
-    /// The seed of the search's random choices.
+    /// The RNG seed.
     pub seed: u64,
     /// The number of threads.
     pub threads: usize,
@@ -28,7 +28,7 @@ pub struct Effort<'a> {
     pub moves: Option<usize>,
     /// Returns true when the search must stop. Every thread calls it often.
     pub stop: &'a (dyn Fn() -> bool + Sync),
-    /// Returns the fraction of the time that is spent, from 0 to 1, if that is known. The search then settles towards the end.
+    /// Returns the elapsed fraction of the time budget, from 0 to 1, so that the search can converge in time.
     pub spent: Option<&'a (dyn Fn() -> f64 + Sync)>,
 }
 
@@ -57,7 +57,7 @@ impl Cost {
 pub struct Progress {
     /// The cost of the best placement so far.
     pub cost: Cost,
-    /// The number of changes that were considered.
+    /// The number of candidate moves evaluated.
     pub steps: u64,
 }
 
@@ -73,7 +73,7 @@ pub struct Improvement {
     pub before: Cost,
     /// The cost of the placement after `changes`.
     pub after: Cost,
-    /// The number of changes that were considered, by all solvers together.
+    /// The number of candidate moves evaluated by all solvers.
     pub steps: u64,
     /// The result of each solver, in the order in which they were given.
     pub results: Vec<SolverResult>,

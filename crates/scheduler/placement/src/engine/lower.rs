@@ -18,7 +18,7 @@ pub(crate) struct Lowered {
     pub(crate) problem: Problem,
     pub(crate) layout: Vec<Option<u32>>,
     pub(crate) replicas: Vec<ReplicaKey>,
-    /// The node that each number stands for, sorted by name.
+    /// The node ID for each optimizer node index, sorted by name.
     pub(crate) nodes: Vec<NodeId>,
     /// One unit of the problem's costs, in billionths of a point.
     pub(crate) unit: i64,
@@ -226,7 +226,7 @@ impl<'a> Lowering<'a> {
         id
     }
 
-    /// Returns the problem's number for the domain with this value.
+    /// Returns the optimizer's index of the domain with this label value.
     fn domain(&self, label: LabelId, value: &str) -> Option<u32> {
         let column = self.state.world.column(label);
         let at = self.state.world.order().iter().position(|node| column.value(*node) == Some(value))?;
@@ -392,8 +392,8 @@ fn sockets(claim: PortClaim) -> impl Iterator<Item = u32> {
     tcp.into_iter().chain(udp)
 }
 
-/// Returns the importance of placing a replica. The search gives up a place only for a replica that is more important.
-/// So it never removes a running replica for a new one, nor a higher priority for a lower one.
+/// Returns the importance of placing a replica. Only a more important replica can displace another, so a new replica never displaces a
+/// running one, nor a lower priority a higher one.
 fn importance(priority: i32, runs: bool) -> i64 {
     let rank = i64::from(priority.clamp(-1_000, 1_000)) + 1_001;
     if runs { 1_000_000_000 } else { rank * rank }

@@ -19,7 +19,7 @@ impl State {
         self.tallies[service.at()].cache_min_count(slot, eligible);
     }
 
-    /// Tells for each domain of `label` whether it has a node that `rules` admit and that keeps its replicas.
+    /// Returns, per domain of `label`, whether it has an eligible node; see [`Self::is_eligible`].
     pub(crate) fn eligible(&self, label: LabelId, rules: &Rules) -> Vec<bool> {
         let column = self.world.column(label);
         let mut eligible = vec![false; column.len()];

@@ -8,6 +8,6 @@ use crate::Host;
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
     pub(crate) name: Name,
-    /// The node's facts; `None` if the node does not exist.
+    /// The node's capacity, labels and state; `None` if the node does not exist.
     pub(crate) host: Option<Arc<Host>>,
 }

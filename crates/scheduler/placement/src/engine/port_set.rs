@@ -8,11 +8,11 @@ use super::id::ReplicaKey;
 #[derive(Debug, Clone)]
 pub(crate) struct PortSet {
     range: PortRange,
-    /// The ports of the range that cannot be taken as dynamic ones.
+    /// The ports in the range that are excluded from dynamic allocation.
     foreign: BTreeSet<u16>,
     /// The used ports and their owners, sorted by number. A number has two entries if it is used once for each protocol.
     used: Vec<(PortClaim, ReplicaKey)>,
-    /// The number of dynamic ports that nothing uses.
+    /// The number of free dynamic ports.
     free: u32,
     /// All ports of the range below this one are in use.
     next: u32,
@@ -74,7 +74,7 @@ impl PortSet {
         }
     }
 
-    /// Takes the lowest free port of the range for both protocols, if there is one.
+    /// Allocates the lowest dynamic port that is free for both protocols, if any.
     pub(crate) fn take_lowest(&mut self, owner: ReplicaKey) -> Option<u16> {
         let mut port = self.next;
         let mut at = self.used.partition_point(|(used, _)| u32::from(used.number) < port);

@@ -76,12 +76,12 @@ pub(super) fn best_of(state: &mut State, group: &Group) -> Option<NodeId> {
     })
 }
 
-/// The points from all soft rules of a group except those that depend only on the replica's size.
+/// The scores from a group's soft rules, except those that depend only on replica size.
 struct OtherScores<'a> {
     /// The points by domain, summed up for each label.
     by_domain: Vec<ByDomain>,
     rest: Vec<&'a dyn SoftRule>,
-    /// An upper bound for the points of any node.
+    /// An upper bound for any node's score.
     upper_bound: i64,
 }
 
@@ -128,7 +128,7 @@ impl<'a> OtherScores<'a> {
     }
 }
 
-/// Same as [`best_of`] by looking at each node.
+/// Like [`best_of`], but scans all nodes.
 fn best_of_all(state: &State, group: &Group) -> Option<NodeId> {
     let nodes = group.candidates(state, true);
     let mut points = vec![0; nodes.len()];
@@ -198,7 +198,7 @@ impl RulesByLevel {
         Self { group: Arc::clone(group), levels, node_soft, final_rules, retryable }
     }
 
-    /// Returns a number that changes when parked nodes may be admitted.
+    /// Returns a version that changes whenever parked nodes may have become feasible.
     fn phase(&self, state: &State) -> u64 {
         let gates = self.levels.iter().flat_map(|level| &level.gates).chain(&self.retryable);
         gates.fold(0, |phase, at| phase.wrapping_mul(31).wrapping_add(self.group.hard[*at].phase(state)))
@@ -209,7 +209,7 @@ impl RulesByLevel {
         self.levels.get(level).map(|level| level.label)
     }
 
-    /// Returns the points that the domain of `node` gives at `level`.
+    /// Returns the score of the domain of `node` at `level`.
     pub(super) fn points(&self, state: &State, level: usize, node: Reverse<u32>) -> i64 {
         self.sum(&self.levels[level].soft, state, node_at(state, node))
     }
@@ -233,7 +233,7 @@ impl RulesByLevel {
         }
     }
 
-    /// Returns `node` with its points, except those of its domains.
+    /// Returns `node` with its score, excluding domain-level scores.
     pub(super) fn rank(&self, state: &State, node: Reverse<u32>) -> Ranked {
         (self.sum(&self.node_soft, state, node_at(state, node)), node)
     }

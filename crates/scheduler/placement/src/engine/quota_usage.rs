@@ -1,4 +1,4 @@
-/// The number of a namespace's placed replicas, and the resources that they need together.
+/// A namespace's quota usage: its placed replicas and their total resource requests.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct QuotaUsage {
     pub(crate) replicas: u64,

@@ -101,7 +101,7 @@ impl Resources {
     }
 }
 
-/// Limits one amount of a node or replica, so that sums of several amounts stay far within 64 bits.
+/// Clamps a resource quantity, so that sums cannot overflow 64 bits.
 fn clamped(amount: u64) -> i64 {
     amount.min(Amount::MAX) as i64
 }

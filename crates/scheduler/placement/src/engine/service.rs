@@ -17,9 +17,9 @@ pub(crate) struct Service {
     pub(crate) groups: Vec<Arc<Group>>,
     /// The desired replicas, sorted by index.
     pub(crate) replicas: Vec<Replica>,
-    /// The services that its rules mention.
+    /// The services that its rules reference.
     pub(crate) mentioned: Vec<ServiceId>,
-    /// The services whose rules mention it.
+    /// The services whose rules reference it.
     pub(crate) mentioned_by: Vec<ServiceId>,
 }
 
@@ -66,7 +66,7 @@ impl Service {
         self.demands.iter().any(|demand| !demand.pins.is_empty())
     }
 
-    /// Returns the number of desired replicas of a side.
+    /// Returns the number of desired replicas in a subset.
     pub(crate) fn count(&self, side: ReplicaSubset) -> usize {
         match side {
             ReplicaSubset::All => self.replicas.len(),

@@ -50,7 +50,7 @@ pub(crate) fn settle(state: &mut State, current: &Placement, evictions: &mut Evi
     assign_missing_ports(state, current, evictions);
 }
 
-/// A replica that may have to leave. If not all can stay, those that sort first do.
+/// A candidate for eviction. Those that sort first are evicted last.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct EvictionCandidate {
     priority: Reverse<i32>,
@@ -177,7 +177,7 @@ pub(crate) fn keep_ports(state: &mut State, current: &Placement) {
         }
     }
     for (node, returned) in returned {
-        // Those that are new on the node choose after them. A fixed port cannot be chosen.
+        // Replicas that are new on the node are allocated ports last. Fixed ports cannot be reassigned.
         let is_new = |key: &ReplicaKey| {
             let has_only_dynamic_ports = state.world.group_of(*key).is_some_and(|group| group.fixed.is_empty());
             touched.contains(key) && has_only_dynamic_ports && state.current_ports(*key, current).is_none()

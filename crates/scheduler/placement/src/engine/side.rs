@@ -25,7 +25,7 @@ impl ReplicaSubset {
         }
     }
 
-    /// True if this side includes replicas with this value of [`Demand::beside`].
+    /// True if this subset includes replicas with this value of [`Demand::beside`].
     pub(crate) const fn counts(self, beside: bool) -> bool {
         match self {
             Self::All => true,

@@ -95,7 +95,7 @@ impl State {
         }
     }
 
-    /// Takes over the size and port range of `node`, which must have no replicas.
+    /// Reloads the capacity and port range of `node`, which must be empty.
     pub(crate) fn reset_node(&mut self, node: NodeId) {
         let size = self.world.resources.len();
         self.free[node.at() * size..][..size].copy_from_slice(self.world.limits(node));
@@ -125,7 +125,7 @@ impl State {
         &self.tallies[service.at()]
     }
 
-    /// Starts to count that side of `service` by `label`. Returns the slot under which [`Tally`] has the counts.
+    /// Starts tracking a subset of the replicas of `service` by `label`. Returns its slot in the [`Tally`].
     pub(crate) fn count_by(&mut self, service: ServiceId, side: ReplicaSubset, label: LabelId) -> usize {
         self.grow();
         self.tallies[service.at()].count_by(label, side, &self.world.columns)
@@ -237,7 +237,7 @@ impl State {
         self.count(key, &group, Binding { node, ports });
     }
 
-    /// Places a replica at `binding`, without the ports that another replica has. Returns true if there were any.
+    /// Places a replica at `binding`, skipping ports that are already in use. Returns true if there was a conflict.
     pub(crate) fn put_as_is(&mut self, key: ReplicaKey, mut binding: Binding) -> bool {
         let Some(group) = self.world.group_of(key).cloned() else { return false };
         let mut clash = false;
@@ -360,7 +360,7 @@ impl State {
         })
     }
 
-    /// True if a demand asks for the replica.
+    /// True if the replica is part of the desired state.
     pub(crate) fn is_desired(&self, id: &ReplicaId) -> bool {
         let service = self.world.find_service(&id.service);
         service.is_some_and(|service| self.world.service(service).replica(id.index).is_some())

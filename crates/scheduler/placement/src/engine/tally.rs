@@ -5,21 +5,21 @@ use super::id::{DomainId, LabelId, NodeId};
 use super::id_map::CountMap;
 use super::side::ReplicaSubset;
 
-/// The numbers of one service's placed replicas, of all revisions, by node and by domain.
+/// The replica counts of one service across all revisions, by node and by domain.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tally {
-    /// All placed replicas.
+    /// The total number of placed replicas.
     pub(crate) total: u32,
     /// The number of replicas in the parallel set.
     beside: u32,
     by_node: CountMap,
     /// The per-node counts of the parallel set.
     beside_by_node: CountMap,
-    /// The counts by domain, one slot for each label and side that a rule counts.
+    /// The per-domain counts, with one slot per label and replica subset that a rule uses.
     by_label: Vec<Slot>,
 }
 
-/// The counts of one side of the service in the domains of one label.
+/// The per-domain counts for one label and replica subset.
 #[derive(Debug, Clone)]
 struct Slot {
     label: LabelId,
@@ -29,8 +29,7 @@ struct Slot {
     histogram: Option<CountHistogram>,
 }
 
-/// The number of domains with each replica count, among the domains that a service may be in. It yields the smallest
-/// count without a look at all domains.
+/// A histogram of the eligible domains by replica count, which gives the minimum without a scan.
 #[derive(Debug, Clone)]
 pub(crate) struct CountHistogram {
     eligible: Vec<bool>,
@@ -71,7 +70,7 @@ impl Tally {
         self.by_node.get(node.0)
     }
 
-    /// Returns the nodes that have any, with their counts, in no particular order.
+    /// Returns the nodes that have replicas, with their counts, in arbitrary order.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = (NodeId, u32)> {
         self.by_node.iter().map(|(node, count)| (NodeId(node), count))
     }
@@ -111,7 +110,7 @@ impl Tally {
         self.by_label.iter_mut().for_each(|slot| slot.histogram = None);
     }
 
-    /// Returns the number of placed replicas of a side.
+    /// Returns the number of placed replicas in a subset.
     pub(crate) fn total_of(&self, side: ReplicaSubset) -> u32 {
         match side {
             ReplicaSubset::All => self.total,
@@ -120,7 +119,7 @@ impl Tally {
         }
     }
 
-    /// Returns the number of replicas of a side on `node`.
+    /// Returns the number of a subset's replicas on `node`.
     fn on_of(&self, node: NodeId, side: ReplicaSubset) -> u32 {
         let all = self.by_node.get(node.0);
         let beside = self.beside_by_node.get(node.0);
@@ -131,12 +130,12 @@ impl Tally {
         }
     }
 
-    /// Returns the slot that counts this side by `label`, if there is one.
+    /// Returns the slot for this label and subset, if any.
     pub(crate) fn slot(&self, label: LabelId, side: ReplicaSubset) -> Option<usize> {
         self.by_label.iter().position(|slot| slot.label == label && slot.side == side)
     }
 
-    /// Returns the slot that counts this side by `label`, and creates it on first use.
+    /// Returns the slot for this label and subset, creating it on first use.
     pub(crate) fn count_by(&mut self, label: LabelId, side: ReplicaSubset, columns: &LabelColumns) -> usize {
         if let Some(known) = self.slot(label, side) {
             return known;

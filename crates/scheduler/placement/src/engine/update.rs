@@ -23,7 +23,7 @@ impl State {
             return;
         }
         let present = host.is_some();
-        // Remove the node's replicas and put them back, so that they are counted with the node's new facts.
+        // Unbind and rebind the node's replicas, so that the counts reflect the updated node.
         let there: Vec<ReplicaKey> = self.on_node(node).to_vec();
         for key in &there {
             self.remove_and_recheck(*key);

@@ -9,7 +9,7 @@ pub(crate) struct WorkQueue {
     pub(crate) nodes: BTreeSet<NodeId>,
     /// Services with a replica that may violate a rule.
     pub(crate) services: BTreeSet<ServiceId>,
-    /// Placed replicas with another revision or other ports than they should have.
+    /// Placed replicas whose revision or ports differ from the desired ones.
     pub(crate) outdated: BTreeSet<ReplicaKey>,
     /// Nodes on which two replicas were assigned the same port.
     pub(crate) port_conflicts: BTreeSet<NodeId>,

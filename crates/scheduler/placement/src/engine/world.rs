@@ -22,7 +22,7 @@ pub(crate) struct World {
     limits: Vec<i64>,
     /// The factor that turns an amount into millionths of the limit, by node and then by resource. 0 if the limit is 0.
     scales: Vec<f64>,
-    /// The total amounts, by node and then by resource.
+    /// The total capacity, by node and then by resource.
     whole: Vec<i64>,
     /// The amounts kept in reserve, by node and then by resource.
     reserves: Vec<i64>,
@@ -40,7 +40,7 @@ pub(crate) struct World {
     unordered: bool,
     /// True if `open` or `largest` may be outdated.
     stale: bool,
-    /// A number that rises whenever a node appears or disappears, or `largest` changes.
+    /// Incremented whenever a node is added or removed, or `largest` changes.
     generation: u64,
     node_by_name: HashMap<Name, NodeId>,
     pub(crate) columns: LabelColumns,
@@ -132,7 +132,7 @@ impl World {
         id
     }
 
-    /// Sets the facts of node `id`; `None` if it is gone. Call [`Self::refresh`] before the next decision.
+    /// Updates node `id`; `None` removes it. Call [`Self::refresh`] before the next scheduling pass.
     pub(crate) fn set_node(&mut self, id: NodeId, host: Option<Arc<Host>>) {
         let size = self.resources.len();
         let none = || vec![0; size].into_boxed_slice();
@@ -257,7 +257,7 @@ impl World {
         self.part(&self.limits, node)
     }
 
-    /// Returns the total amounts of `node`, by resource.
+    /// Returns the total capacity of `node`, by resource.
     pub(crate) fn whole(&self, node: NodeId) -> &[i64] {
         self.part(&self.whole, node)
     }
@@ -290,14 +290,14 @@ impl World {
         &self.services[service.at()]
     }
 
-    /// Returns the largest share of any resource of the whole fleet that `need` takes, in billionths.
+    /// Returns the dominant resource share of `need` relative to the whole fleet, in billionths.
     pub(crate) fn typical_share(&self, need: &[i64]) -> i64 {
         let share = |(need, all): (&i64, &i128)| i128::from(*need) * 1_000_000_000 / (*all).max(1);
         let largest = need.iter().zip(&self.totals).map(share).max().unwrap_or(0);
         i64::try_from(largest).unwrap_or(i64::MAX)
     }
 
-    /// Returns a number that changes whenever the positions of the sorted nodes may have changed.
+    /// Returns a counter that advances whenever node ranks may have changed.
     pub(crate) fn generation(&self) -> u64 {
         self.generation
     }

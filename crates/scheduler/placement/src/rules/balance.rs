@@ -1,7 +1,7 @@
 use super::SoftRule;
 use crate::engine::{Group, NodeId, ResourceId, State, World};
 
-/// Soft rule: free amounts of one resource are of little use unless enough of another resource is free on the same node.
+/// Soft rule: avoid stranding one resource by exhausting another on the same node.
 pub(super) struct BalanceRule {
     of: ResourceId,
     with: ResourceId,

@@ -16,7 +16,7 @@ pub(crate) fn step_of(spread: &Spread, position: usize) -> i64 {
     points * POINT
 }
 
-/// Soft rule: the fewer replicas of the service a node's domain has, the better the node is.
+/// Soft rule: prefer domains with fewer replicas of the service.
 ///
 /// A node without the label could be in any domain. So it counts as if it shared one with every desired replica of the service.
 pub(super) struct Evenness {

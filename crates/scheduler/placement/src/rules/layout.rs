@@ -3,7 +3,7 @@ use icefield_spec::Layout;
 use super::SoftRule;
 use crate::engine::{Group, NodeId, State, World};
 
-/// Soft rule: the emptier a node is, the better it is; for packed services, the fuller.
+/// Soft rule: prefer the least allocated node, or the most allocated one for bin-packed services.
 ///
 /// A node's utilization is the used share of its scarcest resource. Every replica costs its own share of the node × the node's utilization
 /// × the node's size relative to the largest one, so that large and small nodes fill alike. For a packed service this is a gain. For a

@@ -9,7 +9,7 @@ pub(super) struct Require {
     label: String,
     condition: Condition,
     id: LabelId,
-    /// Tells for each domain of the label whether the condition admits it.
+    /// The result of the condition for each domain of the label.
     allowed: Vec<bool>,
     /// The service's `max` for a spread over the same label, if any: a remedy must not put the node into a full domain.
     limit: Option<SpreadMax>,

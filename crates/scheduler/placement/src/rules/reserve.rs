@@ -19,7 +19,7 @@ pub(super) fn compile(group: &Group, world: &World) -> Vec<ReserveUse> {
 }
 
 impl ReserveUse {
-    /// Returns how much of the reserve is used once `more` of the resource is used than now.
+    /// Returns the reserve usage after allocating `more` of the resource.
     fn used(&self, state: &State, node: NodeId, more: i64) -> i64 {
         let at = self.resource.at();
         let left = state.free(node)[at].saturating_sub(more);

@@ -36,7 +36,7 @@ impl HardRule for SchedulabilityRule {
         state.world.schedulability(node) != self.rejection
     }
 
-    /// Removes nothing, since `nodes` has only nodes that take replicas.
+    /// A no-op, since `nodes` contains only schedulable nodes.
     fn retain_admitted(&self, _state: &State, _nodes: &mut Vec<NodeId>) {}
 
     fn applies_to(&self) -> AppliesTo {

@@ -19,7 +19,7 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    /// Returns the traffic of `service` with each service that it names or that names it, sorted by name.
+    /// Returns a rule for each service that `service` has traffic with, declared by either of them, sorted by name.
     pub(crate) fn all_of(world: &World, service: ServiceId) -> Vec<Self> {
         let own = world.service(service);
         let named = own.demands.iter().flat_map(|demand| demand.rules.talks_to.keys());

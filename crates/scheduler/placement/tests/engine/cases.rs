@@ -38,7 +38,7 @@ pub(crate) fn fleet() -> impl Strategy<Value = Fleet> {
     )
 }
 
-/// Generates a fleet without transient resources, in which a replica that has just moved is in nobody's way.
+/// Generates a fleet without transient resources, so that a move frees the source node's capacity immediately.
 pub(crate) fn fleet_without_transients() -> impl Strategy<Value = Fleet> {
     fleet().prop_map(|mut fleet| {
         fleet.objective.transient.clear();

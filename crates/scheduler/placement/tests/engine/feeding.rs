@@ -91,7 +91,7 @@ proptest! {
         }
     }
 
-    /// For a while, all demands of a service but the first are for replicas alongside its own.
+    /// Temporarily marks all demands of a service except the first as a parallel replica set.
     #[test]
     fn parallel_replica_set_leaves_no_trace(fleet in fleet()) {
         let mut engine = fleet.engine();

@@ -10,7 +10,7 @@ use crate::config;
 use crate::fleet::{Fleet, host};
 use crate::remedy::apply;
 
-/// Returns all replicas that `fleet` wants.
+/// Returns the desired replicas of `fleet`.
 fn wanted(fleet: &Fleet) -> BTreeSet<ReplicaId> {
     let demands = fleet.services.iter().flat_map(|(name, demands)| demands.iter().map(move |demand| (name, demand)));
     let ids =

@@ -12,7 +12,7 @@ use crate::fleet::{Fleet, demand, host, name};
 const EFFORT: Effort<'static> =
     Effort { seed: 1, threads: 1, steps: Some(20_000), moves: None, stop: &|| false, spent: None };
 
-/// A solver that edits the start as it is told to. It claims the true cost, less `discount`.
+/// A fake solver that applies a scripted edit to the initial layout, and understates the cost by `discount`.
 struct Scripted<F> {
     edit: F,
     discount: i64,

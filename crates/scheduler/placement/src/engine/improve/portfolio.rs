@@ -71,7 +71,7 @@ impl<'a> Portfolio<'a> {
         }
     }
 
-    /// Returns the cost of a layout that breaks no more than the start, drops no replica and moves only movable ones.
+    /// Returns the cost of a layout, provided that it adds no violations, drops no replica and moves only movable ones.
     fn cost_if_admissible(&self, layout: &[Option<u32>]) -> Option<search::Cost> {
         if layout == self.start {
             return Some(self.start_cost());
