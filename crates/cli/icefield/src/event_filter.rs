@@ -46,8 +46,8 @@ fn refers_to(full: &str, name: &str) -> bool {
 }
 
 fn kinds() -> impl TypedValueParser<Value = EventKind> {
-    let kind = |word: String| EventKind::ALL.into_iter().find(|kind| kind.word() == word).ok_or("no such kind");
-    PossibleValuesParser::new(EventKind::ALL.map(EventKind::word)).try_map(kind)
+    let kind = |word: String| EventKind::ALL.into_iter().find(|kind| kind.as_str() == word).ok_or("no such kind");
+    PossibleValuesParser::new(EventKind::ALL.map(EventKind::as_str)).try_map(kind)
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub(crate) fn settings(unit: &Unit) -> Vec<(String, String)> {
     }
     for (resource, limit) in &process.limits {
         let limit = if *limit == Limit::Unlimited { "infinity".into() } else { limit.to_string() };
-        set(&format!("Limit{}", resource.word().to_uppercase()), limit);
+        set(&format!("Limit{}", resource.as_str().to_uppercase()), limit);
     }
     if process.read_only_root {
         set("ProtectSystem", "strict".into());
@@ -58,8 +58,8 @@ pub(crate) fn podman_options(unit: &Unit) -> Vec<String> {
     let mut options: Vec<String> = groups.iter().map(|group| format!("--group-add={group}")).collect();
     options.extend(umask.map(|umask| format!("--umask={umask}")));
     let limit = |(resource, limit): (&LimitedResource, &Limit)| match limit {
-        Limit::AtMost(number) => format!("--ulimit={}={number}", resource.word()),
-        Limit::Unlimited => format!("--ulimit={}=-1", resource.word()),
+        Limit::AtMost(number) => format!("--ulimit={}={number}", resource.as_str()),
+        Limit::Unlimited => format!("--ulimit={}=-1", resource.as_str()),
     };
     options.extend(limits.iter().map(limit));
     if *read_only_root {

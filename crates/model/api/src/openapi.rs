@@ -77,7 +77,7 @@ fn describe(operation: &Operation, generator: &mut SchemaGenerator) -> Value {
             json!([{ "token": [] }])
         }
     };
-    described["x-icefield-access"] = operation.access.word().into();
+    described["x-icefield-access"] = operation.access.as_str().into();
     if let Some(request) = operation.request {
         described["requestBody"] = json!({ "required": true, "content": json_body(request) });
     } else if operation.body == BodySize::Part {

@@ -127,7 +127,7 @@ fn is_cascading_error(declarations: &Declarations, kind: Option<Kind>, origin: &
 
 fn parameter(kind: Option<Kind>, field: &str) -> Option<Step> {
     let functions = kind.map_or(["placement", "telemetry"], |kind| {
-        [kind.word(), if kind == Kind::Services { "gateway" } else { kind.word() }]
+        [kind.as_str(), if kind == Kind::Services { "gateway" } else { kind.as_str() }]
     });
     let mut docs = FUNCTIONS.iter().map(|function| &function.doc).filter(|doc| functions.contains(&doc.name));
     let (doc, position) =

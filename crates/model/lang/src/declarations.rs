@@ -102,7 +102,7 @@ impl Kind {
     }
 
     /// Returns the word for a single declaration, which is also the name of the function that makes it.
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Bases => "base",
             Self::Nodes => "node",
@@ -184,7 +184,7 @@ impl Declarations {
         let full = declared.full_name(&name);
         if let Some(first) = self.origins.get(&(kind, full.clone())) {
             let step = Step::Parameter { name: "name", position: 0 };
-            let message = format!("duplicate {} {:?}", kind.word(), full.as_str());
+            let message = format!("duplicate {} {:?}", kind.as_str(), full.as_str());
             let mut report = Report::new(call.location(step.clone()), message).label("declared a second time");
             report.related = Some(("first declared here".into(), Location::at(&first.site, step)));
             call.session.report(report.help("rename one of them".to_owned()));

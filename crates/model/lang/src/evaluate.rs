@@ -93,7 +93,7 @@ pub(crate) fn evaluate_for(
     let Declarations { mut spec, infrastructure, .. } = session.declarations.take();
     if let Some(team) = team {
         session.notes.borrow_mut().extend(ignored_note(&spec, &infrastructure.all));
-        spec = team.own(spec);
+        spec = team.stack_spec(spec);
     }
     let good = whole && !diagnostics.iter().any(Diagnostic::is_error);
     let infrastructure = if good && team.is_none() { infrastructure.all } else { Infrastructure::default() };
@@ -115,7 +115,7 @@ fn validate(session: &Session<'_>, root: &str) {
     let mut problems = match session.team {
         Some(team) => {
             // A team only sees the names and ports of other stacks' services.
-            let whole = team.whole(&declarations.spec);
+            let whole = team.merged_spec(&declarations.spec);
             whole.validate_only(|name| whole.declared_by.get(name) == Some(&team.stack))
         }
         None => declarations.spec.validate(),

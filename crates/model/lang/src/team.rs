@@ -15,12 +15,12 @@ pub struct TeamContext {
 
 impl TeamContext {
     /// Returns the applied spec with the services, jobs and log sinks of `file` in the place of the stack.
-    pub(crate) fn whole(&self, file: &Spec) -> Spec {
+    pub(crate) fn merged_spec(&self, file: &Spec) -> Spec {
         self.applied.clone().with_part(Some(&self.stack), file.clone().into_workloads())
     }
 
     /// Returns the services, jobs and log sinks of `file` with the fleet's machines, which they must be built for.
-    pub(crate) fn own(&self, file: Spec) -> Spec {
+    pub(crate) fn stack_spec(&self, file: Spec) -> Spec {
         let Spec { cluster, nodes, pools, .. } = &self.applied;
         Spec { cluster: cluster.clone(), nodes: nodes.clone(), pools: pools.clone(), ..file.into_workloads() }
     }

@@ -89,7 +89,7 @@ mod tests {
         for operation in OPERATIONS {
             let may = callers.iter().filter(|(_, caller)| allows(caller, operation.access, Some("n1")).is_ok());
             let may: Vec<&str> = may.map(|(words, _)| *words).collect();
-            let _ = writeln!(table, "{:<18} {:<15} {}", operation.id, operation.access.word(), may.join(", "));
+            let _ = writeln!(table, "{:<18} {:<15} {}", operation.id, operation.access.as_str(), may.join(", "));
         }
         insta::assert_snapshot!(table);
     }

@@ -99,7 +99,7 @@ mod tests {
         let mut table = String::new();
         for operation in OPERATIONS {
             let path = operation.path;
-            let access = operation.access.word();
+            let access = operation.access.as_str();
             let kinds = format!("{:?}, {:?} with after", operation.kind_of(None), operation.kind_of(Some("after=1")));
             let body = body_limit(operation.body) >> 10;
             let key = if operation.is_write { ", with a key" } else { "" };

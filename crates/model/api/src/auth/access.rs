@@ -29,7 +29,7 @@ pub enum Access {
 
 impl Access {
     /// Returns the identifier used in the OpenAPI document.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Anyone => "anyone",
             Self::Node => "node",

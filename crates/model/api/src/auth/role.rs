@@ -20,7 +20,7 @@ impl Role {
     /// All roles, least privileged first.
     pub const ALL: [Self; 3] = [Self::Viewer, Self::Deployer, Self::Admin];
 
-    const fn word(self) -> &'static str {
+    const fn as_str(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
             Self::Deployer => "deployer",
@@ -31,7 +31,7 @@ impl Role {
 
 impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.word())
+        f.pad(self.as_str())
     }
 }
 
@@ -44,7 +44,7 @@ impl FromStr for Role {
     type Err = InvalidRole;
 
     fn from_str(text: &str) -> Result<Self, InvalidRole> {
-        let role = Self::ALL.into_iter().find(|role| role.word() == text);
+        let role = Self::ALL.into_iter().find(|role| role.as_str() == text);
         role.ok_or(InvalidRole)
     }
 }

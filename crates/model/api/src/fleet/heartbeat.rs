@@ -70,7 +70,7 @@ pub struct Heartbeat {
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_KILLED }>"
+        deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_OOM_KILLED }>"
     )]
     #[schemars(with = "Vec<(String, icefield_spec::Bytes)>")]
     pub killed: Vec<(ReplicaId, icefield_spec::Bytes)>,

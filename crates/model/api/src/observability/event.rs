@@ -80,7 +80,7 @@ impl EventKind {
     ];
 
     /// Returns the kind's name in JSON.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Apply => "apply",
             Self::Placement => "placement",

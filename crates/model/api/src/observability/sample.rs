@@ -44,7 +44,7 @@ pub struct NodeSample {
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "bounded::first::<_, _, { Flow::OF_NODE }>"
+        deserialize_with = "bounded::first::<_, _, { Flow::MAX_PER_NODE }>"
     )]
     pub traffic: Vec<Flow>,
 }

@@ -45,7 +45,7 @@ pub enum RolloutAction {
 
 impl RolloutAction {
     /// Returns true if the action is allowed while no rollout is in progress.
-    pub const fn may_begin(self) -> bool {
+    pub const fn is_allowed_when_idle(self) -> bool {
         matches!(self, Self::Retry | Self::Undo | Self::UndoTo(_) | Self::Restart | Self::RestartReplica(_))
     }
 }

@@ -55,7 +55,7 @@ impl ProcessSettings {
     }
 
     /// Returns the names of the settings that only root can give to a process.
-    pub fn of_root(&self) -> Vec<&'static str> {
+    pub fn root_only_settings(&self) -> Vec<&'static str> {
         let settings = [
             ("group", self.group.is_some()),
             ("groups", !self.groups.is_empty()),

@@ -46,7 +46,7 @@ impl LimitedResource {
     ];
 
     /// Returns its name, such as `nofile`.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         Self::ALL[self as usize].0
     }
 
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn each_resource_has_the_word_of_its_json() {
         for (word, resource) in LimitedResource::ALL {
-            assert_eq!((resource.word(), serde_json::to_value(resource).unwrap()), (word, word.into()));
+            assert_eq!((resource.as_str(), serde_json::to_value(resource).unwrap()), (word, word.into()));
         }
     }
 }

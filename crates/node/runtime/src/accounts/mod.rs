@@ -189,7 +189,7 @@ impl Accounts {
             return None;
         }
         // A sandbox provides these without root.
-        let missing = if unit.run.is_sandboxed() { String::new() } else { unit.process.of_root().join(", ") };
+        let missing = if unit.run.is_sandboxed() { String::new() } else { unit.process.root_only_settings().join(", ") };
         let how = match &unit.user {
             None if missing.is_empty() => return None,
             None => format!("without its {missing}"),

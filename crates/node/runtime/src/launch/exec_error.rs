@@ -32,10 +32,10 @@ pub enum ExecError {
     Nice(#[source] io::Error),
     #[error(
         "the limit {} = {limit} exceeds this node's hard limit of {highest}: lower it, or raise the agent's (Limit{}= in its \
-         systemd unit)", resource.word(), resource.word().to_uppercase()
+         systemd unit)", resource.as_str(), resource.as_str().to_uppercase()
     )]
     Limit { resource: LimitedResource, limit: Limit, highest: u64 },
-    #[error("cannot set the rlimit {}: {source}", resource.word())]
+    #[error("cannot set the rlimit {}: {source}", resource.as_str())]
     NotLimited { resource: LimitedResource, source: io::Error },
     #[error("cannot enter the directory {}: {source}{user}", directory.display())]
     Directory { directory: PathBuf, source: io::Error, user: String },

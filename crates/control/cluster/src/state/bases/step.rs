@@ -405,7 +405,7 @@ fn steer(
     at: Timestamp,
 ) -> Result<Option<RolloutEvent>, RolloutRejection> {
     let subject = || RolloutSubject::Base(name.clone());
-    if !record.rollout.is_in_progress() && !action.may_begin() {
+    if !record.rollout.is_in_progress() && !action.is_allowed_when_idle() {
         return Err(RolloutRejection::NotInProgress { subject: subject() });
     }
     let event = match action {

@@ -29,7 +29,7 @@ impl State {
             }
         };
         let subject = || RolloutSubject::Service(service.clone());
-        if !record.rollout.is_in_progress() && !action.may_begin() {
+        if !record.rollout.is_in_progress() && !action.is_allowed_when_idle() {
             return Err(RolloutRejection::NotInProgress { subject: subject() }.into());
         }
         let event = match action {

@@ -169,7 +169,7 @@ fn process_options(launch: &Launch<'_>) -> Result<Vec<String>, StartError> {
     for (resource, limit) in limits {
         crate::launch::check_limit(resource, limit).map_err(StartError::permanent)?;
         let number = if limit == Limit::Unlimited { "-1".to_owned() } else { limit.to_string() };
-        options.push(format!("--ulimit={}={number}:{number}", resource.word()));
+        options.push(format!("--ulimit={}={number}:{number}", resource.as_str()));
     }
     Ok(options)
 }
