@@ -73,7 +73,7 @@ fn describe(operation: &Operation, generator: &mut SchemaGenerator) -> Value {
         Access::Anyone => json!([]),
         Access::Node | Access::Machine | Access::Server => json!([{ "certificate": [] }]),
         Access::Known | Access::NodeOrAdmin => json!([{ "token": [] }, { "certificate": [] }]),
-        Access::Viewer | Access::ViewerOfAll | Access::Deployer | Access::DeployerOfAll | Access::Admin => {
+        Access::Viewer | Access::ClusterViewer | Access::Deployer | Access::ClusterDeployer | Access::Admin => {
             json!([{ "token": [] }])
         }
     };

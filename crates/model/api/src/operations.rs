@@ -12,7 +12,7 @@ use icefield_spec::Spec;
 use schemars::SchemaGenerator;
 
 use crate::Access::{
-    Admin, Anyone, Deployer, DeployerOfAll, Known, Machine, Node, NodeOrAdmin, Server, Viewer, ViewerOfAll,
+    Admin, Anyone, Deployer, ClusterDeployer, Known, Machine, Node, NodeOrAdmin, Server, Viewer, ClusterViewer,
 };
 use crate::BodySize::{self, Large};
 use crate::RequestKind::{Compute, Heartbeat as Report, NodeConfig, Read, Session, Stream, Write};
@@ -95,21 +95,21 @@ operations! {
     /// Applies a spec.
     Apply(ApplyRequest) -> ApplyResponse = post("apply", "/v1/apply", Deployer, Compute).body(Large).max_duration_secs(300);
     /// Searches for a better layout and proposes it; changes nothing.
-    ProposeRebalance(RebalanceRequest) -> RebalanceProposal = post("rebalance", "/v1/rebalance", DeployerOfAll, Compute)
+    ProposeRebalance(RebalanceRequest) -> RebalanceProposal = post("rebalance", "/v1/rebalance", ClusterDeployer, Compute)
         .max_duration_secs(RebalanceRequest::MAX_SECONDS)
         .read_only();
     /// Returns the placement problem for an external solver; changes nothing.
     GetRebalanceProblem(RebalanceProblemRequest) -> RebalanceProblem =
-        post("rebalance-problem", "/v1/rebalance/problem", DeployerOfAll, Compute).max_duration_secs(60).read_only();
+        post("rebalance-problem", "/v1/rebalance/problem", ClusterDeployer, Compute).max_duration_secs(60).read_only();
     /// Checks an external solver's layout and turns it into a proposal; changes nothing.
     ProposeLayout(RebalanceLayout) -> RebalanceProposal =
-        post("rebalance-layout", "/v1/rebalance/layout", DeployerOfAll, Compute).body(Large).max_duration_secs(60).read_only();
+        post("rebalance-layout", "/v1/rebalance/layout", ClusterDeployer, Compute).body(Large).max_duration_secs(60).read_only();
     /// Starts to apply a rebalance proposal, a few moves at a time.
     StartRebalance(RebalanceStart) -> RebalanceResponse =
-        post("rebalance-start", "/v1/rebalance/start", DeployerOfAll, Write).body(Large);
+        post("rebalance-start", "/v1/rebalance/start", ClusterDeployer, Write).body(Large);
     /// Stops the rebalancing.
     StopRebalance(RebalanceStop) -> RebalanceResponse =
-        post("rebalance-stop", "/v1/rebalance/stop", DeployerOfAll, Write);
+        post("rebalance-stop", "/v1/rebalance/stop", ClusterDeployer, Write);
     /// Lists the specs that were applied, newest first.
     GetHistory() -> History = get("history", "/v1/history", Viewer, Read).query(READ);
     /// Returns a past spec, if it is still stored.
@@ -123,7 +123,7 @@ operations! {
         STALE,
     ]);
     /// Adds a note to the events.
-    AddNote(NoteRequest) -> NoteResponse = post("note", "/v1/events", DeployerOfAll, Write);
+    AddNote(NoteRequest) -> NoteResponse = post("note", "/v1/events", ClusterDeployer, Write);
 
     /// Lists the jobs and the outcomes of their last runs.
     ListJobs() -> Jobs = get("jobs", "/v1/jobs", Viewer, Read).query(READ);
@@ -192,17 +192,17 @@ operations! {
     /// Cordons, drains, uncordons, rolls back or removes a node.
     ControlNode(NodeAction) -> NodeStatus = post("node", "/v1/nodes/{node}", Admin, Write);
     /// Shows what draining a node would do, or what is left to do if it is draining; changes nothing.
-    GetDrainReport() -> DrainReport = get("node-drain", "/v1/nodes/{node}/drain", ViewerOfAll, Compute);
+    GetDrainReport() -> DrainReport = get("node-drain", "/v1/nodes/{node}/drain", ClusterViewer, Compute);
     /// Lists the NixOS systems that were assigned to a node, newest first.
-    GetNodeHistory() -> NodeHistory = get("node-history", "/v1/nodes/{node}/history", ViewerOfAll, Read).query(READ);
+    GetNodeHistory() -> NodeHistory = get("node-history", "/v1/nodes/{node}/history", ClusterViewer, Read).query(READ);
     /// Returns one of the last generations of a node, from its agent.
     GetNodeGeneration() -> PastGeneration =
-        get("node-generation", "/v1/nodes/{node}/generations/{number}", ViewerOfAll, Read);
+        get("node-generation", "/v1/nodes/{node}/generations/{number}", ClusterViewer, Read);
     /// Lists a base's last rollouts, newest first.
-    ListBaseRollouts() -> BaseHistory = get("base-rollouts", "/v1/bases/{base}/rollouts", ViewerOfAll, Read).query(READ);
+    ListBaseRollouts() -> BaseHistory = get("base-rollouts", "/v1/bases/{base}/rollouts", ClusterViewer, Read).query(READ);
     /// Pauses, resumes, promotes or undoes the rollout of a base.
     ControlBaseRollout(RolloutAction) -> BaseRolloutResponse =
-        post("base-rollout", "/v1/bases/{base}/rollout", DeployerOfAll, Write);
+        post("base-rollout", "/v1/bases/{base}/rollout", ClusterDeployer, Write);
 
     /// Returns a node's generation; 404 if it has none. Units in `icefield-known-units` are omitted; then 204 means no change.
     GetNodeConfig() -> Generation = get("node-config", "/v1/nodes/{node}/config", NodeOrAdmin, NodeConfig).query(WATCH).relayed();
@@ -215,24 +215,24 @@ operations! {
     /// Lists the local volumes, including orphaned ones.
     ListVolumes() -> Volumes = get("volumes", "/v1/volumes", Viewer, Read).query(READ);
     /// Releases the volumes of a replica or job, which gets empty ones. The old ones stay on their node.
-    ReleaseVolumes(VolumeRelease) -> Volumes = post("volume-release", "/v1/volumes/release", DeployerOfAll, Write);
+    ReleaseVolumes(VolumeRelease) -> Volumes = post("volume-release", "/v1/volumes/release", ClusterDeployer, Write);
     /// Chooses the copies on one node as the data of a replica or job.
-    UseVolumes(VolumeChoice) -> Volumes = post("volume-use", "/v1/volumes/use", DeployerOfAll, Write);
+    UseVolumes(VolumeChoice) -> Volumes = post("volume-use", "/v1/volumes/use", ClusterDeployer, Write);
     /// Allows the next release of a service or job to drop one of its volumes.
-    DetachVolume(VolumeDetach) -> Volumes = post("volume-detach", "/v1/volumes/detach", DeployerOfAll, Write);
+    DetachVolume(VolumeDetach) -> Volumes = post("volume-detach", "/v1/volumes/detach", ClusterDeployer, Write);
     /// Ends the recovery after a restore, although nodes differ from the restored state or have not reported.
-    ResumeVolumes() -> Volumes = post("volume-resume", "/v1/volumes/resume", DeployerOfAll, Write);
+    ResumeVolumes() -> Volumes = post("volume-resume", "/v1/volumes/resume", ClusterDeployer, Write);
     /// Deletes orphaned volumes, with their data.
-    RemoveVolumes(VolumeRemoval) -> Volumes = post("volume-remove", "/v1/volumes/remove", DeployerOfAll, Write).max_duration_secs(30);
+    RemoveVolumes(VolumeRemoval) -> Volumes = post("volume-remove", "/v1/volumes/remove", ClusterDeployer, Write).max_duration_secs(30);
 
     /// Checks whether the volumes of a replica can move to another node; changes nothing.
     PreviewVolumeMove(VolumeMoveRequest) -> VolumeMovePreview =
-        post("volume-move-check", "/v1/volumes/move/preview", DeployerOfAll, Compute).max_duration_secs(30).read_only();
+        post("volume-move-check", "/v1/volumes/move/preview", ClusterDeployer, Compute).max_duration_secs(30).read_only();
     /// Begins to move the volumes of a replica to another node. The replica stops until they are copied.
-    MoveVolumes(VolumeMoveRequest) -> Volumes = post("volume-move", "/v1/volumes/move", DeployerOfAll, Write);
+    MoveVolumes(VolumeMoveRequest) -> Volumes = post("volume-move", "/v1/volumes/move", ClusterDeployer, Write);
     /// Cancels a volume move. The replica resumes on its original node.
     CancelVolumeMove(VolumeRelease) -> Volumes =
-        post("volume-cancel", "/v1/volumes/move/cancel", DeployerOfAll, Write);
+        post("volume-cancel", "/v1/volumes/move/cancel", ClusterDeployer, Write);
 
     /// Returns the trusted CAs, and the servers.
     GetTrust() -> TrustResponse = get("trust", "/v1/trust", Anyone, Read).query(READ);
@@ -304,7 +304,7 @@ operations! {
     PublishClosure(ClosureManifest) -> ClosureProgress =
         post("closure-publish", "/v1/closures", Deployer, Write).body(BodySize::Large).max_duration_secs(60);
     /// Returns the contents of a closure in the cluster's cache, by the last part of its path.
-    GetClosure() -> ClosureManifest = get("closure", "/v1/closures/{closure}", DeployerOfAll, Read);
+    GetClosure() -> ClosureManifest = get("closure", "/v1/closures/{closure}", ClusterDeployer, Read);
     /// Returns the narinfo of a package, like a Nix binary cache.
     GetPackageInfo() -> Text = get("package-info", "/v1/packages/{package}", Machine, Read).query(&[
         ("fetch", "`true` to fetch the package from other servers first if it is missing."),
@@ -338,14 +338,14 @@ operations! {
     StepSync(SyncStep) -> SyncResponse = post("gitops-sync", "/v1/gitops/sync", Server, Write).read_only();
 
     /// Returns the metrics of this server as OpenMetrics. The leader adds those of the whole cluster.
-    GetMetrics() -> Text = get("metrics", "/metrics", ViewerOfAll, Read).local().max_duration_secs(30);
+    GetMetrics() -> Text = get("metrics", "/metrics", ClusterViewer, Read).local().max_duration_secs(30);
     /// Returns the metrics of a node and of its replicas as OpenMetrics.
-    GetNodeMetrics() -> Text = get("node-metrics", "/v1/nodes/{node}/metrics", ViewerOfAll, Stream).local();
+    GetNodeMetrics() -> Text = get("node-metrics", "/v1/nodes/{node}/metrics", ClusterViewer, Stream).local();
     /// Returns a replica's own metrics as it serves them.
     GetReplicaMetrics() -> Text =
         get("replica-metrics", "/v1/services/{service}/replicas/{index}/metrics", Viewer, Stream).local();
     /// Lists the targets for the service discovery of Prometheus: `servers`, `nodes` or `services`.
-    ListScrapeTargets() -> ScrapeTargets = get("scrape-targets", "/v1/targets/{kind}", ViewerOfAll, Read)
+    ListScrapeTargets() -> ScrapeTargets = get("scrape-targets", "/v1/targets/{kind}", ClusterViewer, Read)
         .query(&[("port", "The port of `icefield agent --metrics`, to scrape nodes there and not through the servers.")]);
     /// Reports the measurements of a node, and returns what to measure next.
     SendSample(NodeSample) -> SampleResponse =

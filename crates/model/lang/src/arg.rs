@@ -62,8 +62,8 @@ impl<'c, 'v> Arg<'c, 'v> {
     }
 
     /// Describes the value in messages: `"replicas"`, `"env" of "PORT"`, `item 2 of "packages"`.
-    fn what(&self) -> String {
-        let of = |arg: &Option<&Arg<'_, '_>>| arg.map_or_else(String::new, |arg| format!(" of {}", arg.what()));
+    fn display_name(&self) -> String {
+        let of = |arg: &Option<&Arg<'_, '_>>| arg.map_or_else(String::new, |arg| format!(" of {}", arg.display_name()));
         match &self.step {
             Step::Parameter { name, .. } => format!("{name:?}"),
             Step::Named(name) => format!("{name:?}"),
@@ -92,7 +92,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         let forgot = Builtin::from_value(self.value)
             .map(|builtin| format!("{builtin} is a function; call it: {}", builtin.doc().signature()))
             .or(help);
-        let message = format!("{} must be {expected}", self.what());
+        let message = format!("{} must be {expected}", self.display_name());
         let report = Report::new(self.location(), message).label(format!("this is {}", describe(self.value)));
         self.session.report(report.help(forgot));
         None
@@ -102,11 +102,11 @@ impl<'c, 'v> Arg<'c, 'v> {
         if let Some(text) = self.value.unpack_str() {
             return Some(text.to_owned());
         }
-        self.mismatch("a string", self.with_quotes())
+        self.mismatch("a string", self.add_quotes_hint())
     }
 
     /// Returns a hint to put a plain value in quotes.
-    pub(crate) fn with_quotes(&self) -> Option<String> {
+    pub(crate) fn add_quotes_hint(&self) -> Option<String> {
         let plain = matches!(self.value.get_type(), "int" | "float" | "bool");
         plain.then(|| format!("put it in quotes: \"{}\"", self.value))
     }
@@ -135,7 +135,7 @@ impl<'c, 'v> Arg<'c, 'v> {
     /// Reads an integer from `min` to `max`. `T` must be able to hold both.
     pub(crate) fn integer<T: TryFrom<i64>>(&self, min: i64, max: i64) -> Option<T> {
         if self.value.get_type() != "int" {
-            return self.mismatch("an integer", self.without_quotes());
+            return self.mismatch("an integer", self.remove_quotes_hint());
         }
         let number = i64::unpack_value(self.value).ok().flatten();
         let bound = match number {
@@ -144,11 +144,11 @@ impl<'c, 'v> Arg<'c, 'v> {
             Some(number) if number <= max => return T::try_from(number).ok(),
             _ => format!("at most {max}"),
         };
-        self.reject(format!("{} must be {bound}", self.what()), None)
+        self.reject(format!("{} must be {bound}", self.display_name()), None)
     }
 
     /// Returns a hint to remove the quotes around a number.
-    fn without_quotes(&self) -> Option<String> {
+    fn remove_quotes_hint(&self) -> Option<String> {
         let quoted = self.value.unpack_str().filter(|text| text.trim().parse::<i64>().is_ok());
         quoted.map(|text| format!("without the quotes: {}", text.trim()))
     }
@@ -158,7 +158,7 @@ impl<'c, 'v> Arg<'c, 'v> {
     }
 
     /// Returns a hint to call a function, if the value is its name or its argument in quotes.
-    fn as_call(&self, expected: &str) -> Option<String> {
+    fn call_hint(&self, expected: &str) -> Option<String> {
         let text = self.value.unpack_str()?;
         let functions = || FUNCTIONS.iter().map(|function| function.doc.name);
         let mut possible = functions().filter(|name| expected.contains(&format!("{name}()")));
@@ -185,7 +185,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         let upper = text.to_ascii_uppercase();
         let longer = || words().find(|word| upper.ends_with(&word.to_ascii_uppercase()));
         let help = nearest(text, words()).or_else(longer).map(|near| format!("did you mean {near:?}?"));
-        self.reject(format!("{} must be {known}", self.what()), help)
+        self.reject(format!("{} must be {known}", self.display_name()), help)
     }
 
     pub(crate) fn cpu(&self) -> Option<Cpu> {
@@ -212,8 +212,8 @@ impl<'c, 'v> Arg<'c, 'v> {
         if self.value.get_type() == "int" {
             return self.integer(0, Amount::MAX as i64).map(Amount::Count);
         }
-        if self.value.unpack_str().is_none() || self.without_quotes().is_some() {
-            return self.mismatch(expected, self.without_quotes());
+        if self.value.unpack_str().is_none() || self.remove_quotes_hint().is_some() {
+            return self.mismatch(expected, self.remove_quotes_hint());
         }
         let parse = |text: &str| text.parse().map_err(|error: InvalidQuantity| error.with_kind("a resource quantity"));
         self.quantity(parse, Bytes::from_number, expected).map(Amount::Bytes)
@@ -245,7 +245,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         } else {
             return self.mismatch(expected, None);
         };
-        read.map_err(|error| self.reject::<()>(error.to_string(), format!("{} is {expected}", self.what()))).ok()
+        read.map_err(|error| self.reject::<()>(error.to_string(), format!("{} is {expected}", self.display_name()))).ok()
     }
 
     /// True if the value is a list or a tuple.
@@ -305,8 +305,8 @@ impl<'c, 'v> Arg<'c, 'v> {
         match found.and_then(|(component, _)| pick(component)) {
             Some(picked) => Some(picked),
             None => {
-                let number = if expected.ends_with("number") { self.without_quotes() } else { None };
-                self.mismatch(expected, number.or_else(|| self.as_call(expected)))
+                let number = if expected.ends_with("number") { self.remove_quotes_hint() } else { None };
+                self.mismatch(expected, number.or_else(|| self.call_hint(expected)))
             }
         }
     }
@@ -327,7 +327,7 @@ impl<'c, 'v> Arg<'c, 'v> {
             return text.map(Json::String);
         }
         if depth > Self::MAX_DEPTH {
-            return self.reject(format!("{} nests too deeply", self.what()), None);
+            return self.reject(format!("{} nests too deeply", self.display_name()), None);
         }
         if value.is_none() {
             return Some(Json::Null);
@@ -342,7 +342,7 @@ impl<'c, 'v> Arg<'c, 'v> {
             && value.get_type() == "float"
         {
             let number = serde_json::Number::from_f64(number).map(Json::Number);
-            return number.or_else(|| self.reject(format!("{} is not a finite number", self.what()), None));
+            return number.or_else(|| self.reject(format!("{} is not a finite number", self.display_name()), None));
         }
         if let Some(text) = value.unpack_str() {
             return Some(Json::String(text.to_owned()));

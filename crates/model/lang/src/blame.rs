@@ -73,7 +73,7 @@ fn problem_source<'a>(declarations: &'a Declarations, path: &'a str) -> Option<P
 fn is_cascading_error(declarations: &Declarations, kind: Option<Kind>, origin: &Origin, field: &str) -> bool {
     let broken = |fields: &[&str]| fields.iter().any(|field| origin.broken.contains(field));
     let of_machines =
-        |field| declarations.any_broken(Kind::Nodes, field) || declarations.any_broken(Kind::Pools, field);
+        |field| declarations.any_invalid(Kind::Nodes, field) || declarations.any_invalid(Kind::Pools, field);
     let is_service = matches!(kind, Some(Kind::Services | Kind::Jobs));
     let affinity = matches!(field, "affinity" | "anti_affinity");
     let label = affinity || matches!(field, "require" | "prefer" | "spread");
@@ -97,24 +97,24 @@ fn is_cascading_error(declarations: &Declarations, kind: Option<Kind>, origin: &
         );
     let consequence = match field {
         "run" | "env" | "health" => is_service && broken(&["ports", "env", "files"]),
-        "files" => broken(&["ports", "volumes", "env"]) || declarations.any_broken(Kind::Services, "ports"),
-        "routes" => ["name", "ports"].into_iter().any(|field| declarations.any_broken(Kind::Services, field)),
-        "allow" => ["ports", "uses", "files"].into_iter().any(|field| declarations.any_broken(Kind::Services, field)),
+        "files" => broken(&["ports", "volumes", "env"]) || declarations.any_invalid(Kind::Services, "ports"),
+        "routes" => ["name", "ports"].into_iter().any(|field| declarations.any_invalid(Kind::Services, field)),
+        "allow" => ["ports", "uses", "files"].into_iter().any(|field| declarations.any_invalid(Kind::Services, field)),
         "tls" => broken(&["routes"]),
         "metrics" => broken(&["ports"]),
         "deadline" | "name" => broken(&["metrics"]),
-        "deadline_from" => broken(&["deadline"]) || declarations.any_broken(Kind::Services, "name"),
-        "require" => declarations.any_broken(Kind::Bases, "time"),
+        "deadline_from" => broken(&["deadline"]) || declarations.any_invalid(Kind::Services, "name"),
+        "require" => declarations.any_invalid(Kind::Bases, "time"),
         "spread" => broken(&["replicas", "daemon"]),
         "reserve" => broken(&["cpu", "memory", "resources"]),
-        "uses" | "affinity" | "anti_affinity" | "talks_to" => declarations.any_broken(Kind::Services, "name"),
+        "uses" | "affinity" | "anti_affinity" | "talks_to" => declarations.any_invalid(Kind::Services, "name"),
         "after" | "services" => {
-            [Kind::Services, Kind::Jobs].into_iter().any(|kind| declarations.any_broken(kind, "name"))
+            [Kind::Services, Kind::Jobs].into_iter().any(|kind| declarations.any_invalid(kind, "name"))
         }
-        "base" => declarations.any_broken(Kind::Bases, "name"),
+        "base" => declarations.any_invalid(Kind::Bases, "name"),
         "tolerate" => of_machines("taints"),
         "namespace" => {
-            declarations.any_broken(Kind::Namespaces, "name") || broken(&["cpu", "memory", "resources", "volumes"])
+            declarations.any_invalid(Kind::Namespaces, "name") || broken(&["cpu", "memory", "resources", "volumes"])
         }
         _ => false,
     };

@@ -192,7 +192,7 @@ impl<'c, 'v> Call<'c, 'v> {
             }
             return None;
         };
-        self.note_components(name, value);
+        self.record_components(name, value);
         let arg = Arg::new(self.session, &self.site, parameter, position, value);
         let read = read(&arg);
         if read.is_none() {
@@ -207,7 +207,7 @@ impl<'c, 'v> Call<'c, 'v> {
     }
 
     /// True if a value was given for any parameter that is not among `names`.
-    pub(crate) fn is_given_besides(&self, names: &[&str]) -> bool {
+    pub(crate) fn has_args_other_than(&self, names: &[&str]) -> bool {
         let others = self.doc.parameters.iter().zip(&self.given).filter(|(other, _)| !names.contains(&other.name));
         others.into_iter().any(|(_, given)| given.is_some())
     }
@@ -223,7 +223,7 @@ impl<'c, 'v> Call<'c, 'v> {
     }
 
     /// Records the calls that made `value`, or the values in it.
-    fn note_components(&mut self, name: &'static str, value: Value<'v>) {
+    fn record_components(&mut self, name: &'static str, value: Value<'v>) {
         let list = ListRef::from_value(value).map_or(&[][..], |list| list.content());
         let dict: Vec<Value<'v>> = DictRef::from_value(value).map_or(Vec::new(), |dict| dict.values().collect());
         for value in std::iter::once(value).chain(list.iter().copied()).chain(dict) {

@@ -157,7 +157,7 @@ impl Declarations {
     }
 
     /// True if any declaration of `kind` has an invalid name or `field`. References to it cannot be checked then.
-    pub(crate) fn any_broken(&self, kind: Kind, field: &'static str) -> bool {
+    pub(crate) fn any_invalid(&self, kind: Kind, field: &'static str) -> bool {
         self.broken.contains(&(kind, "name")) || self.broken.contains(&(kind, field))
     }
 
@@ -218,7 +218,7 @@ impl Declarations {
     }
 
     /// Sets the cluster's name and lease. Reports a second call.
-    pub(crate) fn name_cluster(&mut self, call: &Call<'_, '_>, name: Option<Name>, lease: Option<Millis>) {
+    pub(crate) fn set_cluster(&mut self, call: &Call<'_, '_>, name: Option<Name>, lease: Option<Millis>) {
         if let Some(first) = &self.cluster {
             let mut report = Report::new(Location::callee(&call.site), "cluster() was already called");
             report.related = Some(("the first call is here".into(), Location::callee(first)));

@@ -86,7 +86,7 @@ impl Diagnostic {
     }
 
     /// Limits the length of all strings, and moves further lines of the message into notes.
-    pub(crate) fn tidy(&mut self) {
+    pub(crate) fn normalize(&mut self) {
         let mut lines = self.message.lines().map(|line| clip(line, Self::MAX_TEXT)).filter(|line| !line.is_empty());
         let first = lines.next().unwrap_or_default();
         let further: Vec<Note> = lines.take(Self::MAX_LINES).map(|message| Note { message, place: None }).collect();
@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn is_bounded_and_of_one_line() {
         let mut diagnostic = Diagnostic::error(format!("first\nsecond {}", "x".repeat(10_000)));
-        diagnostic.tidy();
+        diagnostic.normalize();
         assert_eq!(diagnostic.message, "first");
         assert_eq!(diagnostic.notes[0].message.chars().count(), Diagnostic::MAX_TEXT + 1);
     }

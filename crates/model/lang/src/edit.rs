@@ -37,15 +37,15 @@ pub enum Edit {
 }
 
 /// A token with its start and end offsets.
-type Placed = (usize, Token, usize);
+type SpannedToken = (usize, Token, usize);
 
 /// Returns `text` with a change applied; `None` if the value is not a literal.
 ///
 /// It works on tokens and needs no recursion, so any text is safe.
 pub fn edit(text: &str, change: &Edit) -> Option<String> {
     let codemap = CodeMap::new(String::new(), text.to_owned());
-    let tokens: Vec<Placed> = Lexer::new(text, &Dialect::Extended, codemap).collect::<Result<_, _>>().ok()?;
-    let tokens: Vec<Placed> = tokens.into_iter().filter(|(_, token, _)| !matches!(token, Token::Comment(_))).collect();
+    let tokens: Vec<SpannedToken> = Lexer::new(text, &Dialect::Extended, codemap).collect::<Result<_, _>>().ok()?;
+    let tokens: Vec<SpannedToken> = tokens.into_iter().filter(|(_, token, _)| !matches!(token, Token::Comment(_))).collect();
     let changes: Vec<(Range<usize>, String)> = match change {
         Edit::Digest { image, digest } => calls(&tokens, "container", image)
             .map(|call| (call[0].0..call[0].2, format!("\"{image}@{digest}\"")))
@@ -73,7 +73,7 @@ pub fn edit(text: &str, change: &Edit) -> Option<String> {
 }
 
 /// Returns the tokens from the first argument on, of each call of `function` whose first argument is the text `first`.
-fn calls<'a>(tokens: &'a [Placed], function: &'a str, first: &'a str) -> impl Iterator<Item = &'a [Placed]> {
+fn calls<'a>(tokens: &'a [SpannedToken], function: &'a str, first: &'a str) -> impl Iterator<Item = &'a [SpannedToken]> {
     tokens.windows(4).enumerate().filter_map(move |(at, window)| {
         match (&window[0].1, &window[1].1, &window[2].1, &window[3].1) {
             (Token::Identifier(name), Token::OpeningRound, Token::String(text), Token::Comma | Token::ClosingRound)
@@ -87,7 +87,7 @@ fn calls<'a>(tokens: &'a [Placed], function: &'a str, first: &'a str) -> impl It
 }
 
 /// Returns the tokens from the first argument on, of the only call that declares `service`.
-fn service_call<'a>(tokens: &'a [Placed], service: &'a str) -> Option<&'a [Placed]> {
+fn service_call<'a>(tokens: &'a [SpannedToken], service: &'a str) -> Option<&'a [SpannedToken]> {
     let mut calls = calls(tokens, "service", service);
     // Services of several namespaces can have one name.
     let first = calls.next()?;
@@ -95,7 +95,7 @@ fn service_call<'a>(tokens: &'a [Placed], service: &'a str) -> Option<&'a [Place
 }
 
 /// Splits the arguments of a call before the one with this name, or else before its closing bracket.
-fn from_argument<'a>(call: &'a [Placed], name: &str) -> Option<(&'a [Placed], &'a [Placed])> {
+fn from_argument<'a>(call: &'a [SpannedToken], name: &str) -> Option<(&'a [SpannedToken], &'a [SpannedToken])> {
     let mut depth = 0_usize;
     for (at, (_, token, _)) in call.iter().enumerate() {
         match token {
@@ -112,7 +112,7 @@ fn from_argument<'a>(call: &'a [Placed], name: &str) -> Option<(&'a [Placed], &'
 }
 
 /// Returns the change that gives a call the argument `name` with this value.
-fn set_argument(call: &[Placed], name: &str, value: &str) -> Option<(Range<usize>, String)> {
+fn set_argument(call: &[SpannedToken], name: &str, value: &str) -> Option<(Range<usize>, String)> {
     match from_argument(call, name)? {
         ([.., (_, Token::Comma, end)], [(_, Token::ClosingRound, _), ..]) => {
             Some((*end..*end, format!(" {name} = {value},")))

@@ -80,7 +80,7 @@ pub(crate) fn evaluate_for(
         limit.place = Some(place);
         limit.label = Some("evaluation stopped here".to_owned());
     }
-    diagnostics.iter_mut().for_each(Diagnostic::tidy);
+    diagnostics.iter_mut().for_each(Diagnostic::normalize);
     let files = session.files.take();
     let rank = |file: &str| files.iter().position(|other| other == file);
     diagnostics.sort_by_cached_key(|diagnostic| match &diagnostic.place {

@@ -22,7 +22,7 @@ pub(crate) struct DeclaredInfrastructure {
     /// The call that declared each part of the network.
     network_origins: HashMap<Part, Location>,
     /// True if a network element is invalid, so the schedule cannot be validated.
-    is_network_broken: bool,
+    is_network_invalid: bool,
 }
 
 impl DeclaredInfrastructure {
@@ -32,8 +32,8 @@ impl DeclaredInfrastructure {
     }
 
     /// Notes the call that declared a part of the network; `None` if that was too invalid to be added.
-    pub(crate) fn note_network(&mut self, part: Option<Part>, call: &Call<'_, '_>) {
-        self.is_network_broken |= part.is_none() || !call.broken.is_empty();
+    pub(crate) fn record_network(&mut self, part: Option<Part>, call: &Call<'_, '_>) {
+        self.is_network_invalid |= part.is_none() || !call.broken.is_empty();
         let place = Location::callee(&call.site);
         if part.is_some_and(|part| self.network_origins.insert(part, place.clone()).is_some()) {
             let report = Report::new(place, "tsn() was already called");
@@ -63,15 +63,15 @@ impl DeclaredInfrastructure {
 /// Reports the errors of the infrastructure, and references in the spec, where nothing would replace them.
 pub(crate) fn check_infrastructure(session: &Session<'_>) {
     let declarations = session.declarations.borrow();
-    if declarations.incomplete || declarations.any_broken(Kind::Pools, "machine") {
+    if declarations.incomplete || declarations.any_invalid(Kind::Pools, "machine") {
         return;
     }
     let declared = &declarations.infrastructure;
     for error in declared.all.check(&declarations.spec) {
         declared.report(error).into_iter().for_each(|report| session.report(report));
     }
-    if !declared.is_network_broken
-        && !declarations.any_broken(Kind::Nodes, "name")
+    if !declared.is_network_invalid
+        && !declarations.any_invalid(Kind::Nodes, "name")
         && session.team.is_none()
         && let Err(Rejection { part, reason }) = declared.all.schedule(&declarations.spec)
         && let Some(place) = declared.network_origins.get(&part)

@@ -17,7 +17,7 @@ use crate::loaded::{Loaded, has_symbol, with_placeholders};
 use crate::loader::{InvalidPath, check_text, resolve};
 use crate::names::undefined;
 use crate::nesting::{MAX_BRACKETS, brackets};
-use crate::resume::rest_after;
+use crate::resume::remaining_statements;
 use crate::session::Session;
 use crate::source::{Source, dialect, range};
 use crate::value::{Builtin, Extra, Placeholder};
@@ -89,7 +89,7 @@ impl<'a> Modules<'a> {
     }
 
     fn read(&mut self, path: &str, load_site: LoadSite) -> Option<Rc<Source>> {
-        self.session.note_file(path);
+        self.session.record_file(path);
         let text = self.session.loader.read(path).and_then(|text| {
             check_text(&text, self.session.limits.source)?;
             Ok(text)
@@ -239,12 +239,12 @@ impl<'a> Modules<'a> {
                 let tree = ast.clone();
                 if let Err(error) = self.evaluate(&module, ast, &extra, loaded) {
                     // Errors in load() were already reported before anything ran.
-                    if !is_about_load(&error) {
+                    if !is_load_error(&error) {
                         self.session.diagnose(diagnose(self.session, &error));
                     }
                     failures += 1;
                     if !self.session.exhausted.get() && failures < Self::MAX_FAILURES {
-                        next = rest_after(source, &tree, &error, &module);
+                        next = remaining_statements(source, &tree, &error, &module);
                     }
                 }
             }
@@ -291,7 +291,7 @@ fn unclosed(source: &Source, bracket: Range<usize>) -> Diagnostic {
     Diagnostic { label: Some("opened here".into()), ..error }
 }
 
-fn is_about_load(error: &starlark::Error) -> bool {
+fn is_load_error(error: &starlark::Error) -> bool {
     error.without_diagnostic().to_string().starts_with("Cannot import private symbol")
 }
 

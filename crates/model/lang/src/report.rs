@@ -50,11 +50,11 @@ impl Report {
         }
         let label = self.label.clone();
         let help = self.help.clone();
-        let place = self.clue_place(session).or_else(|| place(session, &self.location));
+        let place = self.clue_span(session).or_else(|| place(session, &self.location));
         Diagnostic { level: Level::Error, message: self.message, place, label, help, notes }
     }
 
-    fn clue_place(&self, session: &Session<'_>) -> Option<SourceSpan> {
+    fn clue_span(&self, session: &Session<'_>) -> Option<SourceSpan> {
         let (clue, component_sites) = self.clue.as_ref()?;
         let site = &self.location.site;
         let source = session.source(site.call.filename())?;

@@ -10,7 +10,7 @@ use crate::value::Placeholder;
 
 /// Returns the rest of the file after the statement that failed with `error`. The names that this statement would have
 /// defined get placeholders.
-pub(crate) fn rest_after(
+pub(crate) fn remaining_statements(
     source: &Source,
     tree: &AstModule,
     error: &starlark::Error,

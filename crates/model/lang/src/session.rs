@@ -76,7 +76,7 @@ impl<'a> Session<'a> {
         self.sources.borrow().get(path).cloned()
     }
 
-    pub(crate) fn note_file(&self, path: &str) {
+    pub(crate) fn record_file(&self, path: &str) {
         let mut files = self.files.borrow_mut();
         if !files.iter().any(|file| file == path) {
             files.push(path.to_owned());

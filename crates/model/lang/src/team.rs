@@ -16,7 +16,7 @@ pub struct TeamContext {
 impl TeamContext {
     /// Returns the applied spec with the services, jobs and log sinks of `file` in the place of the stack.
     pub(crate) fn merged_spec(&self, file: &Spec) -> Spec {
-        self.applied.clone().with_part(Some(&self.stack), file.clone().into_workloads())
+        self.applied.clone().with_stack(Some(&self.stack), file.clone().into_workloads())
     }
 
     /// Returns the services, jobs and log sinks of `file` with the fleet's machines, which they must be built for.

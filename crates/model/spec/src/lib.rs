@@ -37,7 +37,7 @@ pub use fleet::time_sync::{
     CLOCK_LABEL, Gps, GpsReceiver, MAX_DRIFT_PPM, Ptp, Pulse, TimeSync, clock_grade, is_interface,
 };
 pub use names::name::{InvalidName, Name};
-pub use names::qualified::SameName;
+pub use names::qualified::DuplicateName;
 pub use names::replica_index::ReplicaIndex;
 pub use names::revision::Revision;
 pub use names::secret_version::SecretVersion;

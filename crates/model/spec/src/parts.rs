@@ -28,7 +28,7 @@ impl Spec {
     }
 
     /// Replaces one stack with `new`. It takes ownership of names that other stacks declare; see [`Self::declared_elsewhere`].
-    pub fn with_part(mut self, part: Option<&StackName>, mut new: Self) -> Self {
+    pub fn with_stack(mut self, part: Option<&StackName>, mut new: Self) -> Self {
         self.retain_stacks(|owner| owner != part);
         for name in new.workloads() {
             self.services.remove(name);
@@ -112,17 +112,17 @@ mod tests {
     fn each_part_comes_out_as_it_went_in_whatever_the_others_do() {
         let [shop, staging, bank] = ["shop", "shop@staging", "bank"].map(|name| name.parse().unwrap());
         let whole = fleet(5, &["dns"])
-            .with_part(Some(&shop), declaring(&["shop/old"]))
-            .with_part(Some(&staging), declaring(&["shop-staging/web"]))
-            .with_part(Some(&bank), declaring(&["bank/vault"]))
-            .with_part(Some(&shop), declaring(&["shop/web"]))
-            .with_part(None, fleet(7, &["shop/db"]));
+            .with_stack(Some(&shop), declaring(&["shop/old"]))
+            .with_stack(Some(&staging), declaring(&["shop-staging/web"]))
+            .with_stack(Some(&bank), declaring(&["bank/vault"]))
+            .with_stack(Some(&shop), declaring(&["shop/web"]))
+            .with_stack(None, fleet(7, &["shop/db"]));
         assert_eq!(whole.clone().into_stack(None), fleet(7, &["shop/db"]));
         assert_eq!(whole.clone().into_stack(Some(&shop)), declaring(&["shop/web"]));
         assert_eq!(whole.namespaces["shop-staging"].replicas, Some(7), "an environment has its team's limits");
         assert_eq!(whole.namespaces["shop-staging"].team.as_ref(), Some(shop.team()));
         let rest =
-            [&shop, &staging, &bank].into_iter().fold(whole, |rest, part| rest.with_part(Some(part), declaring(&[])));
+            [&shop, &staging, &bank].into_iter().fold(whole, |rest, part| rest.with_stack(Some(part), declaring(&[])));
         assert_eq!(rest, fleet(7, &["shop/db"]));
     }
 
@@ -132,9 +132,9 @@ mod tests {
         let fleet = fleet(5, &["shop/db"]);
         let new = declaring(&["shop/db", "shop/web"]);
         assert_eq!(fleet.declared_elsewhere(Some(&shop), &new), [(&"shop/db".parse().unwrap(), None)]);
-        let whole = fleet.clone().with_part(Some(&shop), new.clone());
+        let whole = fleet.clone().with_stack(Some(&shop), new.clone());
         assert_eq!(whole.declared_elsewhere(Some(&shop), &new), []);
         assert_eq!(whole.declared_elsewhere(None, &fleet), [(&"shop/db".parse().unwrap(), Some(&shop))]);
-        assert_eq!(whole.with_part(None, fleet).into_stack(Some(&shop)), declaring(&["shop/web"]));
+        assert_eq!(whole.with_stack(None, fleet).into_stack(Some(&shop)), declaring(&["shop/web"]));
     }
 }

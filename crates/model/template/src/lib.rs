@@ -35,7 +35,7 @@ pub fn render(template: &str, data: &TemplateData) -> Result<String, TemplateErr
 const NAME: &str = "template";
 
 /// Advice for files whose own language has the same braces.
-const RAW_ADVICE: &str = "for literal braces, wrap them in {% raw %} and {% endraw %}, or remove template()";
+const RAW_HINT: &str = "for literal braces, wrap them in {% raw %} and {% endraw %}, or remove template()";
 
 fn environment() -> Environment<'static> {
     let mut environment = Environment::new();
@@ -83,7 +83,7 @@ fn convert_error(error: &minijinja::Error, in_full: bool) -> TemplateError {
         (kind, Some(detail)) if in_full => format!("{kind}: {detail}"),
         (kind, _) => kind.to_string(),
     };
-    let help = (error.kind() == ErrorKind::SyntaxError).then(|| RAW_ADVICE.to_owned());
+    let help = (error.kind() == ErrorKind::SyntaxError).then(|| RAW_HINT.to_owned());
     TemplateError { message, help, line: error.line() }
 }
 

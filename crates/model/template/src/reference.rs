@@ -4,7 +4,7 @@ use icefield_spec::template::{Reference, TEXTS, TemplateError};
 use icefield_spec::{Name, ServiceName, nearest};
 
 use super::nesting::check_nesting;
-use super::{NAME, RAW_ADVICE, convert_error, environment};
+use super::{NAME, RAW_HINT, convert_error, environment};
 
 /// The names that stand for maps, each with an example of its use.
 const MAPS: [(&str, &str); 6] = [
@@ -105,7 +105,7 @@ fn reference(dotted: &str) -> Result<Option<Reference>, TemplateError> {
                 let known = MAPS.iter().map(|(map, _)| *map).chain(TEXTS).chain(["index"]);
                 let help = match nearest(first, known.clone()) {
                     Some(near) => format!("did you mean \"{near}\"?"),
-                    None => format!("known: {}; {RAW_ADVICE}", known.collect::<Vec<_>>().join(", ")),
+                    None => format!("known: {}; {RAW_HINT}", known.collect::<Vec<_>>().join(", ")),
                 };
                 fail(format!("unknown template variable \"{first}\""), Some(help))
             }

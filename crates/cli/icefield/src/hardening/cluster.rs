@@ -53,7 +53,7 @@ fn token_expiry(tokens: &[UserTokenStatus]) -> Finding {
 }
 
 fn join_tokens(tokens: &[JoinTokenStatus], now: Timestamp) -> Finding {
-    let is_long_lived = |token: &&JoinTokenStatus| !token.is_spent() && token.expires > now + DAY;
+    let is_long_lived = |token: &&JoinTokenStatus| !token.is_exhausted() && token.expires > now + DAY;
     let line = |token: &JoinTokenStatus| {
         let role = token.role;
         let joins_as = token.name.as_ref().map_or_else(|| format!("any {role}"), |name| format!("the {role} {name}"));

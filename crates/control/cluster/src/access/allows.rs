@@ -23,10 +23,10 @@ pub fn allows(caller: &Caller, access: Access, node: Option<&str>) -> Result<(),
         (Access::Node | Access::NodeOrAdmin, Caller::Node(name)) => node == Some(name.as_str()),
         (Access::Machine, Caller::Node(_) | Caller::Server(_)) | (Access::Server, Caller::Server(_)) => true,
         (Access::Viewer, Caller::User { .. }) => true,
-        (Access::ViewerOfAll, Caller::User { namespaces, .. }) => namespaces.is_empty(),
+        (Access::ClusterViewer, Caller::User { namespaces, .. }) => namespaces.is_empty(),
         (Access::Known, Caller::Node(_) | Caller::Server(_) | Caller::User { .. }) => true,
         (Access::Deployer, Caller::User { role, .. }) => *role >= Role::Deployer,
-        (Access::DeployerOfAll, Caller::User { role, namespaces, .. }) => {
+        (Access::ClusterDeployer, Caller::User { role, namespaces, .. }) => {
             *role >= Role::Deployer && namespaces.is_empty()
         }
         (Access::Admin | Access::NodeOrAdmin, Caller::User { role, .. }) => *role == Role::Admin,
@@ -99,7 +99,7 @@ mod tests {
         let denied = allows(&user(Role::Viewer, &[]), Access::Admin, None).unwrap_err();
         assert_eq!(denied.code, ErrorCode::Forbidden);
         assert_eq!(denied.message, "permission denied: restricted to the role admin, but anna has the role viewer");
-        let denied = allows(&user(Role::Deployer, &["shop"]), Access::DeployerOfAll, None).unwrap_err();
+        let denied = allows(&user(Role::Deployer, &["shop"]), Access::ClusterDeployer, None).unwrap_err();
         assert!(denied.message.ends_with("anna has the role deployer in namespaces shop"), "{}", denied.message);
         let denied = allows(&Caller::Anonymous("this token has expired"), Access::Viewer, None).unwrap_err();
         assert_eq!(denied.code, ErrorCode::Unauthenticated);

@@ -18,11 +18,11 @@ pub enum Access {
     /// Users with any role.
     Viewer,
     /// Every role, with a token that is not limited to namespaces.
-    ViewerOfAll,
+    ClusterViewer,
     /// Users with the role deployer or admin. If the token is limited to namespaces, a further check limits what it may change.
     Deployer,
     /// Users with the role deployer or admin, but only with a token for all namespaces.
-    DeployerOfAll,
+    ClusterDeployer,
     /// Users with the role admin.
     Admin,
 }
@@ -38,9 +38,9 @@ impl Access {
             Self::Server => "server",
             Self::Known => "known",
             Self::Viewer => "viewer",
-            Self::ViewerOfAll => "viewer-of-all",
+            Self::ClusterViewer => "viewer-of-all",
             Self::Deployer => "deployer",
-            Self::DeployerOfAll => "deployer-of-all",
+            Self::ClusterDeployer => "deployer-of-all",
             Self::Admin => "admin",
         }
     }
@@ -56,9 +56,9 @@ impl fmt::Display for Access {
             Self::Server => "a server of the cluster",
             Self::Known => "nodes, servers, and every role",
             Self::Viewer => "the role viewer",
-            Self::ViewerOfAll => "the role viewer, for all namespaces",
+            Self::ClusterViewer => "the role viewer, for all namespaces",
             Self::Deployer => "the role deployer",
-            Self::DeployerOfAll => "the role deployer, for all namespaces",
+            Self::ClusterDeployer => "the role deployer, for all namespaces",
             Self::Admin => "the role admin",
         })
     }

@@ -78,7 +78,7 @@ pub struct JoinTokenStatus {
 
 impl JoinTokenStatus {
     /// Returns true if the token has no uses left.
-    pub fn is_spent(&self) -> bool {
+    pub fn is_exhausted(&self) -> bool {
         self.used_by.is_some() || self.pool.as_ref().is_some_and(|pool| self.joined >= pool.limit)
     }
 }

@@ -70,7 +70,7 @@ pub fn describe_clock_drift(ppm: i32) -> String {
 
 impl NodeConditionKind {
     /// Returns true if both are of the same kind, whatever the details.
-    pub fn is_like(&self, other: &Self) -> bool {
+    pub fn is_same_kind(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }
 }

@@ -28,7 +28,7 @@ impl Line {
     }
 
     fn clean(text: &str) -> String {
-        const CUT: char = '…';
+        const ELLIPSIS: char = '…';
         let plain = |character: char| match character {
             '\n' | '\r' | '\t' | '\u{2028}' | '\u{2029}' => ' ',
             character if Self::is_plain(character) => character,
@@ -36,8 +36,8 @@ impl Line {
         };
         let mut line = String::new();
         for character in text.trim_end().chars().map(plain) {
-            if line.len() + character.len_utf8() > Self::MAX_BYTES - CUT.len_utf8() {
-                line.push(CUT);
+            if line.len() + character.len_utf8() > Self::MAX_BYTES - ELLIPSIS.len_utf8() {
+                line.push(ELLIPSIS);
                 break;
             }
             line.push(character);

@@ -35,7 +35,7 @@ pub(crate) static HETZNER: Function = Function {
         example: "pool(\"web\", count = 3, machine = hetzner(type = \"cx32\", location = \"fsn1\"))",
     },
     call: |call| {
-        let cloud = Cloud::Hetzner { kind: word(call, "type"), location: word(call, "location") };
+        let cloud = Cloud::Hetzner { kind: required_string(call, "type"), location: required_string(call, "location") };
         machine(call, cloud)
     },
 };
@@ -48,7 +48,7 @@ pub(crate) static AWS: Function = Function {
         example: "pool(\"web\", count = 3, machine = aws(type = \"m7i.large\"))",
     },
     call: |call| {
-        let cloud = Cloud::Aws { kind: word(call, "type"), subnet: call.field("subnet", text) };
+        let cloud = Cloud::Aws { kind: required_string(call, "type"), subnet: call.field("subnet", text) };
         machine(call, cloud)
     },
 };
@@ -69,7 +69,7 @@ pub(crate) static GCP: Function = Function {
     },
     call: |call| {
         let cloud =
-            Cloud::Gcp { kind: word(call, "type"), zone: word(call, "zone"), subnet: call.field("subnet", text) };
+            Cloud::Gcp { kind: required_string(call, "type"), zone: required_string(call, "zone"), subnet: call.field("subnet", text) };
         machine(call, cloud)
     },
 };
@@ -93,7 +93,7 @@ pub(crate) static AZURE: Function = Function {
     },
     call: |call| {
         let [kind, location, resource_group, subnet, ssh_key] =
-            ["type", "location", "resource_group", "subnet", "ssh_key"].map(|name| word(call, name));
+            ["type", "location", "resource_group", "subnet", "ssh_key"].map(|name| required_string(call, name));
         machine(call, Cloud::Azure { kind, location, resource_group, subnet, ssh_key })
     },
 };
@@ -122,7 +122,7 @@ pub(crate) static PROXMOX: Function = Function {
     },
     call: |call| {
         let cloud = Cloud::Proxmox {
-            host: word(call, "host"),
+            host: required_string(call, "host"),
             cores: call.field_or("cores", 1, |arg| arg.integer(1, 1_024)),
             memory_mib: call.field_or("memory", 0, |arg| Some(arg.bytes()?.get().div_ceil(1 << 20))),
             datastore: call.field_or("datastore", "local-lvm".into(), text),
@@ -157,7 +157,7 @@ pub(crate) static TERRAFORM_MACHINE: Function = Function {
 };
 
 /// Reads a required string. If it is missing, the call is marked invalid and its result is discarded.
-fn word(call: &mut Call<'_, '_>, name: &'static str) -> String {
+fn required_string(call: &mut Call<'_, '_>, name: &'static str) -> String {
     call.field_or(name, String::new(), text)
 }
 

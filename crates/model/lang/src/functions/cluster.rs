@@ -22,7 +22,7 @@ pub(crate) static CLUSTER: Function = Function {
     call: |call| {
         let name = call.field("name", |arg| arg.name());
         let lease = call.field("lease", lease);
-        call.session.declarations.borrow_mut().name_cluster(call, name, lease);
+        call.session.declarations.borrow_mut().set_cluster(call, name, lease);
         Outcome::Nothing
     },
 };

@@ -109,7 +109,7 @@ fn condition(label: &str, arg: &Arg<'_, '_>) -> Option<(String, Condition)> {
     if arg.is_list() {
         return arg.items(|item| item.text()).map(|values| (label.to_owned(), Condition::one_of(values)));
     }
-    if let Some(help) = arg.with_quotes() {
+    if let Some(help) = arg.add_quotes_hint() {
         return arg.mismatch("a string, a list of strings or a condition", Some(help));
     }
     let expected = "a string, a list of strings, exists(), absent(), not_in(), at_least(), at_most() or between()";

@@ -70,7 +70,7 @@ pub(crate) static JOB: Function = Function {
     call: |call| {
         let name = call.field("name", |arg| arg.name());
         if call.given("run").is_none_or(|run| run.is_none()) {
-            if call.is_given_besides(&["name", "run"]) {
+            if call.has_args_other_than(&["name", "run"]) {
                 let message = "job() needs \"run\"";
                 let report = Report::new(Location::callee(&call.site), message).label("\"run\" is missing");
                 call.session.report(report.help("add run = exec([\"program\", \"argument\"])".to_owned()));

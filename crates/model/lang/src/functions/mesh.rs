@@ -142,13 +142,13 @@ pub(crate) struct UnresolvedRule {
 /// Attaches each rule to its service, and makes the proxy eligible for every node.
 pub(crate) fn complete_mesh(session: &Session<'_>) {
     /// The maximum number of rules with unqualified service names, each of which scans all services.
-    const SEARCHES: usize = 2_000;
+    const MAX_SEARCHES: usize = 2_000;
     let declarations = &mut *session.declarations.borrow_mut();
     let mut searches = 0;
     for UnresolvedRule { service, place, rule, origin } in std::mem::take(&mut declarations.rules) {
         searches += usize::from(!declarations.spec.services.contains_key(&service));
-        if searches > SEARCHES {
-            let report = Report::new(place, format!("more than {SEARCHES} rules name a service without its namespace"));
+        if searches > MAX_SEARCHES {
+            let report = Report::new(place, format!("more than {MAX_SEARCHES} rules name a service without its namespace"));
             return session.report(report.help("write it like \"shop/web\"".to_owned()));
         }
         let Some(full) = find_in_file(session, declarations, &service, &place) else { continue };

@@ -71,7 +71,7 @@ pub(super) fn read_file(call: &mut Call<'_, '_>) -> Option<FileText> {
         }) else {
             return None;
         };
-        session.note_file(&resolved);
+        session.record_file(&resolved);
         let text = session.loader.read(&resolved).and_then(|text| {
             check_text(&text, session.limits.source)?;
             Ok(text)

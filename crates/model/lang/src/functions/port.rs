@@ -35,10 +35,10 @@ pub(crate) static FIXED: Function = Function {
 };
 
 /// A constructor for a fixed port.
-type NewPort = fn(u16) -> Port;
+type PortConstructor = fn(u16) -> Port;
 
 /// The protocols that a port can be limited to.
-const PROTOCOLS: [(&str, NewPort); 2] = [("tcp", Port::Tcp), ("udp", Port::Udp)];
+const PROTOCOLS: [(&str, PortConstructor); 2] = [("tcp", Port::Tcp), ("udp", Port::Udp)];
 
 fn number(arg: &Arg<'_, '_>) -> Option<u16> {
     arg.integer(1, i64::from(u16::MAX))

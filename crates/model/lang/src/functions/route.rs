@@ -190,7 +190,7 @@ fn stream_port(arg: &Arg<'_, '_>) -> Option<Option<(Name, Port)>> {
 
 fn stream(call: &mut Call<'_, '_>, to: RouteAction, clients: IpRules) -> Option<StreamRoute> {
     match to {
-        RouteAction::Forward(to) if !call.is_given_besides(&["pattern", "to", "allow", "deny"]) => {
+        RouteAction::Forward(to) if !call.has_args_other_than(&["pattern", "to", "allow", "deny"]) => {
             Some(StreamRoute { to, clients })
         }
         _ => {

@@ -111,7 +111,7 @@ pub(super) fn command(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
     if arg.value().unpack_str().is_some()
         && let Some(words) = words(arg.value())
     {
-        let help = format!("write {}; commands are not run through a shell", bracketed(&words));
+        let help = format!("write {}; commands are not run through a shell", format_list(&words));
         return arg.reject("a command is a list: the program and its arguments", help);
     }
     arg.items(|item| item.text())
@@ -128,10 +128,10 @@ pub(super) fn words(value: Value<'_>) -> Option<Vec<String>> {
 }
 
 /// Formats `words` as a list.
-pub(super) fn bracketed(words: &[String]) -> String {
-    const SHOWN: usize = 6;
-    let mut quoted: Vec<String> = words.iter().take(SHOWN).map(|word| format!("{word:?}")).collect();
-    if words.len() > SHOWN {
+pub(super) fn format_list(words: &[String]) -> String {
+    const MAX_SHOWN: usize = 6;
+    let mut quoted: Vec<String> = words.iter().take(MAX_SHOWN).map(|word| format!("{word:?}")).collect();
+    if words.len() > MAX_SHOWN {
         quoted.push("…".into());
     }
     format!("[{}]", quoted.join(", "))

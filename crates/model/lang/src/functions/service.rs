@@ -128,7 +128,7 @@ pub(crate) static SERVICE: Function = Function {
         let name = call.field("name", |arg| arg.name());
         let (unit, named) = unit(call);
         let daemon = call.field_or("daemon", false, |arg| arg.flag());
-        let update = update_of(call, &unit);
+        let update = update_strategy(call, &unit);
         let (replicas, autoscale) = replicas(call, daemon);
         let service = Service {
             autoscale,
@@ -167,7 +167,7 @@ fn replicas(call: &mut Call<'_, '_>, daemon: bool) -> (u32, Option<Autoscale>) {
 }
 
 /// Reads the update strategy of a service. A deadline that is not declared follows from the times that `unit` needs.
-fn update_of(call: &mut Call<'_, '_>, unit: &Unit) -> Update {
+fn update_strategy(call: &mut Call<'_, '_>, unit: &Unit) -> Update {
     let (update, has_deadline) =
         call.field_or("update", (Update { prefer_surge: true, ..Update::default() }, false), update);
     if !has_deadline {

@@ -174,7 +174,7 @@ pub(crate) static TSN: Function = Function {
 fn declare<'v>(call: &Call<'_, 'v>, add: impl FnOnce(&mut Network) -> Option<Part>) -> Outcome<'v> {
     let mut declarations = call.session.declarations.borrow_mut();
     let part = declarations.count(call).then(|| add(&mut declarations.infrastructure.all.network)).flatten();
-    declarations.infrastructure.note_network(part, call);
+    declarations.infrastructure.record_network(part, call);
     Outcome::Nothing
 }
 

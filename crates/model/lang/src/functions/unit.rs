@@ -13,7 +13,7 @@ use super::port::port;
 use super::process::process;
 use super::resource::resources;
 use super::restart::restart;
-use super::run::{bracketed, words};
+use super::run::{format_list, words};
 use super::secret::{SecretEntries, secret_entries};
 use super::volume::{Volumes, volumes};
 use crate::arg::Arg;
@@ -141,7 +141,7 @@ fn size(call: &mut Call<'_, '_>, default_memory: Bytes) -> (Cpu, Bytes, Option<A
 fn run(arg: &Arg<'_, '_>) -> Option<Run> {
     if let Some(words) = words(arg.value()) {
         let message = "\"run\" must be a call to exec(), nix(), nixos(), container() or microvm()";
-        return arg.reject(message, format!("write exec({})", bracketed(&words)));
+        return arg.reject(message, format!("write exec({})", format_list(&words)));
     }
     arg.component("a call to exec(), nix(), nixos(), container() or microvm()", |component| match component {
         Component::Run(run) => Some(run),

@@ -86,7 +86,7 @@ pub(crate) static CANARY: Function = Function {
         let count = call.field("count", |arg| arg.integer(1, i64::from(u32::MAX)));
         let percent = call.field("percent", |arg| arg.integer(1, 100));
         if count.is_some() && percent.is_some() {
-            report_both(call, "percent", "count and percent are mutually exclusive");
+            report_conflict(call, "percent", "count and percent are mutually exclusive");
         }
         let share = percent.map(Share::Percent).or(count.map(Share::Count)).unwrap_or(Share::Count(1));
         let wait = wait(call, DEFAULT_BAKE_TIME);
@@ -166,13 +166,13 @@ fn wait(call: &mut Call<'_, '_>, default: Millis) -> Wait {
     let hold = call.field("bake_time", |arg| arg.millis());
     let manual_promotion = call.field_or("manual_promotion", false, |arg| arg.flag());
     if manual_promotion && hold.is_some() {
-        report_both(call, "bake_time", "bake_time and manual_promotion are mutually exclusive");
+        report_conflict(call, "bake_time", "bake_time and manual_promotion are mutually exclusive");
     }
     if manual_promotion { Wait::Promotion } else { Wait::Hold(hold.unwrap_or(default)) }
 }
 
 /// Reports two arguments that exclude each other.
-fn report_both(call: &mut Call<'_, '_>, name: &'static str, message: &str) {
+fn report_conflict(call: &mut Call<'_, '_>, name: &'static str, message: &str) {
     call.session.report(Report::new(call.location(call.step(name)), message).help("remove one of the two".to_owned()));
     call.broken.push(name);
 }

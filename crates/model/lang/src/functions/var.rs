@@ -27,7 +27,7 @@ fn var<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
     let default = call.given("default");
     call.session.read_vars.borrow_mut().insert(name.clone());
     let location = call.location(Step::Parameter { name: "name", position: 0 });
-    let given = call.session.vars.get(&name).map(String::as_str).or_else(|| of_team(call.session.team?, &name));
+    let given = call.session.vars.get(&name).map(String::as_str).or_else(|| team_variable(call.session.team?, &name));
     match (given, default) {
         (Some(text), default) => match parse(text, default) {
             Ok(outcome) => outcome,
@@ -51,7 +51,7 @@ fn var<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
 }
 
 /// Returns the value of a variable that is predefined in team stacks.
-fn of_team<'a>(team: &'a TeamContext, name: &str) -> Option<&'a str> {
+fn team_variable<'a>(team: &'a TeamContext, name: &str) -> Option<&'a str> {
     match name {
         "environment" => Some(team.stack.branch.as_ref().map_or("production", Name::as_str)),
         "namespace" => Some(team.namespace.as_str()),

@@ -7,7 +7,7 @@ use crate::{Job, Name, Service, ServiceName, Spec};
 /// The error for two services or jobs that would have the same name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("duplicate service or job name {0}")]
-pub struct SameName(pub ServiceName);
+pub struct DuplicateName(pub ServiceName);
 
 impl Spec {
     /// Names each service and job with its namespace. A spec in JSON may give the namespace only in the field `namespace`,
@@ -15,7 +15,7 @@ impl Spec {
     ///
     /// # Errors
     /// One is declared in both forms. The spec is then unchanged.
-    pub fn qualify_names(&mut self) -> Result<(), SameName> {
+    pub fn qualify_names(&mut self) -> Result<(), DuplicateName> {
         let new = |name: &ServiceName, namespace: Option<&Name>| match name.namespace() {
             Some(_) => name.clone(),
             None => name.in_namespace(namespace),
@@ -36,7 +36,7 @@ impl Spec {
 fn renamed<T: Clone>(
     declared: &BTreeMap<ServiceName, T>,
     new: impl Fn(&ServiceName, &T) -> ServiceName,
-) -> Result<Option<BTreeMap<ServiceName, T>>, SameName> {
+) -> Result<Option<BTreeMap<ServiceName, T>>, DuplicateName> {
     if declared.iter().all(|(name, declaration)| new(name, declaration) == *name) {
         return Ok(None);
     }
@@ -44,7 +44,7 @@ fn renamed<T: Clone>(
     for (name, declaration) in declared {
         let name = new(name, declaration);
         if renamed.insert(name.clone(), declaration.clone()).is_some() {
-            return Err(SameName(name));
+            return Err(DuplicateName(name));
         }
     }
     Ok(Some(renamed))
@@ -76,6 +76,6 @@ mod tests {
         declared.qualify_names().unwrap();
         assert_eq!(declared, spec(&[("db", None), ("shop/web", Some("shop"))]));
         let mut twice = spec(&[("shop/web", Some("shop")), ("web", Some("shop"))]);
-        assert_eq!(twice.qualify_names(), Err(SameName("shop/web".parse().unwrap())));
+        assert_eq!(twice.qualify_names(), Err(DuplicateName("shop/web".parse().unwrap())));
     }
 }

@@ -57,7 +57,7 @@ impl Objective {
 
     /// Returns the error budget as a fraction from 0 to 1.
     pub fn budget(&self) -> f64 {
-        f64::from(Percent::WHOLE - self.objective.0) / f64::from(Percent::WHOLE)
+        f64::from(Percent::SCALE - self.objective.0) / f64::from(Percent::SCALE)
     }
 }
 
@@ -70,11 +70,11 @@ impl Objective {
 pub struct Percent(u32);
 
 impl Percent {
-    const WHOLE: u32 = 1_000_000;
+    const SCALE: u32 = 1_000_000;
 
     /// Returns the percentage as a fraction from 0 to 1.
     pub fn fraction(self) -> f64 {
-        f64::from(self.0) / f64::from(Self::WHOLE)
+        f64::from(self.0) / f64::from(Self::SCALE)
     }
 }
 
@@ -88,7 +88,7 @@ impl TryFrom<f64> for Percent {
 
     fn try_from(percent: f64) -> Result<Self, InvalidPercent> {
         let parts = (percent * 10_000.0).round();
-        match (1.0..f64::from(Self::WHOLE)).contains(&parts) {
+        match (1.0..f64::from(Self::SCALE)).contains(&parts) {
             true => Ok(Self(parts as u32)),
             false => Err(InvalidPercent(percent)),
         }

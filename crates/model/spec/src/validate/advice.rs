@@ -41,11 +41,11 @@ impl Check<'_> {
 
 /// Lists the first few words.
 fn list<'a>(words: impl Iterator<Item = &'a str>) -> String {
-    const SHOWN: usize = 8;
+    const MAX_SHOWN: usize = 8;
     const MAX_WORD_LEN: usize = 100;
     let mut words: Vec<&str> = words.collect();
-    let more = words.len().saturating_sub(SHOWN);
-    words.truncate(SHOWN);
+    let more = words.len().saturating_sub(MAX_SHOWN);
+    words.truncate(MAX_SHOWN);
     let shown = words.iter().map(|word| &word[..word.floor_char_boundary(MAX_WORD_LEN)]).collect::<Vec<_>>().join(", ");
     if more > 0 { format!("{shown} and {more} more") } else { shown }
 }

@@ -40,7 +40,7 @@ impl Check<'_> {
         self.bounds(&cpu, auto.cpu, unit.cpu);
         self.bounds(&memory, auto.memory, unit.memory);
         if let Some(bounds) = auto.memory.filter(|bounds| bounds.min < unit.memory) {
-            self.tiny_memory(&memory, bounds.min, "too little to run a process");
+            self.check_min_memory(&memory, bounds.min, "too little to run a process");
         }
         if unit.run.is_proxy() {
             self.report(path, "proxies cannot be autoscaled vertically");

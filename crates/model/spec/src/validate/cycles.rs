@@ -42,9 +42,9 @@ pub(super) fn cycles<T: Ord + Copy>(starts: impl IntoIterator<Item = T>, follow:
 
 /// Formats the members of a cycle as a path that returns to its start. Long paths are shortened.
 pub(super) fn format_cycle<'a>(cycle: impl ExactSizeIterator<Item = &'a str> + Clone) -> String {
-    const SHOWN: usize = 8;
-    let mut path: Vec<&str> = cycle.clone().take(SHOWN).collect();
-    if cycle.len() > SHOWN {
+    const MAX_SHOWN: usize = 8;
+    let mut path: Vec<&str> = cycle.clone().take(MAX_SHOWN).collect();
+    if cycle.len() > MAX_SHOWN {
         path.push("…");
     }
     path.extend(cycle.clone().next());

@@ -71,7 +71,7 @@ impl<'a> Check<'a> {
     }
 
     /// Returns advice on how a replica can get `variable`, if it would describe a service.
-    pub(super) fn variable_advice(&self, variable: &str, unit: &Unit) -> Option<String> {
+    pub(super) fn variable_hint(&self, variable: &str, unit: &Unit) -> Option<String> {
         if self.problems.is_full() {
             return None;
         }

@@ -98,7 +98,7 @@ impl<'a> Check<'a> {
                     return;
                 }
                 let known = unit.env.keys().chain(discovery).map(String::as_str);
-                let help = self.variable_advice(variable, unit).or_else(|| self.suggestion(variable, known));
+                let help = self.variable_hint(variable, unit).or_else(|| self.suggestion(variable, known));
                 (format!("the service has no variable {variable:?}"), help)
             }
             Reference::Endpoints { service, port } => match self.services.find(service, self.namespace) {

@@ -55,7 +55,7 @@ impl Check<'_> {
         if machine.memory == Bytes::default() {
             self.report(format!("{path}.memory"), "a node's memory must be greater than 0");
         }
-        self.tiny_memory(&format!("{path}.memory"), machine.memory, "too little for any replica");
+        self.check_min_memory(&format!("{path}.memory"), machine.memory, "too little for any replica");
         self.amounts(&format!("{path}.resources"), &machine.resources);
         self.reserve(path, machine);
         for taint in &machine.taints {

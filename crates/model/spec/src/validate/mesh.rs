@@ -16,13 +16,13 @@ impl Check<'_> {
         // Teams have namespaces that the fleet does not declare, so only a near miss is taken for an error.
         for namespace in mesh.namespaces.iter().filter(|namespace| !spec.namespaces.contains_key(*namespace)) {
             let declared = spec.namespaces.iter().filter(|(_, quota)| quota.team.is_none());
-            if let Some(help) = self.near_miss(namespace.as_str(), declared.map(|(name, _)| name.as_str())) {
+            if let Some(help) = self.typo_hint(namespace.as_str(), declared.map(|(name, _)| name.as_str())) {
                 self.report("services.mesh.namespaces", format!("unknown namespace {namespace}")).help = Some(help);
             }
         }
         for name in mesh.exclude.iter().filter(|name| name.namespace().is_none() && !spec.services.contains_key(*name))
         {
-            let help = self.near_miss(name.as_str(), spec.services.keys().map(ServiceName::as_str));
+            let help = self.typo_hint(name.as_str(), spec.services.keys().map(ServiceName::as_str));
             self.report("services.mesh.exclude", format!("unknown service {name}")).help =
                 help.or_else(|| Some("qualify namespaced services, like \"shop/web\"".into()));
         }
@@ -37,7 +37,7 @@ impl Check<'_> {
         if spec.mesh_member(name).is_some() {
             for (port, _) in service.unit.ports.iter().filter(|(_, port)| matches!(port, Port::Udp(_))) {
                 self.report(format!("{path}.ports.{port}"), "the mesh does not support UDP").help =
-                    Some(how_to_exclude(name));
+                    Some(exclude_hint(name));
             }
         } else if !service.allow.is_empty() && spec.node_count() > 0 && !spec.declared_by.contains_key(name) {
             // The rules of a team must not keep the fleet from removing the mesh.
@@ -114,7 +114,7 @@ impl Check<'_> {
                 let near = known().filter(|known| {
                     is_own(known) && (caller.namespace().is_none() || known.namespace() == caller.namespace())
                 });
-                self.near_miss(caller.as_str(), near.map(ServiceName::as_str))
+                self.typo_hint(caller.as_str(), near.map(ServiceName::as_str))
             }
         };
         let has_teams = spec.declared_by.keys().any(|name| !is_own(name) && name.namespace() == caller.namespace());
@@ -124,7 +124,7 @@ impl Check<'_> {
     }
 
     /// Returns the advice for a name that is nearly one of `candidates`.
-    fn near_miss<'w>(&self, word: &str, candidates: impl Iterator<Item = &'w str>) -> Option<String> {
+    fn typo_hint<'w>(&self, word: &str, candidates: impl Iterator<Item = &'w str>) -> Option<String> {
         let near = (!self.problems.is_full()).then(|| nearest(word, candidates))??;
         Some(format!("did you mean {near:?}?"))
     }
@@ -146,6 +146,6 @@ impl Check<'_> {
     }
 }
 
-pub(super) fn how_to_exclude(service: &ServiceName) -> String {
+pub(super) fn exclude_hint(service: &ServiceName) -> String {
     format!("exclude it: mesh(exclude = [\"{service}\"])")
 }

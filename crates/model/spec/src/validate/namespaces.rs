@@ -49,7 +49,7 @@ fn insufficient_quota(quota: &Quota, service: &Service) -> Vec<(String, String)>
     if let Some(all) = quota.memory.filter(|all| unit.memory > *all) {
         found.push((format!("{all} of memory"), unit.memory.to_string()));
     }
-    let needs = needs_of(service);
+    let needs = resource_requests(service);
     for (resource, all) in &quota.resources {
         if let Some(needed) = needs.get(resource.as_str()).filter(|needed| **needed > u128::from(all.get())) {
             let needed = u64::try_from(*needed).unwrap_or(u64::MAX);
@@ -60,7 +60,7 @@ fn insufficient_quota(quota: &Quota, service: &Service) -> Vec<(String, String)>
 }
 
 /// Returns a replica's needs of extended resources. Its volumes count as `disk`.
-fn needs_of(service: &Service) -> BTreeMap<&str, u128> {
+fn resource_requests(service: &Service) -> BTreeMap<&str, u128> {
     let unit = &service.unit;
     let mut needs: BTreeMap<&str, u128> =
         unit.resources.iter().map(|(resource, amount)| (resource.as_str(), u128::from(amount.get()))).collect();

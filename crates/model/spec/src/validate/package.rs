@@ -2,16 +2,16 @@ use super::Check;
 use crate::Package;
 
 /// The maximum number of exclude patterns, and their maximum length in bytes.
-const PATTERNS: usize = 100;
-const PATTERN_LEN: usize = 1_000;
+const MAX_PATTERNS: usize = 100;
+const MAX_PATTERN_LEN: usize = 1_000;
 
 impl Check<'_> {
     pub(super) fn package(&mut self, at: &str, package: &Package) {
         match package {
             Package::Directory { path, exclude } => {
                 self.project_path(at, path);
-                if exclude.len() > PATTERNS || exclude.iter().any(|pattern| pattern.len() > PATTERN_LEN) {
-                    let message = format!("exclude is limited to {PATTERNS} patterns of {PATTERN_LEN} bytes each");
+                if exclude.len() > MAX_PATTERNS || exclude.iter().any(|pattern| pattern.len() > MAX_PATTERN_LEN) {
+                    let message = format!("exclude is limited to {MAX_PATTERNS} patterns of {MAX_PATTERN_LEN} bytes each");
                     self.report(at, message);
                 }
             }

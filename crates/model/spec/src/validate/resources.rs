@@ -5,7 +5,7 @@ use super::syntax::{LABEL_HELP, is_label};
 use crate::{Amount, Bytes};
 
 /// The resources that every node has, which are declared in fields of their own.
-const COMMON: [&str; 2] = ["cpu", "memory"];
+const BUILTIN_RESOURCES: [&str; 2] = ["cpu", "memory"];
 /// A resource that every node has, but that is not declared as an amount.
 const PORTS: &str = "ports";
 
@@ -15,7 +15,7 @@ const MIN_MEMORY: Bytes = Bytes::new(1 << 20);
 impl Check<'_> {
     /// Reports an amount of memory that is too small for anything. Numbers without a unit are bytes, but in other tools
     /// they are megabytes.
-    pub(super) fn tiny_memory(&mut self, at: &str, memory: Bytes, reason: &str) {
+    pub(super) fn check_min_memory(&mut self, at: &str, memory: Bytes, reason: &str) {
         if memory == Bytes::default() || memory >= MIN_MEMORY {
             return;
         }
@@ -30,7 +30,7 @@ impl Check<'_> {
     /// Checks the names and amounts of extended resources, both of nodes and of services.
     pub(super) fn amounts(&mut self, path: &str, amounts: &BTreeMap<String, Amount>) {
         for (resource, amount) in amounts {
-            if COMMON.contains(&resource.as_str()) {
+            if BUILTIN_RESOURCES.contains(&resource.as_str()) {
                 let message = format!("{resource:?} is not an extended resource");
                 self.report(path, message).help = Some(format!("set it directly: {resource} = …"));
             } else if resource == PORTS {
@@ -61,7 +61,7 @@ impl Check<'_> {
 
     /// Checks the name of a resource that nodes have. It may also be `cpu` or `memory`.
     pub(super) fn resource(&mut self, path: &str, resource: &str) {
-        let known = COMMON.into_iter().chain(self.declared.resources.keys().copied());
+        let known = BUILTIN_RESOURCES.into_iter().chain(self.declared.resources.keys().copied());
         if self.declared.any && !known.clone().any(|known| known == resource) {
             let help = self.unknown_help(resource, "resources", known);
             self.report(path, format!("no node has the resource {resource:?}")).help = help;
@@ -90,7 +90,7 @@ impl Check<'_> {
 
 /// True if this can be the name of a resource besides CPU and memory.
 pub(super) fn is_resource(name: &str) -> bool {
-    is_label(name) && !COMMON.contains(&name) && name != PORTS
+    is_label(name) && !BUILTIN_RESOURCES.contains(&name) && name != PORTS
 }
 
 /// Formats an amount as a number of bytes, which is how a number without a unit is read.

@@ -60,7 +60,7 @@ impl Check<'_> {
         match references(text) {
             Ok(names) => {
                 for name in names.into_iter().filter(|name| !known.contains(*name)) {
-                    let help = self.reference_advice(name, known, unit);
+                    let help = self.reference_hint(name, known, unit);
                     self.report(at, InvalidReference::Unknown(name.into()).to_string()).help = help;
                 }
             }
@@ -71,11 +71,11 @@ impl Check<'_> {
     }
 
     /// Returns advice on a reference to the unknown variable `name`.
-    fn reference_advice(&self, name: &str, known: &BTreeSet<String>, unit: &Unit) -> Option<String> {
+    fn reference_hint(&self, name: &str, known: &BTreeSet<String>, unit: &Unit) -> Option<String> {
         if self.problems.is_full() {
             return None;
         }
-        if let Some(advice) = self.variable_advice(name, unit) {
+        if let Some(advice) = self.variable_hint(name, unit) {
             return Some(advice);
         }
         Some(match nearest(name, known.iter().map(String::as_str)) {

@@ -14,8 +14,8 @@ const MAX_MOUNTS: usize = 64;
 /// The maximum number of volumes and mounted packages of a virtual machine. Each is a disk, and each disk takes one of a few interrupts.
 const MAX_DISKS: usize = 12;
 /// The minimum memory for a container to start, and for a VM to boot.
-const CONTAINER_MEMORY: Bytes = Bytes::new(16 << 20);
-const VM_MEMORY: Bytes = Bytes::new(64 << 20);
+const MIN_CONTAINER_MEMORY: Bytes = Bytes::new(16 << 20);
+const MIN_VM_MEMORY: Bytes = Bytes::new(64 << 20);
 /// The longest addition to a kernel's command line, in bytes. The whole line has at most 2,048.
 const MAX_CMDLINE_LEN: usize = 1_500;
 
@@ -41,8 +41,8 @@ impl Check<'_> {
         self.container_mounts(&at, unit, container);
         match &container.vm {
             Some(vm) => self.container_in_vm(path, unit, container, vm),
-            None if min_memory(unit) < CONTAINER_MEMORY => {
-                self.report(format!("{path}.memory"), format!("a container needs at least {CONTAINER_MEMORY}"));
+            None if min_memory(unit) < MIN_CONTAINER_MEMORY => {
+                self.report(format!("{path}.memory"), format!("a container needs at least {MIN_CONTAINER_MEMORY}"));
             }
             None => {}
         }
@@ -214,8 +214,8 @@ impl Check<'_> {
             self.report(format!("{path}.user"), message).help =
                 Some("remove it, and set the user in the guest's modules or in container()".into());
         }
-        if min_memory(unit) < VM_MEMORY {
-            self.report(format!("{path}.memory"), format!("a VM needs at least {VM_MEMORY} to boot"));
+        if min_memory(unit) < MIN_VM_MEMORY {
+            self.report(format!("{path}.memory"), format!("a VM needs at least {MIN_VM_MEMORY} to boot"));
         }
         if vm.vcpus.is_some_and(|vcpus| !(1..=VmSettings::MAX_VCPUS).contains(&vcpus)) {
             self.report(&at, format!("a VM must have from 1 to {} vcpus", VmSettings::MAX_VCPUS));

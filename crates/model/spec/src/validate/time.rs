@@ -4,8 +4,8 @@ use super::Check;
 use crate::{Condition, Gps, Host, Millis, Nanos, Ptp, Pulse, TimeSync, clock_grade};
 
 /// The path prefixes of serial devices. Opening other devices can have side effects, such as arming a watchdog.
-const SERIAL_LINES: [&str; 4] = ["/dev/tty", "/dev/serial/", "/dev/gps", "/dev/pts/"];
-const BAUDS: [u32; 8] = [4_800, 9_600, 19_200, 38_400, 57_600, 115_200, 230_400, 460_800];
+const SERIAL_DEVICE_PREFIXES: [&str; 4] = ["/dev/tty", "/dev/serial/", "/dev/gps", "/dev/pts/"];
+const BAUD_RATES: [u32; 8] = [4_800, 9_600, 19_200, 38_400, 57_600, 115_200, 230_400, 460_800];
 const MAX_SERVERS: usize = 12;
 
 fn is_device(path: &str, beginnings: &[&str]) -> bool {
@@ -55,12 +55,12 @@ impl Check<'_> {
 
     fn gps(&mut self, at: &str, gps: &Gps) {
         let device = &gps.receiver.device;
-        if !is_device(device, &SERIAL_LINES) {
+        if !is_device(device, &SERIAL_DEVICE_PREFIXES) {
             self.report(at, format!("{device:?} is not a serial device")).help =
                 Some("use one like \"/dev/ttyACM0\", or its symlink in /dev/serial/by-id".into());
         }
-        if !BAUDS.contains(&gps.receiver.baud) {
-            self.report(at, format!("baud must be one of {BAUDS:?}"));
+        if !BAUD_RATES.contains(&gps.receiver.baud) {
+            self.report(at, format!("baud must be one of {BAUD_RATES:?}"));
         }
         match &gps.pps {
             Some(Pulse::Device(path)) if !is_device(path, &["/dev/pps"]) || path.contains(':') => {

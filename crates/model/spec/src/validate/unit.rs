@@ -39,7 +39,7 @@ impl<'a> Check<'a> {
         if unit.memory == Bytes::default() {
             self.report(format!("{path}.memory"), "memory must be greater than 0");
         } else {
-            self.tiny_memory(&format!("{path}.memory"), unit.memory, "too little to run a process");
+            self.check_min_memory(&format!("{path}.memory"), unit.memory, "too little to run a process");
         }
         self.needs(&format!("{path}.resources"), &unit.resources);
         self.volumes(path, unit);

@@ -13,7 +13,7 @@ impl Check<'_> {
         }
         self.rollout_timing(&at, update);
         if update.may_surge() {
-            self.more_replicas(&at, service);
+            self.check_surge(&at, service);
         }
     }
 
@@ -38,7 +38,7 @@ impl Check<'_> {
     }
 
     /// Reports a surge strategy on a service that cannot surge.
-    fn more_replicas(&mut self, at: &str, service: &Service) {
+    fn check_surge(&mut self, at: &str, service: &Service) {
         let update = &service.update;
         let (what, instead) = match update.kind {
             Strategy::BlueGreen { .. } => ("blue/green", "use rolling() or canary()"),

@@ -81,8 +81,8 @@ impl Update {
     /// ready.
     pub fn deadline_for(&self, unit: &Unit) -> Millis {
         /// The margin for everything else, such as downloads and the default `first_healthy_for`.
-        const SPARE: Millis = Millis::new(15_000);
-        (unit.drain + unit.stop_grace + unit.startup_grace() + self.healthy_for + SPARE).max(Self::default().deadline)
+        const MARGIN: Millis = Millis::new(15_000);
+        (unit.drain + unit.stop_grace + unit.startup_grace() + self.healthy_for + MARGIN).max(Self::default().deadline)
     }
 
     /// Returns the default policy, except that every new replica must be healthy for `healthy_for`, within `deadline`.

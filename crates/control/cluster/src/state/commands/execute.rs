@@ -83,7 +83,7 @@ impl State {
         match command {
             // The fleet's spec comes without the stacks of teams, which it leaves alone.
             Command::Apply { spec, .. } if !author.namespaces.is_empty() => {
-                self.with_part(None, Spec::clone(spec)).map_or(Ok(()), |whole| self.check_namespaces(&whole, author))
+                self.with_stack(None, Spec::clone(spec)).map_or(Ok(()), |whole| self.check_namespaces(&whole, author))
             }
             Command::Declare { stack, .. } => self.check_team(Some(stack.name.team()), author),
             Command::Repository { name, .. } => self.check_team(Some(&name.team), author),

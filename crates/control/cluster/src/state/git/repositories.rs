@@ -102,7 +102,7 @@ impl State {
         }
         let nothing = Arc::new(Spec::empty(self.spec.as_ref()?.cluster.clone()));
         let spec = before.map_or(nothing, |before| Arc::clone(&before.spec));
-        let whole = self.with_part(Some(&stack), Spec::clone(&spec)).ok()?;
+        let whole = self.with_stack(Some(&stack), Spec::clone(&spec)).ok()?;
         let (commit, variables) =
             before.map(|before| (before.commit.clone(), before.variables.clone())).unwrap_or_default();
         let stack = Stack { name: stack, commit, variables, withdraws: true };

@@ -42,7 +42,7 @@ impl NodeConditions {
 
     /// Returns the machine's condition of this kind.
     pub fn find(&self, machine: &Identity, kind: &NodeConditionKind) -> Option<&NodeCondition> {
-        self.of(machine).find(|node_condition| node_condition.kind.is_like(kind))
+        self.of(machine).find(|node_condition| node_condition.kind.is_same_kind(kind))
     }
 
     /// Returns true if the disk of the node is nearly full, so that it takes no new replicas.
@@ -68,7 +68,7 @@ impl State {
     ) -> Effect {
         let NodeConditions(all) = &mut self.node_conditions;
         let same =
-            |one: &NodeCondition| one.machine == node_condition.machine && one.kind.is_like(&node_condition.kind);
+            |one: &NodeCondition| one.machine == node_condition.machine && one.kind.is_same_kind(&node_condition.kind);
         let event = match (all.iter().position(same), step) {
             (None, NodeConditionStep::Begin) => {
                 let place = all.partition_point(|one| one.machine <= node_condition.machine);

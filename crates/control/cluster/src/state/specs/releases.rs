@@ -82,11 +82,11 @@ impl State {
     ///
     /// # Errors
     /// The part is a team's, and the fleet has not been declared yet.
-    pub fn with_part(&self, part: Option<&StackName>, new: Spec) -> Result<Spec, SpecRejection> {
+    pub fn with_stack(&self, part: Option<&StackName>, new: Spec) -> Result<Spec, SpecRejection> {
         match (&self.spec, part) {
             (None, Some(_)) => Err(SpecRejection::NoFleet),
             (Some(spec), _) if part.is_some() || !spec.declared_by.is_empty() => {
-                Ok(Arc::unwrap_or_clone(self.scales.taken_out(spec)).with_part(part, new))
+                Ok(Arc::unwrap_or_clone(self.scales.taken_out(spec)).with_stack(part, new))
             }
             _ => Ok(new),
         }
@@ -99,10 +99,10 @@ impl State {
     ) -> Result<(Command, Option<NewRelease>), SpecRejection> {
         Ok(match command {
             Command::Apply { at, spec, expect } => {
-                (Command::Apply { at, spec: Box::new(self.with_part(None, *spec)?), expect }, None)
+                (Command::Apply { at, spec: Box::new(self.with_stack(None, *spec)?), expect }, None)
             }
             Command::Declare { at, stack, spec, expect } => {
-                let whole = Box::new(self.with_part(Some(&stack.name), Spec::clone(&spec))?);
+                let whole = Box::new(self.with_stack(Some(&stack.name), Spec::clone(&spec))?);
                 (Command::Apply { at, spec: whole, expect }, Some(NewRelease { stack, spec, at }))
             }
             other => (other, None),

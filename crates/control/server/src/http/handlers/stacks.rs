@@ -115,7 +115,7 @@ pub(crate) fn merged_spec(state: &Agreed, request: &ApplyRequest, author: Option
             "another stack already owns these; rename them, or move them here with `icefield apply --take-over`";
         return Err(ErrorBody { code: ErrorCode::Conflict, message: message.into(), details }.into());
     }
-    checked(state.with_part(request.part(), request.spec.clone()).map_err(Rejection::from)?, request.part())
+    checked(state.with_stack(request.part(), request.spec.clone()).map_err(Rejection::from)?, request.part())
 }
 
 /// Rejects a stack that belongs to another team, is in another team's namespace, or exceeds the stack limit.
