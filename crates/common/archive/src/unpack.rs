@@ -71,7 +71,7 @@ pub fn unpack(from: impl Read, destination: &Path, mut skipped: impl FnMut(&str)
     let mut done = Unpacked::default();
     while let Some(mut item) = entries.next().map_err(UnpackError::Read)? {
         let shown = String::from_utf8_lossy(&item.path).into_owned();
-        let Some(path) = tree.place(&item.path) else { return Err(UnpackError::Outside(shown)) };
+        let Some(path) = tree.resolve_path(&item.path) else { return Err(UnpackError::Outside(shown)) };
         let failed = |source| UnpackError::Write { path: shown.clone(), source };
         let (name, directories) = path.split_last().ok_or_else(|| UnpackError::Outside(shown.clone()))?;
         match item.content.header().entry_type() {
@@ -89,7 +89,7 @@ pub fn unpack(from: impl Read, destination: &Path, mut skipped: impl FnMut(&str)
             EntryType::Symlink if stays_inside(directories.len(), &item.link) => {
                 let directory = tree.enter(directories).map_err(failed)?;
                 let link = |temporary: &str| symlinkat(OsStr::from_bytes(&item.link), directory, temporary);
-                let ((), temporary) = with_new_name(link).map_err(failed)?;
+                let ((), temporary) = with_temp_name(link).map_err(failed)?;
                 rename_into_place(directory, &temporary, name).map_err(failed)?;
                 done.files += 1;
             }
@@ -151,7 +151,7 @@ impl Tree {
     }
 
     /// Returns an entry's destination path components; `None` if it would escape the destination.
-    fn place(&self, path: &[u8]) -> Option<Vec<Vec<u8>>> {
+    fn resolve_path(&self, path: &[u8]) -> Option<Vec<Vec<u8>>> {
         let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty() && *name != b".");
         let mut names: Vec<Vec<u8>> = names.map(<[u8]>::to_vec).collect();
         if path.starts_with(b"/") || names.iter().any(|name| name == b".." || name.contains(&0)) {
@@ -204,7 +204,7 @@ fn write_file<R: Read>(
 ) -> io::Result<Result<u64, UnpackError>> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let create = |temporary: &str| openat(directory, temporary, flags, Mode::from_raw_mode(0o600));
-    let (file, temporary) = with_new_name(create)?;
+    let (file, temporary) = with_temp_name(create)?;
     let attributes = Attributes::of(item);
     let size = item.content.header().entry_size()?;
     let mut file = File::from(file);
@@ -226,7 +226,7 @@ fn write_file<R: Read>(
 }
 
 /// Calls `create` with new names until one is unused.
-fn with_new_name<T>(create: impl Fn(&str) -> rustix::io::Result<T>) -> io::Result<(T, String)> {
+fn with_temp_name<T>(create: impl Fn(&str) -> rustix::io::Result<T>) -> io::Result<(T, String)> {
     let process = std::process::id();
     for attempt in 0..ATTEMPTS {
         let name = format!(".icefield-{process}-{attempt}");

@@ -12,11 +12,11 @@ pub struct HeartbeatBackoff {
     /// The lease of the last response.
     lease: Option<Duration>,
     /// True if heartbeats are as frequent as in a small fleet.
-    is_small: bool,
+    is_small_fleet: bool,
     /// The part of the lease that is left when a heartbeat is due.
     slack: Duration,
     /// The number of consecutive attempts that failed due to server overload.
-    busy: u32,
+    overload_count: u32,
 }
 
 impl HeartbeatBackoff {
@@ -35,13 +35,13 @@ impl HeartbeatBackoff {
     }
 
     /// Records a successful heartbeat.
-    pub fn answered(&mut self, reply: &HeartbeatReply) {
+    pub fn record_success(&mut self, reply: &HeartbeatReply) {
         let lease = reply.fence.map_or(reply.lease, |fence| fence.min(reply.lease));
         *self = Self {
             lease: Some(lease.duration()),
-            is_small: Self::is_frequent(reply.interval.duration()) || reply.fence.is_some(),
+            is_small_fleet: Self::is_frequent(reply.interval.duration()) || reply.fence.is_some(),
             slack: lease.duration().saturating_sub(reply.interval.duration()),
-            busy: 0,
+            overload_count: 0,
         };
     }
 
@@ -49,32 +49,32 @@ impl HeartbeatBackoff {
     /// In a large fleet it grows with each failure, because then the servers are more likely slow than gone.
     pub fn timeout(&self) -> Duration {
         let first = self.lease.map_or(Self::INITIAL_TIMEOUT, |lease| lease / 4);
-        (first * if self.is_small { 1 } else { self.busy + 1 })
+        (first * if self.is_small_fleet { 1 } else { self.overload_count + 1 })
             .clamp(Self::RESPONSE_TIMEOUT.0, Self::RESPONSE_TIMEOUT.1)
     }
 
     /// Returns true if the agent should fail over after the current attempt times out. If the lease allows it, each server gets two
     /// attempts: under overload all servers are slow, and new connections only add load.
     pub fn should_fail_over(&self) -> bool {
-        self.slack < Self::RESPONSE_TIMEOUT.1 * 5 / 2 || self.busy % 2 == 1
+        self.slack < Self::RESPONSE_TIMEOUT.1 * 5 / 2 || self.overload_count % 2 == 1
     }
 
     /// Returns the time from the start of a failed attempt to the next one. `is_busy` is false if no server listens at all, because
     /// then attempts cost nothing.
     pub fn failed(&mut self, is_busy: bool) -> Duration {
-        self.busy = if is_busy { (self.busy + 1).min(16) } else { 0 };
+        self.overload_count = if is_busy { (self.overload_count + 1).min(16) } else { 0 };
         let longest = match self.lease {
-            Some(lease) if self.is_small => lease / 4,
+            Some(lease) if self.is_small_fleet => lease / 4,
             _ => Self::MAX_BACKOFF,
         };
         let first = Self::MIN_BACKOFF.max(self.lease.unwrap_or_default() / 8);
-        jitter((first * (1 << self.busy.saturating_sub(1))).min(longest))
+        jitter((first * (1 << self.overload_count.saturating_sub(1))).min(longest))
     }
 
     /// Returns a random delay for a new agent's first sample, given the heartbeat `interval`: zero in a small fleet, up to two minutes in
     /// the largest. After a power outage, this lets servers handle registrations first.
     pub fn sample_delay(interval: Duration) -> Duration {
-        up_to(interval.saturating_sub(Self::MIN_BACKOFF) * 4)
+        random_up_to(interval.saturating_sub(Self::MIN_BACKOFF) * 4)
     }
 
     /// Like [`Self::sample_delay`], for the first certificate and trust bundle report: up to ten minutes.
@@ -90,10 +90,10 @@ impl HeartbeatBackoff {
 
 /// Returns a random time between half of `time` and all of it.
 pub fn jitter(time: Duration) -> Duration {
-    time / 2 + up_to(time / 2)
+    time / 2 + random_up_to(time / 2)
 }
 
-fn up_to(time: Duration) -> Duration {
+fn random_up_to(time: Duration) -> Duration {
     time.mul_f64(RandomState::new().hash_one(0) as f64 / u64::MAX as f64)
 }
 
@@ -107,9 +107,9 @@ mod tests {
     use super::*;
 
     /// Returns the backoff after a response with these times, in milliseconds.
-    fn answered(interval: u64, lease: u64) -> HeartbeatBackoff {
+    fn record_success(interval: u64, lease: u64) -> HeartbeatBackoff {
         let mut backoff = HeartbeatBackoff::default();
-        backoff.answered(&HeartbeatReply {
+        backoff.record_success(&HeartbeatReply {
             generation: GenerationNumber::NONE,
             interval: Millis::new(interval),
             lease: Millis::new(lease),
@@ -146,7 +146,7 @@ mod tests {
             [(500, 2_000, 1), (10_000, 21_000, 1), (20_000, 41_000, 2), (30_000, 61_000, 2)]
         {
             for _ in 0..100 {
-                let (spent, made) = until_it_leaves(answered(interval, lease));
+                let (spent, made) = until_it_leaves(record_success(interval, lease));
                 assert!(spent < Duration::from_millis(lease - interval), "{spent:?} of {lease} ms");
                 assert_eq!(made, attempts);
             }

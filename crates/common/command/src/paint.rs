@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 use console::{Color, Style};
 
 /// The mark at the end of this process's colour codes: random parameters, which are removed before a terminal sees them.
-static MARK: LazyLock<String> = LazyLock::new(|| {
+static MARKER: LazyLock<String> = LazyLock::new(|| {
     let number = RandomState::new().hash_one(0);
     format!(";{:04};{:04};{:04}m", number % 10_000, number / 10_000 % 10_000, number / 100_000_000 % 10_000)
 });
@@ -28,7 +28,7 @@ pub struct Painted {
 
 /// Turns a value into text that can be coloured. Control characters in it are replaced with symbols.
 pub fn style(value: impl Display) -> Painted {
-    Painted { text: rewritten(&value.to_string(), own_code), style: Style::new() }
+    Painted { text: sanitize(&value.to_string(), own_code), style: Style::new() }
 }
 
 impl Painted {
@@ -96,22 +96,22 @@ impl Display for Painted {
 /// Marks the colour codes in `text` as this program's own. The text must come from a library that lets no control characters of
 /// others through.
 pub fn mark_colours(text: &str) -> String {
-    let marked = |code: &str| match code.strip_suffix(MARK.as_str()) {
+    let marked = |code: &str| match code.strip_suffix(MARKER.as_str()) {
         Some(_) => Some(code.to_owned()),
-        None => Some(format!("{}{}", code.strip_suffix('m')?, *MARK)),
+        None => Some(format!("{}{}", code.strip_suffix('m')?, *MARKER)),
     };
-    rewritten(text, marked)
+    sanitize(text, marked)
 }
 
 /// Returns text that is safe to show on a terminal: it keeps the colours of this program, newlines and tabs, and shows all other control
 /// characters as symbols.
 pub fn safe_for_terminal(text: &str) -> String {
-    rewritten(text, |code| Some(format!("{}m", code.strip_suffix(MARK.as_str())?)))
+    sanitize(text, |code| Some(format!("{}m", code.strip_suffix(MARKER.as_str())?)))
 }
 
 /// Returns a line of another program's output that is safe to show on a terminal. It keeps any colours.
 pub fn safe_program_line(line: &str) -> String {
-    let shown = rewritten(line, |code| Some(code.to_owned()));
+    let shown = sanitize(line, |code| Some(code.to_owned()));
     // Colours must not bleed into the next line.
     if shown.contains(ESCAPE) { shown + "\u{1b}[0m" } else { shown }
 }
@@ -122,12 +122,12 @@ pub fn one_line(text: String) -> String {
 }
 
 fn own_code(code: &str) -> Option<String> {
-    code.ends_with(MARK.as_str()).then(|| code.to_owned())
+    code.ends_with(MARKER.as_str()).then(|| code.to_owned())
 }
 
 /// Replaces the control characters in `text` with symbols, except for colour codes that `colour` accepts: it gets each code
 /// from the bracket on, and returns the code to write instead.
-fn rewritten(text: &str, colour: impl Fn(&str) -> Option<String>) -> String {
+fn sanitize(text: &str, colour: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find(controls_terminal) {
@@ -137,9 +137,9 @@ fn rewritten(text: &str, colour: impl Fn(&str) -> Option<String>) -> String {
         rest = &rest[found.len_utf8()..];
         let code = if found == ESCAPE { colour_code(rest) } else { None };
         match code.and_then(|code| Some((code, colour(code)?))) {
-            Some((code, rewritten)) => {
+            Some((code, sanitize)) => {
                 out.push(ESCAPE);
-                out.push_str(&rewritten);
+                out.push_str(&sanitize);
                 rest = &rest[code.len()..];
             }
             None => out.push(symbol(found)),

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::exchange::exchange;
-use crate::handshake::{Secured, Security, secure};
+use crate::handshake::{TlsConnection, Security, secure};
 use crate::handshake_limiter::HandshakeLimiter;
 use crate::limits::SlotLimits;
 use crate::pool::Pool;
@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const BACKLOG: i32 = 4_096;
 
 /// The data that all connections of a listener share.
-struct Listening<H> {
+struct ListenerState<H> {
     security: Security,
     limits: Limits,
     host: Arc<H>,
@@ -50,7 +50,7 @@ pub async fn serve<H: Host>(
     let (ending, shutdown) = watch::channel(false);
     let pool = Pool::new(SlotLimits::new(limits.connections, matches!(security, Security::Plain)));
     let listening =
-        Arc::new(Listening { security, limits, host, handshakes: HandshakeLimiter::new(), runtime: Handle::current() });
+        Arc::new(ListenerState { security, limits, host, handshakes: HandshakeLimiter::new(), runtime: Handle::current() });
     let mut connections = JoinSet::new();
     let mut end = std::pin::pin!(end);
     loop {
@@ -61,7 +61,7 @@ pub async fn serve<H: Host>(
                     let own = Arc::clone(&slot);
                     let shared = Arc::clone(&listening);
                     let shutdown = shutdown.clone();
-                    slot.serve_by(match listening.host.bulk_runtime(from.ip()) {
+                    slot.set_task(match listening.host.bulk_runtime(from.ip()) {
                         Some(runtime) => connections.spawn_on(bulk_connection(stream, from.ip(), own, shared, shutdown), runtime),
                         None => connections.spawn(connection(stream, from.ip(), own, shared, shutdown)),
                     });
@@ -86,7 +86,7 @@ async fn bulk_connection<H: Host>(
     stream: TcpStream,
     address: IpAddr,
     slot: Arc<ConnectionSlot>,
-    listening: Arc<Listening<H>>,
+    listening: Arc<ListenerState<H>>,
     shutdown: watch::Receiver<bool>,
 ) {
     if listening.handshakes.wait().await
@@ -101,13 +101,13 @@ async fn connection<H: Host>(
     stream: TcpStream,
     address: IpAddr,
     slot: Arc<ConnectionSlot>,
-    listening: Arc<Listening<H>>,
+    listening: Arc<ListenerState<H>>,
     mut shutdown: watch::Receiver<bool>,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "cannot set TCP_NODELAY");
     }
-    let Listening { security, limits, host, .. } = &*listening;
+    let ListenerState { security, limits, host, .. } = &*listening;
     let until = Instant::now() + limits.authentication_timeout;
     // Each kind of connection boxes its own state. Without the boxes, every one of thousands of connections would need
     // room for all kinds.
@@ -117,9 +117,9 @@ async fn connection<H: Host>(
     }
     let secured = tokio::select! {
         secured = tokio::time::timeout_at(until, Box::pin(secure(stream, security, limits.http2.is_some()))) => secured,
-        () = ended(&mut shutdown) => return,
+        () = wait_for_shutdown(&mut shutdown) => return,
     };
-    let Ok(Some(Secured { mut stream, chain, http2 })) = secured else { return };
+    let Ok(Some(TlsConnection { mut stream, chain, http2 })) = secured else { return };
     let Some(service) = host.accept(NewClient { address, chain, slot: Arc::clone(&slot) }) else { return };
     if Handle::current().id() == listening.runtime.id() || host.bulk_runtime(address).is_some() {
         return Box::pin(exchange(stream, http2, service, limits, slot, until, shutdown)).await;
@@ -143,7 +143,7 @@ fn register_here(socket: &mut TcpStream) -> io::Result<()> {
 }
 
 /// Waits for the listener to shut down.
-pub(crate) async fn ended(shutdown: &mut watch::Receiver<bool>) {
+pub(crate) async fn wait_for_shutdown(shutdown: &mut watch::Receiver<bool>) {
     // A dropped sender means that the listener has ended, too.
     drop(shutdown.wait_for(|shutdown| *shutdown).await);
 }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
-use crate::accept::ended;
+use crate::accept::wait_for_shutdown;
 use crate::write_timeout::WriteTimeout;
 use crate::{ConnectionSlot, HttpService, Limits};
 
@@ -47,7 +47,7 @@ pub(crate) async fn exchange<S, B>(
                             break timeout(SHUTDOWN_TIMEOUT, connection).await.unwrap_or(Ok(()));
                         }
                     }
-                    () = ended(&mut shutdown) => {
+                    () = wait_for_shutdown(&mut shutdown) => {
                         connection.as_mut().graceful_shutdown();
                         break connection.await;
                     }

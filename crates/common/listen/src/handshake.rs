@@ -25,7 +25,7 @@ pub enum Security {
 }
 
 /// A connection after its handshake.
-pub(crate) struct Secured {
+pub(crate) struct TlsConnection {
     pub(crate) stream: TlsStream<TcpStream>,
     /// The certificates of the client, if it has any.
     pub(crate) chain: Option<Chain>,
@@ -52,7 +52,7 @@ impl Security {
 }
 
 /// Performs the TLS handshake. Returns `None` if it fails; the client learns the reason from TLS.
-pub(crate) async fn secure(mut stream: TcpStream, security: &Security, http2: bool) -> Option<Secured> {
+pub(crate) async fn secure(mut stream: TcpStream, security: &Security, http2: bool) -> Option<TlsConnection> {
     let mut first = [0];
     match stream.peek(&mut first).await {
         Ok(1) if first[0] == HANDSHAKE => {}
@@ -84,5 +84,5 @@ pub(crate) async fn secure(mut stream: TcpStream, security: &Security, http2: bo
             return None;
         }
     };
-    Some(Secured { stream, chain, http2 })
+    Some(TlsConnection { stream, chain, http2 })
 }

@@ -14,12 +14,12 @@ const FAIR_SHARE: usize = 32;
 #[derive(Debug, Clone)]
 pub(crate) struct Pool {
     limits: SlotLimits,
-    open: Arc<Mutex<Open>>,
+    open: Arc<Mutex<PoolState>>,
 }
 
 /// The open connections of a [`Pool`].
 #[derive(Debug)]
-struct Open {
+struct PoolState {
     /// The next connection ID.
     next: u64,
     /// Connections whose clients have not authenticated, by [`network`].
@@ -65,7 +65,7 @@ pub fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-impl Open {
+impl PoolState {
     /// Returns the number of connections of authenticated clients.
     fn authenticated_count(&self) -> usize {
         self.authenticated.count() + self.trusted
@@ -74,7 +74,7 @@ impl Open {
 
 impl Pool {
     pub(crate) fn new(limits: SlotLimits) -> Self {
-        let open = Open {
+        let open = PoolState {
             next: 0,
             unauthenticated: ConnectionGroups::new(),
             authenticated: ConnectionGroups::new(),
@@ -83,7 +83,7 @@ impl Pool {
         Self { limits, open: Arc::new(Mutex::new(open)) }
     }
 
-    fn open(&self) -> MutexGuard<'_, Open> {
+    fn open(&self) -> MutexGuard<'_, PoolState> {
         self.open.lock()
     }
 
@@ -127,7 +127,7 @@ fn close(slot: Option<Weak<ConnectionSlot>>) {
 
 impl ConnectionSlot {
     /// Records the task that serves the connection, so that it can be aborted.
-    pub(crate) fn serve_by(&self, task: AbortHandle) {
+    pub(crate) fn set_task(&self, task: AbortHandle) {
         // The task is set only once, by the listener that has started it.
         let _ = self.task.set(task);
     }

@@ -8,10 +8,10 @@ use icefield_spec::MetricsEndpoint;
 use crate::text::{MetricKind, Reading};
 
 /// The prefixes of runtime and machine metrics. They would crowd out the application's own.
-const GENERIC: [&str; 9] =
+const IGNORED_PREFIXES: [&str; 9] =
     ["process_", "go_", "python_", "nodejs_", "jvm_", "dotnet_", "promhttp_", "node_", "target_"];
 /// The maximum length of a retained metric name.
-const NAME: usize = 100;
+const MAX_NAME_LEN: usize = 100;
 
 /// The totals of one scrape.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -49,9 +49,9 @@ impl Totals {
                 _ => {}
             }
         } else if matches!(kind, MetricKind::Counter | MetricKind::Gauge)
-            && name.len() <= NAME
+            && name.len() <= MAX_NAME_LEN
             && !name.ends_with("_created")
-            && !GENERIC.iter().any(|start| name.starts_with(start))
+            && !IGNORED_PREFIXES.iter().any(|start| name.starts_with(start))
         {
             self.values.entry(name.to_owned()).or_insert((kind, 0.0)).1 += value;
             if self.values.len() > ServiceSample::VALUES {
@@ -101,7 +101,7 @@ pub fn is_plausible(sample: &ServiceSample) -> bool {
         && (0.0..=*requests).contains(errors)
         && buckets.is_sorted_by(|one, other| one.0 < other.0)
         && buckets.iter().all(|(bound, count)| (0.0..1e12).contains(bound) && (0.0..=*requests).contains(count))
-        && values.keys().all(|name| name.len() <= NAME)
+        && values.keys().all(|name| name.len() <= MAX_NAME_LEN)
 }
 
 /// Adds `more` to `sum`.

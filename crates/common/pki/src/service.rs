@@ -148,8 +148,8 @@ mod tests {
     }
 
     /// Returns the caller that the called side sees, if the handshake succeeds.
-    fn call(bundle: &Bundle, from: &ServiceCredential, to: &ServiceCredential, wanted: &str) -> Option<ServiceName> {
-        let name = port_name(&wanted.parse().unwrap(), 80).unwrap();
+    fn call(bundle: &Bundle, from: &ServiceCredential, to: &ServiceCredential, expected: &str) -> Option<ServiceName> {
+        let name = port_name(&expected.parse().unwrap(), 80).unwrap();
         let client = Connection::from(ClientConnection::new(from.client_config(bundle), name).unwrap());
         let mut ends = [client, ServerConnection::new(to.server_config(bundle)).unwrap().into()];
         for _ in 0..4 {

@@ -28,7 +28,7 @@ fn alpn() -> Vec<Vec<u8>> {
 }
 
 /// Returns the TLS error for a certificate that our own checks reject.
-fn refused(reason: impl std::error::Error + Send + Sync + 'static) -> Error {
+fn certificate_error(reason: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(reason))))
 }
 

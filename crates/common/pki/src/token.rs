@@ -68,22 +68,22 @@ impl TokenKind for User {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
     /// The input lacks the token prefix.
-    #[error("invalid token: must start with icefield-{wanted}.")]
-    Foreign {
+    #[error("invalid token: must start with icefield-{expected}.")]
+    MissingPrefix {
         /// The expected kind.
-        wanted: &'static str,
+        expected: &'static str,
     },
     /// The text is a token of another kind.
-    #[error("expected a {wanted} token, got a {found} token")]
+    #[error("expected a {expected} token, got a {found} token")]
     WrongKind {
         /// The kind of the token.
         found: &'static str,
         /// The expected kind.
-        wanted: &'static str,
+        expected: &'static str,
     },
     /// The token is truncated or corrupt.
     #[error("the token is truncated or mistyped; copy the whole token again")]
-    Damaged,
+    Corrupt,
 }
 
 impl<K: TokenKind> Token<K> {
@@ -181,14 +181,14 @@ mod tests {
         let found = join().reveal().parse::<UserToken>().unwrap_err();
         assert_eq!(found.to_string(), "expected a user token, got a join token");
         let foreign = "K10f3a::server:1234".parse::<UserToken>().unwrap_err();
-        assert_eq!(foreign, InvalidToken::Foreign { wanted: "user" });
+        assert_eq!(foreign, InvalidToken::MissingPrefix { expected: "user" });
     }
 
     #[test]
     fn a_cut_token_is_damaged_and_not_unknown() {
         let text = join().reveal();
         for len in "icefield-join.".len()..text.len() {
-            assert_eq!(text[..len].parse::<JoinToken>().unwrap_err(), InvalidToken::Damaged, "{len}");
+            assert_eq!(text[..len].parse::<JoinToken>().unwrap_err(), InvalidToken::Corrupt, "{len}");
         }
     }
 
@@ -223,7 +223,7 @@ mod tests {
             let same = text[at..=at].eq_ignore_ascii_case(&with);
             text.replace_range(at..=at, &with);
             let read = text.parse::<JoinToken>();
-            prop_assert_eq!(read.err(), if same { None } else { Some(InvalidToken::Damaged) });
+            prop_assert_eq!(read.err(), if same { None } else { Some(InvalidToken::Corrupt) });
         }
 
         #[test]

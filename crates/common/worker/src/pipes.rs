@@ -17,7 +17,7 @@ pub(crate) struct Pipes {
     input: Option<ChildStdin>,
     output: Option<ChildStdout>,
     errors: Option<ChildStderr>,
-    answer: Vec<u8>,
+    stdout_buffer: Vec<u8>,
     stderr: Vec<u8>,
 }
 
@@ -29,7 +29,7 @@ impl Pipes {
         input.as_ref().map_or(Ok(()), |pipe| ioctl_fionbio(pipe, true))?;
         output.as_ref().map_or(Ok(()), |pipe| ioctl_fionbio(pipe, true))?;
         errors.as_ref().map_or(Ok(()), |pipe| ioctl_fionbio(pipe, true))?;
-        Ok(Self { input, output, errors, answer: Vec::new(), stderr: Vec::new() })
+        Ok(Self { input, output, errors, stdout_buffer: Vec::new(), stderr: Vec::new() })
     }
 
     /// Writes the requests and reads the responses until the worker closes stdout or exceeds `max` bytes. Returns false if it was still
@@ -42,7 +42,7 @@ impl Pipes {
     ) -> io::Result<bool> {
         let mut request = Zeroizing::new(Vec::new());
         let mut written = 0;
-        while self.output.is_some() && self.answer.len() <= max {
+        while self.output.is_some() && self.stdout_buffer.len() <= max {
             if written == request.len() && self.input.is_some() {
                 request.clear();
                 written = 0;
@@ -70,7 +70,7 @@ impl Pipes {
                     Err(_) => self.input = None,
                 }
             }
-            read(&mut self.output, &mut self.answer, max.saturating_add(1))?;
+            read(&mut self.output, &mut self.stdout_buffer, max.saturating_add(1))?;
             read(&mut self.errors, &mut self.stderr, MAX_STDERR)?;
         }
         Ok(true)
@@ -92,7 +92,7 @@ impl Pipes {
     pub(crate) fn close(mut self) -> (Vec<u8>, Vec<u8>) {
         // The worker may have written to stderr after it closed its output. The pipe is non-blocking, so this does not wait.
         let _ = read(&mut self.errors, &mut self.stderr, MAX_STDERR);
-        (self.answer, self.stderr)
+        (self.stdout_buffer, self.stderr)
     }
 }
 

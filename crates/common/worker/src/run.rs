@@ -20,7 +20,7 @@ pub struct Limits {
     /// worker still terminates.
     pub time: Duration,
     /// The maximum total output size, in bytes.
-    pub answer: usize,
+    pub max_output: usize,
 }
 
 /// The result of a worker.
@@ -85,11 +85,11 @@ fn exchange<Q: Serialize>(
 ) -> io::Result<WorkerOutput> {
     let deadline = Instant::now() + limits.time;
     let mut pipes = Pipes::of(child)?;
-    let in_time = pipes.exchange(requests, limits.answer, deadline)?;
+    let in_time = pipes.exchange(requests, limits.max_output, deadline)?;
     let (output, stderr) = pipes.close();
     let result = if !in_time {
         Err(WorkerError::TimedOut)
-    } else if output.len() > limits.answer {
+    } else if output.len() > limits.max_output {
         Err(WorkerError::TooLong)
     } else {
         // The worker has closed stdout, so it is about to exit.

@@ -14,10 +14,10 @@ use zeroize::Zeroizing;
 use crate::{Limits, WorkerError, WorkerOutput, run_worker};
 
 /// The limits for rendering the templates of a replica. All results together may have 32 MiB.
-const RENDER: Limits = Limits { memory: 64 << 20, time: Duration::from_secs(5), answer: 32 << 20 };
+const RENDER: Limits = Limits { memory: 64 << 20, time: Duration::from_secs(5), max_output: 32 << 20 };
 
 /// The limits for checking all templates of a spec.
-const CHECK: Limits = Limits { memory: 64 << 20, time: Duration::from_secs(10), answer: 32 << 20 };
+const CHECK: Limits = Limits { memory: 64 << 20, time: Duration::from_secs(10), max_output: 32 << 20 };
 
 /// Renders templates in separate processes. If there are no templates, no process is started.
 #[derive(Debug, Clone)]
@@ -110,7 +110,7 @@ fn stopped(result: &Result<(), WorkerError>, limits: &Limits) -> TemplateError {
         }
         Err(WorkerError::TimedOut) => (format!("the template timed out after {} s", limits.time.as_secs()), grows),
         Err(WorkerError::TooLong) => {
-            (format!("the rendered templates exceed {} MiB in total", limits.answer >> 20), grows)
+            (format!("the rendered templates exceed {} MiB in total", limits.max_output >> 20), grows)
         }
         Err(WorkerError::TooDeep) => {
             ("the template nests too deeply".to_owned(), Some("move subexpressions into variables with set"))

@@ -22,12 +22,12 @@ pub(crate) fn clock_error(status: &Status, service: &ServiceStatus, since: Times
 /// Returns the values of the two [`columns`]. `error` is the measurement's error bound, in seconds.
 pub(crate) fn evaluate(sample: &ServiceSample, deadline: Millis, error: Option<f64>) -> [f64; 2] {
     /// Keeps a bucket at exactly the limit on the right side of it, despite the rounding of floating-point numbers.
-    const EXACT: f64 = 1e-12;
+    const EPSILON: f64 = 1e-12;
     let deadline = deadline.duration().as_secs_f64();
     let succeeded = sample.requests - sample.errors;
     let Some(error) = error else { return [0.0, succeeded] };
-    let met = within(sample, deadline - error + EXACT).min(succeeded);
-    let beyond = sample.buckets.iter().find(|(bound, _)| *bound >= deadline + error - EXACT);
+    let met = within(sample, deadline - error + EPSILON).min(succeeded);
+    let beyond = sample.buckets.iter().find(|(bound, _)| *bound >= deadline + error - EPSILON);
     [met, (beyond.map_or(succeeded, |(_, count)| count.min(succeeded)) - met).max(0.0)]
 }
 

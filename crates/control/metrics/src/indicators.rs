@@ -213,7 +213,7 @@ mod tests {
             Points::one((at * 60, 60), values.map(|(name, value)| (name.to_owned(), value)))
         });
         let fine = Points::union(&rows.collect::<Vec<_>>());
-        ServiceHistory { coarse: fine.coarser(1_800), fine }
+        ServiceHistory { coarse: fine.downsample(1_800), fine }
     }
 
     fn alert(minute: impl Fn(u32) -> [f32; 3]) -> Option<Severity> {

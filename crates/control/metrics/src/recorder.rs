@@ -98,13 +98,13 @@ impl Frame {
 #[derive(Debug, Default)]
 pub struct Recorder {
     nodes: BTreeMap<Name, NodeLoad>,
-    services: BTreeMap<ServiceName, Tally>,
+    services: BTreeMap<ServiceName, ServiceSamples>,
     traffic: BTreeMap<Name, Vec<Flow>>,
     routed: BTreeMap<ServiceName, RoutedRequests>,
 }
 
 #[derive(Debug, Default)]
-struct Tally {
+struct ServiceSamples {
     /// The CPU (cores) and memory (bytes) usage of each replica.
     replicas: BTreeMap<ReplicaIndex, (Option<f32>, f32)>,
     own: Option<ServiceSample>,
@@ -233,7 +233,7 @@ impl Recorder {
         }
     }
 
-    fn service_row(&self, (_, seconds): Interval, service: &ServiceStatus, tally: &Tally) -> Row {
+    fn service_row(&self, (_, seconds): Interval, service: &ServiceStatus, tally: &ServiceSamples) -> Row {
         let nodes = service.replicas.iter().filter_map(|replica| self.nodes.get(replica.node.as_ref()?));
         let jitters: Vec<f32> = nodes.filter_map(|load| Some(load.path?.jitter)).collect();
         row([

@@ -25,8 +25,8 @@ impl ClusterKey {
     /// The key was sealed with another cluster key, or is corrupt.
     pub fn unseal_ca(&self, record: &CaRecord) -> Result<CertificateAuthority, VaultError> {
         let opened = self.open(&name(record.fingerprint()), &record.key)?;
-        let key = opened.text().ok_or(VaultError::Damaged)?.to_owned();
-        CertificateAuthority::new(record.certificate.clone(), key).map_err(|_| VaultError::Damaged)
+        let key = opened.text().ok_or(VaultError::Corrupt)?.to_owned();
+        CertificateAuthority::new(record.certificate.clone(), key).map_err(|_| VaultError::Corrupt)
     }
 
     /// Wraps the data key of a CA's private key with `next` instead.

@@ -67,8 +67,8 @@ impl ClusterKey {
     }
 
     pub(super) fn from_text(text: &str) -> Result<Self, VaultError> {
-        let (id, bytes) = text.split_once('.').ok_or(VaultError::Damaged)?;
-        let bytes: [u8; Self::LENGTH] = decode(bytes)?.as_slice().try_into().map_err(|_| VaultError::Damaged)?;
+        let (id, bytes) = text.split_once('.').ok_or(VaultError::Corrupt)?;
+        let bytes: [u8; Self::LENGTH] = decode(bytes)?.as_slice().try_into().map_err(|_| VaultError::Corrupt)?;
         Ok(Self { id: KeyId(id.to_owned()), bytes: Zeroizing::new(bytes) })
     }
 
@@ -86,7 +86,7 @@ impl ClusterKey {
     /// It was granted to another server, or is corrupt.
     pub fn granted(server: &ServerKey, granted: &SealedClusterKey) -> Result<Self, VaultError> {
         let text = server.open(granted)?;
-        Self::from_text(std::str::from_utf8(&text).map_err(|_| VaultError::Damaged)?)
+        Self::from_text(std::str::from_utf8(&text).map_err(|_| VaultError::Corrupt)?)
     }
 
     /// Encrypts a value. `of` names its owner and is bound as associated data, so decryption needs the same name.
@@ -132,27 +132,27 @@ impl ClusterKey {
 
     fn unwrap(&self, of: &str, sealed: &Sealed) -> Result<Zeroizing<Vec<u8>>, VaultError> {
         let whole = decode(&sealed.data_key)?;
-        let (nonce, wrapped) = whole.split_first_chunk::<NONCE_LEN>().ok_or(VaultError::Damaged)?;
+        let (nonce, wrapped) = whole.split_first_chunk::<NONCE_LEN>().ok_or(VaultError::Corrupt)?;
         open(&*self.bytes, *nonce, of, wrapped.to_vec())
     }
 }
 
 fn seal(key: &[u8], nonce: [u8; NONCE_LEN], of: &str, content: &[u8]) -> Result<Vec<u8>, VaultError> {
-    let key = UnboundKey::new(&CHACHA20_POLY1305, key).map_err(|_| VaultError::Damaged)?;
+    let key = UnboundKey::new(&CHACHA20_POLY1305, key).map_err(|_| VaultError::Corrupt)?;
     // Encryption is in place, so that no copy of the plain text stays in memory.
     let mut sealed = Vec::with_capacity(content.len() + CHACHA20_POLY1305.tag_len());
     sealed.extend_from_slice(content);
     let nonce = Nonce::assume_unique_for_key(nonce);
     let done = LessSafeKey::new(key).seal_in_place_append_tag(nonce, Aad::from(of.as_bytes()), &mut sealed);
-    done.map(|()| sealed).map_err(|_| VaultError::Damaged)
+    done.map(|()| sealed).map_err(|_| VaultError::Corrupt)
 }
 
 fn open(key: &[u8], nonce: [u8; NONCE_LEN], of: &str, sealed: Vec<u8>) -> Result<Zeroizing<Vec<u8>>, VaultError> {
-    let key = UnboundKey::new(&CHACHA20_POLY1305, key).map_err(|_| VaultError::Damaged)?;
+    let key = UnboundKey::new(&CHACHA20_POLY1305, key).map_err(|_| VaultError::Corrupt)?;
     let mut content = Zeroizing::new(sealed);
     let nonce = Nonce::assume_unique_for_key(nonce);
     let opened = LessSafeKey::new(key).open_in_place(nonce, Aad::from(of.as_bytes()), &mut content);
-    let length = opened.map_err(|_| VaultError::Closed)?.len();
+    let length = opened.map_err(|_| VaultError::DecryptionFailed)?.len();
     content.truncate(length);
     Ok(content)
 }
@@ -171,8 +171,8 @@ mod tests {
         let other = ClusterKey::generate().unwrap();
         let sealed = key.seal("shop/db", &value("hunter2")).unwrap();
         assert_eq!(key.open("shop/db", &sealed).unwrap(), value("hunter2"));
-        assert_eq!(other.open("shop/db", &sealed), Err(VaultError::Closed));
-        assert_eq!(key.open("bank/db", &sealed), Err(VaultError::Closed));
+        assert_eq!(other.open("shop/db", &sealed), Err(VaultError::DecryptionFailed));
+        assert_eq!(key.open("bank/db", &sealed), Err(VaultError::DecryptionFailed));
         assert_ne!(key.seal("shop/db", &value("hunter2")).unwrap().value, sealed.value, "the same value differs");
         let written = serde_json::to_string(&sealed).unwrap();
         assert!(!written.contains("hunter2") && !written.contains(&encode(b"hunter2")));
@@ -202,7 +202,7 @@ mod tests {
         let sealed = key.seal("db", &value("hunter2")).unwrap();
         let rewrapped = key.rewrap("db", &sealed, &next).unwrap();
         assert_eq!(next.open("db", &rewrapped).unwrap(), value("hunter2"));
-        assert_eq!(key.open("db", &rewrapped), Err(VaultError::Closed));
+        assert_eq!(key.open("db", &rewrapped), Err(VaultError::DecryptionFailed));
     }
 
     #[test]

@@ -38,13 +38,13 @@ use zeroize::Zeroizing;
 pub enum VaultError {
     /// The key is wrong, or the ciphertext was modified.
     #[error("decryption failed: wrong key or modified ciphertext")]
-    Closed,
+    DecryptionFailed,
     /// No server has the encryption key any more.
     #[error("no server has the encryption key any more")]
     Lost,
     /// A key or a ciphertext is malformed.
     #[error("the data is corrupt")]
-    Damaged,
+    Corrupt,
     /// The system RNG failed.
     #[error("the system random number generator failed")]
     NoRandomness,
@@ -58,7 +58,7 @@ fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, VaultError> {
 }
 
 fn decode(text: &str) -> Result<Zeroizing<Vec<u8>>, VaultError> {
-    data_encoding::BASE64.decode(text.as_bytes()).map(Zeroizing::new).map_err(|_| VaultError::Damaged)
+    data_encoding::BASE64.decode(text.as_bytes()).map(Zeroizing::new).map_err(|_| VaultError::Corrupt)
 }
 
 fn encode(bytes: &[u8]) -> String {

@@ -29,14 +29,14 @@ pub enum RecoveryError {
 }
 
 impl RecoveryKey {
-    const MARK: &'static str = "icefield-backup-key.";
+    const PREFIX: &'static str = "icefield-backup-key.";
 
-    /// Opens the key that a server has sealed for `asker`.
+    /// Opens the key that a server has sealed for `recipient`.
     ///
     /// # Errors
     /// It was sealed for somebody else, or is corrupt.
-    pub fn answered(asker: &ServerKey, sealed: &str) -> Result<Self, VaultError> {
-        ClusterKey::granted(asker, &SealedClusterKey::from_text(sealed)).map(Self)
+    pub fn unseal(recipient: &ServerKey, sealed: &str) -> Result<Self, VaultError> {
+        ClusterKey::granted(recipient, &SealedClusterKey::from_text(sealed)).map(Self)
     }
 
     /// Reads a key from the text of its file.
@@ -44,7 +44,7 @@ impl RecoveryKey {
     /// # Errors
     /// The text is not a key.
     pub fn parse(text: &str) -> Result<Self, RecoveryError> {
-        let key = text.trim().strip_prefix(Self::MARK).ok_or(RecoveryError::NotAKey)?;
+        let key = text.trim().strip_prefix(Self::PREFIX).ok_or(RecoveryError::NotAKey)?;
         ClusterKey::from_text(key).map(Self).map_err(|_| RecoveryError::NotAKey)
     }
 
@@ -55,6 +55,6 @@ impl RecoveryKey {
 
     /// Returns the text of the key's file. Anyone who has it and the backup can read the secrets.
     pub fn reveal(&self) -> Zeroizing<String> {
-        Zeroizing::new(format!("{}{}\n", Self::MARK, &*self.0.to_text()))
+        Zeroizing::new(format!("{}{}\n", Self::PREFIX, &*self.0.to_text()))
     }
 }

@@ -32,7 +32,7 @@ impl ServerKey {
     }
 
     pub(super) fn open(&self, granted: &SealedClusterKey) -> Result<Zeroizing<Vec<u8>>, VaultError> {
-        self.0.unseal(&decode(&granted.0)?).map(Zeroizing::new).map_err(|_| VaultError::Closed)
+        self.0.unseal(&decode(&granted.0)?).map(Zeroizing::new).map_err(|_| VaultError::DecryptionFailed)
     }
 
     /// Returns the text of the key's file.
@@ -46,7 +46,7 @@ impl ServerKey {
     /// The text is not a key.
     pub fn from_text(text: &str) -> Result<Self, VaultError> {
         let bytes = decode(text.trim())?;
-        crypto_box::SecretKey::from_slice(&bytes).map(Self).map_err(|_| VaultError::Damaged)
+        crypto_box::SecretKey::from_slice(&bytes).map(Self).map_err(|_| VaultError::Corrupt)
     }
 }
 
@@ -91,7 +91,7 @@ impl FromStr for PublicKey {
     type Err = VaultError;
 
     fn from_str(text: &str) -> Result<Self, VaultError> {
-        crypto_box::PublicKey::from_slice(&decode(text)?).map(Self).map_err(|_| VaultError::Damaged)
+        crypto_box::PublicKey::from_slice(&decode(text)?).map(Self).map_err(|_| VaultError::Corrupt)
     }
 }
 

@@ -41,7 +41,7 @@ mod start_mode;
 pub use clock::Clock;
 pub use extras::{Evaluator, Extras};
 pub use leader_state::LeaderState;
-pub use monitoring::{HardwareReports, RiskWatch};
+pub use monitoring::{HardwareReports, RiskTracker};
 pub use restore::{RestoreSecrets, restore};
 pub use security::{AuditSink, Security, SecurityError};
 pub use server::{Server, ServerConfig, ServerError, StartError};

@@ -33,12 +33,12 @@ pub fn restore(
 ) -> Result<Restored, RestoreError> {
     let name = me.name.clone();
     let data = disk.path("");
-    let prepare = |state: &mut State| take_over(state, &name, &data, secrets);
+    let prepare = |state: &mut State| reseal_secrets(state, &name, &data, secrets);
     icefield_raft::restore(disk, me, group, Clock::start().now(), backup, prepare)
 }
 
 /// Returns the error for secrets that cannot be taken over.
-fn refused(error: RecoveryError) -> RestoreError {
+fn restore_error(error: RecoveryError) -> RestoreError {
     RestoreError::Refused(Box::new(error))
 }
 
@@ -47,13 +47,13 @@ fn refused(error: RecoveryError) -> RestoreError {
 ///
 /// # Errors
 /// There is no key, it belongs to another backup, or the directory cannot be written.
-fn take_over(state: &mut State, name: &str, data: &Path, with: RestoreSecrets<'_>) -> Result<(), RestoreError> {
+fn reseal_secrets(state: &mut State, name: &str, data: &Path, with: RestoreSecrets<'_>) -> Result<(), RestoreError> {
     let file = KeyFile::of(data);
     let io = |source| RestoreError::from(DirectoryError::Io { path: file.path().to_owned(), source });
     let Some(record) = &state.secrets.key else { return Ok(()) };
     let opened = match with {
         RestoreSecrets::Open(key) if *key.cluster_key().id() != record.id => {
-            return Err(refused(RecoveryError::OtherKey(record.id.to_string())));
+            return Err(restore_error(RecoveryError::OtherKey(record.id.to_string())));
         }
         RestoreSecrets::Open(key) => Some((key.cluster_key().clone(), ServerKey::generate())),
         RestoreSecrets::Required => file.read().map_err(io)?.and_then(|own| {
@@ -65,12 +65,12 @@ fn take_over(state: &mut State, name: &str, data: &Path, with: RestoreSecrets<'_
     let Some((key, server)) = opened else {
         let is_needed = !state.secrets.records.is_empty() || !state.trust.is_empty();
         if is_needed && matches!(with, RestoreSecrets::Required) {
-            return Err(refused(RecoveryError::NoKey(state.secrets.records.len())));
+            return Err(restore_error(RecoveryError::NoKey(state.secrets.records.len())));
         }
         state.drop_sealed();
         return Ok(());
     };
-    let granted = key.grant(&server.public()).map_err(|error| refused(error.into()))?;
+    let granted = key.grant(&server.public()).map_err(|error| restore_error(error.into()))?;
     Arc::make_mut(&mut state.secrets).grant_alone(name, server.public(), granted);
     file.write(&server).map_err(io)
 }

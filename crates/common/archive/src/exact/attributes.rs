@@ -12,14 +12,14 @@ pub(super) const KEY: &str = "SCHILY.xattr.";
 
 /// Returns the extended attributes that are safe to copy. Others could grant privileges to whoever runs the file.
 pub(super) fn read(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
-    let names = match sized(|buffer| listxattr(path, buffer)) {
+    let names = match read_with_buffer(|buffer| listxattr(path, buffer)) {
         Err(Errno::NOTSUP) => return Ok(Vec::new()),
         names => names?,
     };
     let names = names.split(|byte| *byte == 0).filter_map(|name| std::str::from_utf8(name).ok());
     let mut attributes = Vec::new();
     for name in names.filter(|name| is_copied(name)) {
-        match sized(|buffer| getxattr(path, name, buffer)) {
+        match read_with_buffer(|buffer| getxattr(path, name, buffer)) {
             // It was removed since it was listed.
             Err(Errno::NODATA) => {}
             value => attributes.push((format!("{KEY}{name}"), value?)),
@@ -43,7 +43,7 @@ fn is_copied(name: &str) -> bool {
 }
 
 /// Calls `read` with a buffer that is large enough.
-fn sized(mut read: impl FnMut(&mut [u8]) -> Result<usize, Errno>) -> Result<Vec<u8>, Errno> {
+fn read_with_buffer(mut read: impl FnMut(&mut [u8]) -> Result<usize, Errno>) -> Result<Vec<u8>, Errno> {
     // The kernel returns at most this much.
     let mut buffer = vec![0; 64 << 10];
     let length = read(&mut buffer)?;

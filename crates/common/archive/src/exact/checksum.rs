@@ -8,10 +8,10 @@ use tar::{Builder, Entry, EntryType, Header};
 use super::records::{self, BLOCK, Records};
 
 /// The prefix of the checksum comment.
-const COMMENT: &str = "icefield blake3 ";
+const COMMENT_PREFIX: &str = "icefield blake3 ";
 
 /// The maximum number of bytes that the headers of one entry may have. Attributes and paths need far less.
-const HEADERS: usize = 4 << 20;
+const MAX_HEADER_BYTES: usize = 4 << 20;
 
 /// Writes bytes and computes their checksum.
 pub(super) struct ChecksumWriter<W> {
@@ -40,7 +40,7 @@ impl<W: Write> Write for ChecksumWriter<W> {
 /// Adds the checksum of everything so far, including the header of its own entry.
 pub(super) fn append_checksum(archive: &mut Builder<ChecksumWriter<impl Write>>) -> io::Result<()> {
     let record = |hash: Hash| {
-        let text = format!(" comment={COMMENT}{hash}\n");
+        let text = format!(" comment={COMMENT_PREFIX}{hash}\n");
         // The length counts itself, which takes two digits here.
         format!("{}{text}", text.len() + 2)
     };
@@ -92,7 +92,7 @@ impl<R: Read> Read for ChecksumReader<R> {
         state.hasher.update(&buffer[..read]);
         state.position += read as u64;
         if state.reads_headers {
-            if state.headers.len() + read > HEADERS {
+            if state.headers.len() + read > MAX_HEADER_BYTES {
                 return Err(io::Error::other("entry headers are too large"));
             }
             state.headers.extend_from_slice(&buffer[..read]);
@@ -131,9 +131,9 @@ impl ReadState {
 /// Returns the checksum in a global header; `None` if it has none of ours.
 pub(super) fn read_checksum(entry: &mut Entry<'_, impl Read>) -> io::Result<Option<Hash>> {
     let mut record = String::new();
-    if entry.take(HEADERS as u64).read_to_string(&mut record).is_err() {
+    if entry.take(MAX_HEADER_BYTES as u64).read_to_string(&mut record).is_err() {
         return Ok(None);
     }
-    let hash = record.split_once(COMMENT).and_then(|(_, rest)| Hash::from_hex(rest.trim_end()).ok());
+    let hash = record.split_once(COMMENT_PREFIX).and_then(|(_, rest)| Hash::from_hex(rest.trim_end()).ok());
     Ok(hash)
 }

@@ -16,7 +16,7 @@ use super::checksum::{ChecksumReader, ReadState, read_checksum};
 use super::records::Records;
 
 /// The maximum number of bytes that the paths of all directories may have together. Their modes and times are set at the end.
-const DIRECTORIES: usize = 256 << 20;
+const MAX_DIRECTORY_PATH_BYTES: usize = 256 << 20;
 
 /// The result of unpacking an exact copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,7 +118,7 @@ struct Unpacker<'a> {
 struct Directory {
     path: PathBuf,
     mode: u32,
-    changed: Timespec,
+    modified_at: Timespec,
 }
 
 impl Unpacker<'_> {
@@ -127,7 +127,7 @@ impl Unpacker<'_> {
         let shown = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let unexpected =
             || ExactUnpackError::Unexpected { path: shown.clone(), expected: self.names.unwrap_or_default().to_vec() };
-        let path = entry.path().ok().and_then(|path| plain(&path)).ok_or_else(unexpected)?;
+        let path = entry.path().ok().and_then(|path| normalize(&path)).ok_or_else(unexpected)?;
         let Some(first) = path.components().next() else { return Ok(0) };
         let is = |name: &String| first.as_os_str().as_bytes() == name.as_bytes();
         let is_in_directory = path.components().nth(1).is_some() || entry.header().entry_type() == EntryType::Directory;
@@ -151,7 +151,7 @@ impl Unpacker<'_> {
     fn create_file(&self, entry: &mut Entry<'_, impl Read>, records: &Records, target: &Path) -> io::Result<u64> {
         let kind = entry.header().entry_type();
         let size = entry.size();
-        let changed = changed(entry, records)?;
+        let modified_at = modified_at(entry, records)?;
         if !entry.unpack_in(self.to)? {
             return Err(io::Error::other("the path escapes the destination"));
         }
@@ -160,7 +160,7 @@ impl Unpacker<'_> {
             return Ok(0);
         }
         write_attributes(target, records)?;
-        set_time(target, changed)?;
+        set_time(target, modified_at)?;
         Ok(if kind == EntryType::Symlink { 0 } else { size })
     }
 
@@ -174,12 +174,12 @@ impl Unpacker<'_> {
         write_attributes(target, records)?;
         set_owner(entry, target)?;
         self.path_bytes += target.as_os_str().len();
-        if self.path_bytes > DIRECTORIES {
+        if self.path_bytes > MAX_DIRECTORY_PATH_BYTES {
             return Err(io::Error::other("the archive has too many directories"));
         }
         let mode = entry.header().mode()? & 0o3777;
-        let changed = changed(entry, records)?;
-        self.directories.push(Directory { path: target.to_owned(), mode, changed });
+        let modified_at = modified_at(entry, records)?;
+        self.directories.push(Directory { path: target.to_owned(), mode, modified_at });
         Ok(0)
     }
 
@@ -187,7 +187,7 @@ impl Unpacker<'_> {
         mknodat(CWD, target, FileType::Fifo, Mode::from_raw_mode(0o600), 0)?;
         set_owner(entry, target)?;
         fs::set_permissions(target, Permissions::from_mode(entry.header().mode()? & 0o777))?;
-        set_time(target, changed(entry, records)?)?;
+        set_time(target, modified_at(entry, records)?)?;
         Ok(0)
     }
 
@@ -207,8 +207,8 @@ impl Unpacker<'_> {
     }
 
     fn finish_directories(self) -> Result<(), ExactUnpackError> {
-        for Directory { path, mode, changed } in self.directories.into_iter().rev() {
-            let set = fs::set_permissions(&path, Permissions::from_mode(mode)).and_then(|()| set_time(&path, changed));
+        for Directory { path, mode, modified_at } in self.directories.into_iter().rev() {
+            let set = fs::set_permissions(&path, Permissions::from_mode(mode)).and_then(|()| set_time(&path, modified_at));
             set.map_err(|source| ExactUnpackError::Write { path: path.display().to_string(), source })?;
         }
         Ok(())
@@ -216,16 +216,16 @@ impl Unpacker<'_> {
 }
 
 /// Normalizes a path by dropping `.` components; `None` if it escapes the archive.
-fn plain(path: &Path) -> Option<PathBuf> {
-    let mut plain = PathBuf::new();
+fn normalize(path: &Path) -> Option<PathBuf> {
+    let mut normalize = PathBuf::new();
     for part in path.components() {
         match part {
-            Component::Normal(name) => plain.push(name),
+            Component::Normal(name) => normalize.push(name),
             Component::CurDir => {}
             Component::ParentDir | Component::RootDir | Component::Prefix(_) => return None,
         }
     }
-    Some(plain)
+    Some(normalize)
 }
 
 fn set_owner(entry: &Entry<'_, impl Read>, target: &Path) -> io::Result<()> {
@@ -237,7 +237,7 @@ fn set_owner(entry: &Entry<'_, impl Read>, target: &Path) -> io::Result<()> {
 }
 
 /// Returns an entry's modification time.
-fn changed(entry: &Entry<'_, impl Read>, records: &Records) -> io::Result<Timespec> {
+fn modified_at(entry: &Entry<'_, impl Read>, records: &Records) -> io::Result<Timespec> {
     let exact = records.iter().find(|(key, _)| key == b"mtime").and_then(|(_, value)| {
         let (seconds, rest) = std::str::from_utf8(value).ok()?.split_once('.')?;
         let nanos: String = rest.chars().chain(std::iter::repeat('0')).take(9).collect();
@@ -249,8 +249,8 @@ fn changed(entry: &Entry<'_, impl Read>, records: &Records) -> io::Result<Timesp
     }
 }
 
-fn set_time(path: &Path, changed: Timespec) -> io::Result<()> {
-    let times = Timestamps { last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT }, last_modification: changed };
+fn set_time(path: &Path, modified_at: Timespec) -> io::Result<()> {
+    let times = Timestamps { last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT }, last_modification: modified_at };
     Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 

@@ -39,12 +39,12 @@ impl Client {
 
     /// Returns what an apply would change.
     pub async fn plan(&self, request: &ApplyRequest) -> Result<PlanReport, ClientError> {
-        self.send_json(self.prepare(Plan, [], request)?.placing(&request.spec)).await
+        self.send_json(self.prepare(Plan, [], request)?.with_placement_timeout(&request.spec)).await
     }
 
     /// Applies a spec.
     pub async fn apply(&self, request: &ApplyRequest) -> Result<ApplyResponse, ClientError> {
-        self.send_json(self.prepare(Apply, [], request)?.placing(&request.spec)).await
+        self.send_json(self.prepare(Apply, [], request)?.with_placement_timeout(&request.spec)).await
     }
 
     /// Requests a rebalance proposal.

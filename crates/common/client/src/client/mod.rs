@@ -48,7 +48,7 @@ pub struct Client {
     /// The CA that the token names, if removed servers must be recognised without a keyring.
     authority: Option<Fingerprint>,
     /// The seed server URLs that the user configured; see [`Keyring::discover`].
-    named: Arc<[String]>,
+    seed_urls: Arc<[String]>,
     /// Set once the known servers were asked for the trust settings.
     discovered: Arc<OnceCell<()>>,
     /// The URLs of the servers that requests go to.
@@ -93,7 +93,7 @@ impl Client {
             token: None,
             trust_keyring: None,
             authority: None,
-            named: Arc::default(),
+            seed_urls: Arc::default(),
             discovered: Arc::default(),
             servers: Arc::new(servers.into()),
             discovers_servers: false,
@@ -112,10 +112,10 @@ impl Client {
     }
 
     /// Keeps `keyring` up to date with the cluster's trust settings. Before the first request, all known servers are
-    /// asked which servers were removed, so that none of those gets the token. `named` are the URLs of servers that the
+    /// asked which servers were removed, so that none of those gets the token. `seed_urls` are the URLs of servers that the
     /// user has ever named.
-    pub fn with_keyring(self, keyring: Keyring, named: Vec<String>) -> Self {
-        Self { trust_keyring: Some(keyring), named: named.into(), ..self }
+    pub fn with_keyring(self, keyring: Keyring, seed_urls: Vec<String>) -> Self {
+        Self { trust_keyring: Some(keyring), seed_urls: seed_urls.into(), ..self }
     }
 
     /// Asks the servers before the first request which of them were removed, so that none of those gets the token. This is for

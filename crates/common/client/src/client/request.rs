@@ -104,7 +104,7 @@ impl<O> Call<O> {
 
     /// Scales the timeout with the replicas that the leader must place for `spec`: five minutes for a million. A stalled server must not
     /// block a small spec for that long.
-    pub(super) fn placing(self, spec: &icefield_spec::Spec) -> Self {
+    pub(super) fn with_placement_timeout(self, spec: &icefield_spec::Spec) -> Self {
         let work = Duration::from_micros(spec.replica_count().saturating_mul(300)).min(self.request.operation.work);
         self.timeout(Some(Client::RESPONSE_TIMEOUT + work))
     }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub(super) struct Retry {
     until: Instant,
-    pause: Duration,
+    backoff: Duration,
 }
 
 impl Retry {
@@ -15,19 +15,19 @@ impl Retry {
 
     /// Creates the backoff for a request that may be retried until `until`.
     pub(super) fn new(until: Instant) -> Self {
-        Self { until, pause: Self::MIN_BACKOFF }
+        Self { until, backoff: Self::MIN_BACKOFF }
     }
 
-    /// Returns the delay before the next attempt, or `None` after the deadline. `asked` is the server's `Retry-After`. `random`, from 0 to
+    /// Returns the delay before the next attempt, or `None` after the deadline. `retry_after` is the server's `Retry-After`. `random`, from 0 to
     /// 1, is the jitter against a thundering herd.
-    pub(super) fn pause(&mut self, now: Instant, asked: Option<Duration>, random: f64) -> Option<Duration> {
-        let pause = match asked {
+    pub(super) fn backoff(&mut self, now: Instant, retry_after: Option<Duration>, random: f64) -> Option<Duration> {
+        let backoff = match retry_after {
             // Never retry earlier than `Retry-After`.
-            Some(asked) => asked.mul_f64(1.0 + random / 2.0),
-            None => self.pause.mul_f64(0.5 + random / 2.0),
+            Some(retry_after) => retry_after.mul_f64(1.0 + random / 2.0),
+            None => self.backoff.mul_f64(0.5 + random / 2.0),
         };
-        self.pause = (self.pause * 2).min(Self::MAX_BACKOFF);
-        (now + pause < self.until).then_some(pause)
+        self.backoff = (self.backoff * 2).min(Self::MAX_BACKOFF);
+        (now + backoff < self.until).then_some(backoff)
     }
 }
 
@@ -41,22 +41,22 @@ mod tests {
         let end = now + Duration::from_secs(10);
         let mut retry = Retry::new(end);
         let mut delays = Vec::new();
-        while let Some(pause) = retry.pause(now, None, 1.0) {
-            now += pause;
-            delays.push(pause.as_millis());
+        while let Some(backoff) = retry.backoff(now, None, 1.0) {
+            now += backoff;
+            delays.push(backoff.as_millis());
         }
         assert_eq!(delays[..6], [50, 100, 200, 400, 800, 1_000]);
         assert!(now <= end && delays.len() < 20);
-        assert_eq!(Retry::new(now).pause(now, None, 0.0), None);
+        assert_eq!(Retry::new(now).backoff(now, None, 0.0), None);
     }
 
     #[test]
     fn retry_after_is_honoured() {
         let now = Instant::now();
-        let asked = Some(Duration::from_secs(1));
+        let retry_after = Some(Duration::from_secs(1));
         let mut retry = Retry::new(now + Duration::from_secs(10));
-        assert_eq!(retry.pause(now, asked, 0.0), asked);
-        assert_eq!(retry.pause(now, asked, 1.0), Some(Duration::from_millis(1_500)));
-        assert_eq!(Retry::new(now + Duration::from_millis(900)).pause(now, asked, 0.0), None);
+        assert_eq!(retry.backoff(now, retry_after, 0.0), retry_after);
+        assert_eq!(retry.backoff(now, retry_after, 1.0), Some(Duration::from_millis(1_500)));
+        assert_eq!(Retry::new(now + Duration::from_millis(900)).backoff(now, retry_after, 0.0), None);
     }
 }

@@ -51,13 +51,13 @@ impl Client {
     where
         O: TypedOperation<Response: DeserializeOwned>,
     {
-        let (body, server) = self.repeat(&call.request, Self::whole).await?;
+        let (body, server) = self.send_with_retries(&call.request, Self::whole).await?;
         serde_json::from_slice(&body)
             .map_err(|error| ClientError::InvalidResponse { server, reason: error.to_string() })
     }
 
     /// Sends a request with retries. Returns the response as parsed by `read`, and the server that sent it.
-    pub(super) async fn repeat<T, F>(
+    pub(super) async fn send_with_retries<T, F>(
         &self,
         request: &Request,
         read: impl Fn(Response) -> F,
@@ -72,8 +72,8 @@ impl Client {
                 Err(attempt) => attempt,
             };
             let RetryPolicy::After(asked) = attempt.policy else { return Err(attempt.error) };
-            match retry.pause(Instant::now(), asked, random()) {
-                Some(pause) => tokio::time::sleep(pause).await,
+            match retry.backoff(Instant::now(), asked, random()) {
+                Some(backoff) => tokio::time::sleep(backoff).await,
                 None => return Err(attempt.error),
             }
         }
@@ -214,14 +214,14 @@ impl Client {
         }
         let Some(keyring) = &self.trust_keyring else { return Ok(()) };
         let discover = async || {
-            let urls = keyring.discover(&self.named).await?;
+            let urls = keyring.discover(&self.seed_urls).await?;
             if self.discovers_servers {
                 *self.servers.write() = urls.into();
             }
             Ok(())
         };
         self.discovered.get_or_try_init(discover).await.map(drop).map_err(|source| FailedAttempt {
-            error: ClientError::Unreachable { servers: keyring.content().urls(&self.named), source },
+            error: ClientError::Unreachable { servers: keyring.content().urls(&self.seed_urls), source },
             policy: RetryPolicy::Never,
         })
     }

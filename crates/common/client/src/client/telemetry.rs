@@ -42,7 +42,7 @@ impl Client {
                 self.prepare(GetReplicaMetrics, [&replica.service, &replica.index], &())?.request
             }
         };
-        Ok(self.repeat(&request, Self::whole).await?.0)
+        Ok(self.send_with_retries(&request, Self::whole).await?.0)
     }
 
     /// Returns the SLIs and SLOs of one service or of all, over the window `since`.
@@ -81,7 +81,7 @@ impl Client {
         request: &ApplyRequest,
         parent: Option<TraceParent>,
     ) -> Result<ApplyResponse, ClientError> {
-        self.send_json(self.prepare(Apply, [], request)?.placing(&request.spec).within(parent)).await
+        self.send_json(self.prepare(Apply, [], request)?.with_placement_timeout(&request.spec).within(parent)).await
     }
 
     /// Like [`Self::node_config`], and also returns the spans of the replicas. The generation lacks the units that `known` names; see
@@ -100,7 +100,7 @@ impl Client {
             let spans = entries.filter_map(|(replica, span)| replica.parse().ok().zip(span.parse().ok())).collect();
             Ok((Self::whole(response).await?, spans))
         };
-        let answered = self.repeat(&call.request, read).await.and_then(|((body, spans), server)| {
+        let answered = self.send_with_retries(&call.request, read).await.and_then(|((body, spans), server)| {
             if body.is_empty() {
                 return Ok(None);
             }

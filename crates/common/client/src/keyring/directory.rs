@@ -81,7 +81,7 @@ impl IdentityDirectory {
     }
 
     /// Records the ID of the token that the identity was issued for.
-    pub(super) fn note_token(&self, token: TokenId) -> Result<(), IdentityError> {
+    pub(super) fn record_token(&self, token: TokenId) -> Result<(), IdentityError> {
         let path = self.joined();
         write_private(&path, format!("{token}\n").as_bytes()).map_err(|source| IdentityError::Io { path, source })
     }

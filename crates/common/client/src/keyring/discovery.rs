@@ -31,14 +31,14 @@ impl Keyring {
         let content = self.content();
         let result = DiscoveryResult::of_all(self, &content.servers, named).await?;
         let servers = result.remembered(&content.servers);
-        let revoked = result.refused(&content.policy.revoked);
+        let revoked = result.updated_revocations(&content.policy.revoked);
         if servers != content.servers || revoked != content.policy.revoked {
             self.update(|content| {
                 content.servers = servers;
                 content.policy.revoked = revoked;
             });
         }
-        let mut urls = result.answered;
+        let mut urls = result.responders;
         let others = self.content().urls(named).into_iter().filter(|url| !urls.contains(url)).collect::<Vec<_>>();
         urls.extend(others);
         Ok(urls)
@@ -49,7 +49,7 @@ impl ServerDiscovery for Keyring {
     /// The error if most servers have certificates that are not trusted here.
     type Error = reqwest::Error;
 
-    async fn ask(&self, servers: &[String], quorum: usize) -> Result<Vec<ServerList>, reqwest::Error> {
+    async fn query(&self, servers: &[String], quorum: usize) -> Result<Vec<ServerList>, reqwest::Error> {
         let content = self.content();
         // Servers that are rejected are asked, too, because a rogue server may have reported their removal.
         let everyone = SharedPolicy::default();
@@ -81,7 +81,7 @@ async fn query_all(
 ) -> Result<Vec<ServerList>, reqwest::Error> {
     let options = HttpOptions { connect: DISCOVERY_TIMEOUT, certificates: true, ..HttpOptions::default() };
     let http = Http::new(options, Some(tls)).client();
-    let ask = async |server: &String| {
+    let query = async |server: &String| {
         // Use a stale read. Otherwise every server would forward the request to the leader.
         let request = http.get(format!("{server}{}?stale=true", GetTrust::OPERATION.path)).timeout(DISCOVERY_TIMEOUT);
         let response = request.send().await?.error_for_status()?;
@@ -96,10 +96,10 @@ async fn query_all(
         };
         Ok(serde_json::from_slice(&body).map(list))
     };
-    let mut asked: FuturesUnordered<_> = servers.iter().map(ask).collect();
+    let mut transport: FuturesUnordered<_> = servers.iter().map(query).collect();
     let mut responses = Vec::new();
     let mut untrusted = Vec::new();
-    while let Some(response) = asked.next().await {
+    while let Some(response) = transport.next().await {
         match response {
             Ok(Ok(response)) => responses.push(response),
             Ok(Err(error)) => tracing::debug!(%error, "a server's trust response is not valid JSON"),

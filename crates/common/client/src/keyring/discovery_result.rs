@@ -28,7 +28,7 @@ pub trait ServerDiscovery: Sync {
 
     /// Queries `servers` (URLs) and returns the responses that arrive in time, fastest first. May return early once `quorum` have responded
     /// with no new information.
-    fn ask(
+    fn query(
         &self,
         servers: &[String],
         quorum: usize,
@@ -39,7 +39,7 @@ pub trait ServerDiscovery: Sync {
 #[derive(Debug)]
 pub struct DiscoveryResult {
     /// The URLs of the servers that have responded, the fastest first.
-    pub answered: Vec<String>,
+    pub responders: Vec<String>,
     /// True if a quorum responded: either of the known servers, or of one member list that they all reported.
     pub has_quorum: bool,
     /// The servers that this majority names. If fewer have responded, the servers that all responses name.
@@ -61,7 +61,7 @@ impl DiscoveryResult {
     /// # Errors
     /// No response can be trusted.
     pub async fn of_all<A: ServerDiscovery>(
-        asked: &A,
+        transport: &A,
         known: &[KnownServer],
         named: &[String],
     ) -> Result<Self, A::Error> {
@@ -69,15 +69,15 @@ impl DiscoveryResult {
         // A server may be known at several addresses.
         let names: BTreeSet<&str> = known.iter().map(|server| &*server.name).collect();
         let count = if known.is_empty() { urls.len() } else { names.len() };
-        Self::of_some(asked, &urls, count, named).await
+        Self::of_some(transport, &urls, count, named).await
     }
 
     /// Asks the servers with the URLs `known`, or `others` if none of those responds.
     ///
     /// # Errors
     /// No response can be trusted.
-    pub async fn of<A: ServerDiscovery>(asked: &A, known: &[String], others: &[String]) -> Result<Self, A::Error> {
-        Self::of_some(asked, known, known.len(), others).await
+    pub async fn of<A: ServerDiscovery>(transport: &A, known: &[String], others: &[String]) -> Result<Self, A::Error> {
+        Self::of_some(transport, known, known.len(), others).await
     }
 
     /// Asks the servers with the URLs `known`, or `others` if none of those responds. A majority of `count` servers is enough.
@@ -85,24 +85,24 @@ impl DiscoveryResult {
     /// # Errors
     /// No response can be trusted.
     pub async fn of_some<A: ServerDiscovery>(
-        asked: &A,
+        transport: &A,
         known: &[String],
         count: usize,
         others: &[String],
     ) -> Result<Self, A::Error> {
         let quorum = count / 2 + 1;
-        let responses = first_per_server(asked.ask(known, quorum).await?);
+        let responses = first_per_server(transport.query(known, quorum).await?);
         if responses.is_empty() {
             let others: Vec<String> = others.iter().filter(|url| !known.contains(url)).cloned().collect();
-            return Ok(Self::count(first_per_server(asked.ask(&others, others.len()).await?), quorum));
+            return Ok(Self::count(first_per_server(transport.query(&others, others.len()).await?), quorum));
         }
         // Most of the known servers may have been replaced since, or never have existed: a rogue server may have named them. They never
         // answer, so a majority of the current servers is enough.
         match confirmed(&responses) {
             Some((servers, own_majority)) if responses.len() < quorum => {
-                let answered = responses.iter().map(|response| response.from.clone()).collect();
+                let responders = responses.iter().map(|response| response.from.clone()).collect();
                 let agreeing = responses.into_iter().filter(|response| response.servers == servers).collect();
-                Ok(Self { answered, ..Self::count(agreeing, own_majority) })
+                Ok(Self { responders, ..Self::count(agreeing, own_majority) })
             }
             _ => Ok(Self::count(responses, quorum)),
         }
@@ -112,13 +112,13 @@ impl DiscoveryResult {
         let has_quorum = responses.len() >= quorum;
         let needed = if has_quorum { quorum } else { responses.len().max(1) };
         let lists: Vec<&[KnownServer]> = responses.iter().map(|response| usable(&response.servers)).collect();
-        let servers = elected(&lists, needed);
+        let servers = listed_by_quorum(&lists, needed);
         let mentioned = lists.iter().copied().flatten().map(|server| server.url.clone()).collect();
         let mut changes: Vec<LogIndex> = responses.iter().map(|response| response.as_of).collect();
         changes.sort_by_key(|change| Reverse(*change));
         let as_of = changes.get(needed - 1).copied().unwrap_or_default();
-        let (answered, revoked) = responses.into_iter().map(|response| (response.from, response.revoked)).unzip();
-        Self { answered, has_quorum, servers, as_of, mentioned, quorum, revoked }
+        let (responders, revoked) = responses.into_iter().map(|response| (response.from, response.revoked)).unzip();
+        Self { responders, has_quorum, servers, as_of, mentioned, quorum, revoked }
     }
 
     /// Returns the servers to remember from now on. `known` are those remembered so far.
@@ -126,15 +126,15 @@ impl DiscoveryResult {
     /// If fewer than a quorum have responded, no server is forgotten. But servers that all responses name are added, so that a machine that
     /// was away while most servers were replaced still finds the cluster.
     pub fn remembered(&self, known: &[KnownServer]) -> Vec<KnownServer> {
-        let servers = if self.has_quorum { self.servers.clone() } else { joined(known, &self.servers) };
+        let servers = if self.has_quorum { self.servers.clone() } else { merge_servers(known, &self.servers) };
         // An empty list would leave no server to ask.
         if servers.is_empty() { known.to_vec() } else { servers }
     }
 
     /// Returns the revoked certificates to reject from now on. `known` are those rejected so far. They change only if enough servers have
     /// responded.
-    pub(super) fn refused(&self, known: &Revocations) -> Revocations {
-        if self.has_quorum { agreed(known, &self.revoked, self.quorum) } else { known.clone() }
+    pub(super) fn updated_revocations(&self, known: &Revocations) -> Revocations {
+        if self.has_quorum { agreed_revocations(known, &self.revoked, self.quorum) } else { known.clone() }
     }
 }
 
@@ -142,7 +142,7 @@ impl DiscoveryResult {
 pub(super) fn member_urls(responses: Vec<ServerList>, named: &[String], quorum: usize) -> Vec<String> {
     let responses = first_per_server(responses);
     let lists: Vec<&[KnownServer]> = responses.iter().map(|response| usable(&response.servers)).collect();
-    let members = elected(&lists, quorum);
+    let members = listed_by_quorum(&lists, quorum);
     let is_member = |url: &&String| {
         let name = responses.iter().find(|response| response.from == **url).map(|response| &response.name);
         members.iter().any(|member| member.url == **url || Some(&member.name) == name)
@@ -163,14 +163,14 @@ fn confirmed(responses: &[ServerList]) -> Option<(Vec<KnownServer>, usize)> {
     let is_confirmed = |list: &&ServerList| {
         let is_member = |response: &&ServerList| list.servers.iter().any(|server| server.name == response.name);
         let agreeing = responses.iter().filter(|response| response.servers == list.servers);
-        agreeing.filter(is_member).count() >= majority(&list.servers)
+        agreeing.filter(is_member).count() >= quorum_size(&list.servers)
     };
     let list = responses.iter().filter(is_confirmed).max_by_key(|list| list.as_of)?;
-    Some((list.servers.clone(), majority(&list.servers)))
+    Some((list.servers.clone(), quorum_size(&list.servers)))
 }
 
 /// Returns the quorum size for the member list `servers`.
-fn majority(servers: &[KnownServer]) -> usize {
+fn quorum_size(servers: &[KnownServer]) -> usize {
     (servers.len() / 2 + 1).max(2)
 }
 
@@ -180,39 +180,39 @@ fn usable(servers: &[KnownServer]) -> &[KnownServer] {
 }
 
 /// Returns the servers that at least `quorum` of `lists` contain, by name.
-fn elected(lists: &[&[KnownServer]], quorum: usize) -> Vec<KnownServer> {
+fn listed_by_quorum(lists: &[&[KnownServer]], quorum: usize) -> Vec<KnownServer> {
     let votes = |server: &KnownServer| lists.iter().filter(|list| list.contains(server)).count();
-    let mut elected: Vec<KnownServer> =
+    let mut listed_by_quorum: Vec<KnownServer> =
         lists.iter().copied().flatten().filter(|server| votes(server) >= quorum).cloned().collect();
-    elected.sort();
-    elected.dedup();
-    elected
+    listed_by_quorum.sort();
+    listed_by_quorum.dedup();
+    listed_by_quorum
 }
 
 /// Returns the `known` servers, followed by the newly `reported` addresses. A known address is never replaced or displaced: a rogue server
 /// could report many servers, and wrong addresses for real ones.
-fn joined(known: &[KnownServer], reported: &[KnownServer]) -> Vec<KnownServer> {
+fn merge_servers(known: &[KnownServer], reported: &[KnownServer]) -> Vec<KnownServer> {
     let is_known = |reported: &&KnownServer| {
         known.iter().any(|known| (&known.name, &known.url) == (&reported.name, &reported.url))
     };
     let new = reported.iter().filter(|reported| !is_known(reported));
-    let mut joined: Vec<KnownServer> = known.iter().chain(new).take(KnownServer::MAX_COUNT).cloned().collect();
-    joined.sort();
-    joined
+    let mut merge_servers: Vec<KnownServer> = known.iter().chain(new).take(KnownServer::MAX_COUNT).cloned().collect();
+    merge_servers.sort();
+    merge_servers
 }
 
 /// Returns the list `known` with its servers replaced by those that at least `quorum` of `lists` contain. Its nodes stay as they are.
-fn agreed(known: &Revocations, lists: &[Revocations], quorum: usize) -> Revocations {
-    let mut agreed = known.without(|identity| matches!(identity, Identity::Server(_)));
+fn agreed_revocations(known: &Revocations, lists: &[Revocations], quorum: usize) -> Revocations {
+    let mut agreed_revocations = known.without(|identity| matches!(identity, Identity::Server(_)));
     for identity in lists.iter().flat_map(|list| list.servers().map(|(identity, _)| identity)) {
         let mut times: Vec<Timestamp> = lists.iter().filter_map(|list| list.last(identity)).collect();
         times.sort_by_key(|time| Reverse(*time));
         // This is the latest time that at least `quorum` of the lists reach.
         if let Some(last) = times.get(quorum - 1) {
-            agreed.revoke(identity.clone(), *last);
+            agreed_revocations.revoke(identity.clone(), *last);
         }
     }
-    agreed
+    agreed_revocations
 }
 
 #[cfg(test)]
@@ -243,10 +243,10 @@ mod tests {
     fn servers_are_those_that_most_name() {
         let [old, new, false_one] =
             [servers(&["s1", "s2", "s3"]), servers(&["s1'", "s2", "s4"]), servers(&["s3", "s9"])];
-        assert_eq!(elected(&[&new, &new, &old], 2), new);
-        assert_eq!(elected(&[&false_one, &new, &new], 2), new);
-        assert_eq!(elected(&[&new, &old], 2), servers(&["s2"]));
-        assert_eq!(elected(&[&new], 1), new, "who knows one server believes it");
+        assert_eq!(listed_by_quorum(&[&new, &new, &old], 2), new);
+        assert_eq!(listed_by_quorum(&[&false_one, &new, &new], 2), new);
+        assert_eq!(listed_by_quorum(&[&new, &old], 2), servers(&["s2"]));
+        assert_eq!(listed_by_quorum(&[&new], 1), new, "who knows one server believes it");
     }
 
     fn answer(name: &str, list: &[KnownServer], as_of: u64) -> ServerList {
@@ -277,7 +277,7 @@ mod tests {
     impl ServerDiscovery for RogueServer {
         type Error = Infallible;
 
-        async fn ask(&self, servers: &[String], _: usize) -> Result<Vec<ServerList>, Infallible> {
+        async fn query(&self, servers: &[String], _: usize) -> Result<Vec<ServerList>, Infallible> {
             let response = |url: &String| ServerList {
                 from: url.clone(),
                 name: "s3".into(),
@@ -307,7 +307,7 @@ mod tests {
     impl ServerDiscovery for FakeServers {
         type Error = Infallible;
 
-        async fn ask(&self, servers: &[String], _: usize) -> Result<Vec<ServerList>, Infallible> {
+        async fn query(&self, servers: &[String], _: usize) -> Result<Vec<ServerList>, Infallible> {
             Ok(self.0.iter().filter(|response| servers.contains(&response.from)).cloned().collect())
         }
     }
@@ -331,17 +331,17 @@ mod tests {
         let all = FakeServers(vec![false_one, honest("s1"), honest("s2")]);
         let Ok(result) = DiscoveryResult::of_all(&all, &known, &[]).await;
         assert_eq!(result.remembered(&known), servers(&["s1", "s2"]));
-        assert_eq!(result.refused(&Revocations::default()), removed);
+        assert_eq!(result.updated_revocations(&Revocations::default()), removed);
     }
 
     #[test]
     fn without_a_quorum_servers_are_added_but_never_forgotten() {
         let known = servers(&["s1", "s2", "s3"]);
-        assert_eq!(joined(&known, &[]), known);
-        assert_eq!(joined(&known, &servers(&["s3'", "s4", "s5"])), servers(&["s1", "s2", "s3", "s3'", "s4", "s5"]));
+        assert_eq!(merge_servers(&known, &[]), known);
+        assert_eq!(merge_servers(&known, &servers(&["s3'", "s4", "s5"])), servers(&["s1", "s2", "s3", "s3'", "s4", "s5"]));
         let many: Vec<String> = (0..100).map(|number| format!("t{number}")).collect();
         let many = servers(&many.iter().map(String::as_str).collect::<Vec<_>>());
-        let learned = joined(&known, usable(&many));
+        let learned = merge_servers(&known, usable(&many));
         assert_eq!(learned.len(), KnownServer::MAX_COUNT);
         assert!(known.iter().all(|server| learned.contains(server)), "{learned:?}");
     }
@@ -352,14 +352,14 @@ mod tests {
         let of_a_thief = list(&[("server/s1", 9), ("server/s2", 9)]);
         let node = list(&[("node/n1", 3)]);
         let all = [removed.clone(), of_a_thief.clone(), removed.clone()];
-        assert_eq!(agreed(&node, &all, 2), list(&[("node/n1", 3), ("server/s3", 5)]));
-        assert_eq!(agreed(&of_a_thief, &all, 2), removed, "what it has told before is forgotten");
-        assert_eq!(agreed(&node, &[removed, of_a_thief], 2), node);
+        assert_eq!(agreed_revocations(&node, &all, 2), list(&[("node/n1", 3), ("server/s3", 5)]));
+        assert_eq!(agreed_revocations(&of_a_thief, &all, 2), removed, "what it has told before is forgotten");
+        assert_eq!(agreed_revocations(&node, &[removed, of_a_thief], 2), node);
     }
 
     #[test]
     fn a_server_that_joined_again_is_not_refused_by_the_word_of_one() {
         let lists = [list(&[("server/s2", 5)]), list(&[("server/s2", u64::MAX)]), list(&[("server/s2", 5)])];
-        assert_eq!(agreed(&Revocations::default(), &lists, 2), list(&[("server/s2", 5)]));
+        assert_eq!(agreed_revocations(&Revocations::default(), &lists, 2), list(&[("server/s2", 5)]));
     }
 }

@@ -23,24 +23,24 @@ pub(super) struct LastExchange {
     pub(super) revoked: Option<Revision>,
 }
 
-/// Returns what is due at `now`. `reported` is `None` before the first exchange. `mark` is the
+/// Returns what is due at `now`. `reported` is `None` before the first exchange. `trust_revisions` is the
 /// cluster's last announcement. `jitter`, from 0 to 1, spreads the renewals of many machines.
 pub(super) fn due(
     content: &KeyringContent,
     reported: Option<LastExchange>,
-    mark: Option<&TrustRevisions>,
+    trust_revisions: Option<&TrustRevisions>,
     now: Timestamp,
     jitter: f64,
 ) -> KeyringTask {
     let Some(credential) = &content.credential else { return KeyringTask::Nothing };
-    let superseded = mark.is_some_and(|mark| credential.chain().authority() != mark.signer);
+    let superseded = trust_revisions.is_some_and(|trust_revisions| credential.chain().authority() != trust_revisions.signer);
     if superseded || credential.renew_at(jitter) <= now {
         return KeyringTask::Renew;
     }
     let bundle = content.bundle.revision();
     // Before the cluster has announced anything, there is no server to report to.
-    let news = mark
-        .is_some_and(|mark| mark.bundle != bundle || reported != Some(LastExchange { bundle, revoked: mark.revoked }));
+    let news = trust_revisions
+        .is_some_and(|trust_revisions| trust_revisions.bundle != bundle || reported != Some(LastExchange { bundle, revoked: trust_revisions.revoked }));
     if news { KeyringTask::Report } else { KeyringTask::Nothing }
 }
 
@@ -70,19 +70,19 @@ mod tests {
         let [old, new] = [(); 2].map(|()| CertificateAuthority::create(&name("shop"), NOW).unwrap());
         let content = content(&old);
         let reported = Some(LastExchange { bundle: content.bundle.revision(), revoked: None });
-        let mark = TrustRevisions { bundle: content.bundle.revision(), signer: old.fingerprint(), revoked: None };
-        let due = |reported, mark: &TrustRevisions, now| due(&content, reported, Some(mark), now, 0.5);
-        assert_eq!(due(reported, &mark, NOW), KeyringTask::Nothing);
-        assert_eq!(due(reported, &mark, NOW + DAY * 14), KeyringTask::Nothing);
-        assert_eq!(due(reported, &mark, NOW + DAY * 16), KeyringTask::Renew);
-        assert_eq!(due(None, &mark, NOW), KeyringTask::Report, "nobody knows yet what it has");
+        let trust_revisions = TrustRevisions { bundle: content.bundle.revision(), signer: old.fingerprint(), revoked: None };
+        let due = |reported, trust_revisions: &TrustRevisions, now| due(&content, reported, Some(trust_revisions), now, 0.5);
+        assert_eq!(due(reported, &trust_revisions, NOW), KeyringTask::Nothing);
+        assert_eq!(due(reported, &trust_revisions, NOW + DAY * 14), KeyringTask::Nothing);
+        assert_eq!(due(reported, &trust_revisions, NOW + DAY * 16), KeyringTask::Renew);
+        assert_eq!(due(None, &trust_revisions, NOW), KeyringTask::Report, "nobody knows yet what it has");
         assert_eq!(super::due(&content, None, None, NOW, 0.5), KeyringTask::Nothing, "nor does it know of anybody");
         let both = content.bundle.with(&Bundle::from(&new)).revision();
-        let spreading = TrustRevisions { bundle: both, ..mark };
+        let spreading = TrustRevisions { bundle: both, ..trust_revisions };
         assert_eq!(due(reported, &spreading, NOW), KeyringTask::Report);
         let renewing = TrustRevisions { bundle: both, signer: new.fingerprint(), revoked: None };
         assert_eq!(due(reported, &renewing, NOW), KeyringTask::Renew);
-        let removed = TrustRevisions { revoked: Some(both), ..mark };
+        let removed = TrustRevisions { revoked: Some(both), ..trust_revisions };
         assert_eq!(due(reported, &removed, NOW), KeyringTask::Report, "it fetches the list once");
         let reported = reported.map(|reported| LastExchange { revoked: Some(both), ..reported });
         assert_eq!(due(reported, &removed, NOW), KeyringTask::Nothing);

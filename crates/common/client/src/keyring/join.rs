@@ -81,8 +81,8 @@ pub async fn join(
         return Err(JoinError::Foreign { path, found, identity });
     }
     let path = directory.joining();
-    let (key, request) = match begun(&path) {
-        Some(begun) => begun,
+    let (key, request) = match load_pending(&path) {
+        Some(load_pending) => load_pending,
         None => begin(&path)?,
     };
     let http = Http::new(HttpOptions::default(), Some(joining_config(token.authority())));
@@ -95,7 +95,7 @@ pub async fn join(
     }
     let content = KeyringContent::new(bundle, Some(Credential::new(chain, key)?));
     directory.save(&content)?;
-    directory.note_token(token.id())?;
+    directory.record_token(token.id())?;
     // The request is no longer needed. If the machine joins again, it makes a new one.
     drop(fs::remove_file(path));
     Ok(content)
@@ -112,7 +112,7 @@ fn begin(path: &Path) -> Result<(KeyPair, SigningRequest), JoinError> {
     Ok((key, request))
 }
 
-fn begun(path: &Path) -> Option<(KeyPair, SigningRequest)> {
+fn load_pending(path: &Path) -> Option<(KeyPair, SigningRequest)> {
     let text = fs::read_to_string(path).ok()?;
     let request = text.find("-----BEGIN CERTIFICATE REQUEST-----").map(|at| SigningRequest::from_pem(&text[at..]))?;
     Some((KeyPair::from_pem(&text).ok()?, request))

@@ -21,7 +21,7 @@ pub struct CertRenewer {
     /// A client that authenticates as this machine.
     pub client: Client,
     /// The cluster's announcements of its trust settings.
-    pub mark: watch::Receiver<Option<TrustRevisions>>,
+    pub trust_revisions: watch::Receiver<Option<TrustRevisions>>,
 }
 
 /// The error of a failed renewal.
@@ -42,32 +42,32 @@ impl CertRenewer {
             revoked: (!revoked.is_empty()).then(|| revoked.revision()),
         };
         let is_urgent =
-            |mark: &Option<TrustRevisions>| due(&content, Some(own), mark.as_ref(), now(), 0.0) != KeyringTask::Nothing;
+            |trust_revisions: &Option<TrustRevisions>| due(&content, Some(own), trust_revisions.as_ref(), now(), 0.0) != KeyringTask::Nothing;
         tokio::select! {
             () = delay => {}
-            () = async { drop(self.mark.wait_for(is_urgent).await) } => {}
+            () = async { drop(self.trust_revisions.wait_for(is_urgent).await) } => {}
         }
         self.run().await;
     }
 
-    /// Runs until cancelled, or until the sender of `mark` is dropped.
+    /// Runs until cancelled, or until the sender of `trust_revisions` is dropped.
     pub async fn run(mut self) {
         let jitter = RandomState::new().hash_one(0) as f64 / u64::MAX as f64;
         let mut reported = None;
         let mut delay = Self::BACKOFF.0;
         loop {
-            let mark = *self.mark.borrow_and_update();
-            match due(&self.keyring.content(), reported, mark.as_ref(), now(), jitter) {
+            let trust_revisions = *self.trust_revisions.borrow_and_update();
+            match due(&self.keyring.content(), reported, trust_revisions.as_ref(), now(), jitter) {
                 KeyringTask::Nothing => {
                     tokio::select! {
-                        changed = self.mark.changed() => if changed.is_err() { return },
+                        changed = self.trust_revisions.changed() => if changed.is_err() { return },
                         () = tokio::time::sleep(Self::CHECK_INTERVAL) => {}
                     }
                     continue;
                 }
                 todo => match self.exchange(todo == KeyringTask::Renew).await {
                     Ok(bundle) => {
-                        let revoked = mark.and_then(|mark| mark.revoked);
+                        let revoked = trust_revisions.and_then(|trust_revisions| trust_revisions.revoked);
                         reported = bundle.map(|bundle| LastExchange { bundle, revoked });
                         delay = Self::BACKOFF.0;
                         continue;

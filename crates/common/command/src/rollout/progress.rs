@@ -28,16 +28,16 @@ pub fn progress(status: &Status, revision: &Revision, allow_unplaced: bool) -> P
     if status.revision.as_ref() != Some(revision) {
         return Progress::Superseded;
     }
-    let Tally { mut waiting, mut asking, mut following, mut failed } = Tally::default();
+    let Tally { mut waiting, mut awaiting_approval, mut awaiting_dependency, mut failed } = Tally::default();
     let mut unplaceable = 0;
     for service in &status.services {
-        let without_place = if allow_unplaced { fits_nowhere(service) } else { 0 };
-        unplaceable += without_place;
-        match service_progress(service, without_place) {
+        let ignored_unschedulable = if allow_unplaced { unschedulable_count(service) } else { 0 };
+        unplaceable += ignored_unschedulable;
+        match service_progress(service, ignored_unschedulable) {
             Some(Unfinished::Waiting(line)) => {
                 let phase = service.rollout.as_ref().and_then(|rollout| rollout.phase);
-                following += usize::from(phase == Some(RolloutPhase::Waiting));
-                asking += usize::from(service.rollout.as_ref().is_some_and(needs_approval));
+                awaiting_dependency += usize::from(phase == Some(RolloutPhase::Waiting));
+                awaiting_approval += usize::from(service.rollout.as_ref().is_some_and(needs_approval));
                 waiting.push(line);
             }
             Some(Unfinished::Failed(line)) => failed.push(line),
@@ -47,8 +47,8 @@ pub fn progress(status: &Status, revision: &Revision, allow_unplaced: bool) -> P
     for base in &status.bases {
         match base_progress(base) {
             Some(Unfinished::Waiting(line)) => {
-                following += usize::from(base.rollout.phase == Some(RolloutPhase::Waiting));
-                asking += usize::from(needs_approval(&base.rollout));
+                awaiting_dependency += usize::from(base.rollout.phase == Some(RolloutPhase::Waiting));
+                awaiting_approval += usize::from(needs_approval(&base.rollout));
                 waiting.push(line);
             }
             Some(Unfinished::Failed(line)) => failed.push(line),
@@ -58,13 +58,13 @@ pub fn progress(status: &Status, revision: &Revision, allow_unplaced: bool) -> P
     for job in status.jobs.iter().filter(|job| job.schedule.is_none() && !job.succeeded) {
         match job_progress(job) {
             Unfinished::Waiting(line) => {
-                following += usize::from(job.awaits_dependency);
+                awaiting_dependency += usize::from(job.awaits_dependency);
                 waiting.push(line);
             }
             Unfinished::Failed(line) => failed.push(line),
         }
     }
-    Tally { waiting, asking, following, failed }.progress(unplaceable)
+    Tally { waiting, awaiting_approval, awaiting_dependency, failed }.progress(unplaceable)
 }
 
 /// The services, bases and jobs that have not converged.
@@ -73,9 +73,9 @@ pub struct Tally {
     /// A line for each that is still changing.
     pub waiting: Vec<String>,
     /// The number that need manual approval.
-    pub asking: usize,
+    pub awaiting_approval: usize,
     /// The number that are waiting for a dependency.
-    pub following: usize,
+    pub awaiting_dependency: usize,
     /// A line for each that has failed.
     pub failed: Vec<String>,
 }
@@ -83,14 +83,14 @@ pub struct Tally {
 impl Tally {
     /// Returns the overall progress.
     pub fn progress(self, unplaceable: usize) -> Progress {
-        let Self { waiting, asking, following, failed } = self;
+        let Self { waiting, awaiting_approval, awaiting_dependency, failed } = self;
         // A failure is final only when nothing else is in progress, so that the message also tells how a rollback ended.
         match (waiting.is_empty(), failed.is_empty()) {
             (true, true) => Progress::Done { unplaceable },
             (true, false) => Progress::Failed(failed),
             // A service or a job that comes after a failed one never begins.
-            (false, false) if following == waiting.len() => Progress::Failed([failed, waiting].concat()),
-            (false, true) if asking > 0 && asking + following == waiting.len() => Progress::NeedsApproval(waiting),
+            (false, false) if awaiting_dependency == waiting.len() => Progress::Failed([failed, waiting].concat()),
+            (false, true) if awaiting_approval > 0 && awaiting_approval + awaiting_dependency == waiting.len() => Progress::NeedsApproval(waiting),
             (false, _) => Progress::Waiting([failed, waiting].concat()),
         }
     }
@@ -98,7 +98,7 @@ impl Tally {
 
 /// Returns the number of replicas that the servers could not place. A replica without a node and without a message has not been
 /// tried yet.
-fn fits_nowhere(service: &ServiceStatus) -> usize {
+fn unschedulable_count(service: &ServiceStatus) -> usize {
     service.replicas.iter().filter(|replica| replica.node.is_none() && replica.message.is_some()).count()
 }
 
@@ -116,9 +116,9 @@ pub enum Unfinished {
     Failed(String),
 }
 
-/// Returns why a service is pending or has failed; `None` if it is up to date. `without_place` is the number of unschedulable replicas to
+/// Returns why a service is pending or has failed; `None` if it is up to date. `ignored_unschedulable` is the number of unschedulable replicas to
 /// ignore.
-pub fn service_progress(service: &ServiceStatus, without_place: usize) -> Option<Unfinished> {
+pub fn service_progress(service: &ServiceStatus, ignored_unschedulable: usize) -> Option<Unfinished> {
     let name = &service.name;
     if let Some(rollout) = &service.rollout {
         if let Some(restarted) = rollout.restarted {
@@ -139,10 +139,10 @@ pub fn service_progress(service: &ServiceStatus, without_place: usize) -> Option
             RolloutState::Progressing | RolloutState::Done | RolloutState::Superseded => {}
         }
     }
-    let wanted = (service.desired as usize).saturating_sub(without_place);
+    let wanted = (service.desired as usize).saturating_sub(ignored_unschedulable);
     // A rollout never ends while a replica is unschedulable, so its end is not waited for.
     let rolled =
-        without_place > 0 || service.rollout.as_ref().is_none_or(|rollout| rollout.state == RolloutState::Done);
+        ignored_unschedulable > 0 || service.rollout.as_ref().is_none_or(|rollout| rollout.state == RolloutState::Done);
     if service.updated as usize >= wanted && rolled && service.replicas.len() <= service.desired as usize {
         return None;
     }

@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-use super::{USABLE, VERSIONS, alpn, provider, refused};
+use super::{USABLE, VERSIONS, alpn, provider, certificate_error};
 use crate::{Bundle, Credential, Identity, SharedPolicy};
 
 /// The peer that a client wants to reach.
@@ -88,9 +88,9 @@ impl ExpectedPeer {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verified = webpki.verify_server_cert(leaf, intermediates, &self.dns_name(), ocsp, now)?;
-        let identity = Identity::of(leaf).map_err(refused)?;
+        let identity = Identity::of(leaf).map_err(certificate_error)?;
         if !self.admits(&identity) {
-            return Err(refused(Unexpected { expected: self.clone(), identity }));
+            return Err(certificate_error(Unexpected { expected: self.clone(), identity }));
         }
         Ok(verified)
     }
@@ -124,7 +124,7 @@ impl ServerCertVerifier for IdentityVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verified = self.expect.verify(&self.webpki, leaf, intermediates, ocsp, now)?;
-        self.policy.get().check(leaf).map_err(refused)?;
+        self.policy.get().check(leaf).map_err(certificate_error)?;
         Ok(verified)
     }
 

@@ -10,7 +10,7 @@ pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
     let mut cause = Some(error);
     while let Some(error) = cause {
         if let Some(tls) = error.downcast_ref() {
-            return words(tls);
+            return describe(tls);
         }
         // The source of an I/O error is not the error inside it, but that error's source. So the inner error is taken first.
         let held = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
@@ -22,7 +22,7 @@ pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
     None
 }
 
-fn words(error: &rustls::Error) -> Option<String> {
+fn describe(error: &rustls::Error) -> Option<String> {
     use CertificateError as Peer;
     let text = match error {
         rustls::Error::InvalidCertificate(peer) => match peer {

@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use super::client::config;
-use super::{provider, refused};
+use super::{provider, certificate_error};
 use crate::{Chain, ExpectedPeer, Fingerprint};
 
 /// Returns the configuration of a client that has nothing but a token. It trusts only the CA with this
@@ -53,10 +53,10 @@ impl ServerCertVerifier for PinVerifier {
         let authority = intermediates
             .iter()
             .find(|one| Fingerprint::of(one) == self.pinned)
-            .ok_or_else(|| refused(PinMismatch { pinned: self.pinned }))?;
+            .ok_or_else(|| certificate_error(PinMismatch { pinned: self.pinned }))?;
         let now = match self.earliest {
             Some(earliest) => {
-                let starts = Chain::of_peer(&[leaf.clone(), authority.clone()]).map_err(refused)?.starts();
+                let starts = Chain::of_peer(&[leaf.clone(), authority.clone()]).map_err(certificate_error)?.starts();
                 UnixTime::since_unix_epoch(Duration::from_millis(starts.max(earliest).millis()))
             }
             None => now,

@@ -41,7 +41,7 @@ impl FromStr for TokenId {
     type Err = InvalidToken;
 
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
-        decode(text).map(Self).ok_or(InvalidToken::Damaged)
+        decode(text).map(Self).ok_or(InvalidToken::Corrupt)
     }
 }
 

@@ -49,12 +49,12 @@ impl FromStr for LocalToken {
     type Err = InvalidToken;
 
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
-        let wanted = Self::PREFIX;
-        let (start, secret) = text.trim().split_once('.').ok_or(InvalidToken::Foreign { wanted })?;
-        if start.strip_prefix("icefield-") != Some(wanted) {
-            return Err(InvalidToken::Foreign { wanted });
+        let expected = Self::PREFIX;
+        let (start, secret) = text.trim().split_once('.').ok_or(InvalidToken::MissingPrefix { expected })?;
+        if start.strip_prefix("icefield-") != Some(expected) {
+            return Err(InvalidToken::MissingPrefix { expected });
         }
-        text::decode(secret).map(|secret| Self { secret }).ok_or(InvalidToken::Damaged)
+        text::decode(secret).map(|secret| Self { secret }).ok_or(InvalidToken::Corrupt)
     }
 }
 
@@ -97,9 +97,9 @@ mod tests {
     #[test]
     fn a_cut_token_is_told_from_one_of_another_kind() {
         let text = LocalToken::generate().unwrap().reveal();
-        assert_eq!(text[..text.len() - 2].parse::<LocalToken>(), Err(InvalidToken::Damaged));
+        assert_eq!(text[..text.len() - 2].parse::<LocalToken>(), Err(InvalidToken::Corrupt));
         let foreign = "icefield-user.aaaa".parse::<LocalToken>();
-        assert_eq!(foreign, Err(InvalidToken::Foreign { wanted: "local" }));
+        assert_eq!(foreign, Err(InvalidToken::MissingPrefix { expected: "local" }));
     }
 
     proptest! {

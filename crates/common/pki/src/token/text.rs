@@ -26,14 +26,14 @@ pub(super) fn write(word: &str, id: &[u8; TokenId::LEN], secret: &[u8; 32], auth
     format!("icefield-{word}.{}", parts.join("."))
 }
 
-pub(super) fn read(wanted: &'static str, text: &str) -> Result<Parts, InvalidToken> {
+pub(super) fn read(expected: &'static str, text: &str) -> Result<Parts, InvalidToken> {
     let Some((found, rest)) = kind(text) else {
-        return Err(InvalidToken::Foreign { wanted });
+        return Err(InvalidToken::MissingPrefix { expected });
     };
-    if found != wanted {
-        return Err(InvalidToken::WrongKind { found, wanted });
+    if found != expected {
+        return Err(InvalidToken::WrongKind { found, expected });
     }
-    parts(found, rest).ok_or(InvalidToken::Damaged)
+    parts(found, rest).ok_or(InvalidToken::Corrupt)
 }
 
 fn kind(text: &str) -> Option<(&'static str, &str)> {

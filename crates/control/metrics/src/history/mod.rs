@@ -38,7 +38,7 @@ pub const HALF_HOUR: u32 = 1_800;
 /// The duration of a coarse block, in seconds.
 pub const DAY: u32 = 86_400;
 /// The maximum number of columns of a chunk.
-const COLUMNS: usize = 160;
+const MAX_COLUMNS: usize = 160;
 
 /// The kinds of blocks. The key of a block has its tier in the upper half, and the time of its start in the lower one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Tier {
         self.key(time)..(self as u64 + 1) << 32
     }
 
-    const fn kept(self) -> usize {
+    const fn retained_blocks(self) -> usize {
         [usize::MAX, 49, 31][self as usize]
     }
 }
@@ -104,12 +104,12 @@ pub struct History {
 
 impl History {
     /// The database page cache size, in bytes.
-    const CACHE: usize = 16 << 20;
+    const CACHE_BYTES: usize = 16 << 20;
 
     /// Opens the file `path`, or creates it.
     pub fn open(path: &Path) -> Result<Self> {
         fs::File::options().create(true).append(true).mode(0o600).open(path)?;
-        let history = Self { database: Database::builder().set_cache_size(Self::CACHE).create(path)? };
+        let history = Self { database: Database::builder().set_cache_size(Self::CACHE_BYTES).create(path)? };
         history.change(|_| Ok(()))?;
         Ok(history)
     }
@@ -183,7 +183,7 @@ impl History {
         let rows = first..points.times.partition_point(|(time, _)| *time <= now).max(first);
         points.times = points.times[rows.clone()].to_vec();
         points.columns.values_mut().for_each(|values| *values = values[rows.clone()].to_vec());
-        points.limit_columns(COLUMNS);
+        points.limit_columns(MAX_COLUMNS);
         Ok(points)
     }
 
@@ -201,7 +201,7 @@ impl History {
         let mut own: BTreeMap<u32, u32> = times_of(&blocks, key)?.into_iter().collect();
         if tier == Tier::Step {
             own.extend(times_of(&blocks, Tier::Fine.key(key as u32))?);
-        } else if blocks.range(key + 1..tier.since(0).end.max(key + 1))?.count() >= tier.kept() {
+        } else if blocks.range(key + 1..tier.since(0).end.max(key + 1))?.count() >= tier.retained_blocks() {
             return Ok(false);
         }
         Ok(times.iter().any(|(time, seconds)| own.get(time).is_none_or(|own| own < seconds)))
@@ -245,10 +245,10 @@ impl Tables<'_> {
     fn join(&mut self, key: u64, subject: &str, mut parts: Vec<Points>) -> Result<()> {
         parts.splice(..0, chunk(&self.chunks, key, subject)?);
         let mut points = if parts.len() == 1 { parts.remove(0) } else { Points::union(&parts) };
-        points.limit_columns(COLUMNS);
+        points.limit_columns(MAX_COLUMNS);
         self.chunks.insert((key, subject), points.encode()?.as_slice())?;
         match Tier::of(key) {
-            Tier::Fine => self.join(Tier::Coarse.key(key as u32), subject, vec![points.coarser(HALF_HOUR)]),
+            Tier::Fine => self.join(Tier::Coarse.key(key as u32), subject, vec![points.downsample(HALF_HOUR)]),
             Tier::Step | Tier::Coarse => Ok(()),
         }
     }
@@ -263,7 +263,7 @@ impl Tables<'_> {
         );
         self.blocks.insert(key, &all.times)?;
         match Tier::of(key) {
-            Tier::Fine => self.join_times(Tier::Coarse.key(key as u32), &all.coarser(HALF_HOUR).times),
+            Tier::Fine => self.join_times(Tier::Coarse.key(key as u32), &all.downsample(HALF_HOUR).times),
             Tier::Step | Tier::Coarse => Ok(()),
         }
     }
@@ -287,7 +287,7 @@ impl Tables<'_> {
 
     fn trim(&mut self, tier: Tier) -> Result<()> {
         let oldest =
-            self.blocks.range(tier.since(0))?.nth_back(tier.kept() - 1).transpose()?.map(|(key, _)| key.value());
+            self.blocks.range(tier.since(0))?.nth_back(tier.retained_blocks() - 1).transpose()?.map(|(key, _)| key.value());
         oldest.map_or(Ok(()), |oldest| self.remove(tier.key(0)..oldest))
     }
 

@@ -58,7 +58,7 @@ impl Points {
     }
 
     /// Downsamples to one row per `width` seconds.
-    pub fn coarser(&self, width: u32) -> Self {
+    pub fn downsample(&self, width: u32) -> Self {
         let groups: Vec<&[Interval]> = self.times.chunk_by(|one, other| one.0 / width == other.0 / width).collect();
         let covered = |group: &[Interval]| group.iter().fold(0_u32, |sum, (_, seconds)| sum.saturating_add(*seconds));
         let times = groups.iter().map(|group| (group[0].0 / width * width, covered(group))).collect();

@@ -107,6 +107,6 @@ proptest! {
         let at = at % chunk.len();
         chunk[at] = byte;
         chunk.truncate(length);
-        Points::decode(&chunk).map(|points| Points::union(&[points]).coarser(60));
+        Points::decode(&chunk).map(|points| Points::union(&[points]).downsample(60));
     }
 }

@@ -54,20 +54,20 @@ impl AgentClient {
     /// Returns a replica's log. The response must start within `time_limit`. After that, an idle timeout applies unless the log is
     /// followed.
     pub(crate) async fn log(&self, path: &str, time_limit: Duration, follow: bool) -> Result<Response, ApiError> {
-        let answer = self.get(path, time_limit).await?;
-        let has_times = answer.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == TIMESTAMPED_LOG);
+        let agent_response = self.get(path, time_limit).await?;
+        let has_times = agent_response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == TIMESTAMPED_LOG);
         let kind = if has_times { TIMESTAMPED_LOG } else { "text/plain; charset=utf-8" };
-        let body = unfold(Some(answer), move |answer| async move {
-            let mut answer = answer?;
+        let body = unfold(Some(agent_response), move |agent_response| async move {
+            let mut agent_response = agent_response?;
             let chunk = match follow {
-                true => answer.chunk().await.map_err(io::Error::other),
-                false => match tokio::time::timeout(IDLE_TIMEOUT, answer.chunk()).await {
+                true => agent_response.chunk().await.map_err(io::Error::other),
+                false => match tokio::time::timeout(IDLE_TIMEOUT, agent_response.chunk()).await {
                     Ok(chunk) => chunk.map_err(io::Error::other),
                     Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading from the agent")),
                 },
             };
             match chunk {
-                Ok(Some(chunk)) => Some((Ok(chunk), Some(answer))),
+                Ok(Some(chunk)) => Some((Ok(chunk), Some(agent_response))),
                 Ok(None) => None,
                 Err(error) => Some((Err(error), None)),
             }
@@ -109,9 +109,9 @@ impl AgentClient {
         body: reqwest::Body,
         time_limit: Duration,
     ) -> Result<Response, ApiError> {
-        let answer = self.send(Method::POST, path, body, time_limit).await?;
+        let agent_response = self.send(Method::POST, path, body, time_limit).await?;
         let kind = [(CONTENT_TYPE, "application/octet-stream"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
-        let mut response = (kind, Body::from_stream(answer.bytes_stream())).into_response();
+        let mut response = (kind, Body::from_stream(agent_response.bytes_stream())).into_response();
         response.extensions_mut().insert(Streaming);
         Ok(response)
     }
@@ -133,8 +133,8 @@ impl AgentClient {
     ) -> Result<reqwest::Response, ApiError> {
         let asked = send_untrusted(self.http.request(method, format!("{}{path}", self.url)).body(body));
         match tokio::time::timeout(time_limit, asked).await {
-            Ok(Ok(answer)) if answer.status().is_success() => Ok(answer),
-            Ok(Ok(answer)) => Err(self.rejection(answer, time_limit).await),
+            Ok(Ok(agent_response)) if agent_response.status().is_success() => Ok(agent_response),
+            Ok(Ok(agent_response)) => Err(self.rejection(agent_response, time_limit).await),
             Ok(Err(_)) | Err(_) => {
                 let message = format!("the agent on node {} is unreachable", self.node);
                 Err(ApiError::new(ErrorCode::Conflict, message))
@@ -143,10 +143,10 @@ impl AgentClient {
     }
 
     /// Converts the agent's error response into this server's own.
-    async fn rejection(&self, answer: reqwest::Response, time_limit: Duration) -> ApiError {
-        let status = answer.status();
+    async fn rejection(&self, agent_response: reqwest::Response, time_limit: Duration) -> ApiError {
+        let status = agent_response.status();
         let node = &self.node;
-        let body = read(answer, MAX_ERROR, time_limit).await;
+        let body = read(agent_response, MAX_ERROR, time_limit).await;
         match body.and_then(|body| serde_json::from_slice::<ErrorBody>(&body).ok()) {
             Some(ErrorBody { code, message, .. }) => {
                 let code = if code == ErrorCode::NotFound { code } else { ErrorCode::Conflict };
@@ -158,6 +158,6 @@ impl AgentClient {
 }
 
 /// Reads a response up to `max` bytes. Returns `None` if it takes longer than `time_limit`, or is interrupted.
-async fn read(answer: reqwest::Response, max: usize, time_limit: Duration) -> Option<Bytes> {
-    tokio::time::timeout(time_limit, read_body(answer, max)).await.ok()?.ok()
+async fn read(agent_response: reqwest::Response, max: usize, time_limit: Duration) -> Option<Bytes> {
+    tokio::time::timeout(time_limit, read_body(agent_response, max)).await.ok()?.ok()
 }

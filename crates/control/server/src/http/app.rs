@@ -21,7 +21,7 @@ use super::fairness::parse_memory::ParseMemory;
 use super::handlers::distribution_orders::DistributionOrders;
 use super::handlers::joining_names::JoiningNames;
 use super::handlers::live::LiveView;
-use super::handlers::login::Logins;
+use super::handlers::login::LoginLimiter;
 use super::request_clock::RequestClock;
 use super::write::Write;
 use crate::Extras;
@@ -99,7 +99,7 @@ pub(crate) struct App {
     /// The metrics history and monitoring state.
     pub(crate) monitoring: Monitoring,
     pub(crate) live: LiveView,
-    pub(crate) logins: Logins,
+    pub(crate) logins: LoginLimiter,
     /// The metadata of OpenID providers.
     pub(crate) discovery: crate::oidc::Discovery,
     /// Locked while files are evaluated.
@@ -142,12 +142,12 @@ impl App {
 
     /// Writes an entry into the audit log for a request that changes nothing else in the state.
     pub(crate) async fn audit(&self, facts: AuditRecord) -> Result<(), ApiError> {
-        settle(self.group.propose(Command::Audit { facts }).await?).map(drop)
+        outcome_to_result(self.group.propose(Command::Audit { facts }).await?).map(drop)
     }
 
     /// Replicates the command of a request, and returns the version of the state that includes it.
     pub(crate) async fn change(&self, write: &Write, command: Command) -> Result<StateVersion, ApiError> {
-        settle(self.offer(write, command).await?)
+        outcome_to_result(self.propose_write(write, command).await?)
     }
 
     /// Replicates a command that `prepare` builds from the state. `prepare` is skipped for a duplicate request.
@@ -161,13 +161,13 @@ impl App {
     {
         let state = self.state().await?;
         match self.previous_outcome(write, &state) {
-            Some(first) => settle(first),
+            Some(first) => outcome_to_result(first),
             None => self.change(write, prepare(state).await?).await,
         }
     }
 
     /// Replicates the command of a request, and returns its outcome.
-    pub(crate) async fn offer(&self, write: &Write, command: Command) -> Result<Applied, ApiError> {
+    pub(crate) async fn propose_write(&self, write: &Write, command: Command) -> Result<Applied, ApiError> {
         let request = write.request(self.timestamp().await);
         let mut author = write.author();
         if let Some(author) = &mut author {
@@ -284,7 +284,7 @@ impl App {
 }
 
 /// Converts the outcome of a command into the state's version, or into the failure that the client gets.
-pub(crate) fn settle(applied: Applied) -> Result<StateVersion, ApiError> {
+pub(crate) fn outcome_to_result(applied: Applied) -> Result<StateVersion, ApiError> {
     match applied {
         Applied::Done(version) | Applied::Unchanged(version) => Ok(version),
         Applied::Rejected(rejection) => Err(rejection.into()),

@@ -14,7 +14,7 @@ use super::fairness::compute_limit::ComputeLimit;
 use super::limits::{BODY_IDLE_TIMEOUT, BODY_TIMEOUT};
 
 /// The size in bytes above which a body is parsed on another thread, because that would block other tasks.
-const LARGE: usize = 256 << 10;
+const LARGE_BODY_BYTES: usize = 256 << 10;
 
 /// Reads a request's whole body. Whenever more of it arrives, `hold` gets the number of bytes so far, and may reject them.
 pub(crate) async fn read(
@@ -23,7 +23,7 @@ pub(crate) async fn read(
     mut hold: impl FnMut(usize) -> Result<(), ApiError>,
 ) -> Result<Bytes, ApiError> {
     let too_large = || ApiError::new(ErrorCode::TooLarge, format!("the request body is larger than {}", size(limit)));
-    if usize::try_from(least(&body)).map_or(true, |size| size > limit) {
+    if usize::try_from(min_size(&body)).map_or(true, |size| size > limit) {
         return Err(too_large());
     }
     let mut chunks = body.into_data_stream();
@@ -57,7 +57,7 @@ pub(crate) async fn read(
 }
 
 /// Returns the lower bound of a body's size hint, in bytes.
-fn least(body: &Body) -> u64 {
+fn min_size(body: &Body) -> u64 {
     hyper::body::Body::size_hint(body).lower()
 }
 
@@ -91,7 +91,7 @@ impl<T: DeserializeOwned + Send + 'static> JsonBody<T> {
     /// Parses a body that all nodes may send concurrently. Large bodies need no permit, because they are parsed on other threads.
     pub(crate) async fn parse_throttled(self, compute_limit: &ComputeLimit) -> Result<T, ApiError> {
         let content = self.content;
-        if content.len() > LARGE { json(content).await } else { compute_limit.run(|| parse(&content)).await }
+        if content.len() > LARGE_BODY_BYTES { json(content).await } else { compute_limit.run(|| parse(&content)).await }
     }
 }
 
@@ -106,7 +106,7 @@ impl<T, S: Send + Sync> FromRequest<S> for JsonBody<T> {
 
 /// Parses a body as JSON.
 pub(crate) async fn json<T: DeserializeOwned + Send + 'static>(body: Bytes) -> Result<T, ApiError> {
-    if body.len() > LARGE { blocking(move || parse(&body)).await? } else { parse(&body) }
+    if body.len() > LARGE_BODY_BYTES { blocking(move || parse(&body)).await? } else { parse(&body) }
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {

@@ -28,7 +28,7 @@ mod write;
 
 pub(crate) use self::watch::MAX_AGENT_WAIT;
 pub(crate) use agents::AgentClient;
-pub(crate) use app::{App, settle};
+pub(crate) use app::{App, outcome_to_result};
 pub(crate) use blocking::blocking;
 pub(crate) use error::ApiError;
 pub(crate) use fairness::admission::Admission;

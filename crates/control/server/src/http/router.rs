@@ -9,7 +9,7 @@ use icefield_api::{ErrorCode, openapi};
 use icefield_raft::Rpc;
 
 use super::app::App;
-use super::auth::guard::front;
+use super::auth::guard::handle_request;
 use super::error::ApiError;
 use super::handler::{Route, route};
 use super::handlers::{
@@ -151,7 +151,7 @@ pub(crate) fn router(app: Arc<App>) -> Router {
     let mut router = Router::new();
     for route in &*ROUTES {
         // The checks are calls and not layers of the router, because each layer costs every request a copy of all below it.
-        let checked = move |State(app), request: Request| front(app, route, request);
+        let checked = move |State(app), request: Request| handle_request(app, route, request);
         let checked = match route.operation.method {
             Method::GET => get(checked),
             Method::DELETE => delete(checked),

@@ -35,7 +35,7 @@ impl Write {
     }
 
     /// Lets the author change `namespace`, if that is an environment of the author's team, which need not exist yet.
-    pub(crate) fn reaching(mut self, state: &State, namespace: Option<&Name>) -> Self {
+    pub(crate) fn with_namespace_access(mut self, state: &State, namespace: Option<&Name>) -> Self {
         if let Some(author) = &mut self.author {
             author.namespaces = state.with_environments(std::mem::take(&mut author.namespaces), namespace);
         }

@@ -42,7 +42,7 @@ impl<A: ServerDiscovery> Search<A> {
                     delay = Self::LEADERLESS_TIMEOUT;
                 }
                 Ok(Err(_)) => return,
-                Err(_) if self.is_alone() => {
+                Err(_) if self.is_isolated() => {
                     self.query_known(was_in_group).await;
                     if !was_in_group {
                         self.query_configured().await;
@@ -55,7 +55,7 @@ impl<A: ServerDiscovery> Search<A> {
     }
 
     /// Returns true if there is no leader, or if this server is the leader and a quorum has not answered it for a while.
-    fn is_alone(&self) -> bool {
+    fn is_isolated(&self) -> bool {
         match *self.group.leader().borrow() {
             Leader::Unknown => true,
             Leader::Me(_) => self.group.since_quorum_ack().is_none_or(|ago| ago >= Self::LEADERLESS_TIMEOUT),
@@ -71,14 +71,14 @@ impl<A: ServerDiscovery> Search<A> {
         let others = member_infos.iter().filter(|info| info.member.name != self.group.name());
         let known: Vec<String> = others.clone().map(|info| info.member.api.clone()).collect();
         let own_change = *self.group.members().borrow();
-        let DiscoveryResult { has_quorum, servers, as_of, answered, .. } = match self.query_twice(known).await {
+        let DiscoveryResult { has_quorum, servers, as_of, responders, .. } = match self.query_twice(known).await {
             Ok(result) => result,
             Err(error) => {
                 tracing::warn!(%error, "no leader, and this server does not trust a quorum of its known peers");
                 return;
             }
         };
-        let is_missed = |info: &&MemberInfo| !has_quorum && !answered.contains(&info.member.api);
+        let is_missed = |info: &&MemberInfo| !has_quorum && !responders.contains(&info.member.api);
         self.peer_reports.set_unreachable(others.filter(is_missed).map(|info| info.member.name.clone()).collect());
         if servers.is_empty() {
             return;
@@ -90,7 +90,7 @@ impl<A: ServerDiscovery> Search<A> {
         if has_quorum && was_member && !is_member {
             self.group.leave();
         } else if is_news {
-            tracing::info!(servers = answered.join(" "), "discovered a change in cluster membership");
+            tracing::info!(servers = responders.join(" "), "discovered a change in cluster membership");
             self.peer_reports.record(as_of, servers);
         }
     }
@@ -135,8 +135,8 @@ impl<A: ServerDiscovery> ServerDiscovery for Search<A> {
     type Error = A::Error;
 
     /// Omits this server's own response. It receives its own query if it has taken over the address of a known peer.
-    async fn ask(&self, servers: &[String], max: usize) -> Result<Vec<ServerList>, A::Error> {
-        let mut responses = self.others.ask(servers, max).await?;
+    async fn query(&self, servers: &[String], max: usize) -> Result<Vec<ServerList>, A::Error> {
+        let mut responses = self.others.query(servers, max).await?;
         responses.retain(|response| response.name != self.group.name());
         Ok(responses)
     }

@@ -40,7 +40,7 @@ pub(crate) use self::external::{ExternalClients, ExternalError, read_json, secre
 pub(crate) use self::own_metrics::{ServerMetrics, node_metrics, replica_metrics};
 pub(crate) use self::prometheus::read_charts;
 pub(crate) use self::rebalance::outlook;
-pub use self::risks::{HardwareReports, RiskWatch};
+pub use self::risks::{HardwareReports, RiskTracker};
 use self::store::HistoryStore;
 pub(crate) use self::traces::Traces;
 use crate::http::App;
@@ -61,7 +61,7 @@ pub(crate) struct Monitoring {
     autoscalers: Mutex<BTreeMap<ServiceName, autoscale::Autoscaler>>,
     /// The usage of the services' replicas, as this leader has last read it from the history.
     uses: Mutex<BTreeMap<ServiceName, sizes::MeasuredUsage>>,
-    risks: Mutex<risks::RiskWatch>,
+    risks: Mutex<risks::RiskTracker>,
     hardware: Mutex<risks::HardwareReports>,
     traffic: Mutex<icefield_cluster::observe::TrafficAverages>,
     /// The nodes whose latest samples showed clock skew.

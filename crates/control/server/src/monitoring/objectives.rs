@@ -82,14 +82,14 @@ fn describe(service: &ServiceName, status: &ObjectiveStatus) -> String {
         (None, _) => format!("{service} is back on track for {goal}; {left}"),
         (Some(_), Some(exhausted_in)) => format!(
             "{service} is about to miss {goal}; {left}, which lasts {} at a burn rate of {burn_rate:.1}",
-            roughly(*exhausted_in)
+            round_duration(*exhausted_in)
         ),
         (Some(_), None) => format!("{service} misses {goal}, with a burn rate of {burn_rate:.1}; {left}"),
     }
 }
 
 /// Rounds a time down to whole hours, minutes or seconds.
-fn roughly(time: Millis) -> Millis {
+fn round_duration(time: Millis) -> Millis {
     let unit = [3_600_000, 60_000].into_iter().find(|unit| time.get() >= 2 * unit).unwrap_or(1_000);
     Millis::new(time.get() / unit * unit)
 }

@@ -20,12 +20,12 @@ use super::set_findings;
 use crate::http::App;
 
 /// The probe interval and the handshake timeout.
-const ROUND: Duration = Duration::from_secs(4);
+const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of nodes probed per round, and the maximum number of failing ones retried in addition.
 const NODES_PER_ROUND: usize = 64;
 /// The failed handshakes in a row after which a node counts as unreachable.
-const FAILURES: u32 = 3;
+const FAILURE_THRESHOLD: u32 = 3;
 /// The maximum time between two checks of the secrets. A change of them is checked at once.
 const SECRETS_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -35,7 +35,7 @@ pub(super) async fn watch_nodes(app: &App) {
     let mut failures: BTreeMap<Name, u32> = BTreeMap::new();
     let mut last: Option<Name> = None;
     loop {
-        sleep(ROUND).await;
+        sleep(PROBE_INTERVAL).await;
         let state = app.group.state().await;
         let address = |node: &Name| {
             let record = state.nodes.get(node).filter(|record| !record.lost)?;
@@ -56,7 +56,7 @@ pub(super) async fn watch_nodes(app: &App) {
                 *failures.entry(node).or_default() += 1;
             }
         }
-        let unreachable = failures.iter().filter(|(_, failures)| **failures >= FAILURES);
+        let unreachable = failures.iter().filter(|(_, failures)| **failures >= FAILURE_THRESHOLD);
         let conditions = unreachable.filter_map(|(node, _)| Some(unreachable_node(node, &address(node)?))).collect();
         set_findings(app, FindingSource::Network, conditions).await;
     }

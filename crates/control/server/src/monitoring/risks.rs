@@ -12,7 +12,7 @@ const CLOCK_TOLERANCE: u64 = 10_000;
 
 /// The leader's scores for the risks of nodes during one term.
 #[derive(Debug, Default)]
-pub struct RiskWatch {
+pub struct RiskTracker {
     /// The scores; `None` before the first step.
     risks: Option<Risks>,
     /// The nodes at the last step.
@@ -39,7 +39,7 @@ impl HardwareReports {
     }
 }
 
-impl RiskWatch {
+impl RiskTracker {
     /// Ends a step in which the heartbeats of the nodes `late`, which are sorted, came late. `now` is in seconds. Returns the
     /// risks that have changed.
     pub fn step(

@@ -36,7 +36,7 @@ pub(super) struct MeasuredUsage {
     load: Load,
     /// The measurement coverage of the last day, in seconds.
     measured: u32,
-    was_killed: bool,
+    was_oom_killed: bool,
 }
 
 impl MeasuredUsage {
@@ -60,12 +60,12 @@ fn day_of(unit: &Unit) -> u32 {
 }
 
 /// True if the measured memory tells what the program needs. A virtual machine fills all that it gets with caches.
-fn shows_memory(unit: &Unit) -> bool {
+fn has_reliable_memory_usage(unit: &Unit) -> bool {
     unit.run.vm().is_none()
 }
 
 /// True if a replica of the service was OOM-killed in the days whose peaks count.
-fn was_killed(state: &State, service: &ServiceName, day: u32, now: u32) -> bool {
+fn was_oom_killed(state: &State, service: &ServiceName, day: u32, now: u32) -> bool {
     let killed = state.services.get(service).and_then(|record| record.sizes.as_ref()?.killed);
     killed.is_some_and(|at| (at.millis() / 1_000).abs_diff(now.into()) < u64::from(day * MEMORY_DAYS))
 }
@@ -73,8 +73,8 @@ fn was_killed(state: &State, service: &ServiceName, day: u32, now: u32) -> bool 
 /// Returns the recommended size for replicas of `unit` that have `present`. The peak that causes an OOM kill is rarely sampled.
 fn proposal(unit: &Unit, known: &MeasuredUsage, present: Size) -> Size {
     let memory = match known.proposed.memory {
-        _ if !shows_memory(unit) => present.memory,
-        memory if known.was_killed => memory.max(present.memory),
+        _ if !has_reliable_memory_usage(unit) => present.memory,
+        memory if known.was_oom_killed => memory.max(present.memory),
         memory => memory,
     };
     Size { memory, ..known.proposed }
@@ -88,7 +88,7 @@ impl Monitoring {
         let sizing = (proven.is_some() || unit.autosize.is_some()).then(|| view::sizing(state, service, unit))?;
         Some(Sizing {
             used: known.map(|known| known.used),
-            killed: known.is_some_and(|known| known.was_killed),
+            killed: known.is_some_and(|known| known.was_oom_killed),
             proposed: proven.map(|known| proposal(unit, &known, sizing.requested)),
             measured: Millis::new(known.map_or(0, |known| u64::from(known.measured) * 1_000)),
             ..sizing
@@ -99,7 +99,7 @@ impl Monitoring {
 /// Returns more memory for the services with a replica that came near its limit in the step of `frame`.
 pub(super) fn near_limits(state: &State, frame: &Frame) -> Vec<SizeChange> {
     let change = |name: &ServiceName, unit: &Unit| {
-        if unit.auto_memory().is_none() || !shows_memory(unit) {
+        if unit.auto_memory().is_none() || !has_reliable_memory_usage(unit) {
             return None;
         }
         let used = *frame.rows.get(&Subject::Service(name).key())?.columns.get("memory_max")?.first()?;
@@ -211,8 +211,8 @@ fn evaluate(
         let proposed =
             Size { cpu: size::proposed_cpu(shares[at]?, margin, recent[at]), memory: size::proposed_memory(&peaks)? };
         let measured = day * last[at].iter().filter(|cores| !cores.is_nan()).count() as u32 / last[at].len() as u32;
-        let was_killed = was_killed(state, &name, day, now);
-        Some((name, MeasuredUsage { used, proposed, load: Load::after(&last[at]), measured, was_killed }))
+        let was_oom_killed = was_oom_killed(state, &name, day, now);
+        Some((name, MeasuredUsage { used, proposed, load: Load::after(&last[at]), measured, was_oom_killed }))
     };
     rest.into_iter().enumerate().filter_map(measured).collect()
 }

@@ -18,8 +18,8 @@ use super::external::collector_url;
 use crate::http::App;
 
 /// The maximum number of concurrent traces, and of replica spans sent with one node config.
-const TRACES: usize = 32;
-const SPANS_OF_NODE: usize = 64;
+const MAX_TRACES: usize = 32;
+const MAX_SPANS_PER_NODE: usize = 64;
 /// The maximum time that a rollout is followed.
 const MAX_TRACE_DURATION: Millis = Millis::new(30 * 60_000);
 
@@ -31,7 +31,7 @@ pub(crate) struct Traces(Mutex<Vec<Weak<Trace>>>);
 pub(crate) struct Trace {
     root: TraceParent,
     parent: Option<u64>,
-    began: Timestamp,
+    started_at: Timestamp,
     collector: HttpEndpoint,
     /// The services that the apply changes.
     services: BTreeSet<ServiceName>,
@@ -47,7 +47,7 @@ impl Traces {
         (state, spec): (&State, &Spec),
         plan: &PlanReport,
         parent: Option<TraceParent>,
-        began: Timestamp,
+        started_at: Timestamp,
     ) -> Option<Arc<Trace>> {
         let collector = spec.telemetry.as_ref()?.export.clone()?;
         let changed =
@@ -65,10 +65,10 @@ impl Traces {
         let (trace, span): (u128, u64) = rand::Rng::r#gen(&mut random);
         let root = TraceParent { trace: parent.map_or(trace | 1, |parent| parent.trace), span: span | 1 };
         let trace =
-            Arc::new(Trace { root, parent: parent.map(|parent| parent.span), began, collector, services, before });
+            Arc::new(Trace { root, parent: parent.map(|parent| parent.span), started_at, collector, services, before });
         let mut all = self.0.lock();
         all.retain(|other| other.strong_count() > 0);
-        (all.len() < TRACES).then(|| all.push(Arc::downgrade(&trace)))?;
+        (all.len() < MAX_TRACES).then(|| all.push(Arc::downgrade(&trace)))?;
         Some(trace)
     }
 
@@ -82,7 +82,7 @@ impl Traces {
                 && state.services.get(&replica.service)?.target == placed.revision;
             is_new.then(|| format!("{replica}={}", trace.span_of(replica)))
         });
-        Some(spans.take(SPANS_OF_NODE).collect::<Vec<_>>().join(",")).filter(|header| !header.is_empty())
+        Some(spans.take(MAX_SPANS_PER_NODE).collect::<Vec<_>>().join(",")).filter(|header| !header.is_empty())
     }
 }
 
@@ -144,7 +144,7 @@ impl Trace {
             }
             tokio::time::sleep(if open.is_empty() { Duration::ZERO } else { pause }).await;
         }
-        let time = (self.began, app.clock.now());
+        let time = (self.started_at, app.clock.now());
         spans.push(FinishedSpan { id: self.root, parent: self.parent, name: "apply".into(), time, attributes, error });
         self.send(&app, spans).await;
     }
@@ -162,7 +162,7 @@ impl Trace {
                 Some(Err(message.clone()))
             }
             _ if service.revision != followed.revision => Some(Err("superseded by another revision".into())),
-            _ if now > self.began + MAX_TRACE_DURATION => Some(Err(format!("not finished after {MAX_TRACE_DURATION}"))),
+            _ if now > self.started_at + MAX_TRACE_DURATION => Some(Err(format!("not finished after {MAX_TRACE_DURATION}"))),
             Some((RolloutState::Progressing, _)) => None,
             _ => (service.healthy >= service.desired).then_some(Ok(())),
         };
@@ -201,7 +201,7 @@ impl Trace {
             id: own,
             parent: Some(self.root.span),
             name,
-            time: (self.began, now),
+            time: (self.started_at, now),
             attributes,
             error,
         });

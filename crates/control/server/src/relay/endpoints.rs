@@ -23,9 +23,9 @@ pub(crate) struct EndpointFeed {
     /// `None` until somebody has asked for it, and the leader has responded.
     table: watch::Sender<Option<EndpointTable>>,
     /// The subscribed services, each with the time of its last request.
-    wanted: Mutex<HashMap<ServiceName, Instant>>,
+    subscriptions: Mutex<HashMap<ServiceName, Instant>>,
     /// Notified when a request needs something that the table lacks.
-    lacking: Notify,
+    cache_miss: Notify,
     waiters: Waiters<(), EndpointTable>,
 }
 
@@ -59,26 +59,26 @@ impl EndpointFeed {
         let table = self.table.borrow();
         let is_listed = |service: &ServiceName| table.as_ref().is_some_and(|table| table.names().contains(service));
         watch.services.retain(|service, _| state.services.contains_key(service) || is_listed(service));
-        let mut wanted = self.wanted.lock();
+        let mut subscriptions = self.subscriptions.lock();
         let now = Instant::now();
         let mut is_new = false;
         for service in watch.services.keys() {
-            is_new |= wanted.insert(service.clone(), now).is_none();
+            is_new |= subscriptions.insert(service.clone(), now).is_none();
         }
         if table.as_ref().is_none_or(|table| is_new && table.is_on_demand()) {
-            self.lacking.notify_one();
+            self.cache_miss.notify_one();
         }
     }
 
     /// Returns the services that requests have asked for recently, and drops the others from `table`.
     fn active_subscriptions(&self, table: &mut EndpointTable) -> BTreeSet<ServiceName> {
-        let mut wanted = self.wanted.lock();
-        wanted.retain(|_, asked| asked.elapsed() < SUBSCRIPTION_TTL);
+        let mut subscriptions = self.subscriptions.lock();
+        subscriptions.retain(|_, asked| asked.elapsed() < SUBSCRIPTION_TTL);
         if !table.is_on_demand() {
             return table.names().clone();
         }
-        table.retain(|service| wanted.contains_key(service));
-        wanted.keys().filter(|service| table.names().contains(*service)).cloned().collect()
+        table.retain(|service| subscriptions.contains_key(service));
+        subscriptions.keys().filter(|service| table.names().contains(*service)).cloned().collect()
     }
 
     async fn publish(&self, table: &EndpointTable) {
@@ -98,7 +98,7 @@ impl EndpointFeed {
 /// Keeps the table up to date from the first request on; never returns.
 #[tracing::instrument(name = "endpoint_cache", skip_all)]
 pub(super) async fn maintain(app: Arc<App>) {
-    app.relay.endpoints.lacking.notified().await;
+    app.relay.endpoints.cache_miss.notified().await;
     let mut leaders = app.group.leader();
     loop {
         let leader = leaders.borrow_and_update().clone();
@@ -122,8 +122,8 @@ async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
     let feed = &app.relay.endpoints;
     let client = Client::over(app.http.clone(), [leader.api.clone()]);
     loop {
-        let wanted = feed.active_subscriptions(&mut table);
-        let watch = EndpointWatch { wait: Millis::new(30_000), ..table.watch(wanted) };
+        let subscriptions = feed.active_subscriptions(&mut table);
+        let watch = EndpointWatch { wait: Millis::new(30_000), ..table.watch(subscriptions) };
         tokio::select! {
             news = client.call(WatchEndpoints, [], &watch) => match news {
                 Ok(news) => {
@@ -136,7 +136,7 @@ async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
                 }
             },
             // The pause gathers the services of many agents into one request.
-            () = async { feed.lacking.notified().await; sleep(MIN_INTERVAL * 2).await } => {}
+            () = async { feed.cache_miss.notified().await; sleep(MIN_INTERVAL * 2).await } => {}
         }
     }
 }
@@ -188,7 +188,7 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
         tokio::select! {
             _ = changes.changed() => {}
             _ = observation_changes.changed() => {}
-            () = feed.lacking.notified() => {}
+            () = feed.cache_miss.notified() => {}
         }
     }
 }

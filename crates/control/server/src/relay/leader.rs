@@ -13,11 +13,11 @@ use icefield_plan::GenerationNumber;
 use icefield_raft::Leader;
 use icefield_spec::{Name, Revision, Timestamp};
 
-use crate::http::{ApiError, App, blocking, settle, take_sample};
+use crate::http::{ApiError, App, blocking, outcome_to_result, take_sample};
 use crate::leader_state::LeaseTerms;
 
 /// The largest batch that is handled without another thread.
-const SMALL: usize = 8;
+const MAX_INLINE_BATCH: usize = 8;
 
 /// Handles a batch. It locks the observations only once, so it waits for at most one reconcile pass. Its registrations share one log entry,
 /// and its fencing leases one leadership confirmation.
@@ -28,7 +28,7 @@ pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayRes
     let RelayBatch { liveness, messages } = batch;
     let mut seen = app.leader_state.hold().await;
     let intake = BatchContext::new(app, liveness.as_ref().map(|liveness| liveness.session)).await;
-    let is_small = messages.len() <= SMALL;
+    let is_small = messages.len() <= MAX_INLINE_BATCH;
     let leader_state = Arc::clone(&app.leader_state);
     let take = move || {
         let seen = seen.as_mut()?;
@@ -62,7 +62,7 @@ pub(crate) async fn leader_reply(app: &App, node: &Name, alive: Alive) -> Option
     let taken = intake.take(seen, node, NodeMessage::Alive(alive));
     app.leader_state.publish(seen);
     match taken {
-        Ok(Remainder::Nothing(NodeResponse::Accepted(reply))) => Some(*reply),
+        Ok(DeferredWork::Nothing(NodeResponse::Accepted(reply))) => Some(*reply),
         _ => None,
     }
 }
@@ -77,10 +77,10 @@ struct BatchContext {
 }
 
 /// The work that is left for a message once the observations have it.
-enum Remainder {
+enum DeferredWork {
     Nothing(NodeResponse),
     /// A heartbeat whose node must be registered, or needs a fencing lease for its singletons.
-    Agreement(Box<HeartbeatReply>, Option<Box<Command>>),
+    Consensus(Box<HeartbeatReply>, Option<Box<Command>>),
     Sample(Box<NodeSample>),
 }
 
@@ -91,10 +91,10 @@ impl BatchContext {
         Self { config: app.leader_state.config(&state), state, session, servers, now: app.clock.now() }
     }
 
-    fn take(&self, seen: &mut Observations, node: &Name, message: NodeMessage) -> Result<Remainder, ApiError> {
+    fn take(&self, seen: &mut Observations, node: &Name, message: NodeMessage) -> Result<DeferredWork, ApiError> {
         let Self { state, config, now, .. } = self;
         let (is_known, is_quiet, registration) = match message {
-            NodeMessage::Sample(sample) => return Ok(Remainder::Sample(sample)),
+            NodeMessage::Sample(sample) => return Ok(DeferredWork::Sample(sample)),
             NodeMessage::Report(heartbeat) => {
                 self.admit(seen, node, heartbeat.started)?;
                 (true, false, seen.take_report(state, node, *heartbeat, *now))
@@ -120,12 +120,12 @@ impl BatchContext {
             leader: None,
         });
         if registration.is_some() || state.has_singletons(node.as_str()) {
-            return Ok(Remainder::Agreement(reply, registration.map(Box::new)));
+            return Ok(DeferredWork::Consensus(reply, registration.map(Box::new)));
         }
         // The leases of a small fleet are too short for delegation.
         let is_large = reply.interval > config.heartbeat;
         let is_calm = is_known && is_quiet && reply.endpoints.is_empty() && record.is_some_and(|record| !record.lost);
-        Ok(Remainder::Nothing(match self.session {
+        Ok(DeferredWork::Nothing(match self.session {
             Some(session) if is_large && is_calm && seen.is_settled(node) => {
                 seen.record_liveness(node, session);
                 NodeResponse::Delegated(reply)
@@ -149,14 +149,14 @@ impl BatchContext {
     }
 }
 
-async fn complete(app: &App, node: &Name, remainder: Remainder) -> Result<NodeResponse, ApiError> {
+async fn complete(app: &App, node: &Name, remainder: DeferredWork) -> Result<NodeResponse, ApiError> {
     let (mut reply, registration) = match remainder {
-        Remainder::Nothing(answer) => return Ok(answer),
-        Remainder::Sample(sample) => return Ok(NodeResponse::Sampled(take_sample(app, node, *sample).await)),
-        Remainder::Agreement(reply, registration) => (reply, registration),
+        DeferredWork::Nothing(answer) => return Ok(answer),
+        DeferredWork::Sample(sample) => return Ok(NodeResponse::Sampled(take_sample(app, node, *sample).await)),
+        DeferredWork::Consensus(reply, registration) => (reply, registration),
     };
     if let Some(command) = registration {
-        settle(app.group.propose(*command).await?)?;
+        outcome_to_result(app.group.propose(*command).await?)?;
     }
     if app.group.state().await.has_singletons(node.as_str()) {
         LeaseTerms { interval: reply.interval, lease: reply.lease, fence: reply.fence } =

@@ -41,7 +41,7 @@ pub(crate) struct Relay {
     reports: MessageQueue,
     delegated: Mutex<DelegatedNodes>,
     /// The long polls for node configs, by node.
-    pub(crate) plans: Waiters<Name, State>,
+    pub(crate) config_waiters: Waiters<Name, State>,
     pub(crate) endpoints: EndpointFeed,
 }
 
@@ -207,7 +207,7 @@ async fn announce_configs(app: Arc<App>) {
         changes.borrow_and_update();
         let state = app.group.state().await;
         for node in changed_keys(&nodes, &state.nodes).chain(&unreachable) {
-            app.relay.plans.wake(node, &state);
+            app.relay.config_waiters.wake(node, &state);
         }
         nodes = state.nodes.clone();
         unreachable = state.unreachable.keys().cloned().collect();

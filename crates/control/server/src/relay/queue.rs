@@ -28,13 +28,13 @@ struct QueueContent {
 pub(super) struct Pending {
     pub(super) since: Instant,
     bytes: usize,
-    answer: oneshot::Sender<Result<NodeResponse, ApiError>>,
+    reply: oneshot::Sender<Result<NodeResponse, ApiError>>,
 }
 
 impl Pending {
-    pub(super) fn respond(self, answer: Result<NodeResponse, ApiError>) {
+    pub(super) fn respond(self, reply: Result<NodeResponse, ApiError>) {
         // The agent may have given up.
-        drop(self.answer.send(answer));
+        drop(self.reply.send(reply));
     }
 }
 
@@ -82,8 +82,8 @@ impl MessageQueue {
                 content.messages.len()
             )));
         }
-        let (answer, answered) = oneshot::channel();
-        let pending = Pending { since: Instant::now(), bytes, answer };
+        let (reply, answered) = oneshot::channel();
+        let pending = Pending { since: Instant::now(), bytes, reply };
         content.count(&node, &pending);
         content.messages.push_back(((node, message), pending));
         self.filled.notify_one();
@@ -113,7 +113,7 @@ impl MessageQueue {
             && all.len() < Self::BATCH.0
             && let Some((message, pending)) = content.pop()
         {
-            if !pending.answer.is_closed() {
+            if !pending.reply.is_closed() {
                 bytes += pending.bytes;
                 messages.push(message);
                 all.push(pending);

@@ -41,7 +41,7 @@ impl Bootstrap {
     }
 
     /// Loads uncommitted bootstrap data from an earlier start.
-    pub(crate) fn begun(data: &Path) -> Result<Option<Self>, SecurityError> {
+    pub(crate) fn load_pending(data: &Path) -> Result<Option<Self>, SecurityError> {
         let path = Self::path(data);
         let text = match fs::read(&path) {
             Ok(text) => text,

@@ -48,14 +48,14 @@ pub(crate) async fn prepare(
             directory.save(&content)?;
             return Ok(PreparedIdentity { keyring: Keyring::new(content), directory, unwritten: None });
         }
-        let unwritten = Bootstrap::begun(data)?.map(|bootstrap| PendingIdentity::Bootstrap(bootstrap.into()));
+        let unwritten = Bootstrap::load_pending(data)?.map(|bootstrap| PendingIdentity::Bootstrap(bootstrap.into()));
         return Ok(PreparedIdentity { keyring: Keyring::new(content), directory, unwritten });
     }
     let found = || {
         let content = Bootstrap::begin(data, &directory, &name, now)?;
         Ok::<_, SecurityError>((
             content,
-            Bootstrap::begun(data)?.map(|bootstrap| PendingIdentity::Bootstrap(bootstrap.into())),
+            Bootstrap::load_pending(data)?.map(|bootstrap| PendingIdentity::Bootstrap(bootstrap.into())),
         ))
     };
     let (content, unwritten) = match begin {

@@ -27,7 +27,7 @@ use crate::http::reading::is_stale;
 ///
 /// From here, a request goes to [`dispatch`], which finds the leader, and there to [`guard`], which checks the
 /// permission.
-pub(crate) async fn front(app: Arc<App>, route: &Route, request: Request) -> Response {
+pub(crate) async fn handle_request(app: Arc<App>, route: &Route, request: Request) -> Response {
     let shows_nothing =
         peer(request.extensions()).presented == Credentials::Nothing && token(request.headers()).is_none();
     let authorization = request.headers().get(AUTHORIZATION).cloned();

@@ -5,7 +5,7 @@ use hyper::body::Body as _;
 use icefield_api::{BodySize, RequestKind};
 
 use super::requester::Requester;
-use super::shares::{NoShare, Share, Shares};
+use super::shares::{ShareError, Share, Shares};
 use crate::http::error::ApiError;
 use crate::http::limits::{
     MIN_RESPONSE_CHARGE, RESPONSE_MEMORY, RESPONSE_MEMORY_PER_CLIENT, RequestLimit, body_limit, request_limit,
@@ -38,7 +38,7 @@ pub(crate) enum BodyBudget {
 /// The slot and the memory that a request holds while in flight.
 #[derive(Debug)]
 pub(crate) struct Admitted {
-    place: Share,
+    slot: Share,
     requester: Arc<Requester>,
     _body: Option<Share>,
 }
@@ -87,7 +87,7 @@ impl Admission {
 
     /// Rejects a requester whose unread responses hold more than its share of memory.
     fn check_response_memory(&self, requester: &Requester) -> Result<(), ApiError> {
-        if let Err(NoShare::OwnLimit(bytes)) = self.responses.check(requester, 0) {
+        if let Err(ShareError::OwnLimit(bytes)) = self.responses.check(requester, 0) {
             let message =
                 format!("you have {} MiB of unread responses; read them, or cancel the requests", bytes >> 20);
             return Err(ApiError::overloaded(message));
@@ -103,8 +103,8 @@ impl Admission {
     /// Admits a request whose whole body has arrived, or rejects it immediately.
     pub(crate) fn admit(&self, kind: RequestKind, body: BodyMemory<'_>) -> Result<Admitted, ApiError> {
         let BodyMemory { held, requester, .. } = body;
-        let place = self.kinds[kind as usize].take(&requester, 1).map_err(|why| too_many(kind, why))?;
-        Ok(Admitted { place, requester, _body: held })
+        let slot = self.kinds[kind as usize].take(&requester, 1).map_err(|why| too_many(kind, why))?;
+        Ok(Admitted { slot, requester, _body: held })
     }
 
     /// Charges the requester for a response until it is fully received or the client disconnects. The request's own slot and memory are
@@ -112,7 +112,7 @@ impl Admission {
     pub(crate) fn charge_until_sent(&self, admitted: Admitted, kind: RequestKind, mut response: Response) -> Response {
         let on_its_way = response.extensions_mut().remove::<Streaming>().is_some()
             || matches!(kind, RequestKind::Stream | RequestKind::Session);
-        let Admitted { place, requester, .. } = admitted;
+        let Admitted { slot, requester, .. } = admitted;
         // Requests that were admitted together get their responses later. Those that only read can be repeated.
         if matches!(kind, RequestKind::Read | RequestKind::Watch)
             && let Err(failure) = self.check_response_memory(&requester)
@@ -124,7 +124,7 @@ impl Admission {
             Some(size) if !on_its_way => {
                 self.responses.charge(&requester, usize::try_from(size).unwrap_or(usize::MAX).max(MIN_RESPONSE_CHARGE))
             }
-            _ => place,
+            _ => slot,
         };
         response.map(|body| ChargedBody::body(body, share))
     }
@@ -136,8 +136,8 @@ impl BodyMemory<'_> {
         let more = bytes.saturating_sub(self.held.as_ref().map_or(0, Share::amount));
         let more = self.bodies.take(&self.requester, more).map_err(|why| {
             ApiError::overloaded(match why {
-                NoShare::Full => format!("{} MiB of request bodies are buffered", self.bodies.total() >> 20),
-                NoShare::OwnLimit(own) => {
+                ShareError::Full => format!("{} MiB of request bodies are buffered", self.bodies.total() >> 20),
+                ShareError::OwnLimit(own) => {
                     format!("you have {} KiB of request bodies buffered in the {:?} budget", own >> 10, self.budget)
                 }
             })
@@ -150,11 +150,11 @@ impl BodyMemory<'_> {
     }
 }
 
-fn too_many(kind: RequestKind, why: NoShare) -> ApiError {
+fn too_many(kind: RequestKind, why: ShareError) -> ApiError {
     let RequestLimit { total, noun, .. } = request_limit(kind);
     ApiError::overloaded(match why {
-        NoShare::Full => format!("{total} {noun} are in flight"),
-        NoShare::OwnLimit(own) => format!("you have {own} {noun} in flight"),
+        ShareError::Full => format!("{total} {noun} are in flight"),
+        ShareError::OwnLimit(own) => format!("you have {own} {noun} in flight"),
     })
 }
 

@@ -23,11 +23,11 @@ impl OpenStreams {
     /// Takes the slot of `node`, displacing any older stream.
     pub(crate) fn take(&self, node: Name) -> StreamSlot {
         let (sender, replaced) = oneshot::channel();
-        self.places().insert(node.clone(), sender);
+        self.slots().insert(node.clone(), sender);
         StreamSlot { all: self.clone(), node, replaced }
     }
 
-    fn places(&self) -> MutexGuard<'_, BTreeMap<Name, oneshot::Sender<()>>> {
+    fn slots(&self) -> MutexGuard<'_, BTreeMap<Name, oneshot::Sender<()>>> {
         self.0.lock()
     }
 }
@@ -42,10 +42,10 @@ impl StreamSlot {
 impl Drop for StreamSlot {
     fn drop(&mut self) {
         self.replaced.close();
-        let mut places = self.all.places();
+        let mut slots = self.all.slots();
         // An entry that is still open belongs to a newer stream.
-        if places.get(&self.node).is_some_and(oneshot::Sender::is_closed) {
-            places.remove(&self.node);
+        if slots.get(&self.node).is_some_and(oneshot::Sender::is_closed) {
+            slots.remove(&self.node);
         }
     }
 }
@@ -61,8 +61,8 @@ mod tests {
         let all = OpenStreams::default();
         let [old, other, new] = ["n1", "n2", "n1"].map(|node| all.take(Name::new(node).unwrap()));
         assert!(old.lost().now_or_never().is_some());
-        assert_eq!(all.places().len(), 2);
-        assert!([other, new].into_iter().all(|place| place.lost().now_or_never().is_none()));
-        assert!(all.places().is_empty());
+        assert_eq!(all.slots().len(), 2);
+        assert!([other, new].into_iter().all(|slot| slot.lost().now_or_never().is_none()));
+        assert!(all.slots().is_empty());
     }
 }

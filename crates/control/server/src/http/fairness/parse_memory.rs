@@ -30,7 +30,7 @@ const MAX_KIB: usize = 768 << 10;
 
 /// The size up to which the memory for a body is not computed, in bytes. The number of requests in progress limits
 /// these bodies.
-const SMALL: usize = 64 << 10;
+const SMALL_BODY_BYTES: usize = 64 << 10;
 
 impl ParseMemory {
     pub(crate) fn new() -> Self {
@@ -40,7 +40,7 @@ impl ParseMemory {
 
     /// Reserves the memory for parsing `body` until the permit is dropped, or rejects the body.
     pub(crate) async fn reserve(&self, kind: RequestKind, body: &Bytes) -> Result<ParsePermit, ApiError> {
-        if body.len() <= SMALL {
+        if body.len() <= SMALL_BODY_BYTES {
             return Ok(None);
         }
         let text = body.clone();
@@ -76,9 +76,9 @@ struct SizeVisitor<'a>(&'a Cell<u64>);
 
 impl SizeVisitor<'_> {
     /// The memory for a value, in bytes. A value is parsed in two steps, each into a list that grows by doubling.
-    const VALUE: u64 = 96;
+    const VALUE_BYTES: u64 = 96;
     /// The memory for an object, in bytes. A map with one entry takes up the space for eleven.
-    const OBJECT: u64 = 768;
+    const OBJECT_BYTES: u64 = 768;
 
     fn add<E>(self, bytes: u64) -> Result<(), E> {
         self.0.update(|total| total + bytes);
@@ -102,37 +102,37 @@ impl<'de> Visitor<'de> for SizeVisitor<'_> {
     }
 
     fn visit_unit<E: Error>(self) -> Result<(), E> {
-        self.add(Self::VALUE)
+        self.add(Self::VALUE_BYTES)
     }
 
     fn visit_bool<E: Error>(self, _: bool) -> Result<(), E> {
-        self.add(Self::VALUE)
+        self.add(Self::VALUE_BYTES)
     }
 
     fn visit_i64<E: Error>(self, _: i64) -> Result<(), E> {
-        self.add(Self::VALUE)
+        self.add(Self::VALUE_BYTES)
     }
 
     fn visit_u64<E: Error>(self, _: u64) -> Result<(), E> {
-        self.add(Self::VALUE)
+        self.add(Self::VALUE_BYTES)
     }
 
     fn visit_f64<E: Error>(self, _: f64) -> Result<(), E> {
-        self.add(Self::VALUE)
+        self.add(Self::VALUE_BYTES)
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<(), E> {
-        self.add(Self::VALUE + text.len() as u64)
+        self.add(Self::VALUE_BYTES + text.len() as u64)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
         while list.next_element_seed(self)?.is_some() {}
-        self.add(Self::VALUE)
+        self.add(Self::VALUE_BYTES)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
         while object.next_entry_seed(self, self)?.is_some() {}
-        self.add(Self::OBJECT)
+        self.add(Self::OBJECT_BYTES)
     }
 }
 

@@ -38,7 +38,7 @@ pub(crate) struct Share {
 
 /// The reason why a requester gets no share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NoShare {
+pub(crate) enum ShareError {
     /// The budget is exhausted.
     Full,
     /// The requester itself already holds this much, and may not have more.
@@ -58,12 +58,12 @@ impl Shares {
     }
 
     /// Checks that a requester would get `amount` now.
-    pub(crate) fn check(&self, requester: &Requester, amount: usize) -> Result<(), NoShare> {
+    pub(crate) fn check(&self, requester: &Requester, amount: usize) -> Result<(), ShareError> {
         self.allows(&lock(&self.held), requester, amount)
     }
 
     /// Gives a requester its share.
-    pub(crate) fn take(&self, requester: &Arc<Requester>, amount: usize) -> Result<Share, NoShare> {
+    pub(crate) fn take(&self, requester: &Arc<Requester>, amount: usize) -> Result<Share, ShareError> {
         let mut held = lock(&self.held);
         self.allows(&held, requester, amount)?;
         Ok(self.give(&mut held, requester, amount))
@@ -75,19 +75,19 @@ impl Shares {
         self.give(&mut lock(&self.held), requester, amount)
     }
 
-    fn allows(&self, held: &Usage, requester: &Requester, amount: usize) -> Result<(), NoShare> {
+    fn allows(&self, held: &Usage, requester: &Requester, amount: usize) -> Result<(), ShareError> {
         let free = self.total.saturating_sub(held.all);
         if amount > free {
-            return Err(NoShare::Full);
+            return Err(ShareError::Full);
         }
         let divisor = match requester {
             Requester::Trusted => return Ok(()),
-            Requester::Unauthenticated(_) if held.unauthenticated + amount > free => return Err(NoShare::Full),
+            Requester::Unauthenticated(_) if held.unauthenticated + amount > free => return Err(ShareError::Full),
             Requester::Unauthenticated(_) => self.divisor * 4,
             Requester::Node(_) | Requester::User(_) => self.divisor,
         };
         let own = held.by.get(requester).copied().unwrap_or(0);
-        if own + amount > self.minimum.max(free / divisor) { Err(NoShare::OwnLimit(own)) } else { Ok(()) }
+        if own + amount > self.minimum.max(free / divisor) { Err(ShareError::OwnLimit(own)) } else { Ok(()) }
     }
 
     fn give(&self, held: &mut Usage, requester: &Arc<Requester>, amount: usize) -> Share {
@@ -163,7 +163,7 @@ mod tests {
         let shares = Shares::new(256, 4, 2);
         let vera = take_all(&shares, &user(0));
         assert_eq!(vera.len(), 51);
-        assert_eq!(shares.check(&user(0), 1), Err(NoShare::OwnLimit(51)));
+        assert_eq!(shares.check(&user(0), 1), Err(ShareError::OwnLimit(51)));
         let others: Vec<Share> = (1..10).flat_map(|number| take_all(&shares, &user(number))).collect();
         assert!(take_all(&shares, &user(10)).len() > 4, "ten have taken what they could");
         drop((vera, others));
@@ -183,7 +183,7 @@ mod tests {
     fn who_is_charged_for_more_than_its_part_gets_no_more() {
         let shares = Shares::new(100, 4, 10);
         let response = shares.charge(&user(0), 500);
-        assert_eq!(shares.check(&user(0), 0), Err(NoShare::OwnLimit(500)));
+        assert_eq!(shares.check(&user(0), 0), Err(ShareError::OwnLimit(500)));
         assert_eq!(shares.check(&user(1), 0), Ok(()), "the others are not charged");
         drop(response);
         assert_eq!(shares.check(&user(0), 25), Ok(()));

@@ -124,7 +124,7 @@ pub(crate) async fn find(app: &App, state: &Agreed, root: &StorePath) -> Result<
 }
 
 /// Rejects a tenant's spec with a closure that only others have published: running it would reveal it.
-pub(crate) fn check_possessed(state: &Agreed, sender: &Sender, spec: &Spec) -> Result<(), ApiError> {
+pub(crate) fn check_ownership(state: &Agreed, sender: &Sender, spec: &Spec) -> Result<(), ApiError> {
     let tenants = sender.caller.namespaces();
     let scope = sender.scope(state);
     let used: BTreeSet<_> =

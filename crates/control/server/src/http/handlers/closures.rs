@@ -16,7 +16,7 @@ use crate::http::watch;
 /// The TTL of a cached distribution order: many nodes request the same closure at the same time.
 const CACHE_TTL: Millis = Millis::new(1_000);
 /// The length of the hash at the beginning of a store path's name.
-const HASH: usize = 32;
+const HASH_LEN: usize = 32;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -32,15 +32,15 @@ pub(crate) async fn peers(
 ) -> Result<Json<ClosurePeers>, ApiError> {
     let node = name(&node)?;
     let PeersQuery { hash } = watch::query(&uri)?;
-    if hash.len() != HASH || !hash.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit()) {
-        let message = format!("invalid store path hash {hash:?}: use the first {HASH} characters of the path's name");
+    if hash.len() != HASH_LEN || !hash.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit()) {
+        let message = format!("invalid store path hash {hash:?}: use the first {HASH_LEN} characters of the path's name");
         return Err(ApiError::invalid(message));
     }
     let now = app.clock.now();
     let state = app.group.state().await;
     let recent = {
         let mut distribution_orders = app.distribution_orders.lock();
-        distribution_orders.retain(|_, order| now - order.made_at < CACHE_TTL);
+        distribution_orders.retain(|_, order| now - order.computed_at < CACHE_TTL);
         // A node that got its replica since then has no place in it, and would fetch from the origin.
         let is_usable =
             |order: &&DistributionOrder| order.version == state.version || order.distribution.path_for(&node).is_some();
@@ -50,7 +50,7 @@ pub(crate) async fn peers(
         Some(order) => order,
         None => {
             let order = Arc::new(app.leader_state.inspect(|seen| ClosureDistribution::new(&state, seen, &hash)).await?);
-            let kept = DistributionOrder { made_at: now, version: state.version, distribution: Arc::clone(&order) };
+            let kept = DistributionOrder { computed_at: now, version: state.version, distribution: Arc::clone(&order) };
             app.distribution_orders.lock().insert(hash, kept);
             order
         }

@@ -10,7 +10,7 @@ pub(crate) type DistributionOrders = HashMap<String, DistributionOrder>;
 
 /// The order in which nodes get a closure from each other, as it was at one time.
 pub(crate) struct DistributionOrder {
-    pub(crate) made_at: Timestamp,
+    pub(crate) computed_at: Timestamp,
     /// The version of the state that it was made from.
     pub(crate) version: StateVersion,
     pub(crate) distribution: Arc<ClosureDistribution>,

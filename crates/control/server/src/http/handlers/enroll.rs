@@ -12,7 +12,7 @@ use icefield_pki::{Bundle, CertificateAuthority, Chain, Identity, JoinToken, Pki
 use icefield_secrets::VaultError;
 use icefield_spec::{MachineFacts, Revision, Timestamp};
 
-use crate::http::app::{App, settle};
+use crate::http::app::{App, outcome_to_result};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
@@ -54,9 +54,9 @@ pub(crate) async fn enroll(
         let applied =
             app.group.try_propose(Proposal { command, request: None, author: Some(author), clock_error: None }).await?;
         if let Applied::Done(_) = applied {
-            return answer(&*app.group.state().await, chain);
+            return build_response(&*app.group.state().await, chain);
         }
-        settle(applied)?;
+        outcome_to_result(applied)?;
     }
     // The response follows the state, because another request of the same machine may have come first.
     let state = app.group.state().await;
@@ -67,10 +67,10 @@ pub(crate) async fn enroll(
         }
         _ => return Err(Rejection::from(TrustRejection::JoinTokenRevoked).into()),
     };
-    answer(&state, chain)
+    build_response(&state, chain)
 }
 
-fn answer(state: &Agreed, chain: Chain) -> Result<Json<EnrollResponse>, ApiError> {
+fn build_response(state: &Agreed, chain: Chain) -> Result<Json<EnrollResponse>, ApiError> {
     Ok(Json(EnrollResponse {
         schema: SCHEMA,
         identity: chain.identity().clone(),
@@ -124,7 +124,7 @@ pub(crate) async fn renew(
         let author = (renewal.is_some() && matches!(identity, Identity::Server(_))).then_some(sender.author);
         let step = TrustStep::Report { identity, authority, bundle: has, key, renewal };
         let proposal = Proposal { command: Command::Trust { at: now, step }, request: None, author, clock_error: None };
-        settle(app.group.try_propose(proposal).await?)?;
+        outcome_to_result(app.group.try_propose(proposal).await?)?;
     }
     let state = app.group.state().await;
     let bundle = bundle(&state.trust)?;

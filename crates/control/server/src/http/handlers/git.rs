@@ -17,7 +17,7 @@ use icefield_spec::{GIT_HOST_KEY, RepositoryName, StackName, is_reserved_secret}
 
 use super::secrets::{failure, key_to_seal_with};
 use super::stacks::check_variables;
-use crate::http::app::{App, name, settle};
+use crate::http::app::{App, name, outcome_to_result};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
@@ -45,7 +45,7 @@ pub(crate) async fn identify(
 pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKeySeed>, ApiError> {
     let id = SecretId { namespace: None, name: name(GIT_HOST_KEY)? };
     // Endpoints that start together must get the same one.
-    let _alone = app.apply_lock.lock().await;
+    let _apply_guard = app.apply_lock.lock().await;
     let key = key_to_seal_with(&app).await?;
     if let Some((_, version)) = app.state().await?.secrets.newest(&id) {
         return Ok(Json(HostKeySeed { seed: key.open(&id.to_string(), &version.sealed).map_err(failure)? }));
@@ -56,7 +56,7 @@ pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKey
     let seed = SecretValue::from(bytes);
     let sealed = key.seal(&id.to_string(), &seed).map_err(failure)?;
     let step = SecretStep::Set { id, sealed, by: "a git endpoint".into() };
-    settle(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?)?;
+    outcome_to_result(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?)?;
     Ok(Json(HostKeySeed { seed }))
 }
 
@@ -98,7 +98,7 @@ pub(crate) async fn change(
     if is_move {
         app.change(&write, command).await?
     } else {
-        settle(app.group.propose(command).await?)?
+        outcome_to_result(app.group.propose(command).await?)?
     };
     Ok(Json(found(&*app.group.state().await, &name)))
 }
@@ -196,7 +196,7 @@ pub(crate) async fn step_sync(
         }
     }
     let claimed = if let SyncStep::Claim { stack, .. } = &step { Some(stack.clone()) } else { None };
-    settle(app.group.propose(Command::Round { at, step }).await?)?;
+    outcome_to_result(app.group.propose(Command::Round { at, step }).await?)?;
     if !notes.is_empty() {
         app.group.propose(Command::Note { at, notes }).await?;
     }

@@ -28,7 +28,7 @@ use crate::relay::leader_reply;
 
 /// The largest fleet whose agents are redirected to the leader. With so few nodes, followers cannot fill batches, so relaying only doubles
 /// the work.
-const FEW_NODES: usize = 500;
+const SMALL_FLEET_NODES: usize = 500;
 
 /// Processes an agent's report.
 pub(crate) async fn report(
@@ -157,7 +157,7 @@ async fn forward_message(
 /// Adds the parts of a response that depend on the server that gives it.
 async fn complete(app: &App, reply: HeartbeatReply) -> HeartbeatReply {
     let state = app.group.state().await;
-    let is_small = state.nodes.len().max(state.trust.enrolled.len()) <= FEW_NODES;
+    let is_small = state.nodes.len().max(state.trust.enrolled.len()) <= SMALL_FLEET_NODES;
     let leader = match &*app.group.leader().borrow() {
         Leader::Other(member) if is_small => Some(member.api.clone()),
         _ => None,

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 #[derive(Debug, Default)]
 pub(crate) struct JoiningNames {
     /// Locked while a name is chosen.
-    turn: tokio::sync::Mutex<()>,
+    allocation_lock: tokio::sync::Mutex<()>,
     names: Mutex<BTreeSet<Name>>,
 }
 
@@ -25,7 +25,7 @@ pub(crate) struct ReservedName<'a> {
 impl JoiningNames {
     /// Reserves the next free name of a pool.
     pub(crate) async fn reserve(&self, group: &Group, pool: &Name) -> Result<ReservedName<'_>, TrustRejection> {
-        let _guard = self.turn.lock().await;
+        let _guard = self.allocation_lock.lock().await;
         // A reservation ends only after the state has its name. So with this order, a taken name is in one of the two.
         let reserved = self.names().clone();
         let name = group.state().await.free_name(pool, |name| reserved.contains(name))?;

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::enroll::no_trust;
 use super::trust::{change_trust, check_new_team};
-use crate::http::app::{App, name, settle};
+use crate::http::app::{App, name, outcome_to_result};
 use crate::http::auth::guard::audit_denial;
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
@@ -33,9 +33,9 @@ use crate::oidc::{self, DevicePoll, OidcError, UserLogin};
 
 /// Limits the requests that unauthenticated clients make this server send to the provider, which has rate limits of its own.
 #[derive(Default)]
-pub(crate) struct Logins(Mutex<Vec<(Instant, IpAddr)>>);
+pub(crate) struct LoginLimiter(Mutex<Vec<(Instant, IpAddr)>>);
 
-impl Logins {
+impl LoginLimiter {
     const WINDOW: Duration = Duration::from_secs(5);
     const MAX_IN_TOTAL: usize = 500;
     const MAX_PER_NETWORK: usize = 10;
@@ -182,7 +182,7 @@ async fn open_session(
         ssh_keys: BTreeSet::new(),
     };
     let session = SsoSession { user: user.clone(), identity: identity.hash, record, bindings }.into();
-    settle(app.group.propose(Command::Trust { at, step: TrustStep::OpenSession { id: token.id(), session } }).await?)?;
+    outcome_to_result(app.group.propose(Command::Trust { at, step: TrustStep::OpenSession { id: token.id(), session } }).await?)?;
     Ok(SessionToken { token: token.reveal().into_bytes().into(), user, permissions, expires })
 }
 
@@ -274,11 +274,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_network_cannot_use_up_the_rate_limit() {
-        let logins = Logins::default();
+        let logins = LoginLimiter::default();
         let admitted = (1..1_000).filter(|host| logins.admit(&format!("2001:db8::{host}")).is_ok()).count();
-        assert_eq!(admitted, Logins::MAX_PER_NETWORK);
+        assert_eq!(admitted, LoginLimiter::MAX_PER_NETWORK);
         logins.admit("10.0.0.1").unwrap();
-        tokio::time::advance(Logins::WINDOW).await;
+        tokio::time::advance(LoginLimiter::WINDOW).await;
         logins.admit("2001:db8::1").unwrap();
     }
 }

@@ -106,14 +106,14 @@ pub(crate) async fn targets(
     let has_condition = |name: &str| {
         conditions.iter().any(|condition| matches!(&condition.machine, Identity::Server(own) if *own == name))
     };
-    let mut ways: Vec<String> =
+    let mut proxies: Vec<String> =
         servers.iter().filter(|server| !has_condition(&server.name)).map(|server| server.api.clone()).collect();
-    ways.extend(ways.is_empty().then(|| app.api.clone()));
+    proxies.extend(proxies.is_empty().then(|| app.api.clone()));
     let groups = match kind.as_str() {
         "servers" => {
             servers.iter().map(|server| group(&server.api, "/metrics", &[("instance", &server.name)])).collect()
         }
-        "nodes" => blocking(move || nodes(&state, &ways, port)).await?,
+        "nodes" => blocking(move || nodes(&state, &proxies, port)).await?,
         "services" => blocking(move || services(&state)).await?,
         _ => return Err(ApiError::not_found("unknown target kind: must be servers, nodes or services")),
     };
@@ -133,9 +133,9 @@ fn address(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Returns the node scrape targets: directly at `port`, or else proxied through the servers at `ways`.
-fn nodes(state: &Agreed, ways: &[String], port: Option<u16>) -> Vec<TargetGroup> {
-    let nodes = state.nodes.iter().zip(ways.iter().cycle()).filter(|((_, record), _)| !record.removed);
+/// Returns the node scrape targets: directly at `port`, or else proxied through the servers at `proxies`.
+fn nodes(state: &Agreed, proxies: &[String], port: Option<u16>) -> Vec<TargetGroup> {
+    let nodes = state.nodes.iter().zip(proxies.iter().cycle()).filter(|((_, record), _)| !record.removed);
     let groups = nodes.map(|((node, record), way)| match port {
         Some(port) => group(&address(&record.address, port), "/metrics", &[("instance", node.as_str())]),
         None => group(way, &format!("/v1/nodes/{node}/metrics"), &[("instance", node.as_str())]),

@@ -121,7 +121,7 @@ pub(crate) async fn plan(
         }
     } else {
         Read::new(&app, watch.stale).await?;
-        let number = || async { Ok(offered(&*app.group.state().await, &node)) };
+        let number = || async { Ok(current_generation(&*app.group.state().await, &node)) };
         watch.until(&app, IndexSource::State, number).await?;
     }
     // The state is read under the permit, so that queued requests do not keep old copies alive.
@@ -141,7 +141,7 @@ pub(crate) async fn plan(
 }
 
 /// Returns the number of the generation that a node would get now; 0 for none.
-fn offered(state: &icefield_cluster::State, node: &Name) -> u64 {
+fn current_generation(state: &icefield_cluster::State, node: &Name) -> u64 {
     if state.unreachable.contains_key(node) {
         return 0;
     }
@@ -151,8 +151,8 @@ fn offered(state: &icefield_cluster::State, node: &Name) -> u64 {
 /// Waits for a generation after `after`, but no longer than `longest`. Returns false if it is still that one.
 async fn await_config(app: &App, node: &Name, after: u64, longest: Duration) -> Result<bool, ApiError> {
     let own = node.clone();
-    let mut waiter = app.relay.plans.add(node.clone(), move |state| offered(state, &own) > after);
-    if offered(&*app.group.state().await, node) <= after {
+    let mut waiter = app.relay.config_waiters.add(node.clone(), move |state| current_generation(state, &own) > after);
+    if current_generation(&*app.group.state().await, node) <= after {
         let mut shutdown_signal = app.shutdown_signal.clone();
         tokio::select! {
             _ = tokio::time::timeout(longest, waiter.woken()) => {}
@@ -162,8 +162,8 @@ async fn await_config(app: &App, node: &Name, after: u64, longest: Duration) -> 
     let state = app.group.state().await;
     let is_traced = state.spec.as_ref().is_some_and(|spec| spec.telemetry().export.is_some());
     // Only the leader knows the spans of an apply.
-    if is_traced && offered(&state, node) > after && matches!(*app.group.leader().borrow(), Leader::Other(_)) {
+    if is_traced && current_generation(&state, node) > after && matches!(*app.group.leader().borrow(), Leader::Other(_)) {
         return Err(ApiError::not_leader());
     }
-    Ok(offered(&state, node) != after)
+    Ok(current_generation(&state, node) != after)
 }

@@ -106,13 +106,13 @@ fn used_by<'a>(state: &'a Agreed, sender: &Sender) -> BTreeSet<&'a str> {
 }
 
 /// Rejects a tenant's spec with a package that the tenant neither uses nor has sent: it may be another's private image.
-pub(crate) fn check_possessed(app: &App, state: &Agreed, sender: &Sender, spec: &Spec) -> Result<(), ApiError> {
+pub(crate) fn check_ownership(app: &App, state: &Agreed, sender: &Sender, spec: &Spec) -> Result<(), ApiError> {
     let tenant = sender.caller.namespaces();
     if tenant.is_empty() {
         return Ok(());
     }
     let used = used_by(state, sender);
-    super::closure_cache::check_possessed(state, sender, spec)?;
+    super::closure_cache::check_ownership(state, sender, spec)?;
     for (user, path) in package_uses(spec).filter(|(user, _)| sender.scope(state).has(user)) {
         if !used.contains(path.base_name()) && !app.packages.uploads().is_complete(&tenant, path.base_name()) {
             let message = format!(

@@ -119,7 +119,7 @@ pub(crate) async fn start(
 ) -> Result<Json<RebalanceResponse>, ApiError> {
     let start = body.parse().await?;
     app.prepare_change(&write, async |state| start_command(&app, state, start).await).await?;
-    Ok(answer(&app).await)
+    Ok(build_response(&app).await)
 }
 
 /// Checks a proposal, and returns the command that starts it.
@@ -159,10 +159,10 @@ pub(crate) async fn stop(
     let RebalanceStop {} = body.parse().await?;
     let step = RebalanceStep::End { reason: "stopped".into() };
     app.change(&write, Command::Rebalance { at: app.clock.now(), step }).await?;
-    Ok(answer(&app).await)
+    Ok(build_response(&app).await)
 }
 
-async fn answer(app: &App) -> Json<RebalanceResponse> {
+async fn build_response(app: &App) -> Json<RebalanceResponse> {
     let rebalance = app.group.state().await.rebalance.as_ref().map(Rebalance::status);
     Json(RebalanceResponse { schema: SCHEMA, rebalance })
 }

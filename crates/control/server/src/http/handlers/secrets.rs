@@ -18,7 +18,7 @@ use icefield_spec::{
 };
 use serde::Deserialize;
 
-use crate::http::app::{App, name, settle};
+use crate::http::app::{App, name, outcome_to_result};
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
@@ -70,8 +70,8 @@ pub(crate) async fn set(
     // The state remembers a hash of the request. Without a salt, it would reveal a value that is easy to guess.
     let write = write.salted(&*key.salt());
     let state = app.state().await?;
-    let write = write.reaching(&state, id.namespace.as_ref());
-    let first = app.previous_outcome(&write, &state).map(settle).transpose()?;
+    let write = write.with_namespace_access(&state, id.namespace.as_ref());
+    let first = app.previous_outcome(&write, &state).map(outcome_to_result).transpose()?;
     if first.is_none() {
         // The response says if the value is the current one, which only the secret's team may learn.
         write.author().map_or(Ok(()), |author| author.check_secret(&id)).map_err(Rejection::from)?;
@@ -107,7 +107,7 @@ pub(crate) async fn set_own_secret(app: &App, name: Name, value: &SecretValue, b
     let id = SecretId { namespace: None, name };
     let sealed = key_to_seal_with(app).await?.seal(&id.to_string(), value).map_err(failure)?;
     let step = SecretStep::Set { id, sealed, by: by.into() };
-    settle(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?).map(drop)
+    outcome_to_result(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?).map(drop)
 }
 
 /// Enforces the per-namespace secret quota if `is_restricted`, so that a namespaced deployer cannot exhaust the cluster's secret storage.
@@ -191,7 +191,7 @@ pub(crate) async fn remove(
     if !force && id.namespace.is_none() && id.name == SSO_CLIENT_SECRET && state.trust.sso.users.is_some() {
         return Err(ApiError::new(ErrorCode::Conflict, format!("single sign-on uses {id}; --force removes it anyway")));
     }
-    let write = write.reaching(&state, id.namespace.as_ref());
+    let write = write.with_namespace_access(&state, id.namespace.as_ref());
     let step = SecretStep::Remove { id, force };
     app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
     Ok(Json(visible_secrets(&*app.group.state().await, &sender)))
@@ -313,7 +313,7 @@ pub(crate) async fn server_key(
         return Err(ApiError::not_found(format!("server {server} not found in this cluster")));
     }
     let step = SecretStep::Public { server, public };
-    settle(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?)?;
+    outcome_to_result(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?)?;
     Ok(Json(Done { schema: SCHEMA }))
 }
 

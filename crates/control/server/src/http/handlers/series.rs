@@ -162,7 +162,7 @@ pub(crate) async fn series(
     let series = app
         .monitoring
         .history
-        .read(move |history| Ok(as_series(history.read(&key, seconds, time)?.coarser(width), &prefix, source)));
+        .read(move |history| Ok(as_series(history.read(&key, seconds, time)?.downsample(width), &prefix, source)));
     series.await.map(Json)
 }
 

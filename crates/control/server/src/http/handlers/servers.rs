@@ -47,7 +47,7 @@ pub(crate) async fn join(
     let member = Member { name, api, replaces: replaces.clone() };
     app.group.check_addition(&member)?;
     record_event(&app, &sender, &member.name, format!("joined the cluster{instead}")).await?;
-    let number = app.group.add(fresh_number(), member).await?;
+    let number = app.group.add(random_raft_id(), member).await?;
     if let Some(replaced) = replaces {
         revoke_certificates(&app, &sender, &replaced).await?;
     }
@@ -175,7 +175,7 @@ async fn servers(app: &App) -> Servers {
 }
 
 /// Generates a Raft ID. It is large and random, but small enough that every JSON parser reads it exactly.
-fn fresh_number() -> u64 {
+fn random_raft_id() -> u64 {
     SmallRng::from_entropy().next_u64() >> 12 | 1 << 51
 }
 

@@ -13,10 +13,10 @@ use icefield_cluster::state::{ExpectedState, Outdated, Rejection, ago};
 use icefield_cluster::{Applied, Command, view};
 use icefield_spec::{Name, Problems, ResolvedSpec, Revision, Spec, StackName, Timestamp};
 
-use super::packages::{check_possessed, check_stored, unsent};
+use super::packages::{check_ownership, check_stored, unsent};
 use super::secrets::{check_telemetry, resolved};
 use super::stacks::{is_shared, merged_spec, namespace, own_basis, prepare};
-use crate::http::app::{App, outdated, settle};
+use crate::http::app::{App, outdated, outcome_to_result};
 use crate::http::auth::sender::Sender;
 use crate::http::blocking::may_block;
 use crate::http::body::JsonBody;
@@ -103,16 +103,16 @@ pub(crate) async fn apply(
     prepare(&app, &mut request)?;
     let state = app.state().await?;
     check_telemetry(&state, &request.spec)?;
-    check_possessed(&app, &state, &sender, &request.spec)?;
+    check_ownership(&app, &state, &sender, &request.spec)?;
     check_stored(&app, &request.spec).await?;
-    let write = write.reaching(&state, namespace(&request).as_ref());
+    let write = write.with_namespace_access(&state, namespace(&request).as_ref());
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     if !namespaces.is_empty() {
         // A tenant's invalid spec never gets the lock: finding many problems takes long.
         merged_spec(&state, &request, write.author().as_ref())?;
     }
     // Each apply invalidates the checks of all others, so many concurrent teams would exhaust their attempts.
-    let _alone = if is_shared(&state, &request) { Some(app.apply_lock.lock().await) } else { None };
+    let _apply_guard = if is_shared(&state, &request) { Some(app.apply_lock.lock().await) } else { None };
     let mut turn = 0;
     loop {
         turn += 1;
@@ -147,14 +147,14 @@ pub(crate) async fn apply(
                     (Some(outdated), _) => Applied::Outdated(outdated),
                     (None, Some(stack)) => {
                         let spec = Arc::new(request.spec.clone());
-                        app.offer(&write, Command::Declare { at, stack, spec, expect }).await?
+                        app.propose_write(&write, Command::Declare { at, stack, spec, expect }).await?
                     }
                     (None, None) => {
                         // The Raft log gets the file's replica counts, not manual overrides.
                         let mut spec = spec.into_spec();
-                        set_numbers(&mut spec, &numbers);
+                        set_replica_counts(&mut spec, &numbers);
                         let spec = Box::new(spec.into_stack(None));
-                        app.offer(&write, Command::Apply { at, spec, expect }).await?
+                        app.propose_write(&write, Command::Apply { at, spec, expect }).await?
                     }
                 }
             }
@@ -168,7 +168,7 @@ pub(crate) async fn apply(
         if again && turn < MAX_ATTEMPTS {
             continue;
         }
-        let version = settle(redact(applied, &namespaces))?;
+        let version = outcome_to_result(redact(applied, &namespaces))?;
         let trace = trace.map(|trace| trace.start(&app, revision, write.author().map(|author| author.who)));
         return Ok(Json(ApplyResponse { schema: SCHEMA, revision, version, report: plan, trace }));
     }
@@ -183,7 +183,7 @@ fn redact(applied: Applied, namespaces: &BTreeSet<Name>) -> Applied {
 }
 
 /// Sets the replica counts of the services in `spec`, in order.
-fn set_numbers(spec: &mut Spec, numbers: &[u32]) {
+fn set_replica_counts(spec: &mut Spec, numbers: &[u32]) {
     for (service, number) in spec.services.values_mut().zip(numbers) {
         service.replicas = *number;
     }

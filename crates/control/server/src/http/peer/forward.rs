@@ -48,12 +48,12 @@ pub(crate) async fn forward(
         request = request.header(PEER, peer);
     }
     let request = request.header(FORWARDED, "1").body(body);
-    let answer = match tokio::time::timeout(forward_timeout(operation, &parts.uri), request.send()).await {
-        Ok(Ok(answer)) => answer,
+    let upstream_response = match tokio::time::timeout(forward_timeout(operation, &parts.uri), request.send()).await {
+        Ok(Ok(upstream_response)) => upstream_response,
         Ok(Err(error)) if error.is_connect() => return Err(ForwardError::NotSent),
         Ok(Err(_)) | Err(_) => return Err(ForwardError::Lost),
     };
-    let mut response = buffer_if_short(relay(answer)).await?;
+    let mut response = buffer_if_short(relay(upstream_response)).await?;
     if let Ok(leader) = HeaderValue::from_str(&to.api) {
         response.headers_mut().insert(LEADER_HEADER, leader);
     }
@@ -78,15 +78,15 @@ async fn buffer_if_short(response: Response) -> Result<Response, ForwardError> {
 }
 
 /// Converts another server's response into this server's own.
-fn relay(answer: reqwest::Response) -> Response {
-    let status = answer.status();
-    let header = |name| answer.headers().get(name).cloned();
+fn relay(upstream_response: reqwest::Response) -> Response {
+    let status = upstream_response.status();
+    let header = |name| upstream_response.headers().get(name).cloned();
     let kind = header(CONTENT_TYPE).unwrap_or(HeaderValue::from_static("application/octet-stream"));
     let others = [RETRY_AFTER, X_CONTENT_TYPE_OPTIONS, CACHE_CONTROL, TRACES_OF_REPLICAS]
         .map(|name| (header(name.clone()), name));
-    let marked = answer.headers().clone();
+    let marked = upstream_response.headers().clone();
     // The body keeps its exact length, which decides how it is forwarded and what its requester is charged.
-    let mut response = Response::new(Body::new(reqwest::Body::from(answer)));
+    let mut response = Response::new(Body::new(reqwest::Body::from(upstream_response)));
     response.extensions_mut().insert(Streaming);
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, kind);

@@ -19,12 +19,12 @@ const LINGER: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub(crate) struct HttpTransport {
     http: Http,
-    silence: Arc<ReachabilityLog>,
+    reachability: Arc<ReachabilityLog>,
 }
 
 impl HttpTransport {
     pub(crate) fn new(http: Http) -> Self {
-        Self { http, silence: Arc::default() }
+        Self { http, reachability: Arc::default() }
     }
 
     async fn send(http: reqwest::Client, message: Message, time_limit: Duration) -> Result<Bytes, reqwest::Error> {
@@ -44,7 +44,7 @@ impl Transport for HttpTransport {
     fn ask(&self, message: Message, time_limit: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let http = self.http.client();
         let to = message.to.clone();
-        let silence = Arc::clone(&self.silence);
+        let reachability = Arc::clone(&self.reachability);
         Box::pin(async move {
             let response = if time_limit < LINGER {
                 // Cancelling would close the connection, and the next message would have to reconnect behind the agents' and users'
@@ -57,8 +57,8 @@ impl Transport for HttpTransport {
                 Self::send(http, message, time_limit).await.map_err(|error| chain(&error))
             };
             match &response {
-                Ok(_) if silence.answered(&to.name) => tracing::info!("server {} is reachable again", to.name),
-                Err(error) if silence.missed(&to.name, Instant::now()) => {
+                Ok(_) if reachability.record_success(&to.name) => tracing::info!("server {} is reachable again", to.name),
+                Err(error) if reachability.record_failure(&to.name, Instant::now()) => {
                     tracing::warn!(error, "server {} at {} is unreachable", to.name, to.api);
                 }
                 _ => {}

@@ -8,7 +8,7 @@ use icefield_api::{Condition, ConditionKind};
 use tokio::time::Instant;
 
 /// The time that a condition must last before it fires, and be absent before it is resolved. It hides restarts and failovers.
-const HOLD: Duration = Duration::from_secs(10);
+const DEBOUNCE_DELAY: Duration = Duration::from_secs(10);
 /// The maximum number of conditions that a receiver knows as firing. Further ones wait until others are resolved.
 const MAX_FIRING: usize = 200;
 
@@ -41,12 +41,12 @@ impl Debounce {
         for condition in present {
             let key = condition.key();
             let (was_firing, first_seen) = self.0.get(&key).map_or((false, now), |old| (old.is_firing, old.first_seen));
-            let is_firing = was_firing || is_measured(condition.kind) || now - first_seen >= HOLD;
+            let is_firing = was_firing || is_measured(condition.kind) || now - first_seen >= DEBOUNCE_DELAY;
             self.0.insert(key, Tracked { condition, is_firing, first_seen, last_seen: now });
         }
         self.0.retain(|(kind, _), tracked| {
             let is_unknown = is_measured(*kind) && !has_measurements;
-            tracked.last_seen == now || tracked.is_firing && (is_unknown || now - tracked.last_seen < HOLD)
+            tracked.last_seen == now || tracked.is_firing && (is_unknown || now - tracked.last_seen < DEBOUNCE_DELAY)
         });
     }
 
@@ -61,14 +61,14 @@ impl Debounce {
 
 /// The alert changes to send in one notification.
 #[derive(Debug, PartialEq)]
-pub(super) struct Difference {
+pub(super) struct AlertDiff {
     pub(super) firing: Vec<Condition>,
     pub(super) resolved: Vec<Condition>,
     /// The alerts that the receiver considers firing after delivery.
     pub(super) known: Vec<Condition>,
 }
 
-impl Difference {
+impl AlertDiff {
     /// Diffs the receiver's `known` alerts against those `firing`; `None` if nothing changed.
     pub(super) fn between(known: &[Condition], firing: &[Condition]) -> Option<Self> {
         let mut unmatched: BTreeMap<_, &Condition> = known.iter().map(|known| (known.key(), known)).collect();
@@ -118,28 +118,28 @@ mod tests {
         let start = Instant::now();
         let burning = Condition { kind: ConditionKind::ErrorBudgetBurn, ..lost(1) };
         let mut debounce = Debounce::new([lost(1), burning.clone()].into_iter(), start);
-        debounce.update(Vec::new(), false, start + HOLD * 3);
+        debounce.update(Vec::new(), false, start + DEBOUNCE_DELAY * 3);
         assert_eq!(debounce.firing(), [burning]);
-        debounce.update(Vec::new(), true, start + HOLD * 4);
+        debounce.update(Vec::new(), true, start + DEBOUNCE_DELAY * 4);
         assert_eq!(debounce.firing(), []);
     }
 
     #[test]
     fn a_receiver_is_notified_of_state_and_severity_changes_only() {
         let reworded = Condition { message: "is still lost".into(), ..lost(1) };
-        assert_eq!(Difference::between(&[lost(1)], &[reworded]), None);
+        assert_eq!(AlertDiff::between(&[lost(1)], &[reworded]), None);
         let urgent = Condition { severity: Severity::Page, ..lost(1) };
         let firing = vec![urgent, lost(3)];
-        let expected = Difference { firing: firing.clone(), resolved: vec![lost(2)], known: firing.clone() };
-        assert_eq!(Difference::between(&[lost(1), lost(2)], &firing), Some(expected));
+        let expected = AlertDiff { firing: firing.clone(), resolved: vec![lost(2)], known: firing.clone() };
+        assert_eq!(AlertDiff::between(&[lost(1), lost(2)], &firing), Some(expected));
     }
 
     #[test]
     fn a_flood_is_cut_off_and_resolves_nothing_that_still_fires() {
         let flood: Vec<Condition> = (0..1_000).map(lost).collect();
-        let difference = Difference::between(&[lost(999)], &flood).unwrap();
+        let difference = AlertDiff::between(&[lost(999)], &flood).unwrap();
         assert_eq!((difference.known.len(), difference.resolved.len()), (MAX_FIRING, 0));
         assert!(difference.known.contains(&lost(999)));
-        assert_eq!(Difference::between(&difference.known, &flood), None);
+        assert_eq!(AlertDiff::between(&difference.known, &flood), None);
     }
 }

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use self::debounce::{Debounce, Difference};
+use self::debounce::{Debounce, AlertDiff};
 pub(crate) use self::deliver::run_command;
 use self::deliver::{describe, send};
 use self::ledger::AlertLedger;
@@ -172,8 +172,8 @@ async fn deliver(
     let mut known = ledger.read(&app, hash).await;
     let mut backoff = MIN_BACKOFF;
     loop {
-        let difference = Difference::between(&known, &firing.borrow_and_update());
-        let Some(Difference { firing: begun, resolved, known: next }) = difference else {
+        let difference = AlertDiff::between(&known, &firing.borrow_and_update());
+        let Some(AlertDiff { firing: begun, resolved, known: next }) = difference else {
             if firing.changed().await.is_err() {
                 return;
             }

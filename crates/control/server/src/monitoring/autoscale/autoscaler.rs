@@ -6,7 +6,7 @@ use icefield_cluster::state::ReplicaChange;
 use icefield_metrics::history::Points;
 use icefield_spec::{Autoscale, Cpu, LoadTarget, Millis, Service};
 
-use super::load::{STARTS, reading, start_seconds, value};
+use super::load::{STARTUP_COLUMN, reading, start_seconds, value};
 
 /// The number of consecutive steps after which a blocker is reported.
 const BLOCKED_STEPS: u32 = 3;
@@ -28,7 +28,7 @@ pub(crate) struct Autoscaler {
     /// The last reported blocker, and the time of that event or of the last recommendation.
     reported: (Option<ScalingBlocker>, Option<u32>),
     /// The replica count of the last recommendation that was reported as an event.
-    advised: Option<u32>,
+    last_recommendation: Option<u32>,
     /// The number of steps in a row in which its last replicas had no node.
     unplaced: u32,
     /// The highest replica count that could be placed, and the time when that was observed.
@@ -37,7 +37,7 @@ pub(crate) struct Autoscaler {
 
 impl Autoscaler {
     pub(super) fn new(service: &Service, auto: &Autoscale) -> Self {
-        let (meter, scaler, lessons, learned, need, proposed, blocker, reported, advised, unplaced, replica_cap) =
+        let (meter, scaler, lessons, learned, need, proposed, blocker, reported, last_recommendation, unplaced, replica_cap) =
             Default::default();
         Self {
             auto: auto.clone(),
@@ -50,7 +50,7 @@ impl Autoscaler {
             proposed,
             blocker,
             reported,
-            advised,
+            last_recommendation,
             unplaced,
             replica_cap,
         }
@@ -80,7 +80,7 @@ impl Autoscaler {
         (row, lacks_metrics): (&Points, bool),
     ) -> (Option<ReplicaChange>, Option<String>) {
         if self.lessons.start == 0 {
-            self.lessons.start = value(row, STARTS, 0).map_or(0, start_seconds);
+            self.lessons.start = value(row, STARTUP_COLUMN, 0).map_or(0, start_seconds);
         }
         let need = self.meter.need(service, &self.auto.target, &reading(service, &self.auto.target, row, 0));
         // The sum of the other replicas looks like a load that has fallen.
@@ -170,8 +170,8 @@ impl Autoscaler {
         }
         let text = match (blocker.filter(|blocker| Some(*blocker) != self.reported.0), proposal) {
             (Some(blocker), _) => blocker.to_string(),
-            (None, Some(ReplicaChange { from, to, reason, .. })) if self.advised != Some(*to) => {
-                self.advised = Some(*to);
+            (None, Some(ReplicaChange { from, to, reason, .. })) if self.last_recommendation != Some(*to) => {
+                self.last_recommendation = Some(*to);
                 format!("recommends {to} replicas instead of {from}: {reason}")
             }
             (None, _) => return None,

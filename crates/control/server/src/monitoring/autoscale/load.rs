@@ -6,7 +6,7 @@ use icefield_metrics::recorder::{Subject, slow_column};
 use icefield_spec::{Autoscale, LoadTarget, Service, ServiceName};
 
 /// The column with the maximum startup duration per step, in seconds.
-pub(super) const STARTS: &str = "start_seconds_max";
+pub(super) const STARTUP_COLUMN: &str = "start_seconds_max";
 
 /// Returns a value of a table; `None` if it was not measured.
 pub(super) fn value(points: &Points, column: &str, row: usize) -> Option<f32> {
@@ -29,14 +29,14 @@ pub(super) fn reading(service: &Service, target: &LoadTarget, points: &Points, r
 }
 
 /// The load history of one service. Beyond the last 24 hours, it has half-hour means.
-pub(super) struct PastLoads {
+pub(super) struct LoadHistory {
     pub(super) needs: Trace,
     pub(super) healthy: Trace,
     /// The 99th percentile of the startup time, in seconds.
     pub(super) start: u32,
 }
 
-impl PastLoads {
+impl LoadHistory {
     /// Reads a number of the service's `days` before `now`, in steps of `step` seconds.
     pub(super) fn read(
         history: &History,
@@ -61,7 +61,7 @@ impl PastLoads {
                     meter.need(service, &auto.target, &reading).map_or(f32::NAN, |need| need.replicas),
                 ));
                 healthy.push((interval, reading.healthy.unwrap_or(f32::NAN)));
-                starts.extend(value(points, STARTS, row));
+                starts.extend(value(points, STARTUP_COLUMN, row));
             }
         }
         starts.sort_by(f32::total_cmp);

@@ -20,14 +20,14 @@ use icefield_metrics::recorder::{Frame, Subject};
 use icefield_spec::{Name, ServiceName, Spec};
 
 pub(super) use self::autoscaler::Autoscaler;
-use self::load::PastLoads;
+use self::load::LoadHistory;
 pub(super) use self::view::max_replicas;
 pub(crate) use self::view::{forecast, replay};
 use super::{Monitoring, now};
 use crate::http::App;
 
 /// The maximum number of informational events per step.
-const NOTES: usize = 20;
+const MAX_INFO_EVENTS: usize = 20;
 
 /// The autoscaling decisions of one step.
 #[derive(Default)]
@@ -59,7 +59,7 @@ pub(super) fn decide(
         let measured = (row, problems.contains_key(&status.name));
         let (change, note) = autoscaler.step(service, status, (time.0.saturating_add(time.1), step), measured);
         decided.changes.extend(change);
-        let note = if decided.notes.len() < NOTES { note } else { None };
+        let note = if decided.notes.len() < MAX_INFO_EVENTS { note } else { None };
         decided.notes.extend(note.map(|note| (EventKind::Scale, format!("service {}", status.name), note)));
     }
     decided
@@ -109,7 +109,7 @@ async fn train_service(app: &App, name: ServiceName) -> Option<()> {
     let time = now(app);
     let step = app.monitoring.step.load(Ordering::Relaxed);
     let learned = app.monitoring.history.with(move |history| {
-        let past = PastLoads::read(history, (&name, &service, &auto), LearnedPolicy::DAYS, (time, step))?;
+        let past = LoadHistory::read(history, (&name, &service, &auto), LearnedPolicy::DAYS, (time, step))?;
         Ok((LearnedPolicy::learn(&past.needs, &auto, past.start), name, service))
     });
     let (lessons, name, service) = learned.await?;

@@ -7,16 +7,16 @@ use icefield_autoscale::{Observation, Profile, Replayer, Trace, propose, seconds
 use icefield_spec::{Autoscale, Millis, Objective, Service, ServiceName, Timestamp};
 
 use super::Autoscaler;
-use super::load::PastLoads;
+use super::load::LoadHistory;
 use crate::http::{ApiError, App};
 use crate::monitoring::now;
 
 /// The number of forecast buckets per day.
-const PARTS: u32 = 36;
+const BUCKETS_PER_DAY: u32 = 36;
 /// The maximum number of changes in a forecast.
-const CHANGES: usize = 12;
+const MAX_CHANGES: usize = 12;
 /// The fraction of the demand that a service without an SLO may lose.
-const BUDGET: f64 = 0.001;
+const DEFAULT_ERROR_BUDGET: f64 = 0.001;
 
 fn timestamp(time: u32) -> Timestamp {
     Timestamp::from_millis(u64::from(time) * 1_000)
@@ -43,9 +43,9 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
         let auto = &autoscaler.auto;
         let lessons = &autoscaler.lessons;
         let day = seconds(autoscaler.auto.day);
-        let loads = PastLoads::read(history, (&name, &service, auto), 1, (time, step))?;
+        let loads = LoadHistory::read(history, (&name, &service, auto), 1, (time, step))?;
         let parts = |from: u32| {
-            (0..PARTS).map(move |part| [part, part + 1].map(|part| from.saturating_add(part * day / PARTS)))
+            (0..BUCKETS_PER_DAY).map(move |part| [part, part + 1].map(|part| from.saturating_add(part * day / BUCKETS_PER_DAY)))
         };
         // A part that is shorter than a step has the value of the step that it is in.
         let highest = |trace: &Trace, [from, to]: [u32; 2]| {
@@ -83,7 +83,7 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
             changes: future
                 .iter()
                 .flat_map(|(trace, _)| changes(&autoscaler, trace, autoscaler.proposed.unwrap_or(service.replicas)))
-                .take(CHANGES)
+                .take(MAX_CHANGES)
                 .collect(),
             autoscale: auto.clone(),
             service: name,
@@ -133,11 +133,11 @@ pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days:
     let time = now(app);
     let step = app.monitoring.step.load(Ordering::Relaxed);
     let response = app.monitoring.history.read(move |history| {
-        let PastLoads { needs, start, .. } = PastLoads::read(history, (&name, &service, &auto), days, (time, step))?;
+        let LoadHistory { needs, start, .. } = LoadHistory::read(history, (&name, &service, &auto), days, (time, step))?;
         let peak = || auto.clamp(needs.measured().fold(0.0, f32::max).ceil() as u32);
         let fixed = if service.autoscale.is_some() { peak() } else { service.replicas };
         let outcomes = ScalingRule::ALL.map(|rule| Replayer { trace: &needs, auto: &auto, start, fixed }.run(rule));
-        let budget = service.objectives.values().map(Objective::budget).reduce(f64::min).unwrap_or(BUDGET);
+        let budget = service.objectives.values().map(Objective::budget).reduce(f64::min).unwrap_or(DEFAULT_ERROR_BUDGET);
         Ok(Replay {
             schema: SCHEMA,
             service: name,
