@@ -138,7 +138,7 @@ async fn advance(
             planned.iter().any(|own| own.declared.name == **other) && states.get(*other) != Some(&JobState::Done)
         };
         if let Some(other) = after.iter().find(is_open) {
-            tally.following += 1;
+            tally.awaiting_dependency += 1;
             tally.waiting.push(format!("{name}: waiting for {other}"));
             continue;
         }
@@ -177,7 +177,7 @@ fn view<'a>(states: impl Iterator<Item = (&'a str, &'a JobState)>, mut tally: Ta
             JobState::Failed(_) => tally.failed.push(format!("{name}: {note}")),
             _ => tally.waiting.push(format!("{name}: {note}")),
         }
-        tally.asking += usize::from(*state == JobState::NeedsPromotion);
+        tally.awaiting_approval += usize::from(*state == JobState::NeedsPromotion);
         table.row([name.to_owned(), word.to_string(), note]);
     }
     ProgressView { progress: tally.progress(0), table: table.render() }

@@ -50,7 +50,7 @@ impl Requester {
 impl ServerDiscovery for Requester {
     type Error = Infallible;
 
-    async fn ask(&self, servers: &[String], _: usize) -> Result<Vec<ServerList>, Infallible> {
+    async fn query(&self, servers: &[String], _: usize) -> Result<Vec<ServerList>, Infallible> {
         let ask = async |url: &String| {
             let handle = async |server: Arc<Server>| (server.group.name().to_string(), server.roster().await);
             let (name, roster) = self.hub.request(self.site, url, Self::REQUEST_TIMEOUT, handle).await.ok()?;

@@ -203,7 +203,7 @@ impl Server {
     /// Returns the singleton lease for a node that has just sent a heartbeat. If `kept_promises` is false, this is much longer than the
     /// server will wait.
     async fn promise(&self, node: &Name) -> Option<Duration> {
-        let fence = self.leading.promise(node).await.ok()?.fence;
+        let fence = self.leading.grant_lease(node).await.ok()?.fence;
         let more = if self.setup.kept_promises { 1 } else { 100 };
         fence.map(|fence| fence.duration() * more)
     }

@@ -138,8 +138,8 @@ pub(super) async fn view(
     if followed.len() < revisions.len() {
         return ProgressView { progress: Progress::Superseded, table: String::new() };
     }
-    tally.asking = followed.iter().filter(|own| own.record.needs_promotion()).count();
-    tally.following =
+    tally.awaiting_approval = followed.iter().filter(|own| own.record.needs_promotion()).count();
+    tally.awaiting_dependency =
         followed.iter().filter(|own| own.record.phase == Phase::Waiting && own.pending_dependency(&all).is_some()).count();
     let rows = rows(api, &followed, &all).await;
     for row in rows.iter().filter(|row| !row.note.is_empty()) {

@@ -14,7 +14,7 @@ use super::package::own_binary;
 use crate::{Method, Noise, Observable, Program, QasmError, QasmFile, Settings, Task};
 
 /// The limits of the process that reads a circuit. A few lines with loops can unroll to any length.
-const PARSE_LIMITS: Limits = Limits { memory: 3 << 30, time: Duration::from_secs(120), answer: 256 << 20 };
+const PARSE_LIMITS: Limits = Limits { memory: 3 << 30, time: Duration::from_secs(120), max_output: 256 << 20 };
 
 /// The circuit and simulation options.
 #[derive(Debug, Args)]

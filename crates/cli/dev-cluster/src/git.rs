@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use icefield_build::BuildOptions;
-use icefield_command::environment::{home, variable};
+use icefield_command::environment::{user_state_dir, variable};
 use icefield_command::private_files::private_directory;
 use icefield_command::{CommandError, ROOT_FILE};
 use icefield_fleet::ssh_keys::read_ssh_keys;
@@ -61,7 +61,7 @@ impl DevGit {
 
     /// Writes the file of a fleet with two nodes, and returns its path.
     pub fn fleet() -> Result<PathBuf, CommandError> {
-        let file = Layout::prepare(&home()?.join("push"))?.root().join(ROOT_FILE);
+        let file = Layout::prepare(&user_state_dir()?.join("push"))?.root().join(ROOT_FILE);
         // A running cluster watches it.
         if fs::read_to_string(&file).ok().as_deref() != Some(FLEET) {
             write_private(&file, FLEET.as_bytes())?;
@@ -77,7 +77,7 @@ impl DevGit {
         build: &BuildOptions,
     ) -> Result<Vec<OsString>, CommandError> {
         // All of a user's dev clusters share one host key, so that ssh does not warn about a changed key.
-        let secret = private_directory(&home()?.join("push"))?.join("host-secret");
+        let secret = private_directory(&user_state_dir()?.join("push"))?.join("host-secret");
         if !secret.exists() {
             write_private(&secret, icefield_gitops::random_hex()?.as_bytes())?;
         }

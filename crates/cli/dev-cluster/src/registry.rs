@@ -3,7 +3,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use icefield_command::CommandError;
-use icefield_command::environment::home;
+use icefield_command::environment::user_state_dir;
 use icefield_command::private_files::{existing_directory, private_directory, read_private};
 use icefield_spec::Revision;
 use rustix::process::geteuid;
@@ -27,7 +27,7 @@ struct Entry {
 impl Registry {
     /// Opens this user's registry.
     pub fn open() -> Result<Self, CommandError> {
-        Ok(Self { directory: home()?.join("dev") })
+        Ok(Self { directory: user_state_dir()?.join("dev") })
     }
 
     /// Returns a data directory for a cluster whose data is not kept.

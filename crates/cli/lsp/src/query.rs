@@ -23,7 +23,7 @@ use crate::document::{Documents, file_path, offset};
 use crate::server::send;
 use crate::{LspError, builtins, recovery};
 
-const LIMITS: Limits = Limits { memory: 512 << 20, time: Duration::from_secs(10), answer: 16 << 20 };
+const LIMITS: Limits = Limits { memory: 512 << 20, time: Duration::from_secs(10), max_output: 16 << 20 };
 
 /// A request about a position, with all the state that a worker needs for it.
 #[derive(Serialize, Deserialize)]

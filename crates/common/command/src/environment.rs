@@ -10,7 +10,7 @@ use icefield_spec::Timestamp;
 use crate::CommandError;
 
 /// Returns the per-user state directory: `$ICEFIELD_HOME`, else `$XDG_STATE_HOME/icefield`, else `~/.local/state/icefield`.
-pub fn home() -> Result<PathBuf, CommandError> {
+pub fn user_state_dir() -> Result<PathBuf, CommandError> {
     let directory = |name: &str| variable(name).map(PathBuf::from);
     directory("ICEFIELD_HOME")
         .or_else(|| directory("XDG_STATE_HOME").map(|state| state.join("icefield")))

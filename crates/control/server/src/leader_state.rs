@@ -83,7 +83,7 @@ impl LeaderState {
     }
 
     /// Grants the lease for a node that has just sent a heartbeat.
-    pub async fn promise(&self, node: &Name) -> Result<LeaseTerms, ProposeError> {
+    pub async fn grant_lease(&self, node: &Name) -> Result<LeaseTerms, ProposeError> {
         // Only a fencing lease needs a quorum to confirm leadership, and most nodes run no singletons.
         let state = self.group.state().await;
         let has_singletons = state.has_singletons(node.as_str());

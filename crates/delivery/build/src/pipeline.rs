@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use icefield_api::{RegistryLogin, RegistryLoginRequest};
 use icefield_command::CommandError;
 use icefield_command::client::Connector;
-use icefield_command::environment::{home, nix_path, own_binary, variable};
+use icefield_command::environment::{user_state_dir, nix_path, own_binary, variable};
 use icefield_nix::{
     Build, BuildCache, Builder, Built, Event, LockFile, Nix, NixConfig, NixError, Target, Targets, fill_in, is_needed,
     targets,
@@ -272,7 +272,7 @@ impl BuildOptions {
         let settings = self.nix_scope(scope)?;
         let wanted = choose(&settings, &nix)?;
         self.extend_lock(&settings, &wanted.lock, listener)?;
-        let cache = BuildCache::new(home()?.join("nix"));
+        let cache = BuildCache::new(user_state_dir()?.join("nix"));
         let builder = Builder {
             nix: &nix,
             cache: &cache,

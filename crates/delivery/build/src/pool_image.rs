@@ -9,7 +9,7 @@ use std::sync::Arc;
 use icefield_cache::{Destination, Hash, PublicKey, StoreDir, StorePath};
 use icefield_command::CommandError;
 use icefield_command::client::checked;
-use icefield_command::environment::{home, runtime, variable};
+use icefield_command::environment::{user_state_dir, runtime, variable};
 use icefield_command::token_argument::token_or_file;
 use icefield_nix::{ImageRequest, image_target};
 use icefield_provision::image::{Format, RootImage};
@@ -53,7 +53,7 @@ pub enum ImageOrigin {
 
 /// Returns the cache directory for images built from a root file system. It holds the latest image per pool and format.
 pub fn image_directory() -> Result<PathBuf, CommandError> {
-    Ok(std::path::absolute(home()?.join("pool-images"))?)
+    Ok(std::path::absolute(user_state_dir()?.join("pool-images"))?)
 }
 
 /// Looks up a pool. The error suggests a valid name.

@@ -15,7 +15,7 @@ use crate::worker::{MIN_BYTES_PER_SECOND, Operation, Request};
 use crate::{Endpoint, RegistryError, WORKER_SUBCOMMAND};
 
 /// The limits of a worker. The time to transfer the expected bytes is added.
-const LIMITS: Limits = Limits { memory: 256 << 20, time: Duration::from_secs(60), answer: 32 << 20 };
+const LIMITS: Limits = Limits { memory: 256 << 20, time: Duration::from_secs(60), max_output: 32 << 20 };
 
 /// A client for one repository of a registry. Its methods block.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use icefield_command::environment::home;
+use icefield_command::environment::user_state_dir;
 use icefield_command::local_secret::local_secret;
 use icefield_command::{CommandError, Reporter};
 use icefield_infra::{KubernetesPool, KubernetesRole};
@@ -13,7 +13,7 @@ use icefield_spec::Name;
 /// Returns the directory with Terraform's states and the CA of Kubernetes. It is not beside the file, where a commit, a package or
 /// `git clean` would take it.
 pub fn infrastructure_directory(cluster: &Name) -> Result<PathBuf, CommandError> {
-    Ok(std::path::absolute(home()?.join("infrastructure").join(cluster.as_str()))?)
+    Ok(std::path::absolute(user_state_dir()?.join("infrastructure").join(cluster.as_str()))?)
 }
 
 /// The part that the seeds of one Kubernetes pool have in common.

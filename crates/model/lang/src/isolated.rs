@@ -37,7 +37,7 @@ const MAX_RESPONSE_BYTES: usize = 256 << 20;
 pub fn evaluate_isolated(worker: Command, request: &Request) -> Evaluation {
     let Limits { memory, time, .. } = request.limits;
     let limits =
-        icefield_worker::Limits { memory: memory.saturating_add(STACK as u64), time, answer: MAX_RESPONSE_BYTES };
+        icefield_worker::Limits { memory: memory.saturating_add(STACK as u64), time, max_output: MAX_RESPONSE_BYTES };
     let WorkerOutput { output, result } = run_worker(worker, iter::once(request), &limits);
     let unreadable = || WorkerError::Crashed { status: "exit status: 0".into(), stderr: String::new() };
     let evaluation = result.and_then(|()| serde_json::from_slice(&output).map_err(|_| unreadable()));

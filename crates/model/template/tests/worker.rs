@@ -131,20 +131,20 @@ fn a_spec_without_templates_needs_no_process() {
     assert!(!nobody.check(&mut spec(&["a"])).is_empty());
 }
 
-const SOME: Limits = Limits { memory: 64 << 20, time: Duration::from_secs(20), answer: 64 << 20 };
+const SOME: Limits = Limits { memory: 64 << 20, time: Duration::from_secs(20), max_output: 64 << 20 };
 
 fn large_requests_and_responses_are_transferred() {
     let long = "x".repeat(1 << 20);
     let answer = run_worker(Command::new("cat"), iter::repeat_n(&long, 20), &SOME);
     assert_eq!((answer.output.len(), answer.result), (20 * ((1 << 20) + 3), Ok(())));
-    let answer = run_worker(Command::new("cat"), iter::repeat_n(&long, 20), &Limits { answer: 1 << 20, ..SOME });
+    let answer = run_worker(Command::new("cat"), iter::repeat_n(&long, 20), &Limits { max_output: 1 << 20, ..SOME });
     assert_eq!(answer.result, Err(WorkerError::TooLong));
     // A worker that reads no input must not block the caller.
     assert_eq!(run_worker(Command::new("true"), iter::repeat(&long), &SOME).result, Ok(()));
     let answer = run_worker(
         Command::new("yes"),
         iter::repeat(&long),
-        &Limits { time: Duration::from_millis(300), answer: usize::MAX - 1, ..SOME },
+        &Limits { time: Duration::from_millis(300), max_output: usize::MAX - 1, ..SOME },
     );
     assert_eq!(answer.result, Err(WorkerError::TimedOut));
 }

@@ -214,7 +214,7 @@ impl Agent {
             };
             {
                 let mut memory = self.memory.lock();
-                memory.pace.answered(&reply);
+                memory.pace.record_success(&reply);
                 memory.got_response = true;
                 memory.every = reply.interval.duration();
                 memory.reported = (!reply.unknown).then_some(number);

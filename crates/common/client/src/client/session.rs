@@ -33,7 +33,7 @@ pub enum SessionError {
     Lost(#[from] hyper::Error),
     /// The agent rejected a request of the session.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 impl Client {
@@ -107,7 +107,7 @@ impl Session {
     pub async fn end(&self) -> Result<SessionEnd, SessionError> {
         let body = read_short(self.call("GET", "end", Body::default()).await?).await?;
         serde_json::from_slice(&body)
-            .map_err(|error| SessionError::Refused(format!("invalid response from the agent: {error}")))
+            .map_err(|error| SessionError::Rejected(format!("invalid response from the agent: {error}")))
     }
 
     /// Opens a connection to the port that the session forwards.
@@ -120,13 +120,13 @@ impl Session {
 
     async fn call(&self, method: &str, path: &str, body: Body) -> Result<Incoming, SessionError> {
         let request = hyper::Request::builder().method(method).uri(format!("http://session/{path}")).body(body);
-        let request = request.map_err(|error| SessionError::Refused(error.to_string()))?;
+        let request = request.map_err(|error| SessionError::Rejected(error.to_string()))?;
         let response = self.requests.clone().send_request(request).await?;
         match response.status().is_success() {
             true => Ok(response.into_body()),
             false => {
                 let message = read_short(response.into_body()).await?;
-                Err(SessionError::Refused(String::from_utf8_lossy(&message).into_owned()))
+                Err(SessionError::Rejected(String::from_utf8_lossy(&message).into_owned()))
             }
         }
     }

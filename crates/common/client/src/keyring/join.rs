@@ -31,7 +31,7 @@ pub enum JoinError {
     Pki(#[from] PkiError),
     /// The cluster has rejected the machine.
     #[error("cannot join the cluster at {}", servers.join(", "))]
-    Refused {
+    Rejected {
         /// The servers that were asked.
         servers: Vec<String>,
         /// The cause.
@@ -88,7 +88,7 @@ pub async fn join(
     let http = Http::new(HttpOptions::default(), Some(joining_config(token.authority())));
     let request = EnrollRequest { token: token.reveal(), request, identity, facts };
     let response = Client::over(http, servers.to_vec()).enroll(&request).await;
-    let rejected = |source| JoinError::Refused { servers: servers.to_vec(), source: Box::new(source) };
+    let rejected = |source| JoinError::Rejected { servers: servers.to_vec(), source: Box::new(source) };
     let EnrollResponse { chain, bundle, .. } = response.map_err(rejected)?;
     if !bundle.contains(token.authority()) {
         return Err(JoinError::Unpinned);

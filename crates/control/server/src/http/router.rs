@@ -163,7 +163,7 @@ pub(crate) fn router(app: Arc<App>) -> Router {
     router =
         router.route("/v1/openapi.json", get(|| async { Json(&*OPENAPI) })).route("/healthz", get(|| async { "ok" }));
     for rpc in Rpc::ALL {
-        let answer = move |state, extensions, headers, body| rpc::answer(rpc, state, extensions, headers, body);
+        let answer = move |state, extensions, headers, body| rpc::handle_rpc(rpc, state, extensions, headers, body);
         router = router.route(rpc.path(), post(answer));
     }
     let pages = app.extras.pages.clone();

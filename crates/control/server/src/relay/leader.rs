@@ -24,7 +24,7 @@ const MAX_INLINE_BATCH: usize = 8;
 ///
 /// # Errors
 /// This server is not the leader.
-pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayResponse, ApiError> {
+pub(crate) async fn handle_batch(app: &Arc<App>, batch: RelayBatch) -> Result<RelayResponse, ApiError> {
     let RelayBatch { liveness, messages } = batch;
     let mut seen = app.leader_state.hold().await;
     let intake = BatchContext::new(app, liveness.as_ref().map(|liveness| liveness.session)).await;
@@ -160,7 +160,7 @@ async fn complete(app: &App, node: &Name, remainder: DeferredWork) -> Result<Nod
     }
     if app.group.state().await.has_singletons(node.as_str()) {
         LeaseTerms { interval: reply.interval, lease: reply.lease, fence: reply.fence } =
-            app.leader_state.promise(node).await?;
+            app.leader_state.grant_lease(node).await?;
     }
     // A fencing lease is valid only with the generation that is newest after it was granted.
     reply.generation =

@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::delegated::DelegatedNodes;
 pub(crate) use self::endpoints::EndpointFeed;
-pub(crate) use self::leader::{answer, leader_reply};
+pub(crate) use self::leader::{handle_batch, leader_reply};
 use self::queue::{MessageQueue, Pending};
 use self::waiters::Waiters;
 use crate::http::{ApiError, App};
@@ -180,7 +180,7 @@ async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBat
     let mut leaders = app.group.leader();
     let answer = async {
         match leader {
-            Leader::Me(_) => answer(app, std::mem::take(batch)).await,
+            Leader::Me(_) => handle_batch(app, std::mem::take(batch)).await,
             Leader::Other(member) => {
                 let client = Client::over(http.clone(), [member.api.clone()]);
                 client.call(RelayOperation, [], batch).await.map_err(|error| {

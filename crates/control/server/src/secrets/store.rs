@@ -44,7 +44,7 @@ impl SecretStore {
     /// The cluster has a key, and it was not granted to this server.
     pub(crate) fn cluster_key(&self, state: &State) -> Result<Option<ClusterKey>, VaultError> {
         let Some(record) = &state.secrets.key else { return Ok(None) };
-        let grant = record.granted.get(&self.server).ok_or(VaultError::Closed)?;
+        let grant = record.granted.get(&self.server).ok_or(VaultError::DecryptionFailed)?;
         ClusterKey::granted(&self.key, &grant.sealed).map(Some)
     }
 
@@ -331,6 +331,6 @@ mod tests {
         );
         done(&mut state, change);
         assert_eq!(two.signer(&state).unwrap(), Some(authority));
-        assert_eq!(one.signer(&state), Err(VaultError::Closed));
+        assert_eq!(one.signer(&state), Err(VaultError::DecryptionFailed));
     }
 }

@@ -108,7 +108,7 @@ impl PendingIdentity {
                 if let Some(step) = vault.first_key(state, member_names)? {
                     return Ok(Command::Secret { at, step });
                 }
-                let key = vault.cluster_key(state)?.ok_or(VaultError::Closed)?;
+                let key = vault.cluster_key(state)?.ok_or(VaultError::DecryptionFailed)?;
                 let Bootstrap { authority, server, admin, token } = &**bootstrap;
                 TrustStep::Bootstrap {
                     authority: key.seal_ca(authority)?.into(),

@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use icefield_cache::{Hash, Packages, StoreDir};
 use icefield_command::CommandError;
-use icefield_command::environment::home;
+use icefield_command::environment::user_state_dir;
 use icefield_spec::{ImageFiles, Revision, StorePath, StoredImage};
 use serde::Serialize;
 use tempfile::TempDir;
@@ -26,7 +26,7 @@ pub(super) struct ImageStore<'a> {
 }
 
 fn records() -> Result<PathBuf, CommandError> {
-    Ok(home()?.join("packages/images"))
+    Ok(user_state_dir()?.join("packages/images"))
 }
 
 /// Returns the packages of recently used images, and evicts the other records.

@@ -10,7 +10,7 @@ use icefield_cache::{Hash, MAX_PACKAGE_SIZE, Packages, StorePath};
 use icefield_client::{Http, HttpOptions};
 use icefield_command::CommandError;
 use icefield_command::client::public_http;
-use icefield_command::environment::{home, runtime};
+use icefield_command::environment::{user_state_dir, runtime};
 use tokio::time::timeout;
 
 /// The idle timeout of a download.
@@ -23,7 +23,7 @@ pub(super) fn pack(packages: &Packages, url: &str, sha256: Option<&str>) -> Resu
         |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot pack the files from {url}"), error);
     let declared = sha256.map(parse).transpose()?;
     // Each record maps a download's hash to its package.
-    let records = home()?.join("packages/downloads");
+    let records = user_state_dir()?.join("packages/downloads");
     let record = |hash: Hash| records.join(hash.base32());
     if let Some(hash) = declared
         && let Ok(name) = fs::read_to_string(record(hash))

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use icefield_cache::{Packages, StoreDir};
 use icefield_command::CommandError;
-use icefield_command::environment::home;
+use icefield_command::environment::user_state_dir;
 use icefield_spec::{Package, Spec, StorePath, Unit};
 
 pub use self::closures::{closures_of, local_manifest, publish};
@@ -23,7 +23,7 @@ const RETENTION: Duration = Duration::from_secs(3600);
 
 /// Opens the per-user package cache.
 pub fn open() -> Result<Packages, CommandError> {
-    let directory = home()?.join("packages");
+    let directory = user_state_dir()?.join("packages");
     Packages::open(directory).map_err(|error| CommandError::caused_by("cannot open the local package store", &error))
 }
 
@@ -86,7 +86,7 @@ fn path_in_cluster(path: &icefield_cache::StorePath) -> Result<StorePath, Comman
 
 /// Deletes packages that were not used recently. Failures are retried on a later run.
 pub fn delete_old() {
-    if home().is_ok_and(|home| home.join("packages").exists())
+    if user_state_dir().is_ok_and(|home| home.join("packages").exists())
         && let Ok(packages) = open()
     {
         let _ = packages.remove_others(crate::images::recently_used(), RETENTION);

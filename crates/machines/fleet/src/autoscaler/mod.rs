@@ -18,7 +18,7 @@ use icefield_api::operations::AddNote;
 use icefield_api::{DrainOutcome, NodeAction, NodeState, NodeStatus, NoteRequest, PinReason, Status};
 use icefield_client::Client;
 use icefield_command::client::{NO_WAIT, applied_spec};
-use icefield_command::environment::{home, now};
+use icefield_command::environment::{user_state_dir, now};
 use icefield_command::format::count;
 use icefield_command::private_files::private_directory;
 use icefield_command::{CommandError, Reporter};
@@ -89,7 +89,7 @@ impl<'a> Autoscaler<'a> {
             return Err(CommandError::new(format!("--min is {min}, but the pool's count is {max}")));
         }
 
-        let directory = private_directory(&home()?.join("autoscaler").join(spec.cluster.as_str()))?;
+        let directory = private_directory(&user_state_dir()?.join("autoscaler").join(spec.cluster.as_str()))?;
         KnownCluster::recognise(&client, &directory).await?.remember(&directory)?;
         let state_file = directory.join(format!("pool-{pool}.json"));
         let lock = File::create(state_file.with_extension("lock"))?;

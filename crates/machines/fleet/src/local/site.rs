@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use icefield_build::pool_image::PoolImage;
 use icefield_client::Client;
-use icefield_command::environment::{home, own_binary, runtime};
+use icefield_command::environment::{user_state_dir, own_binary, runtime};
 use icefield_command::{CommandError, Reporter};
 use icefield_fs::write_private;
 use icefield_provision::install::SERVER_PORT;
@@ -48,8 +48,8 @@ struct SiteRecord {
 impl Site {
     /// Locks the site until the returned file is closed.
     pub fn lock() -> Result<File, CommandError> {
-        fs::create_dir_all(home()?)?;
-        let file = File::create(home()?.join("machines.lock"))?;
+        fs::create_dir_all(user_state_dir()?)?;
+        let file = File::create(user_state_dir()?.join("machines.lock"))?;
         file.lock()?;
         Ok(file)
     }
@@ -235,7 +235,7 @@ impl Site {
     }
 
     fn path() -> Result<PathBuf, CommandError> {
-        Ok(std::path::absolute(home()?.join("machines"))?)
+        Ok(std::path::absolute(user_state_dir()?.join("machines"))?)
     }
 }
 

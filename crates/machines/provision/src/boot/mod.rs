@@ -97,7 +97,7 @@ pub enum BootError {
 impl BootError {
     /// Returns true if the cluster rejected the machine, so that retrying needs operator action.
     pub fn is_rejection(&self) -> bool {
-        matches!(self, Self::Join(JoinError::Refused { source, .. })
+        matches!(self, Self::Join(JoinError::Rejected { source, .. })
             if matches!(**source, icefield_client::ClientError::Rejected(_)) && !source.is_transient())
     }
 }

@@ -107,7 +107,7 @@ impl ServerLink {
         servers: &Servers,
     ) {
         let task =
-            CertRenewer { keyring: keyring.clone(), directory, client: servers.client(), mark: self.trust.subscribe() };
+            CertRenewer { keyring: keyring.clone(), directory, client: servers.client(), trust_revisions: self.trust.subscribe() };
         let list = self.server_list.subscribe();
         self.spawn(refresh_server_list(keyring, configured, servers.clone(), list));
         let servers = servers.clone();

@@ -133,7 +133,7 @@ impl Heartbeats {
                     }
                     known = !reply.unknown;
                     every = reply.interval.duration().max(Self::MIN_INTERVAL);
-                    backoff.answered(&reply);
+                    backoff.record_success(&reply);
                     if let Some(time) = reply.time {
                         clock.record_response(sent, time);
                     }

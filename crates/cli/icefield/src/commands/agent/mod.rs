@@ -355,7 +355,7 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
     };
     let content =
         icefield_client::join(&directory, &servers, &token, own.into()).await.map_err(|error| match error {
-            JoinError::Refused { source, .. } => match *source {
+            JoinError::Rejected { source, .. } => match *source {
                 ClientError::Rejected(body) if body.code == ErrorCode::Unauthenticated => CommandError::new(
                     body.message,
                 )

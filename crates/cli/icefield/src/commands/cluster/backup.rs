@@ -74,7 +74,7 @@ async fn key(client: &Client) -> Result<Option<RecoveryKey>, CommandError> {
     let own = ServerKey::generate();
     let response = client.backup_key(&BackupKeyRequest { public: own.public().to_string() }).await?;
     let Some(sealed) = response.sealed else { return Ok(None) };
-    let key = RecoveryKey::answered(&own, &sealed);
+    let key = RecoveryKey::unseal(&own, &sealed);
     key.map(Some).map_err(|error| CommandError::caused_by("cannot read the encryption key", &error))
 }
 

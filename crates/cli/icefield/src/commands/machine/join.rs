@@ -119,7 +119,7 @@ async fn until_booted(boot: &Boot) -> JoinedCluster {
 
 fn reason(error: &BootError) -> String {
     match error {
-        BootError::Join(JoinError::Refused { source, .. }) => match icefield_pki::explain(&**source) {
+        BootError::Join(JoinError::Rejected { source, .. }) => match icefield_pki::explain(&**source) {
             Some(explanation) => format!("cannot join: {explanation}"),
             None => format!("cannot join: {source}"),
         },

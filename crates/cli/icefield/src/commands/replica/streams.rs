@@ -119,7 +119,7 @@ pub(super) fn received(
 /// Converts the error of a session.
 pub(super) fn session_error(error: SessionError) -> CommandError {
     match &error {
-        SessionError::Refused(message) => CommandError::new(message.clone()),
+        SessionError::Rejected(message) => CommandError::new(message.clone()),
         SessionError::Lost(source) => CommandError::caused_by(error.to_string(), source),
     }
 }

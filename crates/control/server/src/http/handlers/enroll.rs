@@ -157,7 +157,7 @@ pub(crate) fn invalid_csr(error: PkiError) -> ApiError {
 /// Explains why the CA's private key cannot be opened.
 pub(crate) fn no_signer(error: VaultError) -> ApiError {
     match error {
-        VaultError::Closed => {
+        VaultError::DecryptionFailed => {
             let message = "this server cannot decrypt the CA private key yet; try again in a moment";
             ApiError::new(ErrorCode::Unavailable, message)
         }
@@ -166,7 +166,7 @@ pub(crate) fn no_signer(error: VaultError) -> ApiError {
                 "no server can decrypt the CA private key any more; create a new CA with `icefield auth ca rotate`";
             ApiError::new(ErrorCode::Conflict, message)
         }
-        VaultError::Damaged | VaultError::NoRandomness => {
+        VaultError::Corrupt | VaultError::NoRandomness => {
             ApiError::new(ErrorCode::Internal, format!("cannot load the CA private key: {error}"))
         }
     }

@@ -170,5 +170,5 @@ pub(crate) async fn relay(
     State(app): State<Arc<App>>,
     body: JsonBody<RelayBatch>,
 ) -> Result<Json<RelayResponse>, ApiError> {
-    crate::relay::answer(&app, body.parse().await?).await.map(Json)
+    crate::relay::handle_batch(&app, body.parse().await?).await.map(Json)
 }

@@ -227,7 +227,7 @@ pub(crate) async fn registry_login(
     }
     let (number, version) =
         state.secrets.newest(&id).ok_or_else(|| ApiError::not_found(format!("secret {id} not found")))?;
-    let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))?;
+    let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::DecryptionFailed))?;
     let value = key.open(&id.to_string(), &version.sealed).map_err(failure)?;
     let login = RegistryLogin::find(value.reveal(), &registry).ok_or_else(|| {
         let how = "set it to the file written by `podman login --authfile FILE REGISTRY`";
@@ -260,7 +260,7 @@ pub(crate) async fn of_node(
     if sealed.is_empty() {
         return Ok(Json(response));
     }
-    let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))?;
+    let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::DecryptionFailed))?;
     for (number, (id, version)) in &sealed {
         response.values.insert(*number, key.open(&id.to_string(), &version.sealed).map_err(failure)?);
     }
@@ -342,7 +342,7 @@ pub(crate) async fn key_to_seal_with(app: &App) -> Result<ClusterKey, ApiError> 
         app.group.propose(Command::Secret { at: app.clock.now(), step }).await?;
     }
     let state = app.state().await?;
-    app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))
+    app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::DecryptionFailed))
 }
 
 /// Fills in what the cluster adds to a spec, such as the versions of its secrets and the ports of the services that it uses. Rejects the
@@ -367,11 +367,11 @@ pub(crate) fn resolved(
 
 pub(crate) fn failure(error: VaultError) -> ApiError {
     match error {
-        VaultError::Closed => ApiError::new(
+        VaultError::DecryptionFailed => ApiError::new(
             ErrorCode::Unavailable,
             "this server has not received the secrets encryption key from its peers yet; try again in a moment",
         ),
-        VaultError::Lost | VaultError::Damaged | VaultError::NoRandomness => {
+        VaultError::Lost | VaultError::Corrupt | VaultError::NoRandomness => {
             ApiError::new(ErrorCode::Internal, format!("cannot access a secret: {error}"))
         }
     }

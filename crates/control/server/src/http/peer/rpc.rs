@@ -16,7 +16,7 @@ use crate::http::error::ApiError;
 use crate::http::limits::PEER_BODY;
 
 /// Handles a Raft RPC from another server.
-pub(crate) async fn answer(
+pub(crate) async fn handle_rpc(
     rpc: Rpc,
     State(app): State<Arc<App>>,
     extensions: Extensions,
