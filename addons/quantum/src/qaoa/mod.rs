@@ -2,12 +2,12 @@
 
 mod circuit;
 
-use icefield_ising::{Control, Extent, Rounds};
+use icefield_ising::{Control, NeighbourhoodSize, Rounds};
 use icefield_optimizer::{Effort, Improved, InvalidProblem, Problem, Progress, Solver};
 
 pub use self::circuit::QaoaCircuit;
 
-const ROUNDS: Rounds = Rounds { extent: Extent { nodes: 3, choices: 10 }, steps_per_round: 500 };
+const ROUNDS: Rounds = Rounds { extent: NeighbourhoodSize { nodes: 3, choices: 10 }, steps_per_round: 500 };
 
 /// The depth of the circuit. Deeper ones gain less in the same time.
 const LAYERS: u8 = 1;

@@ -299,7 +299,7 @@ impl Answer<'_> {
     /// Adds the SOA record that sets the TTL for negative caching.
     fn negative_answer(&self, answer: AnswerBuilder<Target>) -> AdditionalBuilder<Target> {
         let mut authority = answer.authority();
-        if let (Some(apex), Some(soa)) = (joined(&[DOMAIN]), self.soa()) {
+        if let (Some(apex), Some(soa)) = (name_from_labels(&[DOMAIN]), self.soa()) {
             // Without room for the record, the answer is still correct, but it is not cached.
             let _ = authority.push((apex, Class::IN, TTL, soa));
         }
@@ -336,19 +336,19 @@ impl Answer<'_> {
         let mut labels = vec![index.as_str()];
         labels.extend(service.labels.iter().map(String::as_str));
         labels.extend([cluster.as_str(), DOMAIN]);
-        joined(&labels)
+        name_from_labels(&labels)
     }
 
     fn soa(&self) -> Option<Soa<Name<Vec<u8>>>> {
         let ttl = Ttl::from_secs(TTL);
-        let server = joined(&["ns", DOMAIN])?;
-        let mailbox = joined(&["hostmaster", DOMAIN])?;
+        let server = name_from_labels(&["ns", DOMAIN])?;
+        let mailbox = name_from_labels(&["hostmaster", DOMAIN])?;
         Some(Soa::new(server, mailbox, Serial(self.zone.serial), ttl, ttl, ttl, ttl))
     }
 }
 
 /// Returns the name with these labels, or `None` if one of them is invalid.
-fn joined(labels: &[&str]) -> Option<Name<Vec<u8>>> {
+fn name_from_labels(labels: &[&str]) -> Option<Name<Vec<u8>>> {
     let mut octets = Vec::with_capacity(64);
     for label in labels {
         octets.push(u8::try_from(label.len()).ok().filter(|length| (1..=63).contains(length))?);

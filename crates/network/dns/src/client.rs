@@ -14,14 +14,14 @@ impl Client {
     /// Classifies the source address of a query. Linux drops packets from outside that claim to come from an address of
     /// this machine.
     pub(crate) fn at(address: IpAddr) -> Self {
-        let is_own = address.is_loopback() || source_towards(address).is_ok_and(|source| source == address);
+        let is_own = address.is_loopback() || source_address_for(address).is_ok_and(|source| source == address);
         if is_own { Self::Local } else { Self::Remote }
     }
 }
 
 /// Returns the address from which this machine would send packets to `address`. That is `address` itself if it belongs
 /// to this machine. No packet is sent.
-fn source_towards(address: IpAddr) -> io::Result<IpAddr> {
+fn source_address_for(address: IpAddr) -> io::Result<IpAddr> {
     /// Any port other than 0 works.
     const PORT: u16 = 53;
     let any = match address {
@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn this_machine_knows_its_own_addresses() {
-        let own = source_towards(IpAddr::from([192, 0, 2, 1])).ok();
+        let own = source_address_for(IpAddr::from([192, 0, 2, 1])).ok();
         for address in [IpAddr::from([127, 0, 0, 1]), IpAddr::from([127, 9, 8, 7])].into_iter().chain(own) {
             assert_eq!(Client::at(address), Client::Local, "{address}");
         }

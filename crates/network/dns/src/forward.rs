@@ -24,13 +24,13 @@ pub enum Forward {
 }
 
 impl Forward {
-    /// Returns the current resolvers, without the server's own address `own`.
-    fn resolvers(&self, own: SocketAddr) -> Vec<SocketAddr> {
+    /// Returns the current resolvers, without the server's own address `local_address`.
+    fn resolvers(&self, local_address: SocketAddr) -> Vec<SocketAddr> {
         let mut resolvers = match self {
             Self::To(resolvers) => resolvers.clone(),
             Self::ResolvConf(path) => nameservers(&fs::read_to_string(path).unwrap_or_default()),
         };
-        resolvers.retain(|resolver| *resolver != own);
+        resolvers.retain(|resolver| *resolver != local_address);
         resolvers
     }
 }
@@ -39,7 +39,7 @@ impl Forward {
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     forward: Forward,
-    own: SocketAddr,
+    local_address: SocketAddr,
     resolvers: watch::Sender<Vec<SocketAddr>>,
     /// Permits for queries in progress.
     permits: Semaphore,
@@ -53,10 +53,10 @@ impl Forwarder {
     /// The maximum size of a forwarded UDP response, in bytes.
     const MAX_ANSWER: usize = 4_096;
 
-    /// Creates a forwarder to the resolvers of `forward`, without the server's own address `own`.
-    pub(crate) fn new(forward: &Forward, own: SocketAddr) -> Self {
-        let resolvers = watch::Sender::new(forward.resolvers(own));
-        Self { forward: forward.clone(), own, resolvers, permits: Semaphore::new(Self::MAX_QUERIES) }
+    /// Creates a forwarder to the resolvers of `forward`, without the server's own address `local_address`.
+    pub(crate) fn new(forward: &Forward, local_address: SocketAddr) -> Self {
+        let resolvers = watch::Sender::new(forward.resolvers(local_address));
+        Self { forward: forward.clone(), local_address, resolvers, permits: Semaphore::new(Self::MAX_QUERIES) }
     }
 
     /// Periodically reloads the list of resolvers. DHCP clients can change it long after boot.
@@ -66,7 +66,7 @@ impl Forwarder {
         }
         loop {
             sleep(Duration::from_secs(2)).await;
-            self.resolvers.send_replace(self.forward.resolvers(self.own));
+            self.resolvers.send_replace(self.forward.resolvers(self.local_address));
         }
     }
 
@@ -77,7 +77,7 @@ impl Forwarder {
 
     /// Forwards `query` and returns the answer with the query's ID. Returns `None` if too many queries are in progress,
     /// or if no resolver answers.
-    pub(crate) async fn ask(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+    pub(crate) async fn forward_query(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let _permit = self.permits.try_acquire().ok()?;
         let resolvers = self.resolvers.borrow().clone();
         for resolver in &resolvers {
@@ -106,7 +106,7 @@ async fn query_udp(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
     let socket = UdpSocket::bind(any).await?;
     // A connected socket does not receive packets from other senders.
     socket.connect(resolver).await?;
-    let question = Question::new(query);
+    let question = ForwardedQuery::new(query);
     socket.send(&question.sent).await?;
     let mut answer = vec![0; Forwarder::MAX_ANSWER];
     loop {
@@ -119,7 +119,7 @@ async fn query_udp(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
 
 async fn query_tcp(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(resolver).await?;
-    let question = Question::new(query);
+    let question = ForwardedQuery::new(query);
     let length = u16::try_from(question.sent.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes()[..], &question.sent].concat()).await?;
     let mut answer = vec![0; usize::from(stream.read_u16().await?)];
@@ -128,12 +128,12 @@ async fn query_tcp(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
 }
 
 /// A forwarded query.
-struct Question<'a> {
+struct ForwardedQuery<'a> {
     query: &'a [u8],
     sent: Vec<u8>,
 }
 
-impl<'a> Question<'a> {
+impl<'a> ForwardedQuery<'a> {
     fn new(query: &'a [u8]) -> Self {
         let mut sent = query.to_vec();
         copy_id(&mut sent, &OsRng.r#gen::<[u8; 2]>());
@@ -152,9 +152,9 @@ impl<'a> Question<'a> {
     }
 }
 
-/// Copies the ID from the first two bytes of `like` to a message.
-fn copy_id(message: &mut [u8], like: &[u8]) {
-    if let (Some(number), Some(like)) = (message.get_mut(..2), like.get(..2)) {
-        number.copy_from_slice(like);
+/// Copies the ID from the first two bytes of `id_source` to a message.
+fn copy_id(message: &mut [u8], id_source: &[u8]) {
+    if let (Some(number), Some(id_source)) = (message.get_mut(..2), id_source.get(..2)) {
+        number.copy_from_slice(id_source);
     }
 }

@@ -77,7 +77,7 @@ impl Zone {
 fn of_service<'a>(service: &'a Service, before: &[&'a str]) -> Lookup<'a> {
     service.was_queried.store(true, std::sync::atomic::Ordering::Relaxed);
     match before {
-        _ if service.is_only_listed => Lookup::Listed,
+        _ if service.is_unloaded => Lookup::Listed,
         [] => Lookup::Service(service),
         ["_tcp" | "_udp"] => Lookup::EmptyNonTerminal,
         [port, protocol @ ("_tcp" | "_udp")] => match port.strip_prefix('_') {

@@ -118,7 +118,7 @@ impl Resolver {
 
     /// Forwards a query to other resolvers, and writes their answer to `out`.
     pub(crate) async fn forward(&self, query: &[u8], transport: Transport, out: &mut Vec<u8>) {
-        match self.forwarder.ask(query, transport).await {
+        match self.forwarder.forward_query(query, transport).await {
             Some(answer) if transport == Transport::Udp && answer.len() > max_udp_length(query, Client::Local) => {
                 truncated(query, out)
             }

@@ -43,9 +43,9 @@ pub(crate) struct Service {
     only_tcp: Vec<Name>,
     only_udp: Vec<Name>,
     /// All endpoints, if at least one of them has a host name instead of an IP address. Otherwise this is empty.
-    named: Vec<Endpoint>,
+    hostname_endpoints: Vec<Endpoint>,
     /// True if only its name is known; see [`Zone::list`].
-    pub(crate) is_only_listed: bool,
+    pub(crate) is_unloaded: bool,
     /// True if it was queried since the last [`Zone::take_queried`].
     pub(crate) was_queried: AtomicBool,
 }
@@ -84,7 +84,7 @@ impl Zone {
             let addresses = match endpoint.address.parse::<IpAddr>() {
                 Ok(address) => vec![address],
                 Err(_) => {
-                    entry.named = endpoints.to_vec();
+                    entry.hostname_endpoints = endpoints.to_vec();
                     self.hosts.get(&endpoint.address).cloned().unwrap_or_default()
                 }
             };
@@ -125,7 +125,7 @@ impl Zone {
     /// Adds a service whose endpoints are loaded lazily. A query for it notifies [`Self::cache_miss`], and waits briefly for [`Self::set`].
     pub fn list(&mut self, service: &ServiceName) {
         self.set(service, &[]);
-        self.services.get_mut(service).into_iter().for_each(|entry| entry.is_only_listed = true);
+        self.services.get_mut(service).into_iter().for_each(|entry| entry.is_unloaded = true);
     }
 
     /// Returns the notifier that fires when a query needs endpoints that have not been loaded.
@@ -151,8 +151,8 @@ impl Zone {
         }
         let mut affected = Vec::new();
         for (name, service) in &self.services {
-            if service.named.iter().any(|endpoint| endpoint.address == host) {
-                affected.push((name.clone(), service.named.clone()));
+            if service.hostname_endpoints.iter().any(|endpoint| endpoint.address == host) {
+                affected.push((name.clone(), service.hostname_endpoints.clone()));
             }
         }
         for (name, endpoints) in affected {

@@ -119,7 +119,7 @@ impl ConfigWatcher {
             table.mesh = MeshTable::new(mesh, Arc::clone(&self.identities), &mut self.directory);
         }
         for replica in self.directory.finish().filter(|replica| replica.load() > 0) {
-            self.runtime.spawn(replica.check_departure());
+            self.runtime.spawn(replica.probe_after_removal());
         }
         table
     }

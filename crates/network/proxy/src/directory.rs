@@ -36,7 +36,7 @@ pub(crate) struct ReplicaRegistry {
     hosts: HashMap<String, Option<IpAddr>>,
     replicas: HashMap<Key, Arc<Replica>>,
     /// The replicas of the previous table that the next one has not reused yet.
-    former: HashMap<Key, Arc<Replica>>,
+    previous_replicas: HashMap<Key, Arc<Replica>>,
     /// The balancers for the next table, which its routes share.
     balancers: HashMap<(ServiceName, Option<Name>), Balancer>,
 }
@@ -55,13 +55,13 @@ impl ReplicaRegistry {
             }
         }
         self.zone = zone.map(Into::into);
-        self.former = std::mem::take(&mut self.replicas);
+        self.previous_replicas = std::mem::take(&mut self.replicas);
     }
 
     /// Finishes a table. Returns the replicas that are no longer listed.
     pub(crate) fn finish(&mut self) -> impl Iterator<Item = Arc<Replica>> + use<> {
         self.balancers.clear();
-        std::mem::take(&mut self.former).into_values()
+        std::mem::take(&mut self.previous_replicas).into_values()
     }
 
     /// Returns the balancer for a backend of a gateway.
@@ -100,7 +100,7 @@ impl ReplicaRegistry {
     ) -> Option<Arc<Replica>> {
         let address = self.address_of(host)?;
         let known =
-            |key: &Key| self.former.remove(key).unwrap_or_else(|| Replica::new(key.0, key.1.clone(), is_new).into());
+            |key: &Key| self.previous_replicas.remove(key).unwrap_or_else(|| Replica::new(key.0, key.1.clone(), is_new).into());
         Some(Arc::clone(
             self.replicas.entry((SocketAddr::new(address, port), tunnel.cloned())).or_insert_with_key(known),
         ))
@@ -108,12 +108,12 @@ impl ReplicaRegistry {
 
     /// Resolves `host` to an IP address; `None` if resolution fails.
     pub(crate) fn address_of(&mut self, host: &str) -> Option<IpAddr> {
-        host.parse().ok().or_else(|| *self.hosts.entry(host.into()).or_insert_with(|| look_up(host)))
+        host.parse().ok().or_else(|| *self.hosts.entry(host.into()).or_insert_with(|| resolve_host(host)))
     }
 
     /// Re-resolves the host names.
     pub(crate) fn refresh_hosts(&mut self) {
-        self.hosts.iter_mut().for_each(|(name, address)| *address = look_up(name).or(*address));
+        self.hosts.iter_mut().for_each(|(name, address)| *address = resolve_host(name).or(*address));
     }
 
     /// See [`Replica::sweep`].
@@ -122,6 +122,6 @@ impl ReplicaRegistry {
     }
 }
 
-fn look_up(name: &str) -> Option<IpAddr> {
+fn resolve_host(name: &str) -> Option<IpAddr> {
     Some((name, 0).to_socket_addrs().ok()?.next()?.ip())
 }

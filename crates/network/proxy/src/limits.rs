@@ -78,7 +78,7 @@ impl Drop for Slot {
 #[derive(Default)]
 pub(crate) struct RateLimiter {
     /// The time at which each bucket is full again, by route hash and client.
-    restored: Mutex<HashMap<(u64, IpAddr), Instant>>,
+    refilled_at: Mutex<HashMap<(u64, IpAddr), Instant>>,
 }
 
 impl RateLimiter {
@@ -88,23 +88,23 @@ impl RateLimiter {
 
     /// Counts a request. If it exceeds the limit, returns the time until the client may retry.
     pub(crate) fn count(&self, route: u64, limit: RateLimit, address: IpAddr, now: Instant) -> Result<(), Duration> {
-        let mut restored = self.restored.lock();
+        let mut refilled_at = self.refilled_at.lock();
         let key = (route, client_key(address));
-        let known = restored.get(&key).copied();
+        let known = refilled_at.get(&key).copied();
         let window = limit.per.duration();
         let next = known.map_or(now, |known| known.max(now)) + window / limit.requests.max(1);
         if next - now > window {
             return Err(next - now - window);
         }
-        if known.is_some() || restored.len() < Self::CAPACITY {
-            restored.insert(key, next);
+        if known.is_some() || refilled_at.len() < Self::CAPACITY {
+            refilled_at.insert(key, next);
         }
         Ok(())
     }
 
     /// Drops the entries of clients whose bucket is full.
     pub(crate) fn sweep(&self, now: Instant) {
-        self.restored.lock().retain(|_, restored| *restored > now);
+        self.refilled_at.lock().retain(|_, refilled_at| *refilled_at > now);
     }
 }
 
@@ -142,6 +142,6 @@ mod tests {
         assert_eq!(count("192.0.2.2", 100), Ok(()));
         assert_eq!((0..10).filter(|_| count("192.0.2.1", 500).is_ok()).count(), 2);
         limiter.sweep(start + Duration::from_secs(2));
-        assert!(limiter.restored.lock().is_empty());
+        assert!(limiter.refilled_at.lock().is_empty());
     }
 }

@@ -71,7 +71,7 @@ impl ListeningPort {
             sockopt::set_socket_reuseaddr(&socket, true)?;
             sockopt::set_socket_reuseport(&socket, is_shared)?;
             // Accepted connections inherit the options.
-            tune(&socket)?;
+            set_tcp_options(&socket)?;
         }
         rustix::net::bind(&socket, &SocketAddr::new(address, self.number))?;
         if !self.is_udp {
@@ -102,7 +102,7 @@ fn prefer_second(socket: &OwnedFd) {
 }
 
 /// Sets `TCP_NODELAY`, and timeouts that close the connection within a minute if the peer is gone or stops reading.
-pub(crate) fn tune(socket: impl std::os::fd::AsFd) -> Result<(), Errno> {
+pub(crate) fn set_tcp_options(socket: impl std::os::fd::AsFd) -> Result<(), Errno> {
     let pause = std::time::Duration::from_secs(15);
     sockopt::set_tcp_nodelay(&socket, true)?;
     sockopt::set_socket_keepalive(&socket, true)?;

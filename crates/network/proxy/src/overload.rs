@@ -66,11 +66,11 @@ pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
     }
 }
 
-/// Returns the top clients that together hold a third of the total; none if the total is below `harmless`.
-fn top_consumers(held: HashMap<IpAddr, u64>, harmless: u64) -> HashSet<IpAddr> {
+/// Returns the top clients that together hold a third of the total; none if the total is below `min_total`.
+fn top_consumers(held: HashMap<IpAddr, u64>, min_total: u64) -> HashSet<IpAddr> {
     let all = held.values().sum::<u64>();
     let mut clients = Vec::from_iter(held);
-    let mut left = if all < harmless { 0 } else { all.div_ceil(3) };
+    let mut left = if all < min_total { 0 } else { all.div_ceil(3) };
     clients.sort_unstable_by_key(|(_, units)| std::cmp::Reverse(*units));
     let mut is_needed = |units| {
         let was_left = left > 0;

@@ -32,7 +32,7 @@ pub(crate) struct Replica {
     /// A lock-free copy of the ejection state in `stats`.
     is_ejected: AtomicBool,
     /// Set once its machine is known to be gone.
-    pub(crate) vanished: SetOnce<()>,
+    pub(crate) node_down: SetOnce<()>,
 }
 
 /// A guard that counts one in-flight request or connection of a replica.
@@ -41,7 +41,7 @@ pub(crate) struct Load(pub(crate) Arc<Replica>);
 impl Replica {
     /// Creates a replica. If it `is_new`, it gets a slow start.
     pub(crate) fn new(address: SocketAddr, tunnel: Option<ServiceName>, is_new: bool) -> Self {
-        let (pool, load, is_ejected, vanished) = Default::default();
+        let (pool, load, is_ejected, node_down) = Default::default();
         Self {
             address,
             tunnel,
@@ -50,7 +50,7 @@ impl Replica {
             stats: ReplicaStats::new(Instant::now(), is_new).into(),
             load,
             is_ejected,
-            vanished,
+            node_down,
         }
     }
 
@@ -71,7 +71,7 @@ impl Replica {
     pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
         let result = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(self.next_hop())).await;
         let socket = result.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(|error| self.eject(error))?;
-        listener::tune(&socket)?;
+        listener::set_tcp_options(&socket)?;
         Ok(socket)
     }
 
@@ -95,12 +95,12 @@ impl Replica {
     }
 
     /// Probes a delisted replica to find out whether it is draining or its machine is down. TCP would take a minute to notice.
-    pub(crate) async fn check_departure(self: Arc<Self>) {
+    pub(crate) async fn probe_after_removal(self: Arc<Self>) {
         let answer = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(self.next_hop())).await;
         let is_there =
             |result: io::Result<_>| result.err().is_none_or(|error| error.kind() != io::ErrorKind::HostUnreachable);
         if !answer.is_ok_and(is_there) {
-            let _ = self.vanished.set(());
+            let _ = self.node_down.set(());
         }
     }
 }

@@ -29,7 +29,7 @@ pub(crate) struct ReplicaStats {
     next_ejection: Duration,
     pub(crate) ejected_until: Option<Instant>,
     /// The time at which the replica was discovered; `None` if it was known at startup.
-    appeared: Option<Instant>,
+    added_at: Option<Instant>,
     retries: f32,
     refilled: Instant,
 }
@@ -43,7 +43,7 @@ impl ReplicaStats {
             failures: 0,
             next_ejection: EJECTION_TIME.0,
             ejected_until: None,
-            appeared: is_new.then_some(now),
+            added_at: is_new.then_some(now),
             retries: RETRY_BUDGET.2,
             refilled: now,
         }
@@ -60,8 +60,8 @@ impl ReplicaStats {
 
     /// Returns the fraction of its traffic share that the replica gets during slow start, from 0.1 to 1.
     pub(crate) fn slow_start_factor(&self, now: Instant) -> f32 {
-        let age = |appeared| now.saturating_duration_since(appeared).div_duration_f32(SLOW_START);
-        self.appeared.map_or(1.0, age).clamp(0.1, 1.0)
+        let age = |added_at| now.saturating_duration_since(added_at).div_duration_f32(SLOW_START);
+        self.added_at.map_or(1.0, age).clamp(0.1, 1.0)
     }
 
     /// Returns the fraction of requests that should spill over to another zone: zero until latency is twice the baseline.

@@ -132,7 +132,7 @@ async fn relay_replies(
     let mut checks = tokio::time::interval(Duration::from_secs(1));
     let mut last_activity = Instant::now();
     loop {
-        let goes_on = tokio::select! {
+        let keep_open = tokio::select! {
             ready = session.socket.ready(Interest::READABLE | Interest::ERROR) => {
                 ready.is_ok_and(|ready| !ready.is_error()) && forward_reply(&session, &front, client).is_ok()
             }
@@ -143,7 +143,7 @@ async fn relay_replies(
                 last_activity.elapsed() < UDP_IDLE_TIMEOUT && !session.has_failed.load(Relaxed) && is_routed()
             }
         };
-        if !goes_on {
+        if !keep_open {
             return client;
         }
         tokio::task::yield_now().await;

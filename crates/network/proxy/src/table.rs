@@ -38,7 +38,7 @@ pub(crate) struct Rule {
     pub(crate) counters: Vec<Arc<RequestCounter>>,
     pub(crate) auth: Option<Auth>,
     /// True if any route to one of its services requires authentication, which a smuggled request would bypass.
-    pub(crate) has_guarded_backend: bool,
+    pub(crate) backend_requires_auth: bool,
     pub(crate) request_headers: Vec<(HeaderName, HeaderValue)>,
     pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
 }
@@ -120,7 +120,7 @@ impl Table {
                 key: BuildHasherDefault::<DefaultHasher>::new().hash_one((route.pattern(), rate)),
                 balancer: if let RouteAction::Forward(to) = &route.to { balancer(to) } else { Balancer::default() },
                 auth,
-                has_guarded_backend: backends.iter().any(|to| guarded.contains(&to.service)),
+                backend_requires_auth: backends.iter().any(|to| guarded.contains(&to.service)),
                 request_headers: route.request_headers.iter().filter_map(header).collect(),
                 response_headers: route.response_headers.iter().filter_map(header).collect(),
             };

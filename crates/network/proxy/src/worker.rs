@@ -124,7 +124,7 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut accepting = JoinSet::new();
     let is_mesh = listeners.iter().any(|listener| listener.name == Mesh::NAME);
-    let following = is_mesh.then(|| mesh::watch_table(Arc::clone(proxy)));
+    let table_watcher = is_mesh.then(|| mesh::watch_table(Arc::clone(proxy)));
     if is_mesh {
         accepting.spawn(mesh::report_traffic());
     } else {
@@ -154,9 +154,9 @@ async fn serve(proxy: &Arc<Proxy>, listeners: Vec<Listener>) -> io::Result<()> {
     }
     proxy.draining.send_replace(true);
     accepting.shutdown().await;
-    if let Some(following) = following {
+    if let Some(table_watcher) = table_watcher {
         // A task that has panicked has closed its sockets, too.
-        let _ = following.await;
+        let _ = table_watcher.await;
     }
     while !proxy.unauthenticated.is_empty() || !proxy.connections.is_empty() {
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -195,7 +195,7 @@ pub(crate) fn spawn_connection(
     let table = proxy.table();
     if &**port == Mesh::OUTBOUND {
         // All callers share the node's address, so the per-client limit is keyed by the target service.
-        let target = mesh::dialled_address(&socket, &table.mesh)?;
+        let target = mesh::original_destination(&socket, &table.mesh)?;
         let slot = proxy.connections.take((*target.ip()).into(), &table.gateway)?;
         return Some(tokio::spawn(mesh::serve_outbound(proxy, socket, target, slot)));
     }

@@ -216,7 +216,7 @@ impl Search<'_> {
             if free == path.windows.len() {
                 break;
             }
-            while let Some(wait) = self.wait_for(window, path.opening(window), flow.every.get()) {
+            while let Some(wait) = self.required_delay(window, path.opening(window), flow.every.get()) {
                 path.offset += wait;
                 free = 0;
                 if path.offset > latest || self.steps > MAX_STEPS {
@@ -229,7 +229,7 @@ impl Search<'_> {
     }
 
     /// Returns the minimum delay that a window needs to clear a conflict; `None` if it is free in all periods.
-    fn wait_for(&mut self, window: &Window, opening: u64, period: u64) -> Option<u64> {
+    fn required_delay(&mut self, window: &Window, opening: u64, period: u64) -> Option<u64> {
         (opening..self.topology.cycle).step_by(period as usize).find_map(|start| {
             self.steps += 1;
             Some(self.timelines[window.port].blocked_until(start, start + window.length)? - start)

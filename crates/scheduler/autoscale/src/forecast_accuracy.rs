@@ -9,11 +9,11 @@ const MAX_PENDING: usize = 64;
 #[derive(Debug, Clone, Default)]
 pub struct ForecastAccuracy {
     /// The pending forecasts: due time, predicted need, and highest need observed since.
-    open: VecDeque<(u32, f32, f32)>,
-    /// The number of consecutive forecasts that contradict [`Self::is_lost`].
-    run: u32,
+    pending: VecDeque<(u32, f32, f32)>,
+    /// The number of consecutive forecasts that contradict [`Self::is_disabled`].
+    streak: u32,
     /// True while forecasts are disabled after a streak of bad ones.
-    pub is_lost: bool,
+    pub is_disabled: bool,
     /// The number of forecasts evaluated.
     pub judged: u32,
     /// The number of forecasts that overshot by 25% and one replica.
@@ -22,27 +22,27 @@ pub struct ForecastAccuracy {
 
 impl ForecastAccuracy {
     pub(crate) fn expect(&mut self, until: u32, need: f32) {
-        if self.open.len() < MAX_PENDING {
-            self.open.push_back((until, need, 0.0));
+        if self.pending.len() < MAX_PENDING {
+            self.pending.push_back((until, need, 0.0));
         }
     }
 
     pub(crate) fn clear_pending(&mut self) {
-        self.open.clear();
+        self.pending.clear();
     }
 
     /// Evaluates the pending forecasts against the load observed at `now`.
     pub(crate) fn observe(&mut self, now: u32, need: f32) {
-        self.open.iter_mut().for_each(|(_, _, highest)| *highest = highest.max(need));
-        while let Some(&(_, expected, highest)) = self.open.front().filter(|(until, ..)| *until <= now) {
-            self.open.pop_front();
+        self.pending.iter_mut().for_each(|(_, _, highest)| *highest = highest.max(need));
+        while let Some(&(_, expected, highest)) = self.pending.front().filter(|(until, ..)| *until <= now) {
+            self.pending.pop_front();
             let is_bad = expected > highest * 1.25 + 1.0;
             self.judged = self.judged.saturating_add(1);
             self.too_high = self.too_high.saturating_add(is_bad.into());
-            self.run = if is_bad == self.is_lost { 0 } else { self.run + 1 };
-            if self.run == STREAK_LENGTH {
-                self.is_lost = is_bad;
-                self.run = 0;
+            self.streak = if is_bad == self.is_disabled { 0 } else { self.streak + 1 };
+            if self.streak == STREAK_LENGTH {
+                self.is_disabled = is_bad;
+                self.streak = 0;
             }
         }
     }

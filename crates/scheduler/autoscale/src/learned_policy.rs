@@ -27,9 +27,9 @@ impl LearnedPolicy {
         let day = past.between(past.end().saturating_sub(seconds(auto.day)), u32::MAX);
         let is_known = day.measured().count() as u64 * u64::from(day.step) * 2 >= u64::from(seconds(auto.day));
         let replayer = Replayer { trace: &day, auto, start, fixed: auto.min };
-        let [usual, brisk] =
+        let [reactive_outcome, trend_outcome] =
             [false, true].map(|follows_trend| replayer.with_policy(&Self { follows_trend, ..reactive.clone() }));
-        let follows_trend = is_known && brisk.lost <= usual.lost && brisk.replicas < usual.replicas;
+        let follows_trend = is_known && trend_outcome.lost <= reactive_outcome.lost && trend_outcome.replicas < reactive_outcome.replicas;
         Self { start, follows_trend, profile: Profile::fit(past, auto) }
     }
 

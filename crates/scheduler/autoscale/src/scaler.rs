@@ -63,7 +63,7 @@ impl Scaler {
             _ if !auto.learn => ForecastStatus::Off,
             None => ForecastStatus::NoPattern,
             Some(_) if policy.start < step => ForecastStatus::QuickStart,
-            Some(_) if self.accuracy.is_lost => ForecastStatus::Inaccurate,
+            Some(_) if self.accuracy.is_disabled => ForecastStatus::Inaccurate,
             Some(_) => ForecastStatus::Used,
         }
     }
@@ -93,7 +93,7 @@ impl Scaler {
             .unwrap_or((measured, Cause::Load));
         let grown = auto.clamp(wanted.min(replicas.saturating_mul(2).max(replicas.saturating_add(4))));
         // The trend is exempt from the scale-down delay: it predicts nothing beyond the next startup.
-        let held = self.remember(
+        let held = self.stabilize(
             now,
             measured.max(expected).max(kept).min(grown.max(replicas)),
             policy.scale_down_delay(auto),
@@ -102,7 +102,7 @@ impl Scaler {
     }
 
     /// Records a recommendation, and returns the highest one of the last `scale_down_delay` seconds.
-    fn remember(&mut self, now: u32, recommendation: u32, scale_down_delay: u32) -> u32 {
+    fn stabilize(&mut self, now: u32, recommendation: u32, scale_down_delay: u32) -> u32 {
         while self.recommendations.back().is_some_and(|(_, last)| *last <= recommendation) {
             self.recommendations.pop_back();
         }
@@ -118,7 +118,7 @@ impl Scaler {
         self.accuracy.observe(seen.now, need);
         let Some(profile) = &policy.profile else { return 0 };
         let lead = policy.lead(seen.step);
-        let peak = profile.moments(lead).map(|ahead| profile.expected((seen.now, need), ahead)).fold(0.0, f32::max);
+        let peak = profile.lookahead_offsets(lead).map(|ahead| profile.expected((seen.now, need), ahead)).fold(0.0, f32::max);
         if peak <= need * (1.0 + TOLERANCE) + 0.5 {
             return 0;
         }

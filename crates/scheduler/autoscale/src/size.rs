@@ -65,7 +65,7 @@ impl FleetDay<'_> {
     }
 
     /// Returns the use of each node in each interval, alongside the `shares` of its replicas, which are those of an earlier day.
-    pub fn fullness(self, nodes: &[Vec<usize>], shares: &[Option<f32>]) -> Vec<Utilization> {
+    pub fn utilization(self, nodes: &[Vec<usize>], shares: &[Option<f32>]) -> Vec<Utilization> {
         let of_node = |node: &Vec<usize>| {
             let known = || node.iter().filter_map(|service| Some((&self.0[*service], shares[*service]?)));
             let size: f32 = known().map(|(_, share)| share).sum();
@@ -82,22 +82,22 @@ impl FleetDay<'_> {
     }
 }
 
-/// Returns the safety margin with which past CPU shares would have covered the following day's usage; see [`FleetDay::fullness`].
+/// Returns the safety margin with which past CPU shares would have covered the following day's usage; see [`FleetDay::utilization`].
 ///
 /// Each node counts by its size. One with a single small replica is often at a multiple of its share, and far from being overloaded.
-pub fn cpu_margin(mut fullness: Vec<Utilization>) -> f32 {
+pub fn cpu_margin(mut utilization: Vec<Utilization>) -> f32 {
     let [least, most, usual] = CPU_MARGINS;
-    if fullness.is_empty() {
+    if utilization.is_empty() {
         return usual;
     }
-    let mut uncovered = fullness.iter().map(|one| f64::from(one.size)).sum::<f64>() * f64::from(1.0 - TARGET_COVERAGE);
-    fullness.retain(|one| one.factor > least);
-    fullness.sort_unstable_by(|one, other| other.factor.total_cmp(&one.factor));
+    let mut uncovered = utilization.iter().map(|one| f64::from(one.size)).sum::<f64>() * f64::from(1.0 - TARGET_COVERAGE);
+    utilization.retain(|one| one.factor > least);
+    utilization.sort_unstable_by(|one, other| other.factor.total_cmp(&one.factor));
     let is_covered = |one: &&Utilization| {
         uncovered -= f64::from(one.size);
         uncovered < 0.0
     };
-    fullness.iter().find(is_covered).map_or(least, |one| one.factor.min(most))
+    utilization.iter().find(is_covered).map_or(least, |one| one.factor.min(most))
 }
 
 /// Returns a replica's CPU recommendation: its share times the margin, raised if `recent` usage is higher.
@@ -196,17 +196,17 @@ mod tests {
         let first = [shift(0)];
         let margin = |factor: f32| {
             let next = [shift(3).iter().map(|cores| cores * factor).collect()];
-            cpu_margin(FleetDay(&next).fullness(&nodes, &FleetDay(&first).shares(&nodes)))
+            cpu_margin(FleetDay(&next).utilization(&nodes, &FleetDay(&first).shares(&nodes)))
         };
         assert_eq!([0.1, 1.5, 1_000.0].map(margin), [1.05, 1.5, 2.0]);
-        assert_eq!(cpu_margin(FleetDay(&first).fullness(&nodes, &[None])), 1.3);
+        assert_eq!(cpu_margin(FleetDay(&first).utilization(&nodes, &[None])), 1.3);
     }
 
     #[test]
     fn a_nearly_empty_node_does_not_set_the_margin_of_a_fleet() {
         let nodes = [vec![0], vec![1]];
         let day = [vec![11.0; 288], vec![0.05; 288]];
-        assert_eq!(cpu_margin(FleetDay(&day).fullness(&nodes, &[Some(10.0), Some(0.01)])), 1.1);
+        assert_eq!(cpu_margin(FleetDay(&day).utilization(&nodes, &[Some(10.0), Some(0.01)])), 1.1);
     }
 
     #[test]

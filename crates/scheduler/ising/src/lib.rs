@@ -31,7 +31,7 @@ mod spin_annealing;
 
 pub use bifurcation::{Dynamics, SimulatedBifurcation};
 pub use model::{Coupling, InvalidModel, Ising};
-pub use neighbourhood::Extent;
+pub use neighbourhood::NeighbourhoodSize;
 pub use qubo::Qubo;
 pub use rounds::Rounds;
 pub use sampler::{Sampler, Spins};

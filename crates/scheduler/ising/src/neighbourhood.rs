@@ -4,7 +4,7 @@ use icefield_optimizer::{Problem, Random, State};
 
 /// The limits of a neighbourhood.
 #[derive(Debug, Clone, Copy)]
-pub struct Extent {
+pub struct NeighbourhoodSize {
     /// The maximum number of nodes, at least 2.
     pub nodes: usize,
     /// The maximum number of choices. Each becomes one bit.
@@ -74,7 +74,7 @@ impl<'p> Neighbourhoods<'p> {
     }
 
     /// Draws a replica, its node and some other nodes, and then more replicas from these nodes in turn.
-    pub(crate) fn draw(&self, state: &State<'_>, extent: Extent, random: &mut Random) -> Neighbourhood {
+    pub(crate) fn draw(&self, state: &State<'_>, extent: NeighbourhoodSize, random: &mut Random) -> Neighbourhood {
         let first = self.movable[random.below(self.movable.len())];
         let mut nodes: Vec<u32> = state.node_of(first).into_iter().collect();
         // In a large fleet, a random node hardly ever has a replica that the first one talks to.

@@ -2,7 +2,7 @@ use icefield_optimizer::{Effort, Improved, InvalidProblem, Problem, Progress, Qu
 
 use crate::Sampler;
 use crate::encoding::{Penalties, encode};
-use crate::neighbourhood::{Choice, Extent, Neighbourhood, Neighbourhoods};
+use crate::neighbourhood::{Choice, NeighbourhoodSize, Neighbourhood, Neighbourhoods};
 use crate::repair::{Repair, relocate_all};
 
 /// The maximum number of threads. Each has a state of its own and they share nothing, so more would only take memory.
@@ -12,7 +12,7 @@ const MAX_THREADS: usize = 8;
 #[derive(Debug, Clone, Copy)]
 pub struct Rounds {
     /// The size of the neighbourhood that each round draws.
-    pub extent: Extent,
+    pub extent: NeighbourhoodSize,
     /// The number of steps that a round counts as. It is about the number that the annealing search makes in the same time, so that one
     /// limit of steps suits solvers that run in parallel.
     pub steps_per_round: u64,

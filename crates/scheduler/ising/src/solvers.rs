@@ -1,12 +1,12 @@
 use icefield_optimizer::{Effort, Improved, InvalidProblem, Problem, Progress, Solver};
 
 use crate::bifurcation::LANES;
-use crate::neighbourhood::Extent;
+use crate::neighbourhood::NeighbourhoodSize;
 use crate::rounds::Rounds;
 use crate::sampler::Uniform;
 use crate::{Dynamics, SimulatedBifurcation};
 
-const ROUNDS: Rounds = Rounds { extent: Extent { nodes: 3, choices: 48 }, steps_per_round: 1_500 };
+const ROUNDS: Rounds = Rounds { extent: NeighbourhoodSize { nodes: 3, choices: 48 }, steps_per_round: 1_500 };
 
 /// The run for each neighbourhood. Many short runs gain more than a few long ones in the same time.
 const SHORT_RUN: SimulatedBifurcation =

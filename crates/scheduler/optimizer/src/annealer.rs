@@ -1,6 +1,6 @@
 mod best;
-mod excess_price;
-mod possible_nodes;
+mod overcommit_penalty;
+mod feasible_nodes;
 mod rearrange;
 mod smoothing;
 mod steps;
@@ -8,8 +8,8 @@ mod temperature;
 
 use crate::State;
 use crate::annealer::best::Best;
-use crate::annealer::excess_price::ExcessPrice;
-use crate::annealer::possible_nodes::PossibleNodes;
+use crate::annealer::overcommit_penalty::OvercommitPenalty;
+use crate::annealer::feasible_nodes::FeasibleNodes;
 use crate::annealer::smoothing::Smoothing;
 use crate::annealer::temperature::{Noise, Temperature};
 use crate::effort::{Effort, Progress};
@@ -25,7 +25,7 @@ const CLOCK_CHECK_INTERVAL: u64 = 256;
 ///
 /// Shifts and swaps are cheap and frequent. Chains work around resources that are held on two nodes at once. Rearrangements free capacity
 /// for large replicas. Every change satisfies the hard rules, except that nodes may be temporarily overcommitted at a rising cost; see
-/// [`ExcessPrice`]. A layout can become the best only if it is no more overcommitted than the initial one.
+/// [`OvercommitPenalty`]. A layout can become the best only if it is no more overcommitted than the initial one.
 pub(crate) struct Annealer<'p, 'a> {
     state: State<'p>,
     effort: &'a Effort<'a>,
@@ -37,11 +37,11 @@ pub(crate) struct Annealer<'p, 'a> {
     best: Best,
     /// True if this thread may temporarily overcommit nodes, which makes large replicas easier to move. Every second thread does. The
     /// others stay feasible and start hotter, to reach the layouts that need a high temperature.
-    may_exceed: bool,
-    excess_price: ExcessPrice,
+    may_overcommit: bool,
+    overcommit_penalty: OvercommitPenalty,
     /// Replaces temperature and overcommit in every second thread, if replicas are small.
     smoothing: Option<Smoothing>,
-    possible_nodes: PossibleNodes,
+    feasible_nodes: FeasibleNodes,
     /// True if there are transient resources, which a moved replica keeps consuming on its original node.
     has_transient: bool,
     /// The replicas that may move.
@@ -59,12 +59,12 @@ impl<'p, 'a> Annealer<'p, 'a> {
         let is_movable: Vec<bool> = state.model().problem.replicas.iter().map(|replica| replica.movable).collect();
         let movable: Vec<u32> = (0..is_movable.len() as u32).filter(|replica| is_movable[*replica as usize]).collect();
         let unplaced = movable.iter().copied().filter(|replica| state.node_of(*replica).is_none()).collect();
-        let may_exceed = thread.is_multiple_of(2);
+        let may_overcommit = thread.is_multiple_of(2);
         // The smoothing needs to know the length of the search.
-        let is_smooth = may_exceed && (limit.is_some() || effort.spent.is_some());
+        let is_smooth = may_overcommit && (limit.is_some() || effort.spent.is_some());
         let smoothing = is_smooth.then(|| Smoothing::new(state.model(), movable.len())).flatten();
         // Small replicas fit almost anywhere, and looking that up would only miss the cache.
-        let worth = if smoothing.is_some() { 0 } else { limit.map_or(usize::MAX, |limit| limit as usize) };
+        let max_pairs = if smoothing.is_some() { 0 } else { limit.map_or(usize::MAX, |limit| limit as usize) };
         Self {
             effort,
             limit,
@@ -72,10 +72,10 @@ impl<'p, 'a> Annealer<'p, 'a> {
             noise: Noise::new(),
             temperature: Temperature::new(movable.len()),
             best: Best::new(&state),
-            may_exceed,
+            may_overcommit,
             smoothing,
-            excess_price: ExcessPrice::new(),
-            possible_nodes: PossibleNodes::new(state.model(), worth),
+            overcommit_penalty: OvercommitPenalty::new(),
+            feasible_nodes: FeasibleNodes::new(state.model(), max_pairs),
             has_transient: state.model().problem.resources.iter().any(|resource| resource.transient),
             movable,
             is_movable,
@@ -92,22 +92,22 @@ impl<'p, 'a> Annealer<'p, 'a> {
             return 0;
         }
         let mut reported = self.best.quality();
-        while !self.is_over() {
+        while !self.should_stop() {
             let spent = self.spent();
             if let Some((smoothing, spent)) = self.smoothing.as_mut().zip(spent) {
                 smoothing.update(spent, &self.state);
             } else if self.temperature.update(spent, self.steps) {
-                self.go_to_best(shared);
+                self.restore_best(shared);
                 let is_long = spent.is_some() && self.temperature.is_full();
-                let allows_excess = self.may_exceed && is_long && self.unplaced.is_empty();
+                let allows_excess = self.may_overcommit && is_long && self.unplaced.is_empty();
                 self.temperature.begin(&self.state, &self.movable, allows_excess, &mut self.random);
                 if allows_excess {
-                    self.excess_price.begin(&mut self.state, self.temperature.now());
+                    self.overcommit_penalty.begin(&mut self.state, self.temperature.now());
                 }
             }
-            let ends = spent.is_some_and(|spent| self.excess_price.update(spent, &mut self.state));
+            let ends = spent.is_some_and(|spent| self.overcommit_penalty.update(spent, &mut self.state));
             if ends && !self.best.is_acceptable(&self.state) {
-                self.go_to_best(shared);
+                self.restore_best(shared);
             }
             if self.best.quality() < reported {
                 reported = self.best.quality();
@@ -122,7 +122,7 @@ impl<'p, 'a> Annealer<'p, 'a> {
         self.steps
     }
 
-    fn is_over(&self) -> bool {
+    fn should_stop(&self) -> bool {
         self.limit.is_some_and(|limit| self.steps >= limit) || (self.effort.stop)()
     }
 
@@ -136,7 +136,7 @@ impl<'p, 'a> Annealer<'p, 'a> {
     }
 
     /// Restores the best layout found by any thread.
-    fn go_to_best(&mut self, shared: &SharedBest) {
+    fn restore_best(&mut self, shared: &SharedBest) {
         let own = self.best.places(&self.state).to_vec();
         let (quality, places) = shared.exchange(self.best.quality(), &own).unwrap_or((self.best.quality(), own));
         for (replica, node) in (0..).zip(&places) {
@@ -158,10 +158,10 @@ impl<'p, 'a> Annealer<'p, 'a> {
     fn change(&mut self, to: &[(u32, u32)]) {
         for (replica, _) in to {
             let from = self.state.take(*replica).unwrap_or(NO_NODE);
-            self.best.note(*replica, from);
+            self.best.record_move(*replica, from);
         }
         to.iter().for_each(|(replica, node)| self.state.put(*replica, *node));
-        self.excess_price.record(self.best.is_acceptable(&self.state));
+        self.overcommit_penalty.record(self.best.is_acceptable(&self.state));
         self.best.compare(&self.state);
     }
 

@@ -29,7 +29,7 @@ struct View<'a> {
     /// The replicas on each node.
     on_node: Vec<Vec<usize>>,
     /// The replicas that started on each node and are no longer there.
-    gone_from: Vec<Vec<usize>>,
+    moved_from: Vec<Vec<usize>>,
     /// The replicas of each service, placed or not.
     of_service: Vec<Vec<usize>>,
 }
@@ -37,18 +37,18 @@ struct View<'a> {
 impl<'a> View<'a> {
     fn new(problem: &'a Problem, layout: &'a [Option<u32>]) -> Self {
         let mut on_node = vec![Vec::new(); problem.nodes.len()];
-        let mut gone_from = on_node.clone();
+        let mut moved_from = on_node.clone();
         let mut of_service = vec![Vec::new(); problem.services.len()];
         for (index, (replica, node)) in problem.replicas.iter().zip(layout).enumerate() {
             if let Some(node) = node {
                 on_node[*node as usize].push(index);
             }
             if let Some(start) = replica.start.filter(|start| Some(*start) != *node) {
-                gone_from[start as usize].push(index);
+                moved_from[start as usize].push(index);
             }
             of_service[problem.kinds[replica.kind as usize].service as usize].push(index);
         }
-        Self { problem, layout, on_node, gone_from, of_service }
+        Self { problem, layout, on_node, moved_from, of_service }
     }
 
     fn kind(&self, replica: usize) -> &crate::Kind {
@@ -66,7 +66,7 @@ impl<'a> View<'a> {
 
     /// Returns the amount that is still held on the node for replicas that have left it.
     fn left(&self, node: u32, resource: usize) -> i64 {
-        self.gone_from[node as usize].iter().map(|replica| self.kind(*replica).need[resource]).sum()
+        self.moved_from[node as usize].iter().map(|replica| self.kind(*replica).need[resource]).sum()
     }
 
     fn check_nodes(&self, violations: &mut Vec<Violation>) {

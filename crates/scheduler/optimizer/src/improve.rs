@@ -43,7 +43,7 @@ pub fn improve(
             scope.spawn(move || {
                 // A clone of `state` would share its model through an `Arc`. Every change updates the counter of that,
                 // which is slow if several threads do it.
-                let state = State::of_checked(problem, start);
+                let state = State::new_unchecked(problem, start);
                 let walked = Annealer::new(state, effort, share, thread).run(shared, &mut |_| ());
                 steps.fetch_add(walked, Ordering::Relaxed);
             });

@@ -19,9 +19,9 @@ pub(crate) struct Model<'p> {
     need: Vec<i64>,
     /// The non-transient resource requests, by kind and resource. Transient resources stay allocated on a replica's initial node even after
     /// it moves.
-    steady: Vec<i64>,
+    non_transient_need: Vec<i64>,
     /// An all-zero resource request.
-    pub(crate) nothing: Vec<i64>,
+    pub(crate) zero_need: Vec<i64>,
     /// Capacity minus soft capacity, by node and resource.
     pub(crate) margin: Vec<i64>,
     pub(crate) kind_of: Vec<u32>,
@@ -48,7 +48,7 @@ impl<'p> Model<'p> {
         let nodes = problem.nodes.len();
         let need: Vec<i64> = problem.kinds.iter().flat_map(|kind| kind.need.iter().copied()).collect();
         let transient = problem.resources.iter().map(|resource| resource.transient).cycle();
-        let steady = need.iter().zip(transient).map(|(need, transient)| if transient { 0 } else { *need }).collect();
+        let non_transient_need = need.iter().zip(transient).map(|(need, transient)| if transient { 0 } else { *need }).collect();
         let margin = |node: &crate::Node| -> Vec<i64> {
             node.capacity
                 .iter()
@@ -68,8 +68,8 @@ impl<'p> Model<'p> {
             nodes,
             weight: problem.resources.iter().map(|resource| resource.load_weight).collect(),
             need,
-            steady,
-            nothing: vec![0; resources],
+            non_transient_need,
+            zero_need: vec![0; resources],
             margin: problem.nodes.iter().flat_map(margin).collect(),
             kind_of,
             service_of,
@@ -105,7 +105,7 @@ impl<'p> Model<'p> {
     /// Returns the additional resources allocated on `node` if the replica is placed there.
     #[inline]
     pub(crate) fn hold(&self, replica: u32, node: u32) -> &[i64] {
-        let from = if self.start[replica as usize] == node { &self.steady } else { &self.need };
+        let from = if self.start[replica as usize] == node { &self.non_transient_need } else { &self.need };
         &from[self.kind(replica) * self.resources..][..self.resources]
     }
 
@@ -127,7 +127,7 @@ impl<'p> Model<'p> {
 
     /// True if placing the replica on `node` counts as a move from its initial node.
     #[inline]
-    pub(crate) fn is_away(&self, replica: u32, node: u32) -> bool {
+    pub(crate) fn has_moved(&self, replica: u32, node: u32) -> bool {
         let start = self.start[replica as usize];
         start != NO_NODE && start != node
     }
@@ -135,7 +135,7 @@ impl<'p> Model<'p> {
     /// Returns the cost of the replica's move from its start to `node`.
     #[inline]
     pub(crate) fn move_cost(&self, replica: u32, node: u32) -> i64 {
-        if !self.is_away(replica, node) {
+        if !self.has_moved(replica, node) {
             return 0;
         }
         let moves = &self.problem.moves;

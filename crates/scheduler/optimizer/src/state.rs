@@ -65,11 +65,11 @@ impl<'p> State<'p> {
     pub fn new(problem: &'p Problem, layout: &[Option<u32>]) -> Result<Self, InvalidProblem> {
         problem.check()?;
         problem.check_layout(layout)?;
-        Ok(Self::of_checked(problem, layout))
+        Ok(Self::new_unchecked(problem, layout))
     }
 
     /// Same as [`Self::new`] for a problem and a layout that have been checked.
-    pub(crate) fn of_checked(problem: &'p Problem, layout: &[Option<u32>]) -> Self {
+    pub(crate) fn new_unchecked(problem: &'p Problem, layout: &[Option<u32>]) -> Self {
         let mut state = Self::empty(Arc::new(Model::new(problem)));
         for (replica, node) in (0..).zip(layout) {
             if let Some(node) = node {
@@ -87,7 +87,7 @@ impl<'p> State<'p> {
         for (replica, start) in (0..).zip(&model.start) {
             if *start != NO_NODE {
                 let kind = model.kind(replica);
-                let held = model.need(kind).iter().zip(model.hold(replica, *start)).map(|(need, steady)| need - steady);
+                let held = model.need(kind).iter().zip(model.hold(replica, *start)).map(|(need, non_transient_need)| need - non_transient_need);
                 let free = &mut free[*start as usize * model.resources..][..model.resources];
                 free.iter_mut().zip(held).for_each(|(free, held)| *free -= held);
             }
@@ -119,7 +119,7 @@ impl<'p> State<'p> {
             model,
         };
         state.cost.unplaced = (0..replicas as u32).map(|replica| state.importance(replica)).sum();
-        state.broken = (0..state.placed.len()).map(|service| state.shortage(service)).sum();
+        state.broken = (0..state.placed.len()).map(|service| state.missing_domains(service)).sum();
         for node in 0..nodes as u32 {
             state.node_cost[node as usize] = state.node_cost_with(node, |_| 0, 0);
         }
@@ -138,9 +138,9 @@ impl<'p> State<'p> {
         self.update_usage(&model, replica, node, 1);
         self.join(&model.rules[service], service, node);
         if model.exclusive {
-            self.take_keys(&model.problem.kinds[kind].exclusive, node);
+            self.acquire_keys(&model.problem.kinds[kind].exclusive, node);
         }
-        if model.is_away(replica, node) {
+        if model.has_moved(replica, node) {
             let before = self.move_counts.greatest();
             self.move_counts.add(service);
             self.cost.amount += model.service_move * (self.move_counts.greatest() - before);
@@ -165,9 +165,9 @@ impl<'p> State<'p> {
         self.update_usage(&model, replica, node, -1);
         self.leave(&model.rules[service], service, node);
         if model.exclusive {
-            self.return_keys(&model.problem.kinds[kind].exclusive, node);
+            self.release_keys(&model.problem.kinds[kind].exclusive, node);
         }
-        if model.is_away(replica, node) {
+        if model.has_moved(replica, node) {
             let before = self.move_counts.greatest();
             self.move_counts.remove(service);
             self.cost.amount += model.service_move * (self.move_counts.greatest() - before);
@@ -227,13 +227,13 @@ impl<'p> State<'p> {
         self.model.problem.kinds[self.model.kind(replica)].importance
     }
 
-    fn take_keys(&mut self, keys: &[u32], node: u32) {
+    fn acquire_keys(&mut self, keys: &[u32], node: u32) {
         let held = &mut self.keys[node as usize];
         self.broken += keys.iter().filter(|key| held.contains(key)).count() as i64;
         held.extend(keys);
     }
 
-    fn return_keys(&mut self, keys: &[u32], node: u32) {
+    fn release_keys(&mut self, keys: &[u32], node: u32) {
         let held = &mut self.keys[node as usize];
         for key in keys {
             if let Some(at) = held.iter().position(|held| held == key) {

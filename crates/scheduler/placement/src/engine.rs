@@ -47,7 +47,7 @@ mod report;
 mod resource;
 mod service;
 mod settle;
-mod side;
+mod subset;
 mod state;
 mod tally;
 mod update;
@@ -60,7 +60,7 @@ pub(crate) use group::Group;
 pub(crate) use id::{DomainId, LabelId, NodeId, QuotaId, ReplicaKey, ResourceId, ServiceId};
 pub use improve::{Cost, Effort, Improvement, Progress, SolverResult};
 use resource::Resources;
-pub(crate) use side::ReplicaSubset;
+pub(crate) use subset::ReplicaSubset;
 pub(crate) use state::State;
 pub(crate) use world::World;
 

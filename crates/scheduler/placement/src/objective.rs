@@ -82,21 +82,21 @@ pub struct Moves {
 pub struct Distances {
     nodes: BTreeMap<Name, usize>,
     /// The distance matrix, in row-major order.
-    ways: Vec<u32>,
+    matrix: Vec<u32>,
 }
 
 impl Distances {
-    /// Creates the table from `ways`, the row-major distances between `nodes`. Returns `None` if the dimensions do not match.
-    pub fn new(nodes: impl IntoIterator<Item = Name>, ways: Vec<u32>) -> Option<Self> {
+    /// Creates the table from `matrix`, the row-major distances between `nodes`. Returns `None` if the dimensions do not match.
+    pub fn new(nodes: impl IntoIterator<Item = Name>, matrix: Vec<u32>) -> Option<Self> {
         let nodes: BTreeMap<Name, usize> = nodes.into_iter().zip(0..).collect();
-        (nodes.len() * nodes.len() == ways.len()).then_some(Self { nodes, ways })
+        (nodes.len() * nodes.len() == matrix.len()).then_some(Self { nodes, matrix })
     }
 
     /// Returns the row-major distance matrix of `nodes`. Unknown nodes have distance 0.
     pub(crate) fn between(&self, nodes: &[&Name]) -> Box<[i64]> {
         let known: Vec<Option<usize>> = nodes.iter().map(|name| self.nodes.get(*name).copied()).collect();
         let way = |from: Option<usize>, to: Option<usize>| match (from, to) {
-            (Some(from), Some(to)) => i64::from(self.ways[from * self.nodes.len() + to]),
+            (Some(from), Some(to)) => i64::from(self.matrix[from * self.nodes.len() + to]),
             _ => 0,
         };
         known.iter().flat_map(|from| known.iter().map(move |to| way(*from, *to))).collect()

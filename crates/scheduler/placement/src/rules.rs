@@ -126,7 +126,7 @@ pub(crate) trait HardRule: Send + Sync {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AppliesTo {
     /// Only replicas that are being scheduled.
-    Arriving,
+    Scheduling,
     /// Replicas being scheduled, and running ones once everything else is placed.
     AllOncePlaced,
     /// Replicas being scheduled, and running ones.
@@ -213,7 +213,7 @@ pub(crate) trait SoftRule: Send + Sync {
     fn upper_bound(&self, state: &State) -> Option<i64>;
 
     /// True if the score depends only on the node and the replica's size.
-    fn is_by_size(&self) -> bool {
+    fn depends_only_on_size(&self) -> bool {
         false
     }
 
@@ -232,7 +232,7 @@ pub(crate) trait SoftRule: Send + Sync {
 pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRules) {
     let demand = std::sync::Arc::clone(&group.demand);
     let rules = &demand.rules;
-    let side = ReplicaSubset::of(&demand, service.has_parallel_set);
+    let subset = ReplicaSubset::of(&demand, service.has_parallel_set);
     let spreads = service.spreads(&demand);
     let mut hard: Vec<Box<dyn HardRule>> = Vec::new();
     hard.extend(schedulability::compile(demand.survives_loss).map(boxed));
@@ -241,7 +241,7 @@ pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRul
     hard.extend(demand.privileges.iter().cloned().map(privilege::Privilege::new).map(boxed));
     for (label, condition) in &rules.require {
         let id = state.world.columns.intern(label, &state.world.nodes);
-        let limit = spreads.limits.iter().find(|limit| limit.is_about(id)).cloned();
+        let limit = spreads.limits.iter().find(|limit| limit.has_label(id)).cloned();
         hard.push(boxed(require::Require::new(label, condition, id, state.world.column(id), limit)));
     }
     hard.extend(quota::compile(group, &state.world).into_iter().map(boxed));
@@ -265,8 +265,8 @@ pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRul
         let label = state.world.columns.intern(&rule.label, &state.world.nodes);
         let step = step_of(rule, position);
         if step > 0 {
-            let slot = state.count_by(group.service, side, label);
-            soft.push(Box::new(evenness::Evenness::new(group.service, side, label, slot, step)));
+            let slot = state.count_by(group.service, subset, label);
+            soft.push(Box::new(evenness::Evenness::new(group.service, subset, label, slot, step)));
         }
     }
     for rule in &rules.prefer {

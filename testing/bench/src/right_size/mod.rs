@@ -79,7 +79,7 @@ fn speed_of_sizes() -> f64 {
         (0..1_000).map(|node| (0..30).map(|at| (node * 30 + at) % day.len()).collect()).collect();
     let began = Instant::now();
     let day = size::FleetDay(&day);
-    let margin = size::cpu_margin(day.fullness(&nodes, &day.shares(&nodes)));
+    let margin = size::cpu_margin(day.utilization(&nodes, &day.shares(&nodes)));
     let loads: Vec<Load> = day.0.iter().map(|cores| Load::after(cores)).collect();
     let loaded = |(at, services): (usize, &Vec<usize>)| {
         // Every second node is short of CPU.

@@ -133,11 +133,11 @@ fn read(directory: &Path) -> Result<Vec<MachinesDay>, Failure> {
 /// Learns the margin from the pairs that do not have the day `judged`.
 fn margin(pairs: &[Pair], judged: usize) -> f32 {
     let others = pairs.iter().filter(|pair| pair.days.0 != judged && pair.days.1 != judged);
-    let fullness = others.flat_map(|pair| {
+    let utilization = others.flat_map(|pair| {
         let nodes = spread(&pair.sizes(1.0));
-        FleetDay(&pair.judged).fullness(&nodes, &pair.first_shares())
+        FleetDay(&pair.judged).utilization(&nodes, &pair.first_shares())
     });
-    size::cpu_margin(fullness.collect())
+    size::cpu_margin(utilization.collect())
 }
 
 impl Pair {

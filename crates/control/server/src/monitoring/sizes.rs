@@ -202,7 +202,7 @@ fn evaluate(
         rest.push((name, peaks));
     }
     let nodes: Vec<Vec<usize>> = by_node.into_values().collect();
-    let margin = size::cpu_margin(FleetDay(&last).fullness(&nodes, &FleetDay(&before).shares(&nodes)));
+    let margin = size::cpu_margin(FleetDay(&last).utilization(&nodes, &FleetDay(&before).shares(&nodes)));
     let shares = FleetDay(&last).shares(&nodes);
     let recent = FleetDay(&last).recent();
     let measured = |(at, (name, peaks)): (usize, (ServiceName, Vec<f32>))| {

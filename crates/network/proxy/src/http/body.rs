@@ -56,14 +56,14 @@ impl UploadProgress {
 
 impl RequestBody {
     /// The maximum size of a body that is buffered for retries, in bytes.
-    const MAX_COPY: u64 = 16 << 10;
+    const MAX_REPLAY_BYTES: u64 = 16 << 10;
 
-    /// Creates a body that fails after `limit` bytes. With `keeps_copy`, a short body is buffered for retries.
-    pub(super) fn new(body: IncomingBody, limit: u64, keeps_copy: bool) -> Self {
+    /// Creates a body that fails after `limit` bytes. With `buffer_for_retry`, a short body is buffered for retries.
+    pub(super) fn new(body: IncomingBody, limit: u64, buffer_for_retry: bool) -> Self {
         if body.is_end_stream() {
             return Self::Empty;
         }
-        let length = body.size_hint().exact().filter(|length| keeps_copy && *length <= Self::MAX_COPY);
+        let length = body.size_hint().exact().filter(|length| buffer_for_retry && *length <= Self::MAX_REPLAY_BYTES);
         let copy = length.map(|length| (length, Mutex::default()));
         Self::Streaming(body, Arc::new(UploadProgress { limit, copy, ..UploadProgress::default() }))
     }

@@ -18,7 +18,7 @@ pub fn request(text: &str) {
     }
     let Ok(mut request) = builder.body(()) else { return };
 
-    if let Some(path) = target::lenient_path(request.uri().path()) {
+    if let Some(path) = target::normalized_path(request.uri().path()) {
         assert!(path.starts_with('/') && !path.contains("//") && !path.contains(['\\', ';', '\0']));
         assert!(path.split('/').all(|segment| segment != "." && segment != ".."));
     }
@@ -33,8 +33,8 @@ pub fn request(text: &str) {
     assert!(deadline::of(map) <= timeout);
 
     let peer = Client { address: Ipv4Addr::LOCALHOST.into(), is_secure: false };
-    assert_eq!(peer.behind(&[], map), peer);
-    let client = peer.behind(&["127.0.0.0/8".parse().unwrap()], map);
+    assert_eq!(peer.resolve_forwarded(&[], map), peer);
+    let client = peer.resolve_forwarded(&["127.0.0.0/8".parse().unwrap()], map);
     headers::forward(map, client, authority.as_str().parse().unwrap());
     assert!(map.get_all(FORWARDED_FOR).iter().eq([&client.address.to_string()]));
     assert!(map.get_all(HOST).iter().eq([authority.as_str()]));

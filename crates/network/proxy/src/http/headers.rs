@@ -25,7 +25,7 @@ pub(super) struct Client {
 impl Client {
     /// Returns the original client if the peer is a `trusted` proxy. Each proxy appends its peer to `X-Forwarded-For`, so the list is
     /// reliable from the right up to the first untrusted address.
-    pub(super) fn behind(mut self, trusted: &[IpRange], headers: &HeaderMap) -> Self {
+    pub(super) fn resolve_forwarded(mut self, trusted: &[IpRange], headers: &HeaderMap) -> Self {
         let is_trusted = |address: IpAddr| trusted.iter().any(|range| range.contains(&address));
         if !is_trusted(self.address) {
             return self;
@@ -181,8 +181,8 @@ mod tests {
             ("x-forwarded-for", "10.0.0.2"),
             ("x-forwarded-proto", "https"),
         ]);
-        assert_eq!(client("10.0.0.1", false).behind(&trusted, &sent), client("192.0.2.1", true));
-        assert_eq!(client("192.0.2.7", false).behind(&trusted, &sent), client("192.0.2.7", false));
+        assert_eq!(client("10.0.0.1", false).resolve_forwarded(&trusted, &sent), client("192.0.2.1", true));
+        assert_eq!(client("192.0.2.7", false).resolve_forwarded(&trusted, &sent), client("192.0.2.7", false));
     }
 
     #[test]

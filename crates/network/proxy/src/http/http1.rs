@@ -76,7 +76,7 @@ impl Http1Connection {
         }
         let is_last = request.headers().get(CONNECTION).is_some_and(|value| value == "close");
         let sent = self.sender.try_send_request(take_copy(request)).await;
-        let mut response = sent.map_err(|error| SendError::restoring(request, error))?;
+        let mut response = sent.map_err(|error| SendError::restore_body(request, error))?;
 
         let is_early = progress.is_some_and(|progress| !progress.is_complete.load(Relaxed));
         // The rest of the request body would be read as the new protocol.

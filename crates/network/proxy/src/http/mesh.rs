@@ -41,7 +41,7 @@ pub(super) async fn respond(
             let path = request.uri().path();
             let replica = call.replica(mesh);
             if replica.is_some()
-                && !call.admits(&connection.proxy, mesh, (method, path), target::lenient_path(path).as_deref())
+                && !call.admits(&connection.proxy, mesh, (method, path), target::normalized_path(path).as_deref())
             {
                 return Err(Rejection::Denied);
             }
@@ -74,8 +74,8 @@ pub(super) async fn respond(
     }
 }
 
-/// Builds the request for the next hop. With `keeps_copy`, a short body is buffered for retries.
-fn rewrite(request: Request<IncomingBody>, keeps_copy: bool) -> Result<Box<Request<RequestBody>>, Rejection> {
+/// Builds the request for the next hop. With `buffer_for_retry`, a short body is buffered for retries.
+fn rewrite(request: Request<IncomingBody>, buffer_for_retry: bool) -> Result<Box<Request<RequestBody>>, Rejection> {
     let (mut head, body) = request.into_parts();
     if head.method == Method::CONNECT {
         return Err(Rejection::Malformed);
@@ -86,5 +86,5 @@ fn rewrite(request: Request<IncomingBody>, keeps_copy: bool) -> Result<Box<Reque
         headers::set(&mut head.headers, HOST, authority.as_str());
     }
     let is_http2 = head.version == Version::HTTP_2;
-    upstream::request_for(head, Uri::from(target), RequestBody::new(body, u64::MAX, keeps_copy), is_http2)
+    upstream::request_for(head, Uri::from(target), RequestBody::new(body, u64::MAX, buffer_for_retry), is_http2)
 }

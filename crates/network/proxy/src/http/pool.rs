@@ -86,7 +86,7 @@ pub(super) struct Lease {
     pub(super) load: Load,
     source: Source,
     /// The request's start time; `None` once its outcome is recorded.
-    waits_since: Option<Instant>,
+    pending_since: Option<Instant>,
     /// True if the request has failed at this replica before. Its other idle connections may be just as stale.
     is_retry: bool,
 }
@@ -113,7 +113,7 @@ pub(super) enum SendError {
 
 impl SendError {
     /// Converts hyper's error, and gives `request` its body back if nothing was sent.
-    pub(super) fn restoring(request: &mut Request<RequestBody>, mut error: TrySendError<Request<RequestBody>>) -> Self {
+    pub(super) fn restore_body(request: &mut Request<RequestBody>, mut error: TrySendError<Request<RequestBody>>) -> Self {
         let Some(unsent) = error.take_message() else { return Self::Failed };
         *request.body_mut() = unsent.into_body();
         Self::NotSent
@@ -154,7 +154,7 @@ impl Pool {
 
 impl Lease {
     pub(super) const fn new(load: Load, now: Instant, is_retry: bool) -> Self {
-        Self { load, source: Source::None, waits_since: Some(now), is_retry }
+        Self { load, source: Source::None, pending_since: Some(now), is_retry }
     }
 
     /// Sends a request in the protocol of its version, and returns the head of the response. With a `caller`, it goes through the mesh.
@@ -168,9 +168,9 @@ impl Lease {
         let result = tokio::select! {
             biased;
             result = self.send_to(&replica, request, caller) => result,
-            _ = replica.vanished.wait() => Err(SendError::Failed),
+            _ = replica.node_down.wait() => Err(SendError::Failed),
         };
-        self.waits_since = None;
+        self.pending_since = None;
         result
     }
 
@@ -188,7 +188,7 @@ impl Lease {
                 None => Box::pin(open_http2(replica, caller)).await?,
             };
             let sent = sender.try_send_request(take_copy(request)).await;
-            let response = sent.map_err(|error| SendError::restoring(request, error))?;
+            let response = sent.map_err(|error| SendError::restore_body(request, error))?;
             return Ok(response.map(|body| self.source = Source::Http2(IncomingBody::new(body, Version::HTTP_2))));
         }
         let client = request.extensions().get().copied().unwrap_or_else(ClientId::next);
@@ -248,7 +248,7 @@ async fn open_http2(
 ) -> Result<http2::SendRequest<RequestBody>, NotConnected> {
     let owner = caller.map(|caller| &caller.name);
     let was_ejected = replica.is_ejected();
-    let _alone = replica.pool.opening.lock().await;
+    let _opening_guard = replica.pool.opening.lock().await;
     if let Some(sender) = replica.pool.share_http2(owner) {
         return Ok(sender);
     } else if replica.is_ejected() && !was_ejected {
@@ -304,7 +304,7 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let replica = &self.load.0;
         let now = Instant::now();
-        if let Some(start) = self.waits_since {
+        if let Some(start) = self.pending_since {
             replica.stats.lock().add_abandoned(now - start, now);
         }
         let Source::Http1(mut open) = std::mem::take(&mut self.source) else { return };

@@ -96,7 +96,7 @@ impl Exchange {
         Self {
             revocable: matches!(connection.role, Role::Inbound(_)).then(|| Box::new((method.clone(), uri.clone()))),
             connection,
-            client: peer.behind(&table.gateway.trusted_proxies, request.headers()),
+            client: peer.resolve_forwarded(&table.gateway.trusted_proxies, request.headers()),
             authority: target::authority(request),
             logged: table.gateway.access_log.then(|| Box::new((method.clone(), uri.clone(), request.version()))),
             start: Instant::now(),
@@ -168,7 +168,7 @@ impl Exchange {
         {
             return Ok(page(200, respond.clone()));
         }
-        let lenient = target::lenient_path(path).ok_or(Rejection::Malformed)?;
+        let lenient = target::normalized_path(path).ok_or(Rejection::Malformed)?;
         let rule = Arc::clone(table.find(&host, path).ok_or(Rejection::NoRoute)?);
         if lenient != path && !table.find(&host, &lenient).is_some_and(|other| Arc::ptr_eq(other, &rule)) {
             return Err(Rejection::Malformed);
@@ -237,7 +237,7 @@ impl Exchange {
             return Ok(own);
         }
         let mut request = rewrite(rule, *request, websocket.is_some())?;
-        if rule.has_guarded_backend && request.version() == Version::HTTP_11 && !request.body().is_end_stream() {
+        if rule.backend_requires_auth && request.version() == Version::HTTP_11 && !request.body().is_end_stream() {
             close_after(&mut request);
         }
         let upstream = Upstream { balancer: &rule.balancer, caller: None, timeout: Some(timeout) };

@@ -32,7 +32,7 @@ pub(super) fn host(authority: &Authority) -> Cow<'_, str> {
 ///
 /// A request is served only if the raw and the normalized path match the same route. So `/%61dmin` and `//admin` cannot bypass the rules of
 /// `/admin/*`, and no path has to be rewritten.
-pub(super) fn lenient_path(path: &str) -> Option<Cow<'_, str>> {
+pub(super) fn normalized_path(path: &str) -> Option<Cow<'_, str>> {
     let rest = path.strip_prefix('/')?;
     if !path.contains(['%', '\\', ';']) && !path.contains("//") && !path.contains("/.") {
         return Some(path.into());
@@ -69,13 +69,13 @@ mod tests {
         for path in
             ["/admin/x", "//admin//x", "/%61dmin%2Fx", "/admin;a=b/x", "/admin\\x", "/;/admin/x;y", "/admin%00.png/x"]
         {
-            assert_eq!(lenient_path(path).as_deref(), Some("/admin/x"), "{path}");
+            assert_eq!(normalized_path(path).as_deref(), Some("/admin/x"), "{path}");
         }
         for path in ["/a/../b", "/a/%2e%2E/b", "/a/..;/b", "/a%2f..%5cb", "/./a", "/a/..", "*", "/a;%2fx/b", "/;\\x/b"]
         {
-            assert_eq!(lenient_path(path), None, "{path}");
+            assert_eq!(normalized_path(path), None, "{path}");
         }
-        assert_eq!(lenient_path("/.well-known/a..b/").as_deref(), Some("/.well-known/a..b/"));
+        assert_eq!(normalized_path("/.well-known/a..b/").as_deref(), Some("/.well-known/a..b/"));
     }
 
     #[test]
@@ -94,7 +94,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_lenient_path_has_no_relative_or_empty_part(path in r"/([a./;\\]|%2[eEfF]|%5c|%|%ff){0,12}") {
-            if let Some(lenient) = lenient_path(&path) {
+            if let Some(lenient) = normalized_path(&path) {
                 prop_assert!(!lenient.contains("//") && lenient.split('/').all(|part| part != "." && part != ".."));
             }
         }

@@ -140,10 +140,10 @@ impl Upstream<'_> {
             let copy = || upload.map_or(Some(RequestBody::Empty), UploadProgress::repeat);
             let now = Instant::now();
             let replica = &lease.load.0;
-            let is_of_proxy =
+            let is_proxy_error =
                 |response: &Response<_>| self.caller.is_some() && response.headers().contains_key(FAILURE_HEADER);
             let (again, rejection) = match result {
-                Ok(response) if !is_of_proxy(&response) => {
+                Ok(response) if !is_proxy_error(&response) => {
                     match response.status().is_server_error() {
                         true => self.balancer.add_failure(replica, now - start, now),
                         false => replica.stats.lock().add_success(now - start, now),

@@ -53,7 +53,7 @@ fn by_socket(identities: &Identities, own: SocketAddrV4, peer: SocketAddrV4) -> 
     // A socket that was closed has no inode, and no user either.
     let (user, inode) = socket_owner(peer, own).filter(|(_, inode)| *inode != 0)?;
     only(identities, |identity| identity.local.users.contains(&user)).or_else(|| {
-        let ancestors = std::iter::successors(holder(inode), |process| parent(*process).filter(|parent| *parent > 1));
+        let ancestors = std::iter::successors(socket_pid(inode), |process| parent(*process).filter(|parent| *parent > 1));
         // The outermost one counts, because a replica chooses the arguments of its own processes.
         ancestors.take(64).filter_map(|process| supervised_by(identities, process)).last()
     })
@@ -96,7 +96,7 @@ fn socket_owner(source: SocketAddrV4, target: SocketAddrV4) -> Option<(u32, u32)
 }
 
 /// Returns the PID of a process that holds the socket with this inode.
-fn holder(inode: u32) -> Option<u32> {
+fn socket_pid(inode: u32) -> Option<u32> {
     let link = format!("socket:[{inode}]");
     let holds = |process: &u32| {
         let mut files = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();

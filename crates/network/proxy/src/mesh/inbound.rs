@@ -95,7 +95,7 @@ impl InboundCall {
     /// Returns the target replica; `None` if it was removed, since another service may have reused its port.
     pub(crate) fn replica<'m>(&self, mesh: &'m MeshTable) -> Option<&'m Balancer> {
         let has_port = mesh.identity(&self.service)?.local.ports.get(&self.number) == Some(&self.port);
-        if has_port { mesh.own_replicas.get(&self.number) } else { None }
+        if has_port { mesh.local_replicas.get(&self.number) } else { None }
     }
 
     /// True if a request is allowed. `lenient` is its normalized path, if that is unambiguous.
@@ -122,10 +122,10 @@ impl InboundCall {
 
     /// True if a previously allowed request would now be denied.
     pub(crate) fn is_revoked(&self, mesh: &MeshTable, (method, path): (&str, &str)) -> bool {
-        let is_unruled = |rules: &[Allow]| {
+        let has_no_rules = |rules: &[Allow]| {
             !rules.iter().any(|rule| rule.is_for(&self.caller, &self.port) && rule.admits(method, path))
         };
-        !mesh.report_only && self.rules(mesh).is_some_and(is_unruled) && self.permission(mesh) < Permission::Everything
+        !mesh.report_only && self.rules(mesh).is_some_and(has_no_rules) && self.permission(mesh) < Permission::Everything
     }
 
     /// Reports a connection or request that no rule allows. Returns true if it may proceed anyway, in report-only mode.

@@ -14,7 +14,7 @@ mod traffic;
 mod tunnel;
 
 pub(crate) use inbound::{InboundCall, serve_inbound};
-pub(crate) use outbound::{dialled_address, serve_outbound};
+pub(crate) use outbound::{original_destination, serve_outbound};
 pub(crate) use report::{Denials, watch_table, write as write_report};
 pub(crate) use table::{Identities, Identity, MeshTable};
 pub(crate) use traffic::report_traffic;

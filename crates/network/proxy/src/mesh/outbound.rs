@@ -18,7 +18,7 @@ use crate::table::Table;
 use crate::worker::Proxy;
 
 /// Returns the original destination of a connection; `None` if it is not a mesh address.
-pub(crate) fn dialled_address(socket: &TcpStream, mesh: &MeshTable) -> Option<SocketAddrV4> {
+pub(crate) fn original_destination(socket: &TcpStream, mesh: &MeshTable) -> Option<SocketAddrV4> {
     let address = match socket.local_addr().ok()? {
         _ if mesh.is_redirected => rustix::net::sockopt::ip_original_dst(socket).ok()?,
         SocketAddr::V4(address) => address,
@@ -41,19 +41,19 @@ pub(crate) async fn serve_outbound(proxy: Arc<Proxy>, socket: TcpStream, target:
         let role = Role::Outbound { caller: caller.map(|caller| caller.name.clone()), target };
         Box::pin(http::serve_plain(proxy, socket, slot, role)).await;
     } else if let Some(caller) = caller {
-        Box::pin(serve_bytes(&proxy, socket, caller, target)).await;
+        Box::pin(serve_opaque_tcp(&proxy, socket, caller, target)).await;
     } else {
         reset(&socket);
     }
 }
 
 /// Relays a connection as opaque TCP through a dedicated tunnel.
-async fn serve_bytes(proxy: &Proxy, mut socket: TcpStream, caller: Arc<Identity>, target: SocketAddrV4) {
+async fn serve_opaque_tcp(proxy: &Proxy, mut socket: TcpStream, caller: Arc<Identity>, target: SocketAddrV4) {
     let Some((load, mut tunnel)) = Box::pin(connect(proxy, &caller, target)).await else { return reset(&socket) };
     // A long connection must not keep old certificates in memory.
     drop(caller);
     allow_backpressure(&tunnel.get_ref().0.socket);
-    relay(&mut socket, &mut tunnel, async { *load.0.vanished.wait().await }).await;
+    relay(&mut socket, &mut tunnel, async { *load.0.node_down.wait().await }).await;
 }
 
 async fn connect(

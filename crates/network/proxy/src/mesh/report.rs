@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-use super::sockets::OwnSockets;
+use super::sockets::MeshListeners;
 use crate::worker::Proxy;
 
 /// The window in which duplicate denials are suppressed.
@@ -65,7 +65,7 @@ impl Denials {
 ///
 /// The sockets of the current table are open when this returns, so the previous worker can then be told to stop.
 pub(crate) fn watch_table(proxy: Arc<Proxy>) -> JoinHandle<()> {
-    let mut sockets = OwnSockets::default();
+    let mut sockets = MeshListeners::default();
     sockets.sync(&proxy, &proxy.table().mesh);
     tokio::spawn(async move {
         tokio::select! {
@@ -76,7 +76,7 @@ pub(crate) fn watch_table(proxy: Arc<Proxy>) -> JoinHandle<()> {
     })
 }
 
-async fn report_loop(proxy: &Arc<Proxy>, sockets: &mut OwnSockets) {
+async fn report_loop(proxy: &Arc<Proxy>, sockets: &mut MeshListeners) {
     let mut changes = proxy.table.changes();
     let mut written = None;
     loop {

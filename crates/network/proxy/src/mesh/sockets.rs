@@ -15,12 +15,12 @@ use crate::worker::{Proxy, accept, spawn_connection};
 
 /// The accept loops for the mesh addresses.
 #[derive(Default)]
-pub(super) struct OwnSockets {
+pub(super) struct MeshListeners {
     open: BTreeMap<SocketAddrV4, AbortHandle>,
     tasks: JoinSet<()>,
 }
 
-impl OwnSockets {
+impl MeshListeners {
     /// Listens on exactly the addresses of `mesh`. Returns a message for the operator if one cannot be bound.
     pub(super) fn sync(&mut self, proxy: &Arc<Proxy>, mesh: &MeshTable) -> Option<String> {
         let desired = mesh.listening_addresses();

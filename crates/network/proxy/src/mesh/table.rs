@@ -36,7 +36,7 @@ pub(crate) struct MeshTable {
     pub(super) is_redirected: bool,
     pub(super) report_only: bool,
     /// The local replicas, by port number.
-    pub(super) own_replicas: HashMap<u16, Balancer>,
+    pub(super) local_replicas: HashMap<u16, Balancer>,
     /// The upstream services, by their first mesh address.
     targets: BTreeMap<Ipv4Addr, Target>,
 }
@@ -77,7 +77,7 @@ impl MeshTable {
             let replica = directory.replica(&config.address, *port, None, false)?;
             Some((*port, Balancer::of([Candidate { replica, weight: 1, is_near: true }])))
         });
-        let own_replicas = own.collect();
+        let local_replicas = own.collect();
         let own_node = directory.address_of(&config.address);
         let target = |(service, addresses): (&ServiceName, &MeshAddresses)| {
             let ports = addresses.ports.iter().map(|(name, number)| {
@@ -91,7 +91,7 @@ impl MeshTable {
             (addresses.first, Target { service: service.clone(), addresses: addresses.clone(), ports: ports.collect() })
         };
         let targets = config.targets.iter().map(target).collect();
-        Self { identities, is_redirected: config.is_redirected, report_only: config.report_only, own_replicas, targets }
+        Self { identities, is_redirected: config.is_redirected, report_only: config.report_only, local_replicas, targets }
     }
 
     pub(crate) fn identity(&self, service: &ServiceName) -> Option<&Arc<Identity>> {

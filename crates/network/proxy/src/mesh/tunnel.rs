@@ -39,7 +39,7 @@ pub(crate) async fn open_tunnel(
     let service = replica.tunnel.as_ref().ok_or(NotConnected::Unreachable)?;
     let name = icefield_pki::port_name(service, replica.address.port()).ok_or(NotConnected::Unreachable)?;
     let was_ejected = replica.is_ejected();
-    let _turn = replica.handshakes.acquire().await;
+    let _handshake_permit = replica.handshakes.acquire().await;
     if replica.is_ejected() && !was_ejected {
         return Err(NotConnected::Unreachable);
     }

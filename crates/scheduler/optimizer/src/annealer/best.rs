@@ -6,17 +6,17 @@ use crate::state::Quality;
 #[derive(Debug)]
 pub(super) struct Best {
     quality: Quality,
-    /// The best layout itself, if `has_places` is true.
+    /// The best layout itself, if `has_snapshot` is true.
     places: Vec<u32>,
-    has_places: bool,
+    has_snapshot: bool,
     /// The previous node of each replica that has changed since the best layout, oldest change first.
-    trail: Vec<(u32, u32)>,
+    undo_log: Vec<(u32, u32)>,
 }
 
 impl Best {
     /// Starts with the current layout as the best one.
     pub(super) fn new(state: &State<'_>) -> Self {
-        Self { quality: state.quality(), places: state.places().to_vec(), has_places: false, trail: Vec::new() }
+        Self { quality: state.quality(), places: state.places().to_vec(), has_snapshot: false, undo_log: Vec::new() }
     }
 
     pub(super) fn quality(&self) -> Quality {
@@ -24,9 +24,9 @@ impl Best {
     }
 
     /// Records that a replica has left the node `from`, or was unplaced.
-    pub(super) fn note(&mut self, replica: u32, from: u32) {
-        if !self.has_places {
-            self.trail.push((replica, from));
+    pub(super) fn record_move(&mut self, replica: u32, from: u32) {
+        if !self.has_snapshot {
+            self.undo_log.push((replica, from));
         }
     }
 
@@ -39,7 +39,7 @@ impl Best {
     pub(super) fn compare(&mut self, state: &State<'_>) {
         if self.is_acceptable(state) && state.quality() < self.quality {
             self.set_to_current(state.quality());
-        } else if self.trail.len() > self.places.len() {
+        } else if self.undo_log.len() > self.places.len() {
             self.places(state);
         }
     }
@@ -47,18 +47,18 @@ impl Best {
     /// Records that the current layout is the best one.
     pub(super) fn set_to_current(&mut self, quality: Quality) {
         self.quality = quality;
-        self.trail.clear();
-        self.has_places = false;
+        self.undo_log.clear();
+        self.has_snapshot = false;
     }
 
     /// Returns the best layout. `state` is the current one.
     pub(super) fn places(&mut self, state: &State<'_>) -> &[u32] {
-        if !self.has_places {
+        if !self.has_snapshot {
             self.places.copy_from_slice(state.places());
-            for (replica, from) in self.trail.drain(..).rev() {
+            for (replica, from) in self.undo_log.drain(..).rev() {
                 self.places[replica as usize] = from;
             }
-            self.has_places = true;
+            self.has_snapshot = true;
         }
         &self.places
     }

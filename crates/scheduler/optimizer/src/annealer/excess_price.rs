@@ -17,7 +17,7 @@ const PRICE_GROWTH: f64 = 1.03;
 ///
 /// The penalty starts low and grows while no feasible layout is found, so the search converges on the feasibility boundary.
 #[derive(Debug)]
-pub(super) struct ExcessPrice {
+pub(super) struct OvercommitPenalty {
     /// The penalty for overcommitting by one average resource request; `None` while overcommit is disabled.
     price: Option<f64>,
     /// The fraction of the search at which the price is checked next.
@@ -26,7 +26,7 @@ pub(super) struct ExcessPrice {
     was_acceptable: bool,
 }
 
-impl ExcessPrice {
+impl OvercommitPenalty {
     pub(super) fn new() -> Self {
         Self { price: None, next_check: 0.0, was_acceptable: false }
     }

@@ -7,7 +7,7 @@ const MAX_PAIRS: usize = 1 << 22;
 /// The feasible destination nodes of each replica kind, assuming that all other replicas move away. Transient resources stay allocated on a
 /// replica's initial node.
 #[derive(Debug)]
-pub(super) struct PossibleNodes {
+pub(super) struct FeasibleNodes {
     /// The possible nodes of all kinds, kind by kind. Empty if there are too many pairs; every node then counts as possible.
     nodes: Vec<u32>,
     /// The start of each kind's nodes in `nodes`, and the end of the last.
@@ -18,13 +18,13 @@ pub(super) struct PossibleNodes {
     all: usize,
 }
 
-impl PossibleNodes {
-    /// Finds the possible nodes of each kind, unless there are more than `worth` pairs of a kind and a node.
-    pub(super) fn new(model: &Model<'_>, worth: usize) -> Self {
+impl FeasibleNodes {
+    /// Finds the possible nodes of each kind, unless there are more than `max_pairs` pairs of a kind and a node.
+    pub(super) fn new(model: &Model<'_>, max_pairs: usize) -> Self {
         let all = model.nodes;
         let mut possible = Self { nodes: Vec::new(), bounds: Vec::new(), holds: Vec::new(), all };
         let kinds = model.problem.kinds.len();
-        if kinds * all > MAX_PAIRS.min(worth) {
+        if kinds * all > MAX_PAIRS.min(max_pairs) {
             return possible;
         }
         let available = available(model);
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn leaves_out_nodes_that_could_never_hold_a_replica() {
         let problem = problem();
-        let possible = PossibleNodes::new(&Model::new(&problem), usize::MAX);
+        let possible = FeasibleNodes::new(&Model::new(&problem), usize::MAX);
         let mut random = Random::new(1);
         let mut drawn =
             |kind| (0..50).map(|_| possible.draw(kind, &mut random)).collect::<std::collections::BTreeSet<_>>();
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn takes_any_node_where_a_check_is_not_worth_it() {
         let problem = problem();
-        let possible = PossibleNodes::new(&Model::new(&problem), 5);
+        let possible = FeasibleNodes::new(&Model::new(&problem), 5);
         assert!(possible.draw(2, &mut Random::new(1)).is_some());
         assert!(possible.holds(2, 0));
     }

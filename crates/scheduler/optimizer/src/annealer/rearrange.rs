@@ -11,7 +11,7 @@ const MAX_EVICTIONS: usize = 7;
 const CANDIDATE_NODES: usize = 64;
 
 /// The conditions for keeping a rearrangement.
-struct Goal {
+struct AcceptanceCriteria {
     /// The quality of the layout before.
     quality: Quality,
     /// The maximum acceptable cost increase.
@@ -20,8 +20,8 @@ struct Goal {
     is_new: bool,
 }
 
-impl Goal {
-    fn is_in_reach(&self, now: Quality) -> bool {
+impl AcceptanceCriteria {
+    fn is_attainable(&self, now: Quality) -> bool {
         self.is_new || (now.cost.amount - self.quality.cost.amount) as f64 <= self.max_rise
     }
 
@@ -56,18 +56,18 @@ impl Annealer<'_, '_> {
             return;
         }
         let before = self.quality();
-        let goal = Goal {
+        let goal = AcceptanceCriteria {
             quality: before,
             max_rise: self.temperature.now() * self.noise.next(&mut self.random),
             is_new: self.state.node_of(replica).is_none(),
         };
         let is_better = self.evict_for(replica, node) && {
             self.state.put(replica, node);
-            self.find_places(replica, &goal)
+            self.reinsert_evicted(replica, &goal)
         };
         if is_better && goal.is_reached(self.quality()) {
             for (replica, from) in self.taken.drain(..) {
-                self.best.note(replica, from);
+                self.best.record_move(replica, from);
                 if self.state.node_of(replica).is_none() {
                     self.unplaced.push(replica);
                 }
@@ -82,14 +82,14 @@ impl Annealer<'_, '_> {
     fn evict_for(&mut self, replica: u32, node: u32) -> bool {
         self.take(replica);
         let left = self.taken[0].1;
-        if left != NO_NODE && !self.take_stranded(left) {
+        if left != NO_NODE && !self.evict_dependents(left) {
             return false;
         }
         let mut more = self.random.below(3);
         loop {
             let fits = self.state.fits(replica, node);
             if fits && more == 0 {
-                return self.bring_needed(replica, left, node) && self.state.admits(replica, node);
+                return self.move_affinity_targets(replica, left, node) && self.state.admits(replica, node);
             }
             more -= usize::from(fits);
             let members = self.state.members(node);
@@ -112,7 +112,7 @@ impl Annealer<'_, '_> {
     }
 
     /// Evicts the replicas near `node` whose affinity depended on an evicted one. They are placed again like the others.
-    fn take_stranded(&mut self, node: u32) -> bool {
+    fn evict_dependents(&mut self, node: u32) -> bool {
         let mut index = 0;
         while let Some((taken, _)) = self.taken.get(index).copied() {
             while let Some(service) = self.state.stranded_service(self.state.model().service(taken), node) {
@@ -127,7 +127,7 @@ impl Annealer<'_, '_> {
     }
 
     /// Moves this replica's affinity targets along with it to the new node.
-    fn bring_needed(&mut self, replica: u32, left: u32, node: u32) -> bool {
+    fn move_affinity_targets(&mut self, replica: u32, left: u32, node: u32) -> bool {
         while let Some(service) = self.state.unmet_affinity(self.state.model().service(replica), node) {
             let Some(member) = (left != NO_NODE).then(|| self.member(service, left)).flatten() else { return false };
             self.take(member);
@@ -146,13 +146,13 @@ impl Annealer<'_, '_> {
     }
 
     /// Places the removed replicas other than `replica`, each where it costs least. Random deviations grow with the temperature.
-    fn find_places(&mut self, replica: u32, goal: &Goal) -> bool {
+    fn reinsert_evicted(&mut self, replica: u32, goal: &AcceptanceCriteria) -> bool {
         let nodes = self.state.model().nodes;
         let temperature = self.temperature.now();
         let left = self.taken[0].1;
         for index in 1..self.taken.len() {
             // The replicas that are still to be placed will hardly lower the cost. Most attempts end here.
-            if !goal.is_in_reach(self.quality()) {
+            if !goal.is_attainable(self.quality()) {
                 return false;
             }
             let (other, _) = self.taken[index];

@@ -87,7 +87,7 @@ impl Smoothing {
         let parabolas = &self.parabolas[node as usize * model.resources..][..model.resources];
         let amounts = |replica: Option<u32>| match replica {
             Some(replica) => (model.need(model.kind(replica)), model.hold(replica, node)),
-            None => (&model.nothing[..], &model.nothing[..]),
+            None => (&model.zero_need[..], &model.zero_need[..]),
         };
         let (needs, holds) = amounts(joins);
         let (needed, held) = amounts(leaves);

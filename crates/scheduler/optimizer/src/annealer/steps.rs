@@ -23,16 +23,16 @@ impl Annealer<'_, '_> {
     /// Considers one random change.
     #[inline]
     pub(super) fn step(&mut self) {
-        let dice = self.random.below(1024);
+        let roll = self.random.below(1024);
         let replica = self.pick();
-        if self.excess_price.is_set() {
-            match dice {
+        if self.overcommit_penalty.is_set() {
+            match roll {
                 0..EXCESS_CHAIN => self.chain::<false>(replica),
                 EXCESS_CHAIN..EXCESS_SWAP => self.swap::<false>(replica),
                 _ => self.shift::<false>(replica),
             }
         } else {
-            match dice {
+            match roll {
                 0..CHAIN => self.chain::<true>(replica),
                 CHAIN..SWAP => self.swap::<true>(replica),
                 SWAP..REARRANGE if !self.smoothing.as_ref().is_some_and(Smoothing::is_on) => self.rearrange(replica),
@@ -47,7 +47,7 @@ impl Annealer<'_, '_> {
         // Occasionally pick uniformly, so that the smallest replicas move too, especially the last ones on a node.
         if self.smoothing.is_some() && self.random.below(8) == 0 {
             let node = self.random.below(self.state.model().nodes) as u32;
-            if let Some(member) = self.any_member(node) {
+            if let Some(member) = self.random_movable_replica(node) {
                 return member;
             }
         }
@@ -61,9 +61,9 @@ impl Annealer<'_, '_> {
     /// Picks a replica on the node that `replica` could take the place of. Among small ones it is the most similar of a few.
     #[inline]
     fn partner(&mut self, replica: u32, node: u32) -> Option<u32> {
-        let mut best = self.any_member(node)?;
+        let mut best = self.random_movable_replica(node)?;
         for _ in 1..if self.smoothing.is_some() { PARTNERS } else { 1 } {
-            if let Some((next, smoothing)) = self.any_member(node).zip(self.smoothing.as_ref()) {
+            if let Some((next, smoothing)) = self.random_movable_replica(node).zip(self.smoothing.as_ref()) {
                 let difference = |other| (smoothing.size(other) - smoothing.size(replica)).abs();
                 best = if difference(next) < difference(best) { next } else { best };
             }
@@ -89,17 +89,17 @@ impl Annealer<'_, '_> {
         if may_return && home != NO_NODE && self.random.below(8) == 0 {
             return Some(home);
         }
-        self.possible_nodes.draw(kind, &mut self.random)
+        self.feasible_nodes.draw(kind, &mut self.random)
     }
 
     /// True if a replica could ever be on the node.
-    fn could_go(&self, replica: u32, node: u32) -> bool {
+    fn is_feasible(&self, replica: u32, node: u32) -> bool {
         let model = self.state.model();
-        self.possible_nodes.holds(model.kind(replica), node) || model.start[replica as usize] == node
+        self.feasible_nodes.holds(model.kind(replica), node) || model.start[replica as usize] == node
     }
 
     /// Picks a random replica on the node, and returns it if it may move.
-    fn any_member(&mut self, node: u32) -> Option<u32> {
+    fn random_movable_replica(&mut self, node: u32) -> Option<u32> {
         let members = self.state.members(node);
         if members.is_empty() {
             return None;
@@ -128,7 +128,7 @@ impl Annealer<'_, '_> {
         if let Some(one) = self.state.node_of(replica)
             && let Some(two) = self.target(replica)
             && let Some(other) = self.partner(replica, two)
-            && self.could_go(other, one)
+            && self.is_feasible(other, one)
             && let Some(cost) = self.state.swap_if::<STRICT>(replica, other)
             && let parts = [(two, Some(replica), Some(other)), (one, Some(other), Some(replica))]
             && self.accepts(cost.saturating_add(self.smoothed(parts)))
@@ -143,8 +143,8 @@ impl Annealer<'_, '_> {
         let Some(node) = self.target(replica) else { return };
         let Some(other) = self.partner(replica, node) else { return };
         let home = self.state.model().start[other as usize];
-        let goes_home = self.has_transient && home != NO_NODE && home != node && self.random.below(8) > 0;
-        let to = if goes_home { Some(home) } else { self.target(other) };
+        let returns_to_start = self.has_transient && home != NO_NODE && home != node && self.random.below(8) > 0;
+        let to = if returns_to_start { Some(home) } else { self.target(other) };
         if let Some(to) = to
             && let Some(cost) = self.state.chain_if::<STRICT>(replica, other, to)
             && let from = self.state.places()[replica as usize]

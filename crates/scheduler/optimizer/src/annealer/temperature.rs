@@ -38,7 +38,7 @@ pub(super) struct Temperature {
     /// The temperature at the start of the current cycle.
     top: f64,
     /// The average cost of a worsening change.
-    common: f64,
+    mean_uphill_cost: f64,
     cycle: u32,
     movable: f64,
     /// The step at which the current cycle ends, and the cycle's length. Used if the length of the search is unknown.
@@ -53,7 +53,7 @@ impl Temperature {
         Self {
             now: 0.0,
             top: 0.0,
-            common: 0.0,
+            mean_uphill_cost: 0.0,
             cycle: 0,
             movable: movable as f64,
             round: (first / 20, first),
@@ -84,7 +84,7 @@ impl Temperature {
                 (self.cycle + 1, 0.0)
             }
         };
-        let cool = (self.common * SLOW_COOLING_FLOOR).max(FINAL_TEMPERATURE);
+        let cool = (self.mean_uphill_cost * SLOW_COOLING_FLOOR).max(FINAL_TEMPERATURE);
         let (share, from, to) = if within < COOLING {
             (within / COOLING, self.top, cool)
         } else {
@@ -119,11 +119,11 @@ impl Temperature {
                 count += 1;
             }
         }
-        self.common = if count == 0 { FINAL_TEMPERATURE } else { sum / f64::from(count) };
+        self.mean_uphill_cost = if count == 0 { FINAL_TEMPERATURE } else { sum / f64::from(count) };
         let affordable = self.relative_length().powi(2);
         let again = if self.cycle > 1 { REHEAT } else { 1.0 };
         let hot = if allows_excess { EXCESS_INITIAL_TEMPERATURE } else { INITIAL_TEMPERATURE };
-        self.top = (self.common * hot * affordable * again).max(FINAL_TEMPERATURE);
+        self.top = (self.mean_uphill_cost * hot * affordable * again).max(FINAL_TEMPERATURE);
         self.now = self.top;
     }
 }
@@ -157,7 +157,7 @@ mod tests {
         let temperatures = turns.map(|(spent, steps)| {
             if temperature.update(spent, steps) {
                 begun += 1;
-                temperature.common = 1e6;
+                temperature.mean_uphill_cost = 1e6;
                 temperature.top = 1e6;
                 temperature.update(spent, steps);
             }

@@ -7,14 +7,14 @@ impl View<'_> {
     pub(super) fn check_services(&self, violations: &mut Vec<Violation>) {
         let mut found = Vec::new();
         for (index, service) in self.problem.services.iter().enumerate() {
-            self.check_numbers(index, service, &mut found);
-            self.check_near(index, service, &mut found);
+            self.check_spread(index, service, &mut found);
+            self.check_affinity(index, service, &mut found);
         }
-        self.check_apart(&mut found);
+        self.check_anti_affinity(&mut found);
         violations.extend(found.into_iter().filter(|violation| violation.by > 0));
     }
 
-    fn check_numbers(&self, index: usize, service: &Service, found: &mut Vec<Violation>) {
+    fn check_spread(&self, index: usize, service: &Service, found: &mut Vec<Violation>) {
         let number = index as u32;
         for limit in &service.limits {
             let over = self.counts(index, limit.label).into_values().map(|count| (count - i64::from(limit.max)).max(0));
@@ -44,7 +44,7 @@ impl View<'_> {
         }
     }
 
-    fn check_near(&self, index: usize, service: &Service, found: &mut Vec<Violation>) {
+    fn check_affinity(&self, index: usize, service: &Service, found: &mut Vec<Violation>) {
         for link in &service.near {
             let other = link.service as usize;
             let alone = if other == index {
@@ -60,7 +60,7 @@ impl View<'_> {
         }
     }
 
-    fn check_apart(&self, found: &mut Vec<Violation>) {
+    fn check_anti_affinity(&self, found: &mut Vec<Violation>) {
         let mut pairs = BTreeSet::new();
         for (index, service) in (0..).zip(&self.problem.services) {
             let links = service.apart.iter();

@@ -14,10 +14,10 @@ pub(crate) struct ServiceRules {
     /// Affinity: each replica of this service needs one of the other service in its domain.
     pub(crate) near: Vec<Pair>,
     /// Reverse affinity: each replica of the other service needs one of this service in its domain.
-    pub(crate) needed_by: Vec<Pair>,
+    pub(crate) reverse_affinity: Vec<Pair>,
     pub(crate) apart: Vec<Pair>,
     /// All replicas of the service must be in one domain.
-    pub(crate) together: Vec<Tally>,
+    pub(crate) self_affinity: Vec<Tally>,
     /// The traffic with other services, whichever of the two declares it.
     pub(crate) flows: Vec<Flow>,
 }
@@ -80,7 +80,7 @@ pub(crate) struct Pair {
 impl ServiceRules {
     /// True if a rule links this service with `other`.
     pub(crate) fn is_linked_with(&self, other: usize) -> bool {
-        [&self.near, &self.needed_by, &self.apart].into_iter().flatten().any(|pair| pair.service == other)
+        [&self.near, &self.reverse_affinity, &self.apart].into_iter().flatten().any(|pair| pair.service == other)
             || self.flows.iter().any(|flow| flow.pair.service == other)
     }
 
@@ -123,8 +123,8 @@ pub(super) fn all(problem: &Problem, sizes: &[u32], tallies: &mut Vec<(u32, u32)
         }
     }
     for (index, service) in problem.services.iter().enumerate() {
-        service.near.iter().for_each(|link| add_near(&mut all, index, link, tallies));
-        service.apart.iter().for_each(|link| add_apart(&mut all, index, link, tallies));
+        service.near.iter().for_each(|link| add_affinity(&mut all, index, link, tallies));
+        service.apart.iter().for_each(|link| add_anti_affinity(&mut all, index, link, tallies));
         service.traffic.iter().for_each(|traffic| add_traffic(&mut all, index, traffic, tallies));
     }
     all
@@ -141,21 +141,21 @@ fn add_traffic(all: &mut [ServiceRules], service: usize, traffic: &Traffic, tall
     all[other].flows.push(Flow { pair, own: traffic.theirs, theirs: traffic.own });
 }
 
-fn add_near(all: &mut [ServiceRules], service: usize, link: &Link, tallies: &mut Vec<(u32, u32)>) {
+fn add_affinity(all: &mut [ServiceRules], service: usize, link: &Link, tallies: &mut Vec<(u32, u32)>) {
     let other = link.service as usize;
     let label = link.label;
     let own = all[service].tally(label, tallies);
     if other == service {
-        all[service].together.push(Tally { tally: own, label });
+        all[service].self_affinity.push(Tally { tally: own, label });
     } else {
         let theirs = all[other].tally(label, tallies);
         all[service].near.push(Pair { label, own, theirs, service: other });
-        all[other].needed_by.push(Pair { label, own: theirs, theirs: own, service });
+        all[other].reverse_affinity.push(Pair { label, own: theirs, theirs: own, service });
     }
 }
 
 /// Adds the rule to both services, since it applies both ways. It is added once, however often it is declared.
-fn add_apart(all: &mut [ServiceRules], service: usize, link: &Link, tallies: &mut Vec<(u32, u32)>) {
+fn add_anti_affinity(all: &mut [ServiceRules], service: usize, link: &Link, tallies: &mut Vec<(u32, u32)>) {
     let other = link.service as usize;
     let label = link.label;
     let own = all[service].tally(label, tallies);

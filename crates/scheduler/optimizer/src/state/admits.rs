@@ -1,5 +1,5 @@
 use super::State;
-use super::rules::shortage;
+use super::rules::missing_domains;
 use crate::NO_DOMAIN;
 use crate::model::{Model, ServiceRules};
 
@@ -22,14 +22,14 @@ impl State<'_> {
         rules.limits.iter().all(|limit| within(limit.tally, limit.label).is_some_and(|count| count < limit.bound))
             && rules.near.iter().all(|near| within(near.theirs, near.label).is_some_and(|count| count > 0))
             && rules.apart.iter().all(|apart| within(apart.theirs, apart.label).unwrap_or(0) == 0)
-            && rules.together.iter().all(|together| {
-                let first = self.tallies.occupied(together.tally) == 0;
-                within(together.tally, together.label).is_some_and(|count| first || count > 0)
+            && rules.self_affinity.iter().all(|self_affinity| {
+                let first = self.tallies.occupied(self_affinity.tally) == 0;
+                within(self_affinity.tally, self_affinity.label).is_some_and(|count| first || count > 0)
             })
             && rules.min_domains.iter().all(|min| {
                 let occupied = self.tallies.occupied(min.tally);
                 let opens = u32::from(within(min.tally, min.label) == Some(0));
-                shortage(rules, min, placed + 1, occupied + opens) <= shortage(rules, min, placed, occupied)
+                missing_domains(rules, min, placed + 1, occupied + opens) <= missing_domains(rules, min, placed, occupied)
             })
             && rules.skews.iter().all(|skew| {
                 let histogram = &self.histograms[skew.histogram];
@@ -74,11 +74,11 @@ impl State<'_> {
             }
             let after = self.occupied_after(min.tally, left, joined);
             let placed = self.placed[service];
-            if shortage(rules, min, placed, after) > shortage(rules, min, placed, occupied) {
+            if missing_domains(rules, min, placed, after) > missing_domains(rules, min, placed, occupied) {
                 return None;
             }
         }
-        for needed in &rules.needed_by {
+        for needed in &rules.reverse_affinity {
             let left = model.domain(needed.label, from);
             let joined = model.domain(needed.label, to);
             if left != joined
@@ -96,12 +96,12 @@ impl State<'_> {
                 return None;
             }
         }
-        for together in &rules.together {
-            let left = model.domain(together.label, from);
-            let joined = model.domain(together.label, to);
-            let occupied = self.tallies.occupied(together.tally);
+        for self_affinity in &rules.self_affinity {
+            let left = model.domain(self_affinity.label, from);
+            let joined = model.domain(self_affinity.label, to);
+            let occupied = self.tallies.occupied(self_affinity.tally);
             if joined == NO_DOMAIN
-                || left != joined && self.occupied_after(together.tally, left, joined) > occupied.max(1)
+                || left != joined && self.occupied_after(self_affinity.tally, left, joined) > occupied.max(1)
             {
                 return None;
             }

@@ -27,14 +27,14 @@ impl State<'_> {
         if model.exclusive {
             let held = &self.keys[to as usize];
             let taken = model.problem.kinds[other_kind].exclusive.iter().any(|key| held.contains(key));
-            if taken || !self.has_keys(kind, other_kind, two) {
+            if taken || !self.exclusive_keys_free(kind, other_kind, two) {
                 return None;
             }
         }
         let service = model.service(first);
         let other = model.service(second);
-        let away = self.away_change(first, one, two);
-        let other_away = self.away_change(second, two, to);
+        let away = self.moved_count_delta(first, one, two);
+        let other_away = self.moved_count_delta(second, two, to);
         let mut cost = if service == other {
             // For the service's rules, this is equivalent to a single move from the first node to the last.
             self.service_shift(model, &model.rules[service], service, one, to)?
@@ -58,8 +58,8 @@ impl State<'_> {
         cost += self.node_cost_with(to, |r| others[r], fill) - self.node_cost[to as usize];
         if !STRICT {
             cost += self.penalty_change(two, model.hold(first, two), model.hold(second, two));
-            cost += self.penalty_change(one, &model.nothing, model.hold(first, one));
-            cost += self.penalty_change(to, model.hold(second, to), &model.nothing);
+            cost += self.penalty_change(one, &model.zero_need, model.hold(first, one));
+            cost += self.penalty_change(to, model.hold(second, to), &model.zero_need);
         }
         cost += model.move_cost(first, two) - model.move_cost(first, one);
         cost += model.move_cost(second, to) - model.move_cost(second, two);

@@ -6,7 +6,7 @@ use crate::model::{Bound, Pair, ServiceRules, Step};
 impl State<'_> {
     /// Updates the counts for a replica of the service that is added to the node.
     pub(super) fn join(&mut self, rules: &ServiceRules, service: usize, node: u32) {
-        let (broken, cost) = self.joining(rules, service, node);
+        let (broken, cost) = self.insertion_delta(rules, service, node);
         self.count(rules, service, node, true);
         self.broken += broken;
         self.cost.amount += cost;
@@ -15,7 +15,7 @@ impl State<'_> {
     /// Updates the counts for a replica of the service that leaves the node.
     pub(super) fn leave(&mut self, rules: &ServiceRules, service: usize, node: u32) {
         self.count(rules, service, node, false);
-        let (broken, cost) = self.joining(rules, service, node);
+        let (broken, cost) = self.insertion_delta(rules, service, node);
         self.broken -= broken;
         self.cost.amount -= cost;
     }
@@ -41,15 +41,15 @@ impl State<'_> {
     }
 
     /// Returns the number of additional violations and the additional cost of the service, with one more replica of it on the node.
-    fn joining(&self, rules: &ServiceRules, service: usize, node: u32) -> (i64, i64) {
+    fn insertion_delta(&self, rules: &ServiceRules, service: usize, node: u32) -> (i64, i64) {
         let mut broken = 0;
         for limit in &rules.limits {
             broken += i64::from(self.within(limit.tally, limit.label, node).is_none_or(|count| count >= limit.bound));
         }
         for min in &rules.min_domains {
             let opens = u32::from(self.within(min.tally, min.label, node) == Some(0));
-            broken += shortage(rules, min, self.placed[service] + 1, self.tallies.occupied(min.tally) + opens);
-            broken -= shortage(rules, min, self.placed[service], self.tallies.occupied(min.tally));
+            broken += missing_domains(rules, min, self.placed[service] + 1, self.tallies.occupied(min.tally) + opens);
+            broken -= missing_domains(rules, min, self.placed[service], self.tallies.occupied(min.tally));
         }
         for skew in &rules.skews {
             let histogram = &self.histograms[skew.histogram];
@@ -65,14 +65,14 @@ impl State<'_> {
         for near in &rules.near {
             broken += i64::from(self.within(near.theirs, near.label, node).is_none_or(|count| count == 0));
         }
-        for needed in &rules.needed_by {
+        for needed in &rules.reverse_affinity {
             if self.within(needed.own, needed.label, node) == Some(0) {
                 broken -= i64::from(self.within(needed.theirs, needed.label, node).unwrap_or(0));
             }
         }
-        for together in &rules.together {
-            let first = self.tallies.occupied(together.tally) == 0;
-            broken += match self.within(together.tally, together.label, node) {
+        for self_affinity in &rules.self_affinity {
+            let first = self.tallies.occupied(self_affinity.tally) == 0;
+            broken += match self.within(self_affinity.tally, self_affinity.label, node) {
                 None => 1,
                 Some(count) => i64::from(count == 0 && !first),
             };
@@ -80,15 +80,15 @@ impl State<'_> {
         for apart in &rules.apart {
             broken += i64::from(self.within(apart.theirs, apart.label, node).unwrap_or(0));
         }
-        (broken, self.joining_cost(rules, node))
+        (broken, self.insertion_cost(rules, node))
     }
 
     /// Returns the additional cost of the service with one more replica of it on the node.
     #[inline]
-    pub(super) fn joining_cost(&self, rules: &ServiceRules, node: u32) -> i64 {
+    pub(super) fn insertion_cost(&self, rules: &ServiceRules, node: u32) -> i64 {
         let others = |even: &Step| self.within(even.tally, even.label, node).unwrap_or(rules.size);
         rules.evens.iter().map(|even| even.step * i64::from(others(even))).sum::<i64>()
-            + self.traffic_joining(rules, node)
+            + self.traffic_insertion_cost(rules, node)
     }
 
     /// Returns a service with which this one's affinity would be unsatisfied on the node, if any.
@@ -100,7 +100,7 @@ impl State<'_> {
     /// Returns a service whose affinity with this one is unsatisfied in the node's domain, if any.
     pub(crate) fn stranded_service(&self, service: usize, node: u32) -> Option<usize> {
         let within = |tally, label| self.within(tally, label, node);
-        let mut needed = self.model.rules[service].needed_by.iter();
+        let mut needed = self.model.rules[service].reverse_affinity.iter();
         let stranded = |pair: &&Pair| {
             within(pair.own, pair.label) == Some(0) && within(pair.theirs, pair.label).is_some_and(|count| count > 0)
         };
@@ -108,10 +108,10 @@ impl State<'_> {
     }
 
     /// Returns the number of domains that the service lacks to meet its rules.
-    pub(super) fn shortage(&self, service: usize) -> i64 {
+    pub(super) fn missing_domains(&self, service: usize) -> i64 {
         let rules = &self.model.rules[service];
         let min = rules.min_domains.iter();
-        min.map(|min| shortage(rules, min, self.placed[service], self.tallies.occupied(min.tally))).sum()
+        min.map(|min| missing_domains(rules, min, self.placed[service], self.tallies.occupied(min.tally))).sum()
     }
 
     /// Returns the number of replicas that the tally has in the node's domain; `None` if the node is in no domain.
@@ -123,7 +123,7 @@ impl State<'_> {
 }
 
 /// Returns the number of domains by which `occupied` falls short of the minimum for `placed` replicas.
-pub(super) fn shortage(rules: &ServiceRules, min: &Bound, placed: u32, occupied: u32) -> i64 {
+pub(super) fn missing_domains(rules: &ServiceRules, min: &Bound, placed: u32, occupied: u32) -> i64 {
     let whole = placed == rules.size && placed > 0;
     let required = if whole { min.bound } else { min.bound.min(placed) };
     i64::from(required.saturating_sub(occupied))

@@ -12,11 +12,11 @@ impl State<'_> {
         let kind = model.kind(replica);
         let service = model.service(replica);
         let need = model.need(kind);
-        let mut cost = self.joining_cost(&model.rules[service], to);
+        let mut cost = self.insertion_cost(&model.rules[service], to);
         cost +=
             self.node_cost_with(to, |r| need[r], self.fill_change(to, Some(kind), None)) - self.node_cost[to as usize];
         cost += model.move_cost(replica, to) - model.gain(kind, to);
-        Some(cost + model.service_move * self.move_counts.change(service, i64::from(model.is_away(replica, to))))
+        Some(cost + model.service_move * self.move_counts.change(service, i64::from(model.has_moved(replica, to))))
     }
 
     /// Returns the change in cost if a placed replica went to another node; `None` if that would violate a rule.
@@ -50,19 +50,19 @@ impl State<'_> {
         cost += self.node_cost_with(from, |r| -need[r], self.fill_change(from, None, Some(kind)))
             - self.node_cost[from as usize];
         if !STRICT {
-            cost += self.penalty_change(to, model.hold(replica, to), &model.nothing);
-            cost += self.penalty_change(from, &model.nothing, model.hold(replica, from));
+            cost += self.penalty_change(to, model.hold(replica, to), &model.zero_need);
+            cost += self.penalty_change(from, &model.zero_need, model.hold(replica, from));
         }
         cost += model.move_cost(replica, to) - model.move_cost(replica, from);
         if model.gains {
             cost -= model.gain(kind, to) - model.gain(kind, from);
         }
-        Some(cost + model.service_move * self.move_counts.change(service, self.away_change(replica, from, to)))
+        Some(cost + model.service_move * self.move_counts.change(service, self.moved_count_delta(replica, from, to)))
     }
 
     /// Returns the change in the number of moved replicas if this one goes from one node to another.
     #[inline]
-    pub(super) fn away_change(&self, replica: u32, from: u32, to: u32) -> i64 {
-        i64::from(self.model.is_away(replica, to)) - i64::from(self.model.is_away(replica, from))
+    pub(super) fn moved_count_delta(&self, replica: u32, from: u32, to: u32) -> i64 {
+        i64::from(self.model.has_moved(replica, to)) - i64::from(self.model.has_moved(replica, from))
     }
 }

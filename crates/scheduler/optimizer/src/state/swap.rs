@@ -24,13 +24,13 @@ impl State<'_> {
         if !model.allows(kind, two) || !model.allows(other_kind, one) {
             return None;
         }
-        if model.exclusive && !(self.has_keys(kind, other_kind, two) && self.has_keys(other_kind, kind, one)) {
+        if model.exclusive && !(self.exclusive_keys_free(kind, other_kind, two) && self.exclusive_keys_free(other_kind, kind, one)) {
             return None;
         }
         let service = model.service(first);
         let other = model.service(second);
-        let away = self.away_change(first, one, two);
-        let other_away = self.away_change(second, two, one);
+        let away = self.moved_count_delta(first, one, two);
+        let other_away = self.moved_count_delta(second, two, one);
         let mut cost = if service == other {
             // Replicas of one service count alike, so nothing changes for its rules. Only the number of moved replicas can change.
             model.service_move * self.move_counts.change(service, away + other_away)
@@ -63,7 +63,7 @@ impl State<'_> {
     }
 
     /// True if all exclusive resources that the kind `joins` needs are free on the node once a replica of the kind `leaves` has left.
-    pub(super) fn has_keys(&self, joins: usize, leaves: usize, node: u32) -> bool {
+    pub(super) fn exclusive_keys_free(&self, joins: usize, leaves: usize, node: u32) -> bool {
         let kinds = &self.model.problem.kinds;
         let held = &self.keys[node as usize];
         kinds[joins].exclusive.iter().all(|key| !held.contains(key) || kinds[leaves].exclusive.contains(key))

@@ -84,14 +84,14 @@ impl Tallies {
         if *count == 0 {
             self.occupied[tally] -= 1;
             if table.mask != 0 {
-                self.close(table, slot);
+                self.remove_slot(table, slot);
             }
         }
     }
 
     /// Returns the slot of the domain in the hash table, or the free slot where it would be.
     fn slot(&self, table: Table, domain: u32) -> usize {
-        let mut at = home(table, domain);
+        let mut at = ideal_slot(table, domain);
         loop {
             let slot = table.base + at;
             let held = self.sparse[slot].0;
@@ -103,7 +103,7 @@ impl Tallies {
     }
 
     /// Removes an entry by backward-shift deletion, which keeps probe sequences intact.
-    fn close(&mut self, table: Table, slot: usize) {
+    fn remove_slot(&mut self, table: Table, slot: usize) {
         let mut hole = slot - table.base;
         let mut at = hole;
         loop {
@@ -112,7 +112,7 @@ impl Tallies {
             if entry.0 == NO_DOMAIN {
                 break;
             }
-            let distance = at.wrapping_sub(home(table, entry.0)) & table.mask;
+            let distance = at.wrapping_sub(ideal_slot(table, entry.0)) & table.mask;
             if distance >= at.wrapping_sub(hole) & table.mask {
                 self.sparse[table.base + hole] = entry;
                 hole = at;
@@ -122,7 +122,7 @@ impl Tallies {
     }
 }
 
-fn home(table: Table, domain: u32) -> usize {
+fn ideal_slot(table: Table, domain: u32) -> usize {
     (domain.wrapping_mul(0x9e37_79b1) >> 8) as usize & table.mask
 }
 

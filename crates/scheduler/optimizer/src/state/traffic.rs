@@ -4,7 +4,7 @@ use crate::model::ServiceRules;
 impl State<'_> {
     /// Returns the change in the cost of traffic with one more replica of the service on the node.
     #[inline]
-    pub(super) fn traffic_joining(&self, rules: &ServiceRules, node: u32) -> i64 {
+    pub(super) fn traffic_insertion_cost(&self, rules: &ServiceRules, node: u32) -> i64 {
         let mut cost = 0;
         for flow in &rules.flows {
             let count = |tally| i64::from(self.within(tally, flow.pair.label, node).unwrap_or(0));

@@ -2,7 +2,7 @@ use std::cmp::Reverse;
 
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
-use super::improve::breaks_no_rule;
+use super::improve::satisfies_hard_rules;
 use super::service::Binding;
 use super::state::State;
 
@@ -18,93 +18,93 @@ pub(super) fn place_all(state: &mut State, missing: &[ReplicaKey], may_move: &[R
     if missing.len() + may_move.len() > MAX_REPLICAS {
         return false;
     }
-    let mark = state.mark();
-    let mut trials: Vec<Trial> = Vec::new();
+    let savepoint = state.savepoint();
+    let mut items: Vec<SearchItem> = Vec::new();
     for key in missing.iter().chain(may_move) {
         let previous = state.unbind(*key);
         let node = previous.as_ref().map(|binding| binding.node);
         let held_on = node.filter(|node| state.hold_transient_if_current(*key, *node));
-        trials.push(Trial { key: *key, previous, held_on, choice: 0, size: 0 });
+        items.push(SearchItem { key: *key, previous, held_on, feasible_nodes: 0, size: 0 });
     }
-    for trial in &mut trials {
-        let Some(group) = state.world.group_of(trial.key) else { continue };
-        let pinned = group.demand.pins.contains_key(&trial.key.index);
-        trial.choice = if pinned { 1 } else { group.candidates(state, false).len() };
-        trial.size = state.world.typical_share(&group.need);
+    for item in &mut items {
+        let Some(group) = state.world.group_of(item.key) else { continue };
+        let pinned = group.demand.pins.contains_key(&item.key.index);
+        item.feasible_nodes = if pinned { 1 } else { group.candidates(state, false).len() };
+        item.size = state.world.typical_share(&group.need);
     }
     // Replicas with the fewest possible nodes come first. Identical replicas follow one another.
-    let name = |trial: &Trial| state.world.service(trial.key.service).name.clone();
-    trials.sort_by_key(|trial| (trial.choice, Reverse(trial.size), name(trial), trial.key.index));
+    let name = |item: &SearchItem| state.world.service(item.key.service).name.clone();
+    items.sort_by_key(|item| (item.feasible_nodes, Reverse(item.size), name(item), item.key.index));
     let mut steps = STEP_BUDGET;
     // A replica that was placed later may violate a rule of an earlier one, so check all of them.
     let placed =
-        place_from(state, &trials, 0, None, &mut steps) && trials.iter().all(|trial| breaks_no_rule(state, trial.key));
+        place_from(state, &items, 0, None, &mut steps) && items.iter().all(|item| satisfies_hard_rules(state, item.key));
     if !placed {
-        state.undo_to(mark);
+        state.undo_to(savepoint);
     }
     placed
 }
 
 /// A replica to place on any node.
-struct Trial {
+struct SearchItem {
     key: ReplicaKey,
     /// The replica's previous binding, if any.
     previous: Option<Binding>,
     /// The replica's source node, which holds its transient resources unless it is placed there again.
     held_on: Option<NodeId>,
     /// The number of feasible nodes.
-    choice: usize,
+    feasible_nodes: usize,
     /// The share of the whole fleet that the replica needs.
     size: i64,
 }
 
-/// Places `trials[at..]` in at most `steps` steps. `before` is the node of the replica before.
-fn place_from(state: &mut State, trials: &[Trial], at: usize, before: Option<NodeId>, steps: &mut usize) -> bool {
-    let Some(trial) = trials.get(at) else { return true };
-    let Some(group) = state.world.group_of(trial.key).cloned() else { return false };
-    let mut nodes = candidates(state, &group, trial);
-    if let Some(pin) = group.pinned_node(state, trial.key.index) {
+/// Places `items[at..]` in at most `steps` steps. `before` is the node of the replica before.
+fn place_from(state: &mut State, items: &[SearchItem], at: usize, before: Option<NodeId>, steps: &mut usize) -> bool {
+    let Some(item) = items.get(at) else { return true };
+    let Some(group) = state.world.group_of(item.key).cloned() else { return false };
+    let mut nodes = candidates(state, &group, item);
+    if let Some(pin) = group.pinned_node(state, item.key.index) {
         nodes.retain(|node| *node == pin);
     }
     // Identical new replicas are interchangeable, so only one order of them is tried.
-    let alike = |other: &Trial| {
+    let alike = |other: &SearchItem| {
         let same = state.world.group_of(other.key).is_some_and(|of| std::sync::Arc::ptr_eq(of, &group));
         let free = |key: ReplicaKey| !group.demand.pins.contains_key(&key.index);
-        same && other.previous.is_none() && trial.previous.is_none() && free(trial.key) && free(other.key)
+        same && other.previous.is_none() && item.previous.is_none() && free(item.key) && free(other.key)
     };
-    if at > 0 && alike(&trials[at - 1]) {
+    if at > 0 && alike(&items[at - 1]) {
         nodes.retain(|node| before.is_none_or(|before| state.world.rank(*node) >= state.world.rank(before)));
     }
     // Try the replica's previous node first.
-    let is_back = |node: NodeId| trial.previous.as_ref().filter(|previous| previous.node == node);
+    let is_back = |node: NodeId| item.previous.as_ref().filter(|previous| previous.node == node);
     nodes.sort_by_key(|node| is_back(*node).is_none());
     for node in nodes {
         if *steps == 0 {
             return false;
         }
         *steps -= 1;
-        let mark = state.mark();
-        if trial.held_on == Some(node) {
-            state.release_transient(trial.key, node);
+        let savepoint = state.savepoint();
+        if item.held_on == Some(node) {
+            state.release_transient(item.key, node);
         }
         // On its previous node the replica keeps its ports. With other ports it would have to restart.
-        state.put(trial.key, node, is_back(node).map_or(&[], |previous| &previous.ports));
-        if place_from(state, trials, at + 1, Some(node), steps) {
+        state.put(item.key, node, is_back(node).map_or(&[], |previous| &previous.ports));
+        if place_from(state, items, at + 1, Some(node), steps) {
             return true;
         }
-        state.undo_to(mark);
+        state.undo_to(savepoint);
     }
     false
 }
 
 /// Returns the nodes that admit the replica, without counting what it still needs on the node that it leaves.
-fn candidates(state: &mut State, group: &Group, trial: &Trial) -> Vec<NodeId> {
-    let mark = state.mark();
-    if let Some(node) = trial.held_on {
-        state.release_transient(trial.key, node);
+fn candidates(state: &mut State, group: &Group, item: &SearchItem) -> Vec<NodeId> {
+    let savepoint = state.savepoint();
+    if let Some(node) = item.held_on {
+        state.release_transient(item.key, node);
     }
     let nodes = group.candidates(state, true);
-    state.undo_to(mark);
+    state.undo_to(savepoint);
     nodes
 }
 

@@ -55,7 +55,7 @@ impl Branch {
             Self::Domains { heads, waiting, parts } => loop {
                 let mut head = heads.peek_mut()?;
                 let (stored, node, part) = *head;
-                if !rules.is_open(state, level, node) {
+                if !rules.is_schedulable(state, level, node) {
                     *waiting = true;
                     PeekMut::pop(head);
                     continue;
@@ -80,7 +80,7 @@ impl Branch {
                     *top = ranked;
                     continue;
                 }
-                match rules.judge(state, ranked.1) {
+                match rules.evaluate_rules(state, ranked.1) {
                     Verdict::Admitted => return Some(ranked),
                     Verdict::Parked => {
                         parked.push(ranked.1);
@@ -95,17 +95,17 @@ impl Branch {
     }
 
     /// Corrects the keys on the path to the best node, which was just given a replica.
-    pub(super) fn used_best(&mut self, state: &State, rules: &RulesByLevel, level: usize) {
+    pub(super) fn update_best(&mut self, state: &State, rules: &RulesByLevel, level: usize) {
         match self {
             Self::Domains { heads, parts, .. } => {
                 if let Some((_, _, part)) = heads.pop() {
-                    parts[part].used_best(state, rules, level + 1);
+                    parts[part].update_best(state, rules, level + 1);
                     heads.extend(parts[part].head(state, rules, level, part));
                 }
             }
             Self::Nodes { heap, parked } => {
                 if let Some((_, node)) = heap.pop() {
-                    match rules.judge(state, node) {
+                    match rules.evaluate_rules(state, node) {
                         Verdict::Admitted => heap.push(rules.rank(state, node)),
                         Verdict::Parked => parked.push(node),
                         Verdict::Rejected => {}

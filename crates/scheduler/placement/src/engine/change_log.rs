@@ -20,7 +20,7 @@ impl ChangeLog {
     }
 
     /// Records that `node` has changed.
-    pub(super) fn note(&mut self, node: NodeId) {
+    pub(super) fn record_change(&mut self, node: NodeId) {
         self.now += 1;
         if self.last.len() <= node.at() {
             self.last.resize(node.at() + 1, 0);
@@ -48,14 +48,14 @@ mod tests {
     #[test]
     fn a_node_is_listed_once_and_nothing_is_forgotten() {
         let mut log = ChangeLog::default();
-        log.note(NodeId::new(7));
+        log.record_change(NodeId::new(7));
         let then = log.now();
         assert_eq!(log.since(then).count(), 0);
         for at in [3, 1, 3] {
-            log.note(NodeId::new(at));
+            log.record_change(NodeId::new(at));
         }
         for _ in 0..5_000 {
-            log.note(NodeId::new(2));
+            log.record_change(NodeId::new(2));
         }
         let changed = |then| log.since(then).map(NodeId::at).collect::<Vec<_>>();
         assert_eq!(changed(then), [1, 3, 2]);

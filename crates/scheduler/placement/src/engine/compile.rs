@@ -7,15 +7,15 @@ use crate::rules::{self, ServiceRules};
 
 /// Compiles a service's rules, and recompiles those of every service that it references or used to reference.
 pub(crate) fn compile(state: &mut State, service: ServiceId) {
-    let before = std::mem::take(&mut state.world.services[service.at()].mentioned);
+    let before = std::mem::take(&mut state.world.services[service.at()].referenced);
     groups(state, service);
-    let after = &state.world.service(service).mentioned;
+    let after = &state.world.service(service).referenced;
     let others: Vec<ServiceId> = before.iter().chain(after).copied().filter(|other| *other != service).collect();
     for other in others {
-        let mentioned_by = &mut state.world.services[other.at()].mentioned_by;
-        mentioned_by.retain(|id| *id != service);
-        if state.world.service(service).mentioned.contains(&other) {
-            state.world.services[other.at()].mentioned_by.push(service);
+        let referenced_by = &mut state.world.services[other.at()].referenced_by;
+        referenced_by.retain(|id| *id != service);
+        if state.world.service(service).referenced.contains(&other) {
+            state.world.services[other.at()].referenced_by.push(service);
         }
         // `anti_affinity` and `talks_to` apply to both services, so the other service's rules change too.
         groups(state, other);
@@ -37,5 +37,5 @@ fn groups(state: &mut State, service: ServiceId) {
     let made = made.collect();
     let own = &mut state.world.services[service.at()];
     own.groups = made;
-    own.mentioned = rules.mentioned().to_vec();
+    own.referenced = rules.referenced().to_vec();
 }

@@ -19,7 +19,7 @@ pub(crate) fn explain(state: &mut State, key: ReplicaKey) -> Option<Explanation>
     for rule in &group.hard {
         rule.prepare(state);
     }
-    let mark = state.mark();
+    let savepoint = state.savepoint();
     let binding = state.unbind(key);
     let here = binding.as_ref().map(|binding| binding.node);
     let pin = group.demand.pins.get(&key.index).map(|node| Pin::new(node, &state.world));
@@ -43,7 +43,7 @@ pub(crate) fn explain(state: &mut State, key: ReplicaKey) -> Option<Explanation>
         alternatives: ranked.into_iter().map(alternative).collect(),
         excluded: exclusions(state, &group, pin.as_ref(), here),
     };
-    state.undo_to(mark);
+    state.undo_to(savepoint);
     Some(explanation)
 }
 
@@ -53,13 +53,13 @@ pub(crate) fn equally_good(state: &mut State, key: ReplicaKey) -> Option<Vec<Nam
     for rule in &group.hard {
         rule.prepare(state);
     }
-    let mark = state.mark();
+    let savepoint = state.savepoint();
     let here = state.unbind(key)?.node;
     let pin = group.demand.pins.get(&key.index).map(|node| Pin::new(node, &state.world));
     let least = group.soft.iter().map(|rule| rule.points(state, here)).fold(-POINT, i64::saturating_add);
     let good = others(state, &group, pin.as_ref(), Some(here)).into_iter().filter(|(points, _)| *points > least);
     let names = good.map(|(_, node)| state.world.name(node).clone()).collect();
-    state.undo_to(mark);
+    state.undo_to(savepoint);
     Some(names)
 }
 

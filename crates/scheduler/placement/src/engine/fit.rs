@@ -25,7 +25,7 @@ pub(super) fn fit(state: &mut State, evictions: &mut Evictions) -> bool {
         return false;
     }
     let missing = blocked_by_others(state, evictions);
-    !missing.is_empty() && (search_repacking(state, evictions) || try_all(state, &missing, evictions))
+    !missing.is_empty() && (search_repacking(state, evictions) || search_exhaustively(state, &missing, evictions))
 }
 
 fn search_repacking(state: &mut State, evictions: &mut Evictions) -> bool {
@@ -44,7 +44,7 @@ fn search_repacking(state: &mut State, evictions: &mut Evictions) -> bool {
 }
 
 /// Tries to move only the replicas that were placed in this decision; if that fails, moves running ones too.
-fn try_all(state: &mut State, missing: &[ReplicaKey], evictions: &mut Evictions) -> bool {
+fn search_exhaustively(state: &mut State, missing: &[ReplicaKey], evictions: &mut Evictions) -> bool {
     let mut new = Vec::new();
     let mut running = Vec::new();
     for service in (0..state.world.services.len()).map(ServiceId::new) {

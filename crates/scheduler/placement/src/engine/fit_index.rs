@@ -28,7 +28,7 @@ pub(crate) struct FitIndex {
     /// Each node's entry in `order`.
     entries: Vec<Option<(i64, u32)>>,
     /// The sequence number of the last change applied to this index.
-    known: u64,
+    synced_sequence: u64,
     last_used: u64,
 }
 
@@ -36,7 +36,7 @@ impl FitIndexes {
     /// Records that `node` has changed.
     pub(crate) fn changed(&mut self, node: NodeId) {
         if !self.orders.is_empty() {
-            self.log.note(node);
+            self.log.record_change(node);
         }
     }
 
@@ -62,14 +62,14 @@ impl FitIndexes {
         }
         let order = self.orders.entry(size.clone()).or_default();
         // If many entries have changed, sorting all of them is faster than moving each one.
-        if order.entries.is_empty() || self.log.since(order.known).count() > state.world.order().len() / 4 {
+        if order.entries.is_empty() || self.log.since(order.synced_sequence).count() > state.world.order().len() / 4 {
             order.rebuild(state, size);
         } else {
-            for node in self.log.since(order.known) {
+            for node in self.log.since(order.synced_sequence) {
                 order.update(state, size, node);
             }
         }
-        order.known = self.log.now();
+        order.synced_sequence = self.log.now();
         order.last_used = self.last_used;
         order
     }
@@ -88,7 +88,7 @@ impl FitIndex {
     }
 
     fn update(&mut self, state: &State, size: &Fill, node: NodeId) {
-        let after = if state.world.is_open(node) { entry(state, size, node) } else { None };
+        let after = if state.world.is_schedulable(node) { entry(state, size, node) } else { None };
         let before = std::mem::replace(&mut self.entries[node.at()], after);
         if before != after {
             if let Some(before) = before {

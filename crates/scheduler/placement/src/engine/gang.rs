@@ -52,17 +52,17 @@ fn try_domains<T>(
     complete: impl Fn(&mut State, Vec<ReplicaIndex>) -> Option<T>,
 ) -> Option<T> {
     let (first, rest) = indexes.split_first()?;
-    let mark = state.mark();
+    let savepoint = state.savepoint();
     if let Some(done) = complete(state, indexes.to_vec()) {
         return Some(done);
     }
-    state.undo_to(mark);
+    state.undo_to(savepoint);
     for node in domains_by_capacity(state, group, min) {
         state.put(ReplicaKey { service: group.service, index: *first }, node, &[]);
         if let Some(done) = complete(state, rest.to_vec()) {
             return Some(done);
         }
-        state.undo_to(mark);
+        state.undo_to(savepoint);
     }
     None
 }
@@ -116,7 +116,7 @@ pub(super) fn explain(state: &State, group: &Group, admitting: Vec<NodeId>, reas
     let nodes = admitting.len() as u64;
     let examples = admitting.iter().take(MAX_EXAMPLES).map(|node| state.world.name(*node).clone()).collect();
     let within: String = shared_labels(state, group).map(|label| format!(" in one {label}")).collect();
-    let fix = match (group.quota_left(state), domain_capacities(state, group, admitting).first()) {
+    let fix = match (group.remaining_replica_quota(state), domain_capacities(state, group, admitting).first()) {
         (left, _) if left < missing => format!("raise the namespace's quota, which allows {left} of them"),
         (_, Some((capacity, _))) if *capacity < missing => {
             format!("add capacity for {missing}{within}, where only {capacity} can fit, or drop gang")

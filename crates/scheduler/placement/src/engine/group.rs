@@ -64,7 +64,7 @@ impl Group {
 
     /// True if `node` is schedulable and passes all hard rules that do not depend on other replicas.
     pub(crate) fn passes_static_rules(&self, state: &State, node: NodeId) -> bool {
-        state.world.is_open(node) && self.hard.iter().all(|rule| !rule.is_static() || rule.admits(state, node))
+        state.world.is_schedulable(node) && self.hard.iter().all(|rule| !rule.is_static() || rule.admits(state, node))
     }
 
     /// True if only other replicas block this one: the quota allows it, and it would fit on an empty node. False for a gang, because
@@ -73,7 +73,7 @@ impl Group {
         let within = |node: &NodeId| self.need.iter().zip(state.world.limits(*node)).all(|(need, limit)| need <= limit);
         let may_be = |node: &NodeId| self.pinned_node(state, index).is_none_or(|pin| pin == *node) && within(node);
         !self.demand.rules.gang
-            && self.quota_left(state) > 0
+            && self.remaining_replica_quota(state) > 0
             && state.world.open().iter().any(|node| may_be(node) && self.passes_static_rules(state, *node))
     }
 
@@ -84,7 +84,7 @@ impl Group {
     }
 
     /// Returns the number of further replicas that the quota allows.
-    pub(crate) fn quota_left(&self, state: &State) -> u64 {
+    pub(crate) fn remaining_replica_quota(&self, state: &State) -> u64 {
         let Some(quota) = self.quota else { return u64::MAX };
         let limits = &state.world.quotas[quota.at()];
         let used = state.used(quota);
@@ -120,13 +120,13 @@ impl Group {
     }
 
     /// Returns the first rule that a replica would break by staying on `node`. The replica must not be counted there now.
-    pub(crate) fn broken_by_staying(&self, state: &State, node: NodeId) -> Option<&dyn HardRule> {
+    pub(crate) fn violated_rule(&self, state: &State, node: NodeId) -> Option<&dyn HardRule> {
         let broken = self.hard.iter().find(|rule| rule.applies_to() == AppliesTo::All && !rule.admits(state, node));
         broken.map(|rule| &**rule as &dyn HardRule)
     }
 
     /// True if a replica that stays on `node` violates a rule together with replicas on other nodes.
-    pub(crate) fn breaks_across_nodes(&self, state: &State, node: NodeId) -> bool {
+    pub(crate) fn violates_cross_node_rule(&self, state: &State, node: NodeId) -> bool {
         let spanning = self.hard.iter().filter(|rule| rule.spans_nodes() && rule.applies_to() == AppliesTo::All);
         spanning.into_iter().any(|rule| !rule.admits(state, node))
     }

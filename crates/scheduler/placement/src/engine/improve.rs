@@ -155,9 +155,9 @@ pub(super) fn improve(
 
 /// True if [`apply`] accepts the layout. The state is the same afterwards.
 fn can_apply(state: &mut State, lowered: &Lowered, layout: &[Option<u32>]) -> bool {
-    let mark = state.mark();
+    let savepoint = state.savepoint();
     let is_accepted = apply(state, lowered, layout, &mut Evictions::new(), &EvictionReason::Rebalanced);
-    state.undo_to(mark);
+    state.undo_to(savepoint);
     is_accepted
 }
 
@@ -210,7 +210,7 @@ pub(super) fn apply(
     evictions: &mut Evictions,
     reason: &EvictionReason,
 ) -> bool {
-    let mark = state.mark();
+    let savepoint = state.savepoint();
     let node = |at: u32| lowered.nodes[at as usize];
     let moved = lowered.replicas.iter().zip(lowered.layout.iter().zip(layout));
     let moved: Vec<(ReplicaKey, Option<NodeId>)> =
@@ -223,8 +223,8 @@ pub(super) fn apply(
         }
     }
     let placed = moved.iter().all(|(key, to)| to.is_none_or(|to| put_if_ports_are_free(state, *key, to)));
-    if !placed || !moved.iter().all(|(key, _)| breaks_no_rule(state, *key)) || !preserves_affinity(state, &moved) {
-        state.undo_to(mark);
+    if !placed || !moved.iter().all(|(key, _)| satisfies_hard_rules(state, *key)) || !preserves_affinity(state, &moved) {
+        state.undo_to(savepoint);
         return false;
     }
     for key in bindings.keys() {
@@ -236,7 +236,7 @@ pub(super) fn apply(
 /// True if all affinities with the moved services still hold.
 fn preserves_affinity(state: &State, moved: &[(ReplicaKey, Option<NodeId>)]) -> bool {
     let services: BTreeSet<ServiceId> = moved.iter().map(|(key, _)| key.service).collect();
-    let dependents = services.iter().flat_map(|service| &state.world.service(*service).mentioned_by);
+    let dependents = services.iter().flat_map(|service| &state.world.service(*service).referenced_by);
     dependents.collect::<BTreeSet<_>>().into_iter().all(|dependent| {
         let service = state.world.service(*dependent);
         service.replicas.iter().all(|replica| {
@@ -250,7 +250,7 @@ fn put_if_ports_are_free(state: &mut State, key: ReplicaKey, node: NodeId) -> bo
     let Some(group) = state.world.group_of(key).cloned() else { return false };
     let ports = state.ports(node);
     let free = group.fixed.iter().all(|port| ports.owner(*port).is_none());
-    if !free || ports.free_besides(&group.fixed) < group.dynamic {
+    if !free || ports.free_excluding(&group.fixed) < group.dynamic {
         return false;
     }
     state.put(key, node, &[]);
@@ -258,11 +258,11 @@ fn put_if_ports_are_free(state: &mut State, key: ReplicaKey, node: NodeId) -> bo
 }
 
 /// True if a replica violates no rule where it is.
-pub(super) fn breaks_no_rule(state: &mut State, key: ReplicaKey) -> bool {
+pub(super) fn satisfies_hard_rules(state: &mut State, key: ReplicaKey) -> bool {
     let Some(group) = state.world.group_of(key).cloned() else { return false };
-    let mark = state.mark();
+    let savepoint = state.savepoint();
     let Some(binding) = state.unbind(key) else { return true };
     let content = group.admitted(state, binding.node);
-    state.undo_to(mark);
+    state.undo_to(savepoint);
     content
 }

@@ -73,7 +73,7 @@ impl Scaled {
         narrow((i128::from(amount) * self.times) >> self.shift)
     }
 
-    fn have(&self, amount: i64) -> i64 {
+    fn scale_capacity(&self, amount: i64) -> i64 {
         narrow(((i128::from(amount) * self.times) >> self.shift) + 1)
     }
 }
@@ -204,8 +204,8 @@ impl<'a> Lowering<'a> {
             soft_capacity.push(range.into());
         }
         for scaled in &self.scaled {
-            capacity.push(scaled.have(whole[scaled.of]));
-            soft_capacity.push(scaled.have((whole[scaled.of] - reserve[scaled.of]).max(0)));
+            capacity.push(scaled.scale_capacity(whole[scaled.of]));
+            soft_capacity.push(scaled.scale_capacity((whole[scaled.of] - reserve[scaled.of]).max(0)));
         }
         search::Node { capacity: capacity.into(), soft_capacity: soft_capacity.into(), size: world.size(node) }
     }

@@ -6,8 +6,8 @@ use icefield_spec::ReplicaIndex;
 use super::eviction_reason::{EvictionReason, Evictions};
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey, ServiceId};
-use super::placement_order::{Choices, PlacementOrder};
-use super::queue::{Queue, best_of};
+use super::placement_order::{FeasibleNodeCounts, PlacementOrder};
+use super::queue::{Queue, best_node};
 use super::settle::evict_affinity_violations;
 use super::state::State;
 use super::{gang, preempt};
@@ -27,7 +27,7 @@ pub(crate) fn place(state: &mut State, evictions: &mut Evictions) {
         let pending = missing.filter(|key| state.binding(*key).is_none()).collect();
         place_all(state, pending, evictions);
         for key in evictions.keys() {
-            dependents.extend(&state.world.service(key.service).mentioned_by);
+            dependents.extend(&state.world.service(key.service).referenced_by);
         }
         if !evict_affinity_violations(state, &dependents, evictions) {
             break;
@@ -38,7 +38,7 @@ pub(crate) fn place(state: &mut State, evictions: &mut Evictions) {
 fn place_all(state: &mut State, pending: BTreeSet<ReplicaKey>, evictions: &mut Evictions) {
     let mut groups: BTreeMap<(ServiceId, u32), Vec<ReplicaIndex>> = BTreeMap::new();
     let mut order: BTreeSet<(PlacementOrder, ServiceId, u32)> = BTreeSet::new();
-    let mut choices = Choices::default();
+    let mut choices = FeasibleNodeCounts::default();
     let mut add =
         |state: &State, order: &mut BTreeSet<_>, groups: &mut BTreeMap<_, Vec<ReplicaIndex>>, key: ReplicaKey| {
             let service = state.world.service(key.service);
@@ -67,7 +67,7 @@ fn place_all(state: &mut State, pending: BTreeSet<ReplicaKey>, evictions: &mut E
             continue;
         }
         retries.push((Arc::clone(&group), left.clone()));
-        if group.demand.optional || !state.has_lower_than(group.demand.priority) {
+        if group.demand.optional || !state.has_lower_priority(group.demand.priority) {
             continue;
         }
         let victims = match group.demand.rules.gang {
@@ -130,7 +130,7 @@ pub(super) fn place_each(state: &mut State, group: &Arc<Group>, indexes: Vec<Rep
     }
     let mut free = free.into_iter();
     if free.len() <= QUEUE_THRESHOLD {
-        while let Some(node) = (free.len() > 0).then(|| best_of(state, group)).flatten() {
+        while let Some(node) = (free.len() > 0).then(|| best_node(state, group)).flatten() {
             state.put(key(free.next().unwrap_or_default()), node, &[]);
         }
     } else {
@@ -138,7 +138,7 @@ pub(super) fn place_each(state: &mut State, group: &Arc<Group>, indexes: Vec<Rep
         // The group's replicas are identical: if one fits nowhere, none does.
         while let Some(node) = (free.len() > 0).then(|| queue.best(state)).flatten() {
             state.put(key(free.next().unwrap_or_default()), node, &[]);
-            queue.used_best(state);
+            queue.update_best(state);
         }
     }
     left.extend(free);

@@ -17,7 +17,7 @@ pub(super) struct PlacementOrder {
     depth: usize,
     had_reservation: Reverse<bool>,
     /// The number of nodes that the required labels allow, in steps of powers of two: fewer first.
-    choice: u32,
+    feasible_nodes: u32,
     /// False if the group has fixed ports. It then comes first, before a dynamic port takes one of them.
     free_of_fixed_ports: bool,
     /// The share of the whole fleet that one replica needs, in billionths: larger first.
@@ -26,16 +26,16 @@ pub(super) struct PlacementOrder {
 }
 
 impl PlacementOrder {
-    pub(super) fn new(state: &State, group: &Group, choices: &mut Choices) -> Self {
+    pub(super) fn new(state: &State, group: &Group, choices: &mut FeasibleNodeCounts) -> Self {
         let world = &state.world;
-        let choice = choices.of(state, group);
+        let feasible_nodes = choices.of(state, group);
         let priority = dependents_priority(state, group.service);
         let depth = depth(state, group.service, &mut BTreeMap::new());
         Self {
             priority: Reverse(priority.max(group.demand.priority)),
             depth,
             had_reservation: Reverse(group.demand.had_reservation),
-            choice: choice.checked_ilog2().map_or(0, |log| log + 1),
+            feasible_nodes: feasible_nodes.checked_ilog2().map_or(0, |log| log + 1),
             free_of_fixed_ports: group.fixed.is_empty(),
             size: Reverse(world.typical_share(&group.need)),
             name: world.service(group.service).name.clone(),
@@ -45,9 +45,9 @@ impl PlacementOrder {
 
 /// The number of nodes that the required labels allow, computed once for all groups with the same requirements.
 #[derive(Default)]
-pub(super) struct Choices(Vec<(Arc<Demand>, usize)>);
+pub(super) struct FeasibleNodeCounts(Vec<(Arc<Demand>, usize)>);
 
-impl Choices {
+impl FeasibleNodeCounts {
     fn of(&mut self, state: &State, group: &Group) -> usize {
         let open = state.world.open();
         if group.demand.rules.require.is_empty() {
@@ -65,12 +65,12 @@ impl Choices {
         }
         let Self(known) = self;
         let same = known.iter().find(|(demand, _)| demand.rules.require == group.demand.rules.require);
-        if let Some((_, choice)) = same {
-            return *choice;
+        if let Some((_, feasible_nodes)) = same {
+            return *feasible_nodes;
         }
-        let choice = left();
-        known.push((Arc::clone(&group.demand), choice));
-        choice
+        let feasible_nodes = left();
+        known.push((Arc::clone(&group.demand), feasible_nodes));
+        feasible_nodes
     }
 }
 
@@ -80,7 +80,7 @@ fn dependents_priority(state: &State, service: ServiceId) -> i32 {
     let mut open = vec![service];
     let mut priority = i32::MIN;
     while let Some(next) = open.pop() {
-        for dependent in &state.world.service(next).mentioned_by {
+        for dependent in &state.world.service(next).referenced_by {
             if affinity_targets(state, *dependent, next) && seen.insert(*dependent) {
                 let own = state.world.service(*dependent).demands.iter().map(|demand| demand.priority).max();
                 priority = priority.max(own.unwrap_or(i32::MIN));
@@ -98,7 +98,7 @@ fn depth(state: &State, service: ServiceId, known: &mut BTreeMap<ServiceId, usiz
     }
     known.insert(service, 0);
     let mut deepest = 0;
-    for other in &state.world.service(service).mentioned {
+    for other in &state.world.service(service).referenced {
         if *other != service && affinity_targets(state, service, *other) {
             deepest = deepest.max(depth(state, *other, known) + 1);
         }

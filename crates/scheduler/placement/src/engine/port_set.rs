@@ -46,7 +46,7 @@ impl PortSet {
     }
 
     /// Returns the number of dynamic ports that are left once the ports `besides` are taken too.
-    pub(crate) fn free_besides(&self, besides: &[PortClaim]) -> u32 {
+    pub(crate) fn free_excluding(&self, besides: &[PortClaim]) -> u32 {
         let is_new = |(at, claim): &(usize, &PortClaim)| {
             self.is_dynamic(claim.number)
                 && self.of_number(claim.number).is_empty()
@@ -142,7 +142,7 @@ mod tests {
                     }
                 }
                 prop_assert_eq!(ports.owner(PortClaim::both(port)).is_some(), model.contains(&port));
-                prop_assert_eq!(ports.free_besides(&[]) as usize, (100..=107).filter(|port| is_free(&model, port)).count());
+                prop_assert_eq!(ports.free_excluding(&[]) as usize, (100..=107).filter(|port| is_free(&model, port)).count());
             }
         }
     }
@@ -154,11 +154,11 @@ mod tests {
         let mut ports = PortSet::new(PortRange::new(100, 102).unwrap(), &BTreeSet::new());
         ports.take(tcp, OWNER);
         assert_eq!(
-            (ports.owner(udp), ports.owner(PortClaim::both(100)), ports.free_besides(&[udp])),
+            (ports.owner(udp), ports.owner(PortClaim::both(100)), ports.free_excluding(&[udp])),
             (None, Some(OWNER), 2)
         );
         ports.take(udp, OWNER);
-        assert_eq!((ports.take_lowest(OWNER), ports.free_besides(&[])), (Some(101), 1));
+        assert_eq!((ports.take_lowest(OWNER), ports.free_excluding(&[])), (Some(101), 1));
         ports.release(tcp);
         assert_eq!((ports.owner(tcp), ports.take_lowest(OWNER)), (None, Some(102)), "UDP still has 100");
         ports.release(udp);

@@ -76,7 +76,7 @@ pub(super) fn place_with_preemption(state: &mut State, group: &Group, indexes: V
 /// Returns the cost of evicting enough replicas for one more on `node`, or `None` if evicting all lower priorities does not
 /// help.
 fn eviction_cost(state: &mut State, group: &Group, node: NodeId) -> Option<EvictionCost> {
-    let mark = state.mark();
+    let savepoint = state.savepoint();
     let victims = evict_lower(state, group, node);
     let cost = victims.map(|victims| {
         let of = |key: &ReplicaKey| state.world.group_of(*key);
@@ -86,16 +86,16 @@ fn eviction_cost(state: &mut State, group: &Group, node: NodeId) -> Option<Evict
             share: victims.iter().filter_map(|key| Some(of(key)?.share_of(&state.world, node))).sum(),
         }
     });
-    state.undo_to(mark);
+    state.undo_to(savepoint);
     cost
 }
 
 /// Places a replica of `group` on `node` and returns the replicas that were evicted for it. Returns `None` if the node cannot
 /// admit it.
 fn evict_and_place(state: &mut State, group: &Group, index: ReplicaIndex, node: NodeId) -> Option<Vec<ReplicaKey>> {
-    let mark = state.mark();
+    let savepoint = state.savepoint();
     let Some(victims) = evict_lower(state, group, node) else {
-        state.undo_to(mark);
+        state.undo_to(savepoint);
         return None;
     };
     state.put(ReplicaKey { service: group.service, index }, node, &[]);

@@ -49,15 +49,15 @@ impl Queue {
     }
 
     /// Updates the queue after a replica was placed on the best node.
-    pub(super) fn used_best(&mut self, state: &State) {
-        self.root.used_best(state, &self.rules, 0);
+    pub(super) fn update_best(&mut self, state: &State) {
+        self.root.update_best(state, &self.rules, 0);
     }
 }
 
 /// Returns the best node for one more replica of `group`.
-pub(super) fn best_of(state: &mut State, group: &Group) -> Option<NodeId> {
+pub(super) fn best_node(state: &mut State, group: &Group) -> Option<NodeId> {
     let (Some(size), Some(others)) = (Fill::new(group), OtherScores::new(state, group)) else {
-        return best_of_all(state, group);
+        return best_node_by_scan(state, group);
     };
     state.with_fit_index(&size, |state, fit_index| {
         let mut best: Option<(i64, Reverse<u32>)> = None;
@@ -89,7 +89,7 @@ impl<'a> OtherScores<'a> {
     /// Returns `None` if a rule has no upper bound for its points.
     fn new(state: &State, group: &'a Group) -> Option<Self> {
         let mut others = Self { by_domain: Vec::new(), rest: Vec::new(), upper_bound: 0 };
-        for rule in group.soft.iter().filter(|rule| !rule.is_by_size()) {
+        for rule in group.soft.iter().filter(|rule| !rule.depends_only_on_size()) {
             match rule.by_domain(state) {
                 Some(given) => others.add(given),
                 None => {
@@ -128,8 +128,8 @@ impl<'a> OtherScores<'a> {
     }
 }
 
-/// Like [`best_of`], but scans all nodes.
-fn best_of_all(state: &State, group: &Group) -> Option<NodeId> {
+/// Like [`best_node`], but scans all nodes.
+fn best_node_by_scan(state: &State, group: &Group) -> Option<NodeId> {
     let nodes = group.candidates(state, true);
     let mut points = vec![0; nodes.len()];
     for rule in &group.soft {
@@ -215,13 +215,13 @@ impl RulesByLevel {
     }
 
     /// True if the domain of `node` may take replicas now.
-    pub(super) fn is_open(&self, state: &State, level: usize, node: Reverse<u32>) -> bool {
+    pub(super) fn is_schedulable(&self, state: &State, level: usize, node: Reverse<u32>) -> bool {
         let gates = &self.levels[level].gates;
         gates.iter().all(|at| self.group.hard[*at].admits(state, node_at(state, node)))
     }
 
     /// Evaluates the hard rules that belong to no level.
-    pub(super) fn judge(&self, state: &State, node: Reverse<u32>) -> Verdict {
+    pub(super) fn evaluate_rules(&self, state: &State, node: Reverse<u32>) -> Verdict {
         let node = node_at(state, node);
         let admits = |at: &usize| self.group.hard[*at].admits(state, node);
         if !self.final_rules.iter().all(admits) {

@@ -76,7 +76,7 @@ impl Resources {
     }
 
     /// Formats `amount` for display, rounding down.
-    pub(crate) fn at_most(&self, resource: ResourceId, amount: i64) -> String {
+    pub(crate) fn format_floor(&self, resource: ResourceId, amount: i64) -> String {
         let amount = amount.max(0).unsigned_abs();
         // Zero has no unit, so that it reads the same whether or not the resource is known to be in bytes.
         if !self.bytes[resource.at()] || amount == 0 {
@@ -87,7 +87,7 @@ impl Resources {
     }
 
     /// Formats `amount` for display, rounding up.
-    pub(crate) fn at_least(&self, resource: ResourceId, amount: i64) -> String {
+    pub(crate) fn format_ceil(&self, resource: ResourceId, amount: i64) -> String {
         let amount = amount.max(0).unsigned_abs();
         if !self.bytes[resource.at()] {
             return self.pieces(resource, amount);
@@ -133,12 +133,12 @@ mod tests {
     fn amounts_are_short() {
         let memory = ResourceId::MEMORY;
         let cpu = ResourceId::CPU;
-        assert_eq!(plain().at_most(memory, 1536 << 20), "1.5GiB");
-        assert_eq!(plain().at_most(memory, 1_600_000_000), "1.4GiB");
-        assert_eq!(plain().at_least(memory, 1_600_000_000), "1.5GiB");
-        assert_eq!(plain().at_most(memory, 1023), "1023B");
-        assert_eq!(plain().at_most(cpu, 1500), "1500m");
-        assert_eq!(plain().at_least(cpu, 2000), "2");
+        assert_eq!(plain().format_floor(memory, 1536 << 20), "1.5GiB");
+        assert_eq!(plain().format_floor(memory, 1_600_000_000), "1.4GiB");
+        assert_eq!(plain().format_ceil(memory, 1_600_000_000), "1.5GiB");
+        assert_eq!(plain().format_floor(memory, 1023), "1023B");
+        assert_eq!(plain().format_floor(cpu, 1500), "1500m");
+        assert_eq!(plain().format_ceil(cpu, 2000), "2");
     }
 
     proptest! {
@@ -146,8 +146,8 @@ mod tests {
         fn amounts_read_back_on_the_right_side(bytes in 0..=Bytes::MAX.get()) {
             let read = |text: String| text.parse::<Bytes>().unwrap().get();
             let amount = bytes as i64;
-            let below = read(plain().at_most(ResourceId::MEMORY, amount));
-            let above = read(plain().at_least(ResourceId::MEMORY, amount));
+            let below = read(plain().format_floor(ResourceId::MEMORY, amount));
+            let above = read(plain().format_ceil(ResourceId::MEMORY, amount));
             prop_assert!(below <= bytes && bytes <= above);
             prop_assert!(above - below <= bytes / 9 + 1);
         }

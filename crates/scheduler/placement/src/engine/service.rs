@@ -4,7 +4,7 @@ use icefield_spec::{ReplicaIndex, ServiceName};
 
 use super::group::Group;
 use super::id::{NodeId, ServiceId};
-use super::side::ReplicaSubset;
+use super::subset::ReplicaSubset;
 use crate::Demand;
 
 /// A service that is declared or that a rule of another service mentions.
@@ -18,9 +18,9 @@ pub(crate) struct Service {
     /// The desired replicas, sorted by index.
     pub(crate) replicas: Vec<Replica>,
     /// The services that its rules reference.
-    pub(crate) mentioned: Vec<ServiceId>,
+    pub(crate) referenced: Vec<ServiceId>,
     /// The services whose rules reference it.
-    pub(crate) mentioned_by: Vec<ServiceId>,
+    pub(crate) referenced_by: Vec<ServiceId>,
 }
 
 /// A replica that is desired.
@@ -51,8 +51,8 @@ impl Service {
             demands: Vec::new(),
             groups: Vec::new(),
             replicas: Vec::new(),
-            mentioned: Vec::new(),
-            mentioned_by: Vec::new(),
+            referenced: Vec::new(),
+            referenced_by: Vec::new(),
         }
     }
 
@@ -67,11 +67,11 @@ impl Service {
     }
 
     /// Returns the number of desired replicas in a subset.
-    pub(crate) fn count(&self, side: ReplicaSubset) -> usize {
-        match side {
+    pub(crate) fn count(&self, subset: ReplicaSubset) -> usize {
+        match subset {
             ReplicaSubset::All => self.replicas.len(),
-            side => {
-                self.demands.iter().filter(|demand| side.counts(demand.beside)).map(|demand| demand.indexes.len()).sum()
+            subset => {
+                self.demands.iter().filter(|demand| subset.counts(demand.beside)).map(|demand| demand.indexes.len()).sum()
             }
         }
     }

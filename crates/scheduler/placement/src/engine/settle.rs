@@ -19,18 +19,18 @@ pub(crate) fn settle(state: &mut State, current: &Placement, evictions: &mut Evi
         reassign_ports(state, node, current);
         state.work_queue.port_conflicts.insert(node);
     }
-    let mut suspects = suspects(state);
+    let mut eviction_candidates = eviction_candidates(state);
     // The least important first: removing them frees capacity for the more important ones.
-    suspects.sort_unstable_by(|a, b| b.cmp(a));
+    eviction_candidates.sort_unstable_by(|a, b| b.cmp(a));
     let mut leaving = Vec::new();
-    for suspect in suspects {
+    for suspect in eviction_candidates {
         let key = suspect.key;
         let Some(binding) = state.binding(key).cloned() else { continue };
-        if reason_to_leave(state, key, binding.node, true).is_none() {
+        if find_eviction_reason(state, key, binding.node, true).is_none() {
             continue;
         }
         state.unbind(key);
-        match reason_to_leave(state, key, binding.node, false) {
+        match find_eviction_reason(state, key, binding.node, false) {
             Some(reason) => leaving.push((suspect, binding, reason)),
             None => {
                 state.put_as_is(key, binding);
@@ -40,7 +40,7 @@ pub(crate) fn settle(state: &mut State, current: &Placement, evictions: &mut Evi
     // Later removals may have freed capacity for replicas that were removed earlier.
     for (suspect, binding, reason) in leaving.into_iter().rev() {
         let key = suspect.key;
-        if reason_to_leave(state, key, binding.node, false).is_none() {
+        if find_eviction_reason(state, key, binding.node, false).is_none() {
             state.put_as_is(key, binding);
         } else {
             state.hold_transient(key, binding.node);
@@ -73,7 +73,7 @@ impl EvictionCandidate {
 }
 
 /// Returns all replicas that may violate a rule.
-fn suspects(state: &State) -> Vec<EvictionCandidate> {
+fn eviction_candidates(state: &State) -> Vec<EvictionCandidate> {
     let mut keys: BTreeSet<ReplicaKey> = BTreeSet::new();
     for node in &state.work_queue.nodes {
         keys.extend(state.on_node(*node));
@@ -88,7 +88,7 @@ fn suspects(state: &State) -> Vec<EvictionCandidate> {
 
 /// Returns the reason why a replica cannot be on `node`, if there is one. `counted` tells whether the replica is
 /// counted there now; the reason may then be empty.
-fn reason_to_leave(state: &State, key: ReplicaKey, node: NodeId, counted: bool) -> Option<String> {
+fn find_eviction_reason(state: &State, key: ReplicaKey, node: NodeId, counted: bool) -> Option<String> {
     let group = state.world.group_of(key)?;
     if let Some(pinned) = group.demand.pins.get(&key.index) {
         let pin = Pin::new(pinned, &state.world);
@@ -98,7 +98,7 @@ fn reason_to_leave(state: &State, key: ReplicaKey, node: NodeId, counted: bool) 
     }
     // A counted replica conflicts with itself, so every counting rule appears violated. The real reason is determined once it is no longer
     // counted.
-    let broken = group.broken_by_staying(state, node)?;
+    let broken = group.violated_rule(state, node)?;
     Some(if counted { String::new() } else { broken.eviction_reason(state, node) })
 }
 
@@ -154,7 +154,7 @@ fn assign_missing_ports(state: &mut State, current: &Placement, evictions: &mut 
     for suspect in incomplete {
         let key = suspect.key;
         let Some(Binding { node, ports }) = state.unbind(key) else { continue };
-        match reason_to_leave(state, key, node, false) {
+        match find_eviction_reason(state, key, node, false) {
             None => state.put(key, node, &ports),
             Some(reason) => {
                 state.hold_transient(key, node);

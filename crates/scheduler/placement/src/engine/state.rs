@@ -9,7 +9,7 @@ use super::id::{LabelId, NodeId, QuotaId, ReplicaKey, ServiceId};
 use super::port_set::PortSet;
 use super::quota_usage::QuotaUsage;
 use super::service::Binding;
-use super::side::ReplicaSubset;
+use super::subset::ReplicaSubset;
 use super::tally::Tally;
 use super::work_queue::WorkQueue;
 use super::world::World;
@@ -100,7 +100,7 @@ impl State {
         let size = self.world.resources.len();
         self.free[node.at() * size..][..size].copy_from_slice(self.world.limits(node));
         self.ports[node.at()] = self.unused_ports(node);
-        self.measure(node);
+        self.update_utilization(node);
     }
 
     pub(crate) fn free(&self, node: NodeId) -> &[i64] {
@@ -126,9 +126,9 @@ impl State {
     }
 
     /// Starts tracking a subset of the replicas of `service` by `label`. Returns its slot in the [`Tally`].
-    pub(crate) fn count_by(&mut self, service: ServiceId, side: ReplicaSubset, label: LabelId) -> usize {
+    pub(crate) fn count_by(&mut self, service: ServiceId, subset: ReplicaSubset, label: LabelId) -> usize {
         self.grow();
-        self.tallies[service.at()].count_by(label, side, &self.world.columns)
+        self.tallies[service.at()].count_by(label, subset, &self.world.columns)
     }
 
     pub(crate) fn fill(&self, node: NodeId) -> i64 {
@@ -139,16 +139,16 @@ impl State {
         self.full[node.at()]
     }
 
-    /// Calls `look` with the nodes ordered by what a replica of this size costs there.
-    pub(crate) fn with_fit_index<T>(&mut self, size: &Fill, look: impl FnOnce(&Self, &FitIndex) -> T) -> T {
+    /// Calls `visit` with the nodes ordered by what a replica of this size costs there.
+    pub(crate) fn with_fit_index<T>(&mut self, size: &Fill, visit: impl FnOnce(&Self, &FitIndex) -> T) -> T {
         let mut fit_indexes = std::mem::take(&mut self.fit_indexes);
-        let seen = look(self, fit_indexes.order(self, size));
+        let seen = visit(self, fit_indexes.order(self, size));
         self.fit_indexes = fit_indexes;
         seen
     }
 
     /// Recomputes the utilization of `node`.
-    pub(super) fn measure(&mut self, node: NodeId) {
+    pub(super) fn update_utilization(&mut self, node: NodeId) {
         let used = self.free(node).iter().zip(self.world.limits(node)).zip(self.world.scales(node));
         let shares = used.map(|((free, limit), scale)| limit.saturating_sub(*free) as f64 * scale);
         self.full[node.at()] = shares.fold(0.0, f64::max) as i64;
@@ -160,7 +160,7 @@ impl State {
     }
 
     /// True if any placed replica has a lower priority than `priority`.
-    pub(crate) fn has_lower_than(&self, priority: i32) -> bool {
+    pub(crate) fn has_lower_priority(&self, priority: i32) -> bool {
         self.priorities.first_key_value().is_some_and(|(lowest, _)| *lowest < priority)
     }
 
@@ -189,7 +189,7 @@ impl State {
     }
 
     /// Returns a savepoint for [`Self::undo_to`].
-    pub(crate) fn mark(&self) -> usize {
+    pub(crate) fn savepoint(&self) -> usize {
         self.steps.as_ref().map_or(0, Vec::len)
     }
 
@@ -202,10 +202,10 @@ impl State {
         }
     }
 
-    /// Undoes all steps since `mark`.
-    pub(crate) fn undo_to(&mut self, mark: usize) {
+    /// Undoes all steps since `savepoint`.
+    pub(crate) fn undo_to(&mut self, savepoint: usize) {
         let Some(mut steps) = self.steps.take() else { return };
-        for step in steps.drain(mark.min(steps.len())..).rev() {
+        for step in steps.drain(savepoint.min(steps.len())..).rev() {
             match step {
                 Step::Put(key) => {
                     self.unbind(key);
@@ -312,7 +312,7 @@ impl State {
             *free -= need * times;
         }
         self.fills[node.at()] += group.weight_on(&self.world, node) * times;
-        self.measure(node);
+        self.update_utilization(node);
         if let Some(quota) = group.quota {
             let used = &mut self.used[quota.at()];
             used.replicas = used.replicas.wrapping_add_signed(times);
@@ -324,7 +324,7 @@ impl State {
 
     /// Charges `node` for a replica that has left it: a moving replica still needs its transient resources there.
     pub(crate) fn hold_transient(&mut self, key: ReplicaKey, node: NodeId) {
-        self.note_charge(key, node, 1);
+        self.record_charge(key, node, 1);
     }
 
     /// Same as [`Self::hold_transient`], but only if the replica is on `node` in the real placement. Returns true if it is.
@@ -339,10 +339,10 @@ impl State {
 
     /// Reverts [`Self::hold_transient`], because the replica has not left `node` after all, or may not.
     pub(crate) fn release_transient(&mut self, key: ReplicaKey, node: NodeId) {
-        self.note_charge(key, node, -1);
+        self.record_charge(key, node, -1);
     }
 
-    fn note_charge(&mut self, key: ReplicaKey, node: NodeId, times: i64) {
+    fn record_charge(&mut self, key: ReplicaKey, node: NodeId, times: i64) {
         if self.world.transient.contains(&true) {
             self.charge(key, node, times);
             if let Some(steps) = &mut self.steps {
@@ -373,7 +373,7 @@ impl State {
         for ((free, need), transient) in free.zip(&group.need).zip(&self.world.transient) {
             *free -= if *transient { need * times } else { 0 };
         }
-        self.measure(node);
+        self.update_utilization(node);
     }
 
     /// Converts the `binding` of a replica into its public form.

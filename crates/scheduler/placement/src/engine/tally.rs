@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use super::column::LabelColumns;
 use super::id::{DomainId, LabelId, NodeId};
 use super::id_map::CountMap;
-use super::side::ReplicaSubset;
+use super::subset::ReplicaSubset;
 
 /// The replica counts of one service across all revisions, by node and by domain.
 #[derive(Debug, Clone, Default)]
@@ -14,7 +14,7 @@ pub(crate) struct Tally {
     beside: u32,
     by_node: CountMap,
     /// The per-node counts of the parallel set.
-    beside_by_node: CountMap,
+    parallel_by_node: CountMap,
     /// The per-domain counts, with one slot per label and replica subset that a rule uses.
     by_label: Vec<Slot>,
 }
@@ -23,7 +23,7 @@ pub(crate) struct Tally {
 #[derive(Debug, Clone)]
 struct Slot {
     label: LabelId,
-    side: ReplicaSubset,
+    subset: ReplicaSubset,
     counts: CountMap,
     /// Present while the smallest count is cached.
     histogram: Option<CountHistogram>,
@@ -111,8 +111,8 @@ impl Tally {
     }
 
     /// Returns the number of placed replicas in a subset.
-    pub(crate) fn total_of(&self, side: ReplicaSubset) -> u32 {
-        match side {
+    pub(crate) fn subset_total(&self, subset: ReplicaSubset) -> u32 {
+        match subset {
             ReplicaSubset::All => self.total,
             ReplicaSubset::Main => self.total - self.beside,
             ReplicaSubset::Parallel => self.beside,
@@ -120,10 +120,10 @@ impl Tally {
     }
 
     /// Returns the number of a subset's replicas on `node`.
-    fn on_of(&self, node: NodeId, side: ReplicaSubset) -> u32 {
+    fn subset_on_node(&self, node: NodeId, subset: ReplicaSubset) -> u32 {
         let all = self.by_node.get(node.0);
-        let beside = self.beside_by_node.get(node.0);
-        match side {
+        let beside = self.parallel_by_node.get(node.0);
+        match subset {
             ReplicaSubset::All => all,
             ReplicaSubset::Main => all - beside,
             ReplicaSubset::Parallel => beside,
@@ -131,24 +131,24 @@ impl Tally {
     }
 
     /// Returns the slot for this label and subset, if any.
-    pub(crate) fn slot(&self, label: LabelId, side: ReplicaSubset) -> Option<usize> {
-        self.by_label.iter().position(|slot| slot.label == label && slot.side == side)
+    pub(crate) fn slot(&self, label: LabelId, subset: ReplicaSubset) -> Option<usize> {
+        self.by_label.iter().position(|slot| slot.label == label && slot.subset == subset)
     }
 
     /// Returns the slot for this label and subset, creating it on first use.
-    pub(crate) fn count_by(&mut self, label: LabelId, side: ReplicaSubset, columns: &LabelColumns) -> usize {
-        if let Some(known) = self.slot(label, side) {
+    pub(crate) fn count_by(&mut self, label: LabelId, subset: ReplicaSubset, columns: &LabelColumns) -> usize {
+        if let Some(known) = self.slot(label, subset) {
             return known;
         }
         let mut counts = CountMap::default();
         for (node, _) in self.nodes() {
             if let Some(domain) = columns.get(label).domain(node) {
-                for _ in 0..self.on_of(node, side) {
+                for _ in 0..self.subset_on_node(node, subset) {
                     counts.add(domain.0);
                 }
             }
         }
-        self.by_label.push(Slot { label, side, counts, histogram: None });
+        self.by_label.push(Slot { label, subset, counts, histogram: None });
         self.by_label.len() - 1
     }
 
@@ -157,9 +157,9 @@ impl Tally {
         self.by_node.add(node.0);
         if beside {
             self.beside += 1;
-            self.beside_by_node.add(node.0);
+            self.parallel_by_node.add(node.0);
         }
-        for slot in self.by_label.iter_mut().filter(|slot| slot.side.counts(beside)) {
+        for slot in self.by_label.iter_mut().filter(|slot| slot.subset.counts(beside)) {
             if let Some(domain) = columns.get(slot.label).domain(node) {
                 let after = slot.counts.add(domain.0);
                 if let Some(histogram) = &mut slot.histogram {
@@ -174,9 +174,9 @@ impl Tally {
         self.by_node.subtract(node.0);
         if beside {
             self.beside -= 1;
-            self.beside_by_node.subtract(node.0);
+            self.parallel_by_node.subtract(node.0);
         }
-        for slot in self.by_label.iter_mut().filter(|slot| slot.side.counts(beside)) {
+        for slot in self.by_label.iter_mut().filter(|slot| slot.subset.counts(beside)) {
             if let Some(domain) = columns.get(slot.label).domain(node) {
                 let after = slot.counts.subtract(domain.0);
                 if let Some(histogram) = &mut slot.histogram {

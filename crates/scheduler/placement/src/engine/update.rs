@@ -17,9 +17,9 @@ impl State {
         self.grow();
         // During a mass outage, tens of thousands of nodes flap between suspect and ready, which does not affect their replicas.
         let before = self.world.node(node).host.as_deref();
-        if before.zip(host.as_deref()).is_some_and(|(before, after)| differ_only_for_arrivals(before, after)) {
+        if before.zip(host.as_deref()).is_some_and(|(before, after)| differ_only_in_schedulability(before, after)) {
             self.world.set_node(node, host);
-            self.measure(node);
+            self.update_utilization(node);
             return;
         }
         let present = host.is_some();
@@ -63,7 +63,7 @@ impl State {
             self.work_queue.unplaced.remove(&key);
             self.work_queue.outdated.remove(&key);
         }
-        self.work_queue.services.extend(&self.world.services[id.at()].mentioned_by);
+        self.work_queue.services.extend(&self.world.services[id.at()].referenced_by);
         let service = &mut self.world.services[id.at()];
         service.replicas = Service::desired(&demands);
         service.demands = demands;
@@ -90,7 +90,7 @@ impl State {
     fn remove_and_recheck(&mut self, key: ReplicaKey) {
         self.unbind(key);
         let Self { world, work_queue, .. } = self;
-        work_queue.services.extend(&world.service(key.service).mentioned_by);
+        work_queue.services.extend(&world.service(key.service).referenced_by);
     }
 
     /// Returns the ports that a replica has in `current` and may keep, in the order of their names; 0 for the others.
@@ -128,9 +128,9 @@ impl State {
             self.work_queue.services.insert(key.service);
         }
         let pin = group.demand.pins.get(&key.index);
-        if pin.is_some_and(|pin| *pin != assignment.node) || group.broken_by_staying(self, node).is_some() {
+        if pin.is_some_and(|pin| *pin != assignment.node) || group.violated_rule(self, node).is_some() {
             self.work_queue.nodes.insert(node);
-            if group.breaks_across_nodes(self, node) {
+            if group.violates_cross_node_rule(self, node) {
                 self.work_queue.services.insert(key.service);
                 self.work_queue.services.extend(group.anti_affine_services.iter().copied());
             }
@@ -149,7 +149,7 @@ impl State {
 }
 
 /// True if both versions of a node keep their replicas, and differ only in whether they are schedulable.
-fn differ_only_for_arrivals(before: &Host, after: &Host) -> bool {
+fn differ_only_in_schedulability(before: &Host, after: &Host) -> bool {
     before.schedulability.max(after.schedulability) <= Schedulability::Draining
         && *before == Host { schedulability: before.schedulability, ..after.clone() }
 }

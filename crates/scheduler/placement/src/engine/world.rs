@@ -303,7 +303,7 @@ impl World {
     }
 
     /// True if `node` is schedulable.
-    pub(crate) fn is_open(&self, node: NodeId) -> bool {
+    pub(crate) fn is_schedulable(&self, node: NodeId) -> bool {
         self.schedulabilities[node.at()] == Schedulability::Ready
     }
 

@@ -32,7 +32,7 @@ impl AntiAffinityRule {
     }
 
     /// True if the two rules admit the same nodes.
-    pub(super) fn is_like(&self, rule: &Self) -> bool {
+    pub(super) fn is_equivalent(&self, rule: &Self) -> bool {
         (self.other, self.label) == (rule.other, rule.label)
     }
 }

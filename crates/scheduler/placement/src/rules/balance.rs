@@ -55,7 +55,7 @@ impl SoftRule for BalanceRule {
     fn fact(&self, state: &State, node: NodeId) -> String {
         let left = |resource: ResourceId, need: i64| {
             let left = state.free(node)[resource.at()].saturating_sub(need);
-            format!("{} {}", state.world.resources.at_most(resource, left), state.world.resources.name(resource))
+            format!("{} {}", state.world.resources.format_floor(resource, left), state.world.resources.name(resource))
         };
         let of = left(self.of, self.need.0);
         let with = left(self.with, self.need.1);

@@ -19,7 +19,7 @@ impl Capacity {
     }
 
     /// Returns the amount by which the node's reserve exceeds what the node has; 0 if the reserve may be used.
-    fn lacking(&self, state: &State, node: NodeId) -> i64 {
+    fn reserve_deficit(&self, state: &State, node: NodeId) -> i64 {
         let at = self.resource.at();
         match state.world.is_soft(self.resource) {
             true => 0,
@@ -63,11 +63,11 @@ impl HardRule for Capacity {
         let what = resources.name(self.resource);
         let free = self.free(excluded.state, excluded.node);
         if free > 0 && free >= self.need.unsigned_abs().div_ceil(4).cast_signed() {
-            let text = format!("lower {what} to {} ({node} has that free)", resources.at_most(self.resource, free));
+            let text = format!("lower {what} to {} ({node} has that free)", resources.format_floor(self.resource, free));
             return Remedy::new(text, NewNodeValue::Excessive);
         }
-        let missing = self.need.saturating_sub(free).saturating_add(self.lacking(excluded.state, excluded.node));
-        let missing = resources.at_least(self.resource, missing);
+        let missing = self.need.saturating_sub(free).saturating_add(self.reserve_deficit(excluded.state, excluded.node));
+        let missing = resources.format_ceil(self.resource, missing);
         let text = match self.similar_node(excluded.state, excluded.node) {
             SimilarNode::Admitted => format!("free {missing} {what} on {node}"),
             _ => format!("give {node} {missing} more {what}"),
@@ -81,9 +81,9 @@ impl HardRule for Capacity {
         }
         // A larger node would keep the same reserve.
         let kept = state.world.whole(node)[self.resource.at()] - state.world.limits(node)[self.resource.at()];
-        let reserve = kept.saturating_add(self.lacking(state, node));
+        let reserve = kept.saturating_add(self.reserve_deficit(state, node));
         let resources = &state.world.resources;
-        let least = resources.at_least(self.resource, self.need.saturating_add(reserve));
+        let least = resources.format_ceil(self.resource, self.need.saturating_add(reserve));
         SimilarNode::WithMore(format!("{least} {}", resources.name(self.resource)))
     }
 }

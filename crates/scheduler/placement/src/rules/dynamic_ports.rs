@@ -18,7 +18,7 @@ impl DynamicPorts {
     }
 
     fn missing(&self, state: &State, node: NodeId) -> u32 {
-        self.count.saturating_sub(state.ports(node).free_besides(&self.fixed))
+        self.count.saturating_sub(state.ports(node).free_excluding(&self.fixed))
     }
 }
 

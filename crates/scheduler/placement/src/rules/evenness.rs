@@ -21,15 +21,15 @@ pub(crate) fn step_of(spread: &Spread, position: usize) -> i64 {
 /// A node without the label could be in any domain. So it counts as if it shared one with every desired replica of the service.
 pub(super) struct Evenness {
     service: ServiceId,
-    side: ReplicaSubset,
+    subset: ReplicaSubset,
     label: LabelId,
     slot: usize,
     step: i64,
 }
 
 impl Evenness {
-    pub(super) fn new(service: ServiceId, side: ReplicaSubset, label: LabelId, slot: usize, step: i64) -> Self {
-        Self { service, side, label, slot, step }
+    pub(super) fn new(service: ServiceId, subset: ReplicaSubset, label: LabelId, slot: usize, step: i64) -> Self {
+        Self { service, subset, label, slot, step }
     }
 
     /// Returns the points for sharing a domain with `neighbours` replicas: a cost, so 0 or less.
@@ -90,7 +90,7 @@ impl SoftRule for Evenness {
             return format!("{} has no label {}", state.world.name(node), column.label);
         };
         let place = column.location(node);
-        match (tally.within(self.slot, domain), tally.total_of(self.side)) {
+        match (tally.within(self.slot, domain), tally.subset_total(self.subset)) {
             (_, 0) => "there is no other replica".into(),
             (0, 1) => format!("the other replica is not {place}"),
             (1, 1) => format!("the other replica is {place}"),

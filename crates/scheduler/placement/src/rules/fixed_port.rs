@@ -7,7 +7,7 @@ use crate::engine::{NodeId, State, World};
 pub(super) struct FixedPort {
     port: PortClaim,
     /// True if the service asks for the port under two names, which no node can provide.
-    twice: bool,
+    is_duplicate: bool,
     /// The service's other fixed ports.
     others: Vec<PortClaim>,
 }
@@ -19,7 +19,7 @@ pub(super) fn compile(fixed: &[PortClaim]) -> impl Iterator<Item = FixedPort> {
     let is_first = |at: usize| !fixed[..at].iter().any(|earlier| earlier.clashes(fixed[at]));
     let rule = |port: PortClaim| FixedPort {
         port,
-        twice: fixed.iter().filter(|other| other.clashes(port)).count() > 1,
+        is_duplicate: fixed.iter().filter(|other| other.clashes(port)).count() > 1,
         others: fixed.iter().copied().filter(|other| !other.clashes(port)).collect(),
     };
     let rules: Vec<FixedPort> = (0..fixed.len()).filter(|at| is_first(*at)).map(|at| rule(fixed[at])).collect();
@@ -42,7 +42,7 @@ impl HardRule for FixedPort {
     }
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
-        !self.twice && state.ports(node).owner(self.port).is_none()
+        !self.is_duplicate && state.ports(node).owner(self.port).is_none()
     }
 
     fn helped_by_eviction(&self) -> bool {
@@ -63,7 +63,7 @@ impl HardRule for FixedPort {
         let node = excluded.node_name();
         let ports = excluded.state.ports(excluded.node);
         let owner = self.owner(excluded.state, excluded.node);
-        if self.twice {
+        if self.is_duplicate {
             let free = owner.map(|owner| format!(" and free it on {node} (used by {owner})"));
             let text = format!("declare port {port} only once{}", free.unwrap_or_default());
             return Remedy::new(text, NewNodeValue::Excessive);
@@ -71,7 +71,7 @@ impl HardRule for FixedPort {
         let owner = owner.unwrap_or_default();
         // If other rules are violated too, the replica's other fixed ports may also have to become dynamic.
         let more = if excluded.only_rule { 0 } else { self.others.len() };
-        let can_be_dynamic = ports.free_besides(&self.others) as usize > excluded.group.dynamic as usize + more;
+        let can_be_dynamic = ports.free_excluding(&self.others) as usize > excluded.group.dynamic as usize + more;
         let own = ports.owners(port).all(|owner| owner.service == excluded.group.service);
         let free = format!("free port {port} on {node} (used by {owner})");
         match (own, can_be_dynamic) {
@@ -85,7 +85,7 @@ impl HardRule for FixedPort {
     }
 
     fn similar_node(&self, _state: &State, _node: NodeId) -> SimilarNode {
-        if self.twice { SimilarNode::Rejected } else { SimilarNode::Admitted }
+        if self.is_duplicate { SimilarNode::Rejected } else { SimilarNode::Admitted }
     }
 }
 

@@ -61,7 +61,7 @@ impl SoftRule for Fill {
         None
     }
 
-    fn is_by_size(&self) -> bool {
+    fn depends_only_on_size(&self) -> bool {
         true
     }
 

@@ -8,7 +8,7 @@ use crate::engine::{LabelId, NodeId, ReplicaSubset, ServiceId, State, World};
 #[derive(Debug, Clone)]
 pub(super) struct MaxSkew {
     service: ServiceId,
-    side: ReplicaSubset,
+    subset: ReplicaSubset,
     label: LabelId,
     slot: usize,
     max: u32,
@@ -18,13 +18,13 @@ pub(super) struct MaxSkew {
 impl MaxSkew {
     pub(super) fn new(
         service: ServiceId,
-        side: ReplicaSubset,
+        subset: ReplicaSubset,
         label: LabelId,
         slot: usize,
         max: u32,
         rules: &Rules,
     ) -> Self {
-        Self { service, side, label, slot, max, rules: rules.clone() }
+        Self { service, subset, label, slot, max, rules: rules.clone() }
     }
 
     /// Lowers the limit to `max`, if that is less: of two limits for the same label, the lower one implies the other.
@@ -32,7 +32,7 @@ impl MaxSkew {
         self.max = self.max.min(max);
     }
 
-    pub(super) fn is_about(&self, label: LabelId) -> bool {
+    pub(super) fn has_label(&self, label: LabelId) -> bool {
         self.label == label
     }
 
@@ -53,13 +53,13 @@ impl MaxSkew {
 
     /// Returns the change that is still needed once the service may be on the node, if any. `relabelled` is true if the
     /// node gets another value of the label by then.
-    fn once_counted(&self, excluded: &ExcludedNode<'_>, relabelled: bool) -> Option<String> {
+    fn remedy_once_eligible(&self, excluded: &ExcludedNode<'_>, relabelled: bool) -> Option<String> {
         let state = excluded.state;
         let label = &excluded.state.world.column(self.label).label;
         let tally = state.tally(self.service);
         let domain = state.world.column(self.label).domain(excluded.node);
         let there = match domain {
-            _ if relabelled => tally.total_of(self.side),
+            _ if relabelled => tally.subset_total(self.subset),
             Some(domain) => tally.within(self.slot, domain),
             None => tally.on(excluded.node),
         };
@@ -104,7 +104,7 @@ impl HardRule for MaxSkew {
     }
 
     fn applies_to(&self) -> AppliesTo {
-        AppliesTo::Arriving
+        AppliesTo::Scheduling
     }
 
     fn may_admit_later(&self) -> bool {
@@ -134,7 +134,7 @@ impl HardRule for MaxSkew {
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
         let text = match self.skew(excluded.state, excluded.node) {
             Some(skew) => self.raise(excluded.state, skew),
-            None => self.once_counted(excluded, false).unwrap_or_default(),
+            None => self.remedy_once_eligible(excluded, false).unwrap_or_default(),
         };
         Remedy::new(text, NewNodeValue::Excessive)
     }
@@ -142,7 +142,7 @@ impl HardRule for MaxSkew {
     /// Assumes that the smallest domain has no replicas: a remedy that makes this node count may make others count too,
     /// whose domains are empty.
     fn extra_remedy(&self, excluded: &ExcludedNode<'_>, relabelled: bool) -> Option<Remedy> {
-        let text = self.once_counted(excluded, relabelled)?;
+        let text = self.remedy_once_eligible(excluded, relabelled)?;
         Some(Remedy::new(text, NewNodeValue::Excessive))
     }
 

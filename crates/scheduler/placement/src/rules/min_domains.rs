@@ -5,15 +5,15 @@ use crate::engine::{LabelId, NodeId, ReplicaSubset, ServiceId, State, World};
 #[derive(Debug, Clone)]
 pub(super) struct MinDomains {
     service: ServiceId,
-    side: ReplicaSubset,
+    subset: ReplicaSubset,
     label: LabelId,
     slot: usize,
     min: u32,
 }
 
 impl MinDomains {
-    pub(super) fn new(service: ServiceId, side: ReplicaSubset, label: LabelId, slot: usize, min: u32) -> Self {
-        Self { service, side, label, slot, min }
+    pub(super) fn new(service: ServiceId, subset: ReplicaSubset, label: LabelId, slot: usize, min: u32) -> Self {
+        Self { service, subset, label, slot, min }
     }
 
     /// Raises the minimum to `min`, if that is more: of two minimums for the same label, the higher one implies the other.
@@ -21,18 +21,18 @@ impl MinDomains {
         self.min = self.min.max(min);
     }
 
-    pub(super) fn is_about(&self, label: LabelId) -> bool {
+    pub(super) fn has_label(&self, label: LabelId) -> bool {
         self.label == label
     }
 
     /// Returns the most domains that the service can still reach if the next replica goes to a domain that already has one.
     fn reachable_domains(&self, state: &State) -> usize {
         let tally = state.tally(self.service);
-        tally.domains(self.slot) + self.wanted(state).saturating_sub(tally.total_of(self.side) as usize + 1)
+        tally.domains(self.slot) + self.required_domains(state).saturating_sub(tally.subset_total(self.subset) as usize + 1)
     }
 
-    fn wanted(&self, state: &State) -> usize {
-        state.world.service(self.service).count(self.side)
+    fn required_domains(&self, state: &State) -> usize {
+        state.world.service(self.service).count(self.subset)
     }
 
     fn is_new(&self, state: &State, node: NodeId) -> bool {
@@ -48,7 +48,7 @@ impl HardRule for MinDomains {
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
         let min = self.min as usize;
-        self.wanted(state) >= min && (self.is_new(state, node) || self.reachable_domains(state) >= min)
+        self.required_domains(state) >= min && (self.is_new(state, node) || self.reachable_domains(state) >= min)
     }
 
     fn may_admit_later(&self) -> bool {
@@ -83,7 +83,7 @@ impl HardRule for MinDomains {
             self.reachable_domains(excluded.state)
         };
         Remedy::new(
-            match reach.min(self.wanted(excluded.state)) {
+            match reach.min(self.required_domains(excluded.state)) {
                 0 => format!("drop the min_domains of spread {label}"),
                 reach => format!("lower min_domains of spread {label} to {reach}"),
             },

@@ -47,7 +47,7 @@ impl HardRule for Quota {
     }
 
     fn applies_to(&self) -> AppliesTo {
-        AppliesTo::Arriving
+        AppliesTo::Scheduling
     }
 
     fn eviction_reason(&self, state: &State, _node: NodeId) -> String {
@@ -61,7 +61,7 @@ impl HardRule for Quota {
             None if needed == 1 => "1 replica".into(),
             None => format!("{needed} replicas"),
             Some(resource) => {
-                format!("{} {}", world.resources.at_least(resource, needed), world.resources.name(resource))
+                format!("{} {}", world.resources.format_ceil(resource, needed), world.resources.name(resource))
             }
         };
         let namespace = &world.quotas[self.quota.at()].namespace;

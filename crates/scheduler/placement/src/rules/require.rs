@@ -66,7 +66,7 @@ impl Require {
                 None => "give a node a working time source (`icefield node list --clocks`)".to_owned(),
             };
         }
-        let limited = own.is_some_and(|own| self.raise_for(excluded, own).is_some());
+        let limited = own.is_some_and(|own| self.required_max(excluded, own).is_some());
         let condition = &self.condition;
         let would_do = |changed: Condition| !limited && changed.admits(own);
         match (number, condition.at_least, condition.at_most) {
@@ -85,13 +85,13 @@ impl Require {
 
     /// Returns the `max` that the label's spread would need for the node to take one more replica if `value` were the
     /// node's value. `None` if the `max` is high enough.
-    fn raise_for(&self, excluded: &ExcludedNode<'_>, value: &str) -> Option<u32> {
+    fn required_max(&self, excluded: &ExcludedNode<'_>, value: &str) -> Option<u32> {
         let domain = excluded.state.world.column(self.id).find(value);
         self.limit.as_ref()?.needed(excluded.state, excluded.node, domain)
     }
 
     /// Describes the condition: `"disk=ssd"`, `"disk=ssd or nvme"`, `"generation of at least 3"`.
-    fn wanted(&self) -> String {
+    fn describe_condition(&self) -> String {
         let label = &self.label;
         let condition = &self.condition;
         if let Some(most) = self.as_clock(condition.at_most) {
@@ -123,7 +123,7 @@ impl Require {
 
 impl HardRule for Require {
     fn name(&self, _world: &World) -> String {
-        format!("require {}", self.wanted())
+        format!("require {}", self.describe_condition())
     }
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
@@ -148,10 +148,10 @@ impl HardRule for Require {
 
     fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         let name = state.world.name(node);
-        let wanted = self.wanted();
+        let describe_condition = self.describe_condition();
         match self.is_plain() || self.label == CLOCK_LABEL {
-            true => format!("{name} no longer has {wanted}"),
-            false => format!("{name} no longer meets the condition \"{wanted}\""),
+            true => format!("{name} no longer has {describe_condition}"),
+            false => format!("{name} no longer meets the condition \"{describe_condition}\""),
         }
     }
 
@@ -176,11 +176,11 @@ impl HardRule for Require {
         };
         // Values that need no higher `max` come first, since `None` is less than any number.
         let values = self.values().iter();
-        let best = values.map(|value| (self.raise_for(excluded, value), value)).min_by_key(|(to, _)| *to);
+        let best = values.map(|value| (self.required_max(excluded, value), value)).min_by_key(|(to, _)| *to);
         let own = excluded.state.world.column(self.id).value(excluded.node);
         let text = match (best, own) {
             (Some((None, value)), _) if !self.is_implied() => format!("give {node} the label {label}={value}"),
-            (_, Some(own)) => format!("allow {label}={own}{}", raise(self.raise_for(excluded, own))),
+            (_, Some(own)) => format!("allow {label}={own}{}", raise(self.required_max(excluded, own))),
             (Some((to, value)), None) if !self.is_implied() => {
                 format!("give {node} the label {label}={value}{}", raise(to))
             }

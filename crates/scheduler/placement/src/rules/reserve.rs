@@ -43,7 +43,7 @@ impl SoftRule for ReserveUse {
     fn fact(&self, state: &State, node: NodeId) -> String {
         let used = self.used(state, node, self.need);
         let resource = state.world.resources.name(self.resource);
-        let amount = state.world.resources.at_most(self.resource, used);
+        let amount = state.world.resources.format_floor(self.resource, used);
         format!("{amount} of the {resource} reserve of {} would be in use", state.world.name(node))
     }
 }

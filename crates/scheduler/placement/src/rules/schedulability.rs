@@ -15,7 +15,7 @@ pub(super) fn compile(survives_loss: bool) -> impl Iterator<Item = Schedulabilit
     let kinds = [Lost, Evicting, Draining, Cordoned, Full, Suspect];
     kinds.into_iter().map(move |rejection| {
         let keeps = rejection <= Draining || rejection == Lost && survives_loss;
-        SchedulabilityRule { rejection, applies_to: if keeps { AppliesTo::Arriving } else { AppliesTo::All } }
+        SchedulabilityRule { rejection, applies_to: if keeps { AppliesTo::Scheduling } else { AppliesTo::All } }
     })
 }
 

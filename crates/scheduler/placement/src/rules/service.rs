@@ -23,7 +23,7 @@ pub(crate) struct ServiceRules {
     pub(super) apart: Vec<AntiAffinityRule>,
     pub(super) traffic: Vec<Traffic>,
     pub(super) one_per_node: bool,
-    mentioned: Vec<ServiceId>,
+    referenced: Vec<ServiceId>,
 }
 
 /// The spread constraints of either the main or the parallel set of replicas.
@@ -35,29 +35,29 @@ pub(super) struct Spreads {
 }
 
 impl Spreads {
-    fn add(&mut self, state: &mut State, service: ServiceId, side: ReplicaSubset, demand: &Demand) {
+    fn add(&mut self, state: &mut State, service: ServiceId, subset: ReplicaSubset, demand: &Demand) {
         for spread in &demand.rules.spread {
             if spread.max.is_none() && spread.max_skew.is_none() && spread.min_domains.is_none() {
                 continue;
             }
             let label = state.world.columns.intern(&spread.label, &state.world.nodes);
-            let slot = state.count_by(service, side, label);
+            let slot = state.count_by(service, subset, label);
             if let Some(max) = spread.max {
-                match self.limits.iter_mut().find(|limit| limit.is_about(label)) {
+                match self.limits.iter_mut().find(|limit| limit.has_label(label)) {
                     Some(limit) => limit.lower(max),
                     None => self.limits.push(SpreadMax::new(service, label, slot, max)),
                 }
             }
             if let Some(skew) = spread.max_skew {
-                match self.skews.iter_mut().find(|known| known.is_about(label)) {
+                match self.skews.iter_mut().find(|known| known.has_label(label)) {
                     Some(known) => known.lower(skew),
-                    None => self.skews.push(MaxSkew::new(service, side, label, slot, skew, &demand.rules)),
+                    None => self.skews.push(MaxSkew::new(service, subset, label, slot, skew, &demand.rules)),
                 }
             }
             if let Some(least) = spread.min_domains {
-                match self.domains.iter_mut().find(|known| known.is_about(label)) {
+                match self.domains.iter_mut().find(|known| known.has_label(label)) {
                     Some(known) => known.raise(least),
-                    None => self.domains.push(MinDomains::new(service, side, label, slot, least)),
+                    None => self.domains.push(MinDomains::new(service, subset, label, slot, least)),
                 }
             }
         }
@@ -70,8 +70,8 @@ impl ServiceRules {
         let mut rules = Self { has_parallel_set, ..Self::default() };
         for demand in demands.iter().filter(|demand| !demand.indexes.is_empty()) {
             rules.one_per_node |= demand.one_per_node;
-            let side = ReplicaSubset::of(demand, has_parallel_set);
-            rules.spreads[usize::from(demand.beside)].add(state, service, side, demand);
+            let subset = ReplicaSubset::of(demand, has_parallel_set);
+            rules.spreads[usize::from(demand.beside)].add(state, service, subset, demand);
             for other in &demand.rules.affinity {
                 let (id, label, slot) = rules.affinity_rule(state, &other.service, &other.label);
                 let rule = AffinityRule::new(service, id, label, slot);
@@ -84,7 +84,7 @@ impl ServiceRules {
                 rules.add_anti_affinity(AntiAffinityRule::new(service, id, label, slot, false));
             }
             for other in demand.rules.talks_to.keys() {
-                rules.mention(state, other);
+                rules.add_reference(state, other);
             }
         }
         rules.traffic = Traffic::all_of(&state.world, service);
@@ -98,17 +98,17 @@ impl ServiceRules {
     }
 
     fn affinity_rule(&mut self, state: &mut State, other: &ServiceName, label: &str) -> (ServiceId, LabelId, usize) {
-        let id = self.mention(state, other);
+        let id = self.add_reference(state, other);
         let label = state.world.columns.intern(label, &state.world.nodes);
         let slot = state.count_by(id, ReplicaSubset::All, label);
         (id, label, slot)
     }
 
-    fn mention(&mut self, state: &mut State, other: &ServiceName) -> ServiceId {
+    fn add_reference(&mut self, state: &mut State, other: &ServiceName) -> ServiceId {
         let id = state.world.intern_service(other);
         state.grow();
-        if !self.mentioned.contains(&id) {
-            self.mentioned.push(id);
+        if !self.referenced.contains(&id) {
+            self.referenced.push(id);
         }
         id
     }
@@ -116,7 +116,7 @@ impl ServiceRules {
     /// Adds the `anti_affinity` rules that other services declare against `service`.
     fn add_rules_of_others(&mut self, state: &mut State, service: ServiceId) {
         let name = state.world.service(service).name.clone();
-        let mut others = state.world.service(service).mentioned_by.clone();
+        let mut others = state.world.service(service).referenced_by.clone();
         // Sorted by name, so that the result does not depend on the order in which services became known.
         others.sort_by(|a, b| state.world.service(*a).name.cmp(&state.world.service(*b).name));
         for other in others {
@@ -137,14 +137,14 @@ impl ServiceRules {
     }
 
     fn add_anti_affinity(&mut self, rule: AntiAffinityRule) {
-        if !self.apart.iter().any(|known| known.is_like(&rule)) {
+        if !self.apart.iter().any(|known| known.is_equivalent(&rule)) {
             self.apart.push(rule);
         }
     }
 
     /// Returns the services that its own rules mention.
-    pub(crate) fn mentioned(&self) -> &[ServiceId] {
-        &self.mentioned
+    pub(crate) fn referenced(&self) -> &[ServiceId] {
+        &self.referenced
     }
 
     /// Returns the services that have anti-affinity with it, declared on either side.

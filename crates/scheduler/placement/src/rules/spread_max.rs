@@ -20,7 +20,7 @@ impl SpreadMax {
         self.max = self.max.min(max);
     }
 
-    pub(super) fn is_about(&self, label: LabelId) -> bool {
+    pub(super) fn has_label(&self, label: LabelId) -> bool {
         self.label == label
     }
 

@@ -24,7 +24,7 @@ impl Traffic {
         let own = world.service(service);
         let named = own.demands.iter().flat_map(|demand| demand.rules.talks_to.keys());
         let named = named.filter_map(|name| world.find_service(name));
-        let others = named.chain(own.mentioned_by.iter().copied()).filter(|other| *other != service);
+        let others = named.chain(own.referenced_by.iter().copied()).filter(|other| *other != service);
         let with =
             |other| Self { service, other, bytes: declared(world, service, other) + declared(world, other, service) };
         let mut all: Vec<Self> = others.map(with).filter(|traffic| traffic.bytes > 0).collect();

@@ -20,7 +20,7 @@ pub(super) struct Entry {
 impl<'a> Portfolio<'a> {
     /// Returns `None` if the problem or the initial layout is invalid.
     pub(super) fn new(problem: &'a Problem, start: &'a [Option<u32>]) -> Option<Self> {
-        Some(Self { problem, start, start_quality: judge(problem, start)? })
+        Some(Self { problem, start, start_quality: layout_quality(problem, start)? })
     }
 
     pub(super) fn start_cost(&self) -> search::Cost {
@@ -76,7 +76,7 @@ impl<'a> Portfolio<'a> {
         if layout == self.start {
             return Some(self.start_cost());
         }
-        let quality = judge(self.problem, layout)?;
+        let quality = layout_quality(self.problem, layout)?;
         let mut places = self.problem.replicas.iter().zip(self.start.iter().zip(layout));
         let keeps_replicas = places.all(|(replica, (from, to))| from == to || replica.movable && to.is_some());
         let breaks_no_more = quality.broken <= self.start_quality.broken && quality.excess <= self.start_quality.excess;
@@ -85,7 +85,7 @@ impl<'a> Portfolio<'a> {
 }
 
 /// Returns the independent checker's verdict; `None` if the layout does not fit the problem.
-fn judge(problem: &Problem, layout: &[Option<u32>]) -> Option<Quality> {
+fn layout_quality(problem: &Problem, layout: &[Option<u32>]) -> Option<Quality> {
     let (cost, violations) = search::evaluate(problem, layout).ok()?;
     let mut quality = Quality { broken: 0, excess: 0, cost };
     for violation in violations {
