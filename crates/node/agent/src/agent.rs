@@ -156,7 +156,7 @@ impl Agent {
     /// Shuts the agent down, and returns when it has exited.
     ///
     /// # Errors
-    /// If it failed before.
+    /// The main task had already failed.
     pub async fn shut_down(mut self, how: Shutdown) -> Result<(), AgentError> {
         if let Some(shutdown) = self.shutdown.take() {
             // If nobody receives this, the agent has exited already.

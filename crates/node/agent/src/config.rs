@@ -39,7 +39,7 @@ pub struct AgentConfig {
     pub nix: NixConfig,
     /// The binary caches from which missing closures are fetched.
     pub sources: Sources,
-    /// The settings for exchanging closures with other nodes; `None` turns that off.
+    /// The peer-to-peer closure distribution settings; `None` disables it.
     pub exchange: Option<ExchangeConfig>,
     /// The environment variables that every replica gets, such as `PATH`. The agent's own environment is not inherited.
     pub base_env: BTreeMap<String, String>,
@@ -54,21 +54,21 @@ pub struct AgentConfig {
     pub secrets_on_disk: bool,
     /// The agent's timeouts and intervals.
     pub timings: Timings,
-    /// The limits for the logs that are kept of each replica.
+    /// The per-replica log rotation limits.
     pub log: LogLimits,
-    /// The limits for the logs of replicas that no longer run on the node.
+    /// The retention limits for logs of removed replicas.
     pub archived_logs: LogRetention,
-    /// The settings for changing the node's NixOS system; `None` turns that off.
+    /// The NixOS activation settings; `None` disables activation.
     pub system: Option<SystemConfig>,
     /// The systemd instance that runs `nix(…)` services. Without one, supervisors run them.
     pub systemd: Option<SystemdConfig>,
     /// The settings for virtual machines.
     pub guests: GuestConfig,
-    /// The settings for answering DNS queries for service names; `None` turns that off.
+    /// The service discovery DNS settings; `None` disables the DNS server.
     pub dns: Option<DnsConfig>,
     /// The parts of the machine's configuration that the agent manages.
     pub host: HostConfig,
-    /// The settings for measuring the machine's clock; `None` turns that off.
+    /// The clock monitor settings; `None` disables it.
     pub clock: Option<icefield_clock::ClockConfig>,
 }
 
@@ -78,6 +78,6 @@ pub struct DnsConfig {
     /// The address to listen on: one of this node's, or a loopback address. Port 0 takes a free one. Replicas get it as
     /// `ICEFIELD_DNS`.
     pub listen: SocketAddr,
-    /// The resolvers for names outside the cluster.
+    /// The upstream resolvers for external names.
     pub forward: Forward,
 }

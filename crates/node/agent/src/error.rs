@@ -11,9 +11,9 @@ pub enum AgentError {
     /// The directory cannot be used.
     #[error("cannot use the directory {}: {source}", directory.display())]
     Directory {
-        /// The directory.
+        /// The agent's data directory.
         directory: PathBuf,
-        /// The cause.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -28,7 +28,7 @@ pub enum AgentError {
         /// The data directory.
         directory: PathBuf,
     },
-    /// The data directory has a format version that this program does not read.
+    /// The data directory has an unsupported format version.
     #[error(
         "{} has format {found}, but this icefield reads format {supported}; nothing was changed: run the icefield that wrote it",
         directory.display()
@@ -38,13 +38,13 @@ pub enum AgentError {
         directory: PathBuf,
         /// Its format version.
         found: u32,
-        /// The version that this program reads.
+        /// The format version that this binary supports.
         supported: u32,
     },
     /// Another agent uses the directory.
     #[error("another agent is using the data directory {}; stop it first, or use a different directory", directory.display())]
     Running {
-        /// The directory.
+        /// The agent's data directory.
         directory: PathBuf,
     },
     /// The directory belongs to another node.
@@ -52,9 +52,9 @@ pub enum AgentError {
         "the data directory {} belongs to node {owner}, not to {node}; use a separate directory for each node", directory.display()
     )]
     OtherNode {
-        /// The directory.
+        /// The agent's data directory.
         directory: PathBuf,
-        /// The node whose directory it is.
+        /// The node that owns the directory.
         owner: Name,
         /// The node that tried to use it.
         node: Name,
@@ -62,9 +62,9 @@ pub enum AgentError {
     /// The agent's API or cache cannot listen.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// The address.
+        /// The address that could not be bound.
         address: SocketAddr,
-        /// The cause.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -74,13 +74,13 @@ pub enum AgentError {
     /// The DNS server cannot start.
     #[error(transparent)]
     Dns(#[from] DnsError),
-    /// The configuration has no command to start supervisors with.
+    /// No shim command is configured.
     #[error("invalid agent config: the shim command is empty")]
     NoShim,
     /// Replicas were killed, but still exist after the timeout.
     #[error("{count} replicas of {} were killed but have not exited yet; try again", directory.display())]
     Lingering {
-        /// The directory.
+        /// The agent's data directory.
         directory: PathBuf,
         /// The number of replicas that remain.
         count: usize,

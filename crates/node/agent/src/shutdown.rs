@@ -4,7 +4,7 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// The fate of the replicas when the agent shuts down.
+/// The shutdown mode, which decides whether replicas keep running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shutdown {
     /// The replicas keep running, and the next agent adopts them.

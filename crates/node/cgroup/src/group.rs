@@ -85,7 +85,7 @@ impl Cgroups {
         Ok(made)
     }
 
-    /// Changes the limits of cgroups that [`Self::create`] has returned, while their processes run.
+    /// Updates the limits of live cgroups from [`Self::create`].
     pub fn resize(&self, groups: &[PathBuf], cpu: Cpu, memory: Bytes) -> io::Result<()> {
         groups.iter().zip(self.settings(cpu, memory)).try_for_each(|(group, (_, settings))| write(group, &settings))
     }

@@ -7,19 +7,19 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-/// The address at which chrony takes requests. Only root can listen there.
+/// The address of chrony's command port. Only root can bind it.
 pub const CHRONY_ADDRESS: &str = "127.0.0.1:323";
 
 /// The timeout for one request. It is sent up to [`MAX_ATTEMPTS`] times.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
 const MAX_ATTEMPTS: u32 = 3;
-/// The maximum number of sources that are asked about.
+/// The maximum number of sources to query.
 const MAX_SOURCES: u32 = 32;
 /// The lengths of a reply's header, and of the longest reply that is needed.
 const HEADER_LENGTH: usize = 28;
 const MAX_REPLY_LENGTH: usize = HEADER_LENGTH + 76;
 
-/// A request, as its number and the number of its reply.
+/// A request code and the matching reply code.
 type Operation = (u16, u16);
 const COUNT_SOURCES: Operation = (14, 2);
 const SOURCE: Operation = (15, 3);
@@ -44,7 +44,7 @@ pub(crate) struct Reading {
 pub(crate) struct Tracking {
     /// The source's address, or the name of a reference clock.
     pub(crate) source: String,
-    /// The time by which the clock is ahead.
+    /// The clock offset; positive if the clock is ahead.
     pub(crate) offset: f64,
     /// The error of that estimate: the root dispersion and half of the root delay (RFC 5905, section 4).
     pub(crate) distance: f64,
@@ -56,7 +56,7 @@ pub(crate) struct Tracking {
     pub(crate) leap: bool,
 }
 
-/// Asks the chrony at `address` for its state.
+/// Queries the chrony daemon at `address`.
 pub(crate) async fn read(address: SocketAddr) -> io::Result<Reading> {
     let any: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;

@@ -20,14 +20,14 @@ const SETTLING_TIME: Duration = Duration::from_secs(10);
 /// The updates after which chrony has taken a step into account. Its first one may still be from earlier samples.
 const UPDATES_AFTER_STEP: u8 = 2;
 
-/// A reading of the machine's two clocks.
+/// A paired reading of the wall clock and the monotonic clock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Moment {
     /// The time since the Unix epoch.
     pub(crate) wall: Duration,
     /// The monotonic time just before that was read.
     pub(crate) monotonic: Duration,
-    /// The time that reading both took.
+    /// The latency of reading both clocks.
     pub(crate) took: Duration,
 }
 
@@ -46,9 +46,9 @@ pub(crate) struct Estimator {
     last: Option<(Tracking, Duration)>,
     /// The sum of the steps that chrony may not know of, and the number of its updates that are still awaited.
     steps: (Duration, u8),
-    /// The grades that the clock has had since it has a bound, each with the last moment at which it had it.
+    /// The grades observed since a bound became available, each with the time it was last seen.
     grades: BTreeMap<Nanos, Moment>,
-    /// The time since when it has a grade without a gap.
+    /// The time since which the clock has been continuously graded.
     graded_since: Option<Duration>,
 }
 

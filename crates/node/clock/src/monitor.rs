@@ -21,7 +21,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// The address and paths through which an agent talks to chrony and to ClockBound clients.
 #[derive(Debug, Clone)]
 pub struct ClockConfig {
-    /// The address at which chrony takes requests.
+    /// The address of chrony's command port.
     pub chrony: SocketAddr,
     /// The socket of chrony's `SOCK` reference clock, which gets the GNSS receiver's time.
     pub socket: PathBuf,
@@ -37,7 +37,7 @@ pub struct ClockMeter {
 }
 
 impl ClockMeter {
-    /// The interval between measurements that grades are made for.
+    /// The sampling interval that grading assumes.
     pub const INTERVAL: Duration = INTERVAL;
 
     /// Creates a meter that asks the chrony at this address.
@@ -79,12 +79,12 @@ impl ClockMonitor {
         Self { report, receiver, _tasks: tasks }
     }
 
-    /// Returns the newest measurement as it changes; `None` on a machine with neither chrony nor a receiver.
+    /// Subscribes to measurements. The value is `None` on a machine with neither chrony nor a GNSS receiver.
     pub fn reports(&self) -> watch::Receiver<Option<ClockReport>> {
         self.report.clone()
     }
 
-    /// Sets the receiver that is declared for the machine.
+    /// Sets the machine's GNSS receiver.
     pub fn set_receiver(&self, receiver: Option<&GpsReceiver>) {
         if self.receiver.borrow().as_ref() != receiver {
             self.receiver.send_replace(receiver.cloned());

@@ -1,4 +1,4 @@
-//! Finds the time in the output of a satellite receiver: the RMC sentences of NMEA 0183.
+//! Parses the time from a GNSS receiver's NMEA 0183 RMC sentences.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use nmea::{ParseResult, parse_bytes};
 const MAX_SENTENCE_LENGTH: usize = 120;
 /// The period of the week number that GPS transmits, in microseconds: 1,024 weeks.
 const WEEK_ROLLOVER: i64 = 1_024 * 7 * 86_400 * 1_000_000;
-/// A time before this code was written, in microseconds since the Unix epoch: the begin of 2026. Dates are right until August 2045, so a
-/// release should move it forward.
+/// The pivot for GPS week rollover: 2026-01-01, in microseconds since the Unix epoch. Dates are correct until August 2045, so releases
+/// should advance it.
 const PIVOT: i64 = 1_767_225_600 * 1_000_000;
 /// The number of consecutive sentences that must agree before the last one is used, and their tolerance.
 const MIN_CONSISTENT: u8 = 3;
@@ -21,7 +21,7 @@ const TOLERANCE: u64 = 500_000;
 pub(crate) enum Sentence {
     /// The receiver's time was this many microseconds ahead of the machine's clock when the sentence arrived.
     Offset(i64),
-    /// The receiver sees too few satellites, and only guesses the time.
+    /// The receiver has no satellite fix, so its time is unreliable.
     NoFix,
     /// The time is not consistent with the previous sentences.
     Unconfirmed,
@@ -39,7 +39,7 @@ pub(crate) struct SentenceReader {
 }
 
 impl SentenceReader {
-    /// Takes the bytes that have arrived at `now` since the Unix epoch. Returns the last RMC sentence that they complete.
+    /// Parses bytes that arrived at the Unix time `now`. Returns the last complete RMC sentence.
     pub(crate) fn feed(&mut self, bytes: &[u8], now: Duration) -> Option<Sentence> {
         let mut last = None;
         for &byte in bytes {

@@ -12,12 +12,12 @@ use icefield_api::ServerTime;
 const ALARM_THRESHOLD: f64 = 0.005;
 /// The shortest time over which rates are compared.
 const MIN_WINDOW: Duration = Duration::from_secs(5);
-/// The time after which an exchange replaces the one that rates are counted from.
+/// The interval at which the baseline of the drift measurement advances.
 const WINDOW: Duration = Duration::from_secs(30);
 /// The resolution of a server's clock, in seconds.
 const CLOCK_RESOLUTION: f64 = 0.001;
 
-/// A request and its response. The moments are by the node's monotonic clock.
+/// A request/response round trip, timed by the node's monotonic clock.
 #[derive(Debug, Clone, Copy)]
 struct Exchange {
     sent: Duration,
@@ -28,13 +28,13 @@ struct Exchange {
 /// Detects excessive clock drift.
 #[derive(Debug, Default)]
 pub struct RateMonitor {
-    /// The exchange that rates are counted from, and the one that will take its place.
+    /// The current and the next baseline of the drift measurement.
     anchors: Option<[Exchange; 2]>,
     ppm: Option<i32>,
 }
 
 impl RateMonitor {
-    /// Records that a request was `sent`, and its response with the server's time `received`. Both count from any fixed moment.
+    /// Records a round trip and the server's timestamp. `sent` and `received` share an arbitrary monotonic epoch.
     pub fn note(&mut self, sent: Duration, received: Duration, server: ServerTime) {
         let now = Exchange { sent, received, server };
         let anchors = self.anchors.filter(|[first, _]| first.server.clock == server.clock);

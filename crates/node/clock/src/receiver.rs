@@ -1,4 +1,4 @@
-//! Reads a satellite receiver on a serial line, and gives its time to chrony's reference clock `SOCK`.
+//! Reads a GNSS receiver on a serial port, and feeds chrony's `SOCK` reference clock.
 
 use std::convert::Infallible;
 use std::io;

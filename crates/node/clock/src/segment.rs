@@ -25,7 +25,7 @@ const BODY: u64 = 16;
 /// The time after which readers no longer trust a bound that was not renewed.
 const VALIDITY: Duration = Duration::from_secs(30);
 
-/// A segment that this process alone writes.
+/// The exclusive writer of a ClockBound shared memory segment.
 #[derive(Debug)]
 pub(crate) struct Segment {
     file: File,

@@ -64,7 +64,7 @@ impl<W: Write> Console<W> {
         String::from_utf8_lossy(line.trim_ascii()).into_owned()
     }
 
-    /// Returns the reason that the guest's kernel gave for a panic, if it had one.
+    /// Returns the guest's kernel panic message, if any.
     pub(crate) fn panic(&self) -> Option<&str> {
         self.panic.as_deref()
     }

@@ -16,7 +16,7 @@ const MAX_TRIES: u32 = 3;
 pub(super) struct Attempt {
     /// The system to activate.
     pub(super) desired: PlannedSystem,
-    /// The node's generation that asked for it.
+    /// The generation that requested the activation.
     pub(super) generation: GenerationNumber,
     /// The current step.
     pub(super) step: Step,
@@ -50,7 +50,7 @@ pub(super) struct PreviousSystem {
 /// The state of the machine.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct MachineState {
-    /// The system that the profile names.
+    /// The system that the profile points to.
     pub(super) profile: Option<PreviousSystem>,
     /// The system that is running.
     pub(super) running: Option<StorePath>,

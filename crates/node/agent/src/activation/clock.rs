@@ -30,7 +30,7 @@ impl Deadline {
         Self { boot: clock.boot.clone(), uptime: clock.uptime + duration, wall: clock.wall + duration }
     }
 
-    /// Returns the time that is left.
+    /// Returns the remaining time.
     pub(super) fn left(&self, clock: &Clock) -> Millis {
         if self.boot == clock.boot { self.uptime - clock.uptime } else { self.wall - clock.wall }
     }

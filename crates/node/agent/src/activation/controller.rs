@@ -36,22 +36,22 @@ const DRIFT_CORRECTION_INTERVAL: Duration = Duration::from_secs(60);
 pub struct ActivationInput {
     /// The node's generation.
     pub generation: GenerationNumber,
-    /// The system that this generation names.
+    /// The desired system of this generation.
     pub desired: Option<PlannedSystem>,
-    /// The replicas that this generation names.
+    /// The desired replicas of this generation.
     pub planned: BTreeSet<ReplicaId>,
     /// The replicas that are healthy.
     pub healthy: BTreeSet<ReplicaId>,
 }
 
-/// Activates the system that a node's generation names.
+/// The controller that activates a node's desired NixOS system.
 #[derive(Debug)]
 pub struct Activation {
     host: Host,
     record: PathBuf,
     timer: RollbackTimer,
     attempt: Option<Attempt>,
-    /// The attempt as it is on disk.
+    /// The last persisted state of the attempt.
     saved: Option<Attempt>,
     /// The step and try whose action was last executed. The activation is waiting for it to take effect.
     executed: Option<(Step, u32)>,
@@ -61,10 +61,10 @@ pub struct Activation {
     confirmation: String,
     /// The last result of the base's health check, and the time of that check.
     last_check: Option<(Instant, Result<(), NodeProblem>)>,
-    /// The time at which the node was last switched back to its system.
+    /// The time of the last drift correction.
     corrected: Option<Instant>,
     drift: Vec<String>,
-    /// A problem with the record on disk.
+    /// The last error from reading or writing the state file.
     problem: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! `switch-to-configuration` fails if any unit of the machine does, also one that has nothing to do with the new system.
+//! `switch-to-configuration` fails if any unit has failed, even one unrelated to the new system.
 
 use std::fs;
 use std::path::Path;

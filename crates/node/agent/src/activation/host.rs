@@ -17,7 +17,7 @@ use super::clock::Clock;
 use super::{failed_units, orphans};
 use crate::exchange::Exchange;
 
-/// The number of characters of a command's error that are kept for the message.
+/// The maximum number of characters of command output in an error message.
 const MAX_OUTPUT: usize = 400;
 
 /// The maximum number of store paths in the arguments of one command.
@@ -49,7 +49,7 @@ pub(super) struct Host {
     config: SystemConfig,
     /// A GC root that protects the fetched system until the profile does.
     root: PathBuf,
-    /// Fetches systems from other nodes, if this node does that.
+    /// The peer-to-peer fetcher, if enabled.
     pub(super) exchange: Option<Arc<Exchange>>,
     /// The stdin of every command. It identifies commands that have outlived their agent.
     input: PathBuf,
@@ -216,7 +216,7 @@ impl Host {
         check_status(&command[self.config.switch.len()..], output.status, &printed)
     }
 
-    /// Runs a command and returns its output. After `limit`, the command and everything it has started is killed.
+    /// Runs a command and returns its output. Its process group is killed after the timeout `limit`.
     pub(super) async fn run(&self, command: &[String], limit: Duration) -> Result<String, HostError> {
         let output = self.output(command, &self.input, (Stdio::piped(), Stdio::piped()), limit).await?;
         check_status(command, output.status, &output.stderr)?;
@@ -250,7 +250,7 @@ impl Host {
         let group = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
         let Ok(output) = tokio::time::timeout(limit, child.wait_with_output()).await else {
             if let Some(group) = group {
-                // The child was not waited for, so its PID cannot have been reused.
+                // The child has not been reaped, so its PID cannot have been reused.
                 let _ = kill_process_group(group, Signal::KILL);
             }
             orphans::kill_all(input);

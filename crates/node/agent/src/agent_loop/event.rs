@@ -21,7 +21,7 @@ use crate::volumes::{Oversized, Scan};
 pub(crate) enum AgentEvent {
     /// A replica has started, exited or failed to start.
     Run(NumberedRunEvent),
-    /// A health check has a result.
+    /// A health check has completed.
     HealthChecked(CheckedRun),
     /// The templates of a replica's files were rendered.
     FilesRendered(RenderedFiles),
@@ -37,9 +37,9 @@ pub(crate) enum AgentEvent {
     VolumesScanned(io::Result<Scan>),
     /// The copy of a volume from another node has progressed.
     VolumeCopied(VolumeCopy),
-    /// A closure was fetched, or could not be.
+    /// A closure fetch has succeeded or failed.
     ClosureFetched(FetchedClosure),
-    /// A driver has prepared a unit, or could not.
+    /// A driver's preparation of a unit has succeeded or failed.
     UnitPrepared(PreparedUnit),
     /// The volumes that exceed their sizes have changed.
     VolumesMeasured(Oversized),
@@ -49,11 +49,11 @@ pub(crate) enum AgentEvent {
     ResolvConfChanged(Option<String>),
     /// The mesh state has changed.
     MeshChanged(MeshState),
-    /// Output was sent to a log sink, or could not be.
+    /// A log sink worker has reported its delivery status.
     LogSinkReported(SinkReport),
 }
 
-/// The result of a health check of the run with the number `run`.
+/// A health check result, tagged with its run ID.
 pub(crate) struct CheckedRun {
     pub(super) id: ReplicaId,
     pub(super) run: u64,

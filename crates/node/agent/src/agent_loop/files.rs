@@ -19,7 +19,7 @@ impl AgentLoop {
         self.reloads.schedule_check(self.now() + self.config.timings.file_debounce);
     }
 
-    /// Updates the files of running replicas if that is due, and restarts the replicas whose turn has come.
+    /// Runs the config file updates and staggered restarts that are due.
     pub(super) fn update_files(&mut self) {
         let now = self.now();
         if self.reloads.is_due(now) {
@@ -98,7 +98,7 @@ impl AgentLoop {
         self.state.set_message(id, Some(format!("{reason}; keeping the last good version")));
     }
 
-    /// Continues with a replica whose templates were rendered.
+    /// Starts or updates a replica once its templates are rendered.
     pub(super) fn on_files_rendered(&mut self, rendered: RenderedFiles) {
         let RenderedFiles { id, purpose, rendered_from, files } = rendered;
         self.renderer.finish(&id);

@@ -9,7 +9,7 @@ use super::AgentLoop;
 use super::server_link::set;
 use crate::host::{FirewallState, NodePorts};
 
-/// The loop's side of the firewall.
+/// The main loop's handle to the firewall reconciler.
 #[derive(Default)]
 pub(super) struct NodeFirewall {
     pub(super) ports: watch::Sender<Option<NodePorts>>,

@@ -6,7 +6,7 @@ use icefield_runtime::time::Moment;
 /// The time for which a port is avoided after a process outside the cluster was found using it.
 const AVOID_TTL: Duration = Duration::from_secs(600);
 
-/// The dynamic ports of this node that programs outside the cluster use. The servers give the replicas other ports.
+/// Dynamic ports that are bound by unmanaged processes. The servers avoid them when allocating ports.
 #[derive(Debug, Default)]
 pub(super) struct ForeignPorts {
     /// The ports, each with its expiry time.
@@ -14,23 +14,23 @@ pub(super) struct ForeignPorts {
 }
 
 impl ForeignPorts {
-    /// Records that a foreign program uses `port`.
+    /// Records that an unmanaged process has bound `port`.
     pub(super) fn add(&mut self, port: u16, now: Moment) {
         self.ports.insert(port, now + AVOID_TTL);
     }
 
-    /// Forgets `port`, because a replica has it after all.
+    /// Removes `port`, which turned out to belong to a replica.
     pub(super) fn remove(&mut self, port: u16) {
         self.ports.remove(&port);
     }
 
-    /// Returns the ports that are in use at `now`, and forgets those that may be used again.
+    /// Drops expired entries and returns the remaining ports.
     pub(super) fn current(&mut self, now: Moment) -> Vec<u16> {
         self.ports.retain(|_, until| *until > now);
         self.ports.keys().copied().collect()
     }
 
-    /// Returns when the next port may be used again.
+    /// Returns the earliest expiry time.
     pub(super) fn next(&self) -> Option<Moment> {
         self.ports.values().min().copied()
     }

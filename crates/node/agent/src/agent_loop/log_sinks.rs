@@ -8,7 +8,7 @@ use crate::{AgentConfig, ServiceUsers};
 /// The UID of `nobody`.
 const NOBODY: u32 = 65_534;
 
-/// Returns what log sinks need to know of the node.
+/// Builds the node context for log sinks.
 pub(super) fn context(config: &AgentConfig) -> NodeContext {
     NodeContext {
         node: config.node.clone(),

@@ -18,7 +18,7 @@ use crate::replica::listening_addresses;
 
 /// The state of the mesh on this node.
 pub(super) struct NodeMesh {
-    /// The addresses; `None` without a mesh.
+    /// The allocated virtual IPs; `None` if the mesh is disabled.
     book: Option<AddressBook>,
     /// The mesh config derived from the node config alone.
     planned: Option<MeshInput>,
@@ -36,7 +36,7 @@ impl NodeMesh {
         Self { book, planned: None, input: watch::Sender::new(None), published, state: MeshState::default() }
     }
 
-    /// Returns what a replica waits for. It starts only once the proxy can carry its connections.
+    /// Returns the reason why a replica is blocked. It starts only once the proxy is ready to serve it.
     pub(super) fn missing_reason(&self, id: &ReplicaId, unit: &Unit) -> Option<String> {
         let (is_ready, what) = match unit.run {
             Run::Mesh {} => (self.state.is_configured, "its configuration"),
@@ -111,7 +111,7 @@ impl AgentLoop {
         let _ = record::delete(&self.launcher.dirs.mesh_addresses());
     }
 
-    /// Returns the firewall, if the node can have one.
+    /// Returns the mesh firewall, if the node supports it.
     fn firewall(&self, address: &str) -> Option<Firewall> {
         let host = &self.launcher.drivers.host;
         let can = host.separates_users && !shares_machine(address);

@@ -94,7 +94,7 @@ pub(crate) struct AgentLoop {
     events: mpsc::UnboundedReceiver<AgentEvent>,
     stopping: bool,
     beginning: Instant,
-    /// The time of the agent's start.
+    /// The agent's start time.
     started: Timestamp,
 }
 
@@ -303,7 +303,7 @@ impl AgentLoop {
         self.release_closures();
     }
 
-    /// Lets singletons run until `until`.
+    /// Extends the fencing deadline of singletons to `until`.
     fn extend_deadline(&mut self, until: Uptime) {
         self.runs.extend_deadline(until);
         // The servers renew the lease only while the node has singletons. One that started on the remainder of an old lease would be fenced

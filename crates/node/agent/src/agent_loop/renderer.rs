@@ -13,7 +13,7 @@ use crate::files::{FileDrafts, FileError, RenderedFile};
 /// Renders the templates of replicas in the background.
 pub(super) struct Renderer {
     worker: TemplateWorker,
-    /// Limits how many processes render at once.
+    /// Limits the number of concurrent render processes.
     slots: Arc<Semaphore>,
     /// The replicas whose templates are being rendered.
     busy: BTreeSet<ReplicaId>,
@@ -24,9 +24,9 @@ pub(super) struct Renderer {
 pub(crate) enum RenderPurpose {
     /// The replica is about to start as this incarnation.
     Start(Incarnation),
-    /// The replica already runs, as the run with this number.
+    /// The replica is already running.
     Update {
-        /// The run's number.
+        /// The run ID.
         run: u64,
     },
 }
@@ -48,7 +48,7 @@ impl Renderer {
         Self { worker, slots: Arc::new(Semaphore::new(Self::MAX_CONCURRENT)), busy: BTreeSet::new() }
     }
 
-    /// Renders the templates of a replica in a process of their own. The loop gets the result as [`AgentEvent::FilesRendered`].
+    /// Renders a replica's templates in a subprocess. The result arrives as [`AgentEvent::FilesRendered`].
     pub(super) fn render(&mut self, id: &ReplicaId, drafts: FileDrafts, purpose: RenderPurpose, tasks: &mut Tasks) {
         self.busy.insert(id.clone());
         let slots = Arc::clone(&self.slots);

@@ -135,7 +135,7 @@ impl AgentLoop {
         }
     }
 
-    /// Returns a message about the user and the memory of a running replica, if there is anything to say.
+    /// Returns any warnings about a running replica's user or memory.
     pub(super) fn message_about(&self, id: &ReplicaId) -> Option<String> {
         let planned = self.generation.node_config().and_then(|node_config| node_config.unit(id));
         let user = planned.and_then(|planned| self.launcher.accounts.message(&planned.unit));

@@ -51,7 +51,7 @@ impl AgentLoop {
         }
     }
 
-    /// Returns the problems of the node itself.
+    /// Returns the node-level errors and warnings.
     fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         problems.extend(self.generation.problem().map(str::to_owned));

@@ -57,7 +57,7 @@ impl Requirements {
         is_low || errors.any(|error| error.to_lowercase().contains("no space left on device"))
     }
 
-    /// Ensures that there are files with the endpoints of the services that `node_config` uses, and of no others.
+    /// Creates endpoint files for the services that `node_config` uses, and deletes stale ones.
     pub(super) fn use_endpoints(&mut self, node_config: &NodeConfig, mesh: Arc<MeshTargets>) {
         self.endpoints.use_only(used_services(&self.dirs, node_config), mesh);
     }

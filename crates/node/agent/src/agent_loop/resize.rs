@@ -37,7 +37,7 @@ impl ResizeState {
         }
     }
 
-    /// Returns the recent kills.
+    /// Returns the recent OOM kills.
     pub(super) fn killed(&mut self, now: Moment) -> Vec<(ReplicaId, Bytes)> {
         self.killed.retain(|_, (_, at)| now < *at + REPORT_TTL);
         self.killed.iter().take(Heartbeat::MAX_OOM_KILLED).map(|(id, (limit, _))| (id.clone(), *limit)).collect()
@@ -55,7 +55,7 @@ impl ResizeState {
 }
 
 impl AgentLoop {
-    /// Gives running replicas their planned sizes, if that is due.
+    /// Resizes running replicas in place, if a check is due.
     pub(super) fn update_sizes(&mut self) {
         let now = self.now();
         let (Some(_), Some(node_config)) = (self.sizes.due.take_if(|due| *due <= now), self.generation.node_config())

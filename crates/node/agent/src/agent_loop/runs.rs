@@ -53,7 +53,7 @@ impl Runs {
         self.runs.get(id)
     }
 
-    /// Returns the replica's run if that has this number.
+    /// Returns the replica's run if its ID is `number`.
     pub(super) fn get_numbered(&mut self, id: &ReplicaId, number: u64) -> Option<&mut Run> {
         self.runs.get_mut(id).filter(|run| run.spec.run == number)
     }
@@ -81,7 +81,7 @@ impl Runs {
         running.flat_map(|run| run.spec.incarnation.ports.values().copied())
     }
 
-    /// Returns the replicas of `node_config` with a port that a replica outside it still has, each with the reason to wait.
+    /// Returns the replicas whose ports are still held by a terminating replica, each with a status message.
     pub(super) fn waiting_for_ports(&self, node_config: &NodeConfig) -> BTreeMap<ReplicaId, String> {
         let stopping =
             self.runs.iter().filter(|(id, run)| run.process.is_some() && !node_config.replicas.contains_key(id));
@@ -122,7 +122,7 @@ impl Runs {
         waiting.map(|id| (id.clone(), "waiting for its team's terminating replicas on this node".into())).collect()
     }
 
-    /// Returns the files of all programs, and the directories that they start in.
+    /// Returns the executables and working directories of all runs.
     pub(super) fn programs(&self) -> impl Iterator<Item = &Path> + Clone {
         let programs = self.runs.values().map(|run| &run.spec.program);
         programs.flat_map(|program| [program.program.as_path(), program.directory.as_path()])
@@ -283,7 +283,7 @@ impl Runs {
         });
     }
 
-    /// Lets singletons run until `until`.
+    /// Extends the fencing deadline of singletons to `until`.
     pub(super) fn extend_deadline(&mut self, until: Uptime) {
         if until <= self.deadline {
             return;

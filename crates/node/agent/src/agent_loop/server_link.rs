@@ -30,10 +30,10 @@ use crate::{session, usage, volumes};
 
 /// The sockets on which an agent listens.
 pub(crate) struct Listeners {
-    /// The socket of its own API.
+    /// The agent API listener.
     pub(crate) listener: TcpListener,
     pub(crate) api: SocketAddr,
-    /// The socket from which other nodes fetch closures.
+    /// The listener of the peer-to-peer binary cache.
     pub(crate) cache: Option<TcpListener>,
     /// The socket of the unauthenticated metrics endpoint.
     pub(crate) metrics: Option<TcpListener>,
@@ -43,7 +43,7 @@ pub(crate) struct Listeners {
 pub(super) struct ServerLink {
     tasks: JoinSet<()>,
     report: watch::Sender<Report>,
-    /// The number of the generation that the agent has.
+    /// The agent's current generation number.
     generation: watch::Sender<GenerationNumber>,
     /// The number of the newest generation, as reported by a server.
     newest: watch::Sender<GenerationNumber>,
@@ -69,7 +69,7 @@ impl ServerLink {
         set(&self.report, report);
     }
 
-    /// Sets the number of the generation that the agent has.
+    /// Publishes the agent's current generation number.
     pub(super) fn set_generation(&self, number: GenerationNumber) {
         set(&self.generation, number);
     }
@@ -98,7 +98,7 @@ impl ServerLink {
         self.final_heartbeat.send_returning(&report).await
     }
 
-    /// Starts to keep the agent's certificate and the list of servers up to date.
+    /// Spawns the tasks that renew the agent's certificate and refresh the server list.
     fn watch_trust(
         &mut self,
         keyring: Keyring,
@@ -194,7 +194,7 @@ impl AgentLoop {
         link
     }
 
-    /// Starts the tasks that change the machine's own configuration.
+    /// Spawns the tasks that manage the host's configuration.
     fn manage_host(&self, servers: &Servers, link: &mut ServerLink) {
         if let (Some(path), Some(dns)) = (&self.config.host.resolv_conf, self.launcher.drivers.host.dns) {
             link.spawn(keep_registered(path.clone(), dns, self.tasks.events()));

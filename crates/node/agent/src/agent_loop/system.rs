@@ -11,9 +11,9 @@ use super::server_link::set;
 use crate::activation::{Activation, ActivationInput};
 use crate::exchange::Exchange;
 
-/// The activation of the node's NixOS system, if this agent does that.
+/// The main loop's handle to the optional NixOS activation controller.
 pub(super) struct NodeSystem {
-    /// The activation until it is started.
+    /// The controller, until it is spawned.
     activation: Option<Activation>,
     input: watch::Sender<ActivationInput>,
     reports: Option<watch::Receiver<SystemReport>>,

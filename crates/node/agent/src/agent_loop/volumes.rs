@@ -23,7 +23,7 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// The result and the schedule of volume scans.
 pub(super) struct VolumeScans {
     last: io::Result<Scan>,
-    /// The time of the next scan; `None` if nothing calls for one.
+    /// The time of the next scan, if one is scheduled.
     due: Option<Moment>,
     is_running: bool,
     pub(super) limits: watch::Sender<Vec<VolumeLimit>>,
@@ -42,12 +42,12 @@ impl VolumeScans {
         }
     }
 
-    /// Asks for a scan as soon as possible.
+    /// Requests an immediate scan.
     pub(super) const fn request(&mut self) {
         self.due = Some(Moment::ZERO);
     }
 
-    /// Returns the time at which a scan must begin.
+    /// Returns the time of the next scan.
     pub(super) const fn next(&self) -> Option<Moment> {
         if self.is_running { None } else { self.due }
     }
@@ -84,7 +84,7 @@ impl AgentLoop {
         self.request_missing();
     }
 
-    /// Returns the report of the volumes; `None` if the disk cannot be read.
+    /// Returns the volume inventory; `None` if the disk is unreadable.
     pub(super) fn inventory(&self) -> Option<VolumeInventory> {
         let scan = self.volume_scans.last.as_ref().ok()?;
         Some(VolumeInventory::new(scan.volumes.clone(), self.generation.node_config()))

@@ -10,14 +10,14 @@ use tokio::time::Instant;
 /// key that the cluster has pinned for it.
 pub(super) struct KnownServers {
     keyring: Keyring,
-    /// The URLs of servers that the user gave.
+    /// The configured server URLs.
     configured: Vec<String>,
-    /// The time of the last survey because of an unknown server, and the servers that it found.
+    /// The time and result of the last membership lookup that an unknown server triggered.
     surveyed: Mutex<Option<(Instant, Vec<KnownServer>)>>,
 }
 
 impl KnownServers {
-    /// The minimum time between two surveys, so that nobody can make agents flood their servers.
+    /// The rate limit for membership lookups, so that clients cannot make agents flood the servers.
     const MIN_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 
     pub(super) fn new(keyring: Keyring, configured: Vec<String>) -> Self {

@@ -13,36 +13,36 @@ use super::logs::{Chunk, LogReader};
 /// A filter for log lines.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LineFilter {
-    /// The earliest time. Lines without a time count as written when their file was last changed.
+    /// The lower time bound. Lines without a timestamp use their file's mtime.
     pub(super) since: Option<Timestamp>,
     /// The exclusive upper time bound. Lines without a timestamp always match.
     pub(super) until: Option<Timestamp>,
     pub(super) grep: Option<Regex>,
 }
 
-/// Reads the lines of logs, one log after the other.
+/// A line reader over a sequence of logs.
 #[derive(Debug)]
 pub(super) struct LogLines {
     reader: LogReader,
-    /// The logs that come after this one.
+    /// The logs that remain to be read.
     later: VecDeque<PathBuf>,
     filter: LineFilter,
     times: TimestampReader,
-    /// The file of the last chunk, and the position after that chunk.
+    /// The inode and end offset of the last chunk.
     inode: u64,
     end: u64,
-    /// The beginning of a line whose end has not been read yet.
+    /// A buffered partial line.
     unfinished: Option<PartialLine>,
-    /// The last time at which all output had been read.
+    /// The time at which the reader last reached EOF.
     caught_up: Option<Timestamp>,
 }
 
-/// The lines that one step has found.
+/// A batch of matching lines.
 #[derive(Debug, Default)]
 pub(super) struct FoundLines {
-    /// The lines in the requested form. They can be missing although more lines follow.
+    /// The formatted lines. May be empty before EOF.
     pub(super) text: Vec<u8>,
-    /// True if there is no more output yet.
+    /// True at EOF.
     pub(super) is_end: bool,
 }
 
@@ -52,7 +52,7 @@ struct PartialLine {
     bytes: Vec<u8>,
 }
 
-/// The beginning of a line.
+/// The location and timestamp of a line.
 #[derive(Debug, Clone, Copy)]
 struct LineStart {
     at: Option<Timestamp>,
@@ -60,7 +60,7 @@ struct LineStart {
     later: usize,
     inode: u64,
     position: u64,
-    /// The time of the last change of the file.
+    /// The file's mtime.
     changed: Timestamp,
 }
 
@@ -112,7 +112,7 @@ impl LineFilter {
 impl LogLines {
     /// The number of chunks that one step reads at most.
     const MAX_CHUNKS_PER_STEP: usize = 16;
-    /// The size of the found lines in bytes at which a step ends.
+    /// The maximum size of a batch of matching lines, in bytes.
     const MAX_BYTES_PER_STEP: usize = 64 << 10;
     /// The maximum `tail` of a filtered log, in lines.
     const MAX_TAIL_LINES: usize = 1 << 16;
@@ -159,7 +159,7 @@ impl LogLines {
         Self { reader, later, filter, times, inode: 0, end: 0, unfinished: None, caught_up: None }
     }
 
-    /// Returns the next lines, each with its time if `timed` is true.
+    /// Returns the next lines, prefixed with timestamps if `timed` is true.
     pub(super) fn next(&mut self, timed: bool) -> io::Result<FoundLines> {
         let mut batch = FoundLines::default();
         for _ in 0..Self::MAX_CHUNKS_PER_STEP {
@@ -231,7 +231,7 @@ impl LogLines {
         Ok(true)
     }
 
-    /// Reads the times of a chunk.
+    /// Loads the timestamps for a chunk.
     fn find_times(&mut self, chunk: &Chunk) {
         // A log that systemd writes is truncated when it is full.
         if chunk.inode != self.inode || chunk.start < self.end {

@@ -29,7 +29,7 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 /// Limits the number of logs that are searched at the same time, so that most CPUs are left to the replicas.
 static SEARCH_PERMITS: Semaphore = Semaphore::const_new(2);
 
-/// The options of a request for a log.
+/// The query parameters of a log request.
 #[derive(Debug, Deserialize)]
 pub(super) struct LogQuery {
     tail: Option<u64>,
@@ -38,7 +38,7 @@ pub(super) struct LogQuery {
     since: Option<Timestamp>,
     until: Option<Timestamp>,
     grep: Option<String>,
-    /// True if each line begins with its time; see [`LogEntry`].
+    /// True to prefix each line with its timestamp; see [`LogEntry`].
     #[serde(default)]
     times: bool,
 }
@@ -73,7 +73,7 @@ pub(super) async fn logs(
     };
     let replica = dirs.replica(&id);
     let is_here = replica.root().is_dir();
-    // Earlier output of the same replica belongs to the time that is asked for.
+    // The requested time range may include archived logs of the same replica.
     let mut paths = match query.since {
         None if is_here => Vec::new(),
         since => archived_logs::of_replica(&dirs, &id, since.unwrap_or_default()),
@@ -122,7 +122,7 @@ fn stream(reader: LogReader, follow: Option<PathBuf>) -> impl Stream<Item = Resu
 struct LineStream {
     /// In follow mode, the replica's directory. The stream ends when it is deleted.
     follow: Option<PathBuf>,
-    /// True if each line begins with its time.
+    /// True to prefix each line with its timestamp.
     timed: bool,
     /// True if the client knows that there is no more output for now.
     paused: bool,
@@ -149,7 +149,7 @@ impl LineStream {
         lines.try_flatten()
     }
 
-    /// Returns the next lines, and what is needed to continue after them.
+    /// Returns the next lines and the stream's next state.
     async fn next(mut self, mut lines: LogLines) -> io::Result<Option<(Bytes, Option<(LogLines, Self)>)>> {
         let timed = self.timed;
         loop {

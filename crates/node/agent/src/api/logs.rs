@@ -13,11 +13,11 @@ use icefield_spec::Timestamp;
 pub(super) struct Chunk {
     /// The inode of the file.
     pub(super) inode: u64,
-    /// The position of the chunk in the file, in bytes.
+    /// The chunk's byte offset in the file.
     pub(super) start: u64,
     /// The output; empty if there is none yet.
     pub(super) bytes: Vec<u8>,
-    /// The time of the last change of the file.
+    /// The file's mtime.
     pub(super) changed: Timestamp,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct LogReader {
 const CHUNK_SIZE: usize = 64 << 10;
 
 impl LogReader {
-    /// Begins with the oldest output that is kept, or with the last `tail` lines.
+    /// Opens the log at the oldest retained output, or at the last `tail` lines.
     pub(super) fn open(path: PathBuf, tail: Option<u64>) -> io::Result<Self> {
         let mut reader = Self { path, file: None };
         if let Some(lines) = tail {
@@ -40,7 +40,7 @@ impl LogReader {
         Ok(reader)
     }
 
-    /// Begins at this position of the file with this inode, or with the oldest output if that file was deleted.
+    /// Opens the log at an inode and offset, falling back to the oldest output if that file was deleted.
     pub(super) fn open_at(path: PathBuf, inode: u64, start: u64) -> io::Result<Self> {
         let mut reader = Self { path, file: None };
         let mut files = reader.files()?;
@@ -130,7 +130,7 @@ impl LogReader {
                 file.read_exact(&mut chunk)?;
                 for (at, _) in chunk.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
                     let after = start + at as u64 + 1;
-                    // The very last line end only ends a line. All others also begin one.
+                    // A trailing newline does not start another line.
                     if at_end && at + 1 == chunk.len() {
                         at_end = false;
                         continue;

@@ -126,7 +126,7 @@ struct ApiHost {
 /// The connection of a request.
 struct Connection {
     slot: Arc<ConnectionSlot>,
-    /// The client that the connection is counted for.
+    /// The client whose connection limit this counts against.
     owner: String,
     /// The client's certificate; `None` without TLS.
     certificate: Option<Chain>,

@@ -34,12 +34,12 @@ pub(crate) enum FetchError {
     /// A package could not be fetched or unpacked.
     #[error("{0}")]
     Package(String),
-    /// The task that ran Nix has not finished.
+    /// The task that ran Nix panicked or was cancelled.
     #[error("{0}")]
     Aborted(String),
 }
 
-/// Fetches the missing closures and packages, one after the other.
+/// Fetches missing closures and packages sequentially.
 pub(crate) struct ClosureFetcher {
     pub(crate) nix: NixConfig,
     pub(crate) sources: Sources,

@@ -1,4 +1,4 @@
-//! The closures that replicas run from: fetching them into the Nix store, and keeping them there as long as they are needed.
+//! Fetches closures into the Nix store and manages their GC roots.
 
 mod fetch;
 mod store;

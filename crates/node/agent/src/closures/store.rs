@@ -26,7 +26,7 @@ pub(crate) struct Closures {
 /// The kinds of released data that still need garbage collection.
 #[derive(Debug, Default)]
 pub(crate) struct Released {
-    /// True if closures in the Nix store have lost their roots.
+    /// True if any GC roots were removed.
     pub(crate) closures: bool,
     /// True if the files of packages must be deleted.
     pub(crate) packages: bool,

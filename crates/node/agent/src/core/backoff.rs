@@ -14,7 +14,7 @@ pub struct Timings {
     pub reset_backoff_after: Duration,
     /// The restart delay of a replica that hijacked another one's port, so that the owner can bind it first.
     pub port_hijack_delay: Duration,
-    /// Changes within this time are written to replicas' files together.
+    /// The debounce interval for config file updates.
     pub file_debounce: Duration,
     /// The delay per index when a changed file requires restarts: the replica with index `i` waits `i` times this.
     pub restart_stagger: Duration,

@@ -4,14 +4,14 @@ use std::time::Duration;
 const CRASH_THRESHOLD: u32 = 3;
 /// The uptime after which a failure starts a new count.
 const STABLE_UPTIME: Duration = Duration::from_secs(300);
-/// The shortest time that a process must run to end a crash loop.
+/// The minimum uptime to recover from a crash loop.
 const MIN_RECOVERY: Duration = Duration::from_secs(10);
 
 /// Detects crash loops. Unlike the backoff, it also counts processes that were briefly healthy.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct CrashLoop {
     crashes: u32,
-    /// The longest run of these processes.
+    /// The longest uptime among the crashed processes.
     longest: Duration,
 }
 
@@ -21,7 +21,7 @@ impl CrashLoop {
         Self { crashes, longest: Duration::ZERO }
     }
 
-    /// Counts a process that has failed after it `ran` for this long.
+    /// Records a crash after an uptime of `ran`.
     pub(super) fn crash(&mut self, ran: Duration) {
         if ran >= STABLE_UPTIME {
             *self = Self::after(1);

@@ -17,7 +17,7 @@ pub(crate) enum Action {
     Kill { id: ReplicaId },
     /// Run a check; [`super::Event::Checked`] must follow, if the process does not exit first.
     Probe { id: ReplicaId, kind: CheckKind, health: Health },
-    /// Delete what is left of a replica that is no longer planned.
+    /// Clean up a replica that is no longer assigned to this node.
     Remove { id: ReplicaId },
 }
 

@@ -76,14 +76,14 @@ impl Checks {
     }
 }
 
-/// The results of one check of one process.
+/// The state of a process's readiness or liveness check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct HealthState {
-    /// The moment at which this agent started or adopted the process.
+    /// The time at which this agent started or adopted the process.
     up_since: Moment,
-    /// The time that the process had already run by then.
+    /// The process's uptime when it was adopted.
     ran_before: Duration,
-    /// The moment at which it became healthy, if it is.
+    /// The time at which it became healthy; `None` while unhealthy.
     healthy_since: Option<Moment>,
     /// True if it was ever healthy.
     was_healthy: bool,
@@ -117,7 +117,7 @@ impl HealthState {
         }
     }
 
-    /// Returns how long the process has run.
+    /// Returns the process's uptime.
     pub(super) fn age(&self, now: Moment) -> Duration {
         now.saturating_sub(self.up_since) + self.ran_before
     }

@@ -41,6 +41,6 @@ pub(crate) enum Event {
     NotStarted { message: String, retry: bool },
     /// Its process and all descendants have exited.
     Ended { how: String, exit: Exit },
-    /// One of its checks has a result.
+    /// A health check has completed.
     Checked { kind: CheckKind, result: CheckResult, health: Health },
 }

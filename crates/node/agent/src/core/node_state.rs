@@ -13,13 +13,13 @@ use super::{CheckKind, Event, InitialState, Timings};
 pub(crate) struct NodeState {
     pub(super) replicas: BTreeMap<ReplicaId, Replica>,
     pub(super) timings: Timings,
-    /// The time until which singletons may be started.
+    /// The fencing deadline, after which singletons must not start.
     pub(super) fence: Moment,
-    /// The replicas that cannot be started for now, each with what it waits for.
+    /// The replicas that are blocked from starting, each with the reason.
     pub(super) waiting: BTreeMap<ReplicaId, String>,
     /// The replicas that must not run for now, each with the reason.
     pub(super) held: BTreeMap<ReplicaId, String>,
-    /// Further messages about running replicas.
+    /// Additional status messages of running replicas.
     messages: BTreeMap<ReplicaId, String>,
 }
 
@@ -124,7 +124,7 @@ impl NodeState {
         }
     }
 
-    /// Returns how often the replica was restarted.
+    /// Returns the replica's restart count.
     pub(crate) fn restarts(&self, id: &ReplicaId) -> u32 {
         self.replicas.get(id).map_or(0, |replica| replica.restarts)
     }
@@ -156,7 +156,7 @@ impl NodeState {
         self.replicas.values().all(|replica| matches!(replica.phase, Phase::Down { .. }))
     }
 
-    /// Returns a report on every replica, with the moment at which its state began. `ReplicaReport::since` is left at zero.
+    /// Returns each replica's report and last transition time. `ReplicaReport::since` is left at zero.
     pub(crate) fn report(&mut self, now: Moment) -> Vec<(Moment, ReplicaReport)> {
         let held = &self.held;
         let waiting = &self.waiting;

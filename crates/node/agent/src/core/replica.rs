@@ -42,7 +42,7 @@ pub(super) struct Replica {
     last_exit: Option<String>,
     /// The progress of a job, which runs only once. `None` for a job that has not begun, and for all other replicas.
     job: Option<JobProgress>,
-    /// The state at the last report, and the moment at which it began.
+    /// The last reported state and its transition time.
     reported: (ReplicaState, Moment),
 }
 
@@ -215,7 +215,7 @@ impl Replica {
         matches!(self.phase, Phase::Down { .. })
     }
 
-    /// Returns the moment at which its current state began. It must be called after every change to notice the new state.
+    /// Returns the last transition time. Must be called after every change to detect the transition.
     pub(super) fn since(&mut self, now: Moment) -> Moment {
         let state = self.state();
         if self.reported.0 != state {

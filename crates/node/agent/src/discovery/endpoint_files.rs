@@ -10,7 +10,7 @@ use icefield_spec::{Revision, ServiceName};
 
 use crate::mesh::{MeshTargets, through_mesh};
 
-/// The files that tell replicas the endpoints of the services they use.
+/// File-based service discovery: the endpoint files that replicas read.
 #[derive(Debug)]
 pub(crate) struct EndpointFiles {
     dirs: DataDir,

@@ -18,7 +18,7 @@ pub(super) struct HostNames {
 /// The state of one host name.
 #[derive(Debug)]
 struct HostName {
-    /// The number of endpoints that have it.
+    /// The number of endpoints that refer to this name.
     ref_count: usize,
     /// The time of its next lookup; `None` while one is running.
     due: Option<Instant>,
@@ -27,9 +27,9 @@ struct HostName {
 }
 
 impl HostNames {
-    /// The time for which addresses are used before the next lookup.
+    /// The TTL of resolved addresses.
     const TTL: Duration = Duration::from_secs(10);
-    /// The time until the next lookup after a failed one.
+    /// The retry delay after a failed lookup.
     const RETRY_DELAY: Duration = Duration::from_secs(1);
     /// The maximum number of simultaneous lookups: the system's resolver takes a thread for each.
     const MAX_CONCURRENT_LOOKUPS: usize = 8;

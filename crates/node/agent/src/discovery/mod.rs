@@ -1,4 +1,4 @@
-//! The endpoints of services, for the replicas of this node: as answers to DNS queries, and as files.
+//! Service discovery for local replicas, through DNS and endpoint files.
 
 mod endpoint_files;
 mod host_names;

@@ -8,7 +8,7 @@ use tokio::task::AbortHandle;
 use super::peer_security::direct_url;
 use super::read_only_cache::read_only_cache;
 
-/// A binary cache on a loopback address, from which `nix` gets a closure. It runs as long as this exists.
+/// A loopback binary cache that serves a closure to `nix`. Dropping it stops the server.
 pub(crate) struct LocalCache {
     fetcher: Arc<Fetcher>,
     sources: Sources,

@@ -43,10 +43,10 @@ pub struct ExchangeConfig {
     pub authorities: PathBuf,
 }
 
-/// The maximum number of NARs that are sent to others at once, and the maximum number of connections.
+/// The limits on concurrent NAR uploads and on connections.
 const MAX_UPLOADS: usize = 16;
 const MAX_CONNECTIONS: usize = 256;
-/// The maximum number of NARs that are fetched at once.
+/// The maximum number of concurrent NAR downloads.
 const MAX_DOWNLOADS: usize = 4;
 /// The timeout for looking up the peers that have a closure. After it, only the configured binary caches are used.
 const PEER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,7 +59,7 @@ const NEGATIVE_CACHE_TTL: Duration = Duration::from_secs(5);
 /// The time to keep a download that peers requested but this node has not used.
 const UNUSED_TTL: Duration = Duration::from_secs(1800);
 
-/// The exchange of closures with other nodes, and the closures that this node is fetching.
+/// The peer-to-peer closure exchange and its in-flight downloads.
 pub(crate) struct Exchange {
     node: Name,
     /// True if this node fetches from other nodes.
@@ -85,7 +85,7 @@ struct Download {
     /// The packing of a package that is unpacked here. Until it finishes, the fetcher would download the package again.
     packing: Option<Shared<BoxFuture<'static, ()>>>,
     since: Instant,
-    /// The key for which `nix` accepts the paths of the manifest, if there is one.
+    /// The public key with which `nix` verifies the manifest's paths, if any.
     key: Option<PublicKey>,
 }
 
@@ -303,7 +303,8 @@ impl std::fmt::Debug for Exchange {
     }
 }
 
-/// Has `fetcher` accept the paths of `manifest`. Nix wants signatures, so they get those of a new key, which is returned.
+/// Pins `fetcher` to the paths of `manifest`. Nix requires signatures, so they are signed with an ephemeral key, whose public half is
+/// returned.
 fn pin(fetcher: &Fetcher, manifest: &ClosureManifest) -> std::io::Result<PublicKey> {
     let key = SecretKey::generate("icefield-cluster").map_err(std::io::Error::other)?;
     let mut narinfos = manifest_narinfos(manifest)?;

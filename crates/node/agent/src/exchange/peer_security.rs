@@ -25,7 +25,7 @@ impl PeerSecurity {
         Self { security, authorities }
     }
 
-    /// Returns the security for connections to this node, which is called `node`.
+    /// Returns the server-side authentication settings of `node`.
     pub(super) fn serving(&self, node: &Name) -> icefield_cache::Security {
         match &self.security {
             Security::Plain(token) => icefield_cache::Security::Local(token.of_node(node.as_str())),

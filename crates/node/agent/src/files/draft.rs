@@ -95,7 +95,7 @@ impl FileDrafts {
         self.size_limit = Some(limit);
     }
 
-    /// Adds a file that is complete.
+    /// Adds a file that needs no rendering.
     pub(crate) fn add(&mut self, file: RenderedFile) {
         self.files.push(file);
     }

@@ -10,14 +10,14 @@ use zeroize::Zeroizing;
 
 use super::FileError;
 
-/// A file with its intended content.
+/// A rendered config file.
 pub(crate) struct RenderedFile {
     pub(crate) path: PathBuf,
     pub(crate) content: Zeroizing<Vec<u8>>,
     pub(crate) mode: u32,
     /// True if the file is bind-mounted into a container, which would not see a replacement by rename.
     pub(crate) is_mounted: bool,
-    /// True if the file stays root's, because its container could remount it writable.
+    /// True if root must own the file, because its container could remount it writable.
     pub(crate) is_root_owned: bool,
     pub(crate) reload: Option<Reload>,
 }

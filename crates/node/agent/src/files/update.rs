@@ -22,7 +22,7 @@ pub(crate) fn write_changed(id: &ReplicaId, files: &[RenderedFile], access: Acce
     Ok(reloads)
 }
 
-/// Sends a replica's program the signal that announces a changed file.
+/// Sends the reload signal to a replica's main process.
 pub(crate) fn send_reload_signal(id: &ReplicaId, process: &Process, signal: ReloadSignal) {
     let number = match signal {
         ReloadSignal::Hup => Signal::HUP,

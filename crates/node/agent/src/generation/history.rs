@@ -10,7 +10,7 @@ use icefield_spec::StorePath;
 
 use crate::closures::planned_closures;
 
-/// The number of generations that are kept.
+/// The number of generations to retain.
 const MAX_GENERATIONS: usize = 20;
 
 /// The retained generations on disk, and the closures that each of them needs.

@@ -48,7 +48,7 @@ impl GenerationSelector {
         self.store.number()
     }
 
-    /// Returns a problem that the servers must know, if there is one.
+    /// Returns the error to report to the servers, if any.
     pub(crate) fn problem(&self) -> Option<&str> {
         self.problem.as_deref()
     }

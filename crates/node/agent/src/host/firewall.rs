@@ -28,9 +28,9 @@ use crate::servers::Servers;
 /// The name of the nftables table, in the family `inet`. It has the sets `private_tcp`, `private_udp`, `public_tcp` and `public_udp`.
 pub const FIREWALL_TABLE: &str = "icefield";
 
-/// The interval between requests for the addresses of the other nodes.
+/// The polling interval for peer addresses.
 const PEER_INTERVAL: Duration = Duration::from_secs(5);
-/// The time after which the table is written again, since a reload of the machine's own firewall deletes all tables.
+/// The interval at which the table is reapplied, since reloading the host's firewall flushes all tables.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns true if `address` may be reachable from the internet: it is not loopback, link-local, private (RFC 1918, RFC 4193) or
@@ -50,7 +50,7 @@ pub fn is_public(address: IpAddr) -> bool {
 pub(crate) struct NodePorts {
     private: PortSets,
     public: PortSets,
-    /// Those of running replicas.
+    /// The ports of running replicas.
     running: BTreeSet<u16>,
 }
 
@@ -125,7 +125,7 @@ impl NodePorts {
 pub(crate) struct FirewallState {
     /// The ports that the table has; `None` until this agent has written it.
     applied: Option<NodePorts>,
-    /// The ports that were omitted of the table because host processes use them.
+    /// The ports that were omitted from the table because host processes use them.
     occupied: BTreeSet<u16>,
     error: Option<String>,
 }

@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 
 use crate::nftables;
 
-/// The time after which the table is written again, since a reload of the machine's own firewall deletes all tables.
+/// The interval at which the table is reapplied, since reloading the host's firewall flushes all tables.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps the table `icefield_metadata` in place, or deletes it unless `is_blocked`. It stays when the agent exits.

@@ -50,8 +50,7 @@ fn register(path: &Path, own: SocketAddr) -> io::Result<()> {
     }
 }
 
-/// Returns `text` with `own` as its first name server, and without the option `rotate`, by which resolvers would begin with another
-/// one; `None` if it is so already.
+/// Returns `text` with `own` as the first name server and without the `rotate` option; `None` if nothing needs to change.
 fn with_first(text: &str, own: IpAddr) -> Option<String> {
     let own = format!("nameserver {own}");
     let is_server = |line: &&str| line.starts_with("nameserver");

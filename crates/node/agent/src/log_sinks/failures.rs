@@ -9,15 +9,15 @@ use super::destination::Rejections;
 #[derive(Debug)]
 pub(super) struct RecentFailures {
     current: LogSinkFailure,
-    /// The time of the last refused or lost output.
+    /// The time at which output was last rejected or lost.
     last: Option<Instant>,
     reported: Option<(LogSinkFailure, Instant)>,
 }
 
 impl RecentFailures {
-    /// The time after which refused and lost output is forgotten.
+    /// The TTL of the rejection and loss counters.
     const TTL: Duration = Duration::from_secs(3600);
-    /// The minimum time between two reports of which only the numbers differ.
+    /// The rate limit for reports in which only the counters have changed.
     const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
     pub(super) const fn new(sink: ServiceName) -> Self {

@@ -36,7 +36,7 @@ pub(super) fn open_log(dirs: &DataDir, id: &ReplicaId) -> Vec<LogFile> {
     files
 }
 
-/// Opens the files that a log was rotated to.
+/// Opens a log's current and rotated files.
 fn open_files(log: &Path) -> Vec<LogFile> {
     let mut files: Vec<LogFile> = Vec::new();
     for number in 0.. {
@@ -60,7 +60,7 @@ impl LogFile {
         let data = file.metadata()?;
         let times = TimestampReader::find(log, data.ino());
         let created = || data.created().or_else(|_| data.modified()).ok()?.duration_since(UNIX_EPOCH).ok();
-        // The times may be missing, for example after a full disk.
+        // The timestamp index may be missing, for example after a full disk.
         let begun = times.first().or_else(|| Some(Timestamp::EPOCH + created()?.into())).unwrap_or_default();
         Ok(Self { file, times, inode: data.ino(), size: data.len(), begun, changed: data.modified()? })
     }

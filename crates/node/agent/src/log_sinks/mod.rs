@@ -60,7 +60,7 @@ impl Drop for RunningSink {
 }
 
 impl LogSinks {
-    /// Creates this without any task. They report to `events`.
+    /// Creates an empty set of workers that report to `events`.
     pub(crate) fn new(dirs: DataDir, context: NodeContext, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
         Self { dirs, context: Arc::new(context), events, sinks: BTreeMap::new(), has_plan: false }
     }

@@ -30,7 +30,7 @@ pub(super) struct Position {
     pub(super) file: Timestamp,
     /// The byte offset in the file.
     pub(super) offset: u64,
-    /// The files from there on, and how much of each was still to be sent. They show how much is lost when files are deleted.
+    /// The backlog in bytes of this and each later file, used to count the loss when files are deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) unsent: Vec<(Timestamp, u64)>,
 }
@@ -63,8 +63,8 @@ impl Checkpoint {
         }
     }
 
-    /// Finds the place from which the output of `id` is to be sent, as an index of `files` and a position in that file. Also returns
-    /// the size of the output that was deleted before it was sent.
+    /// Returns the resume position for `id`, as an index into `files` and a byte offset. Also returns the number of bytes that were deleted
+    /// before delivery.
     pub(super) fn locate(&self, id: &ReplicaId, files: &[LogFile]) -> (Option<(usize, u64)>, u64) {
         let Some(known) = self.replicas.get(id) else {
             let begun_before = files.iter().rposition(|file| file.begun <= self.since);
@@ -92,7 +92,7 @@ impl Position {
         Self { file: files[at].begun, offset, unsent: rest.filter(|(_, size)| *size > 0).collect() }
     }
 
-    /// Returns the size of the output that was still to be sent.
+    /// Returns the backlog in bytes.
     pub(super) fn unsent(&self) -> u64 {
         self.unsent.iter().map(|(_, size)| size).sum()
     }

@@ -22,9 +22,9 @@ pub(super) struct Reader {
     saved: Option<Checkpoint>,
     /// The inode and the size of the newest log file of each replica whose output was all sent.
     settled: BTreeMap<ReplicaId, (u64, u64)>,
-    /// The last replica of the last batch. The next batch begins with the one after it.
+    /// The round-robin cursor: the last replica of the previous batch.
     last: Option<ReplicaId>,
-    /// The size of the output that was deleted before it was sent.
+    /// The number of bytes that were deleted before delivery.
     lost: u64,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// The size of the text in bytes, and the number of lines, at which a batch is full.
+    /// The maximum batch size, in bytes and in lines.
     const MAX_BYTES: usize = 256 << 10;
     const MAX_LINES: usize = 2_000;
 

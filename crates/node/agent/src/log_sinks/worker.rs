@@ -98,7 +98,7 @@ impl Worker {
         }
     }
 
-    /// Sends what is new. Returns the time until it should be called again.
+    /// Sends pending output. Returns the delay until the next call.
     async fn send(
         &mut self,
         config: &WorkerConfig,
@@ -119,7 +119,7 @@ impl Worker {
         Ok(delay)
     }
 
-    /// Reads the next batch on a thread that may wait for the disk.
+    /// Reads the next batch on a blocking thread.
     async fn read(&mut self, sink: &LogSink, max_length: usize) -> Batch {
         let sink = sink.clone();
         let mut reader = self.reader.clone();

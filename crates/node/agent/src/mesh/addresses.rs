@@ -22,7 +22,7 @@ pub(super) struct AddressRange {
 /// The range that the firewall redirects. It is reserved (RFC 1112), and containers and guests send it to their node.
 pub(super) const REDIRECTED: AddressRange =
     AddressRange { first: Ipv4Addr::new(244, 0, 0, 0), prefix: 6, block: 1 << 14 };
-/// The range in which any user can listen.
+/// The loopback range, which unprivileged users can bind.
 const LOOPBACK: AddressRange = AddressRange { first: Ipv4Addr::new(127, 128, 0, 0), prefix: 9, block: 1 << 8 };
 
 /// The allocated virtual addresses. They are persisted, because running replicas have them cached.
@@ -36,7 +36,7 @@ pub(crate) struct AddressBook {
 }
 
 impl AddressBook {
-    /// Reads the book; `None` if the node has had no mesh.
+    /// Loads the allocations; `None` if the mesh was never enabled on this node.
     pub(crate) fn read(path: &Path) -> Option<Self> {
         record::read(path)
             .inspect_err(|error| tracing::warn!(%error, "cannot read the mesh addresses; allocating new ones"))
@@ -85,7 +85,7 @@ fn ports(target: &MeshTarget, first: Ipv4Addr, is_redirected: bool) -> BTreeMap<
     target.ports.iter().filter_map(number).collect()
 }
 
-/// Returns the endpoints that programs get for a service with these `addresses`.
+/// Rewrites a service's endpoints to its virtual mesh `addresses`.
 pub(crate) fn through_mesh(addresses: &MeshAddresses, endpoints: &[Endpoint]) -> Vec<Endpoint> {
     let replace = |endpoint: &Endpoint| {
         let ports = addresses.ports.iter().filter(|(name, _)| endpoint.ports.contains_key(*name));

@@ -43,11 +43,11 @@ pub(crate) struct MeshInput {
     pub(crate) proxy: Option<(ReplicaId, Option<u32>)>,
     /// The firewall, if it redirects the connections.
     pub(crate) firewall: Option<Firewall>,
-    /// The users that listen at the ports of the proxy and of the services, where they are known.
+    /// The UID that may listen on each proxy and service port, where known.
     pub(crate) listeners: BTreeMap<u16, u32>,
-    /// The memory of the proxy.
+    /// The proxy's memory limit.
     pub(crate) memory: Bytes,
-    /// True if the firewall closes the ports of services.
+    /// True if the firewall blocks direct access to service ports.
     pub(crate) is_closed: bool,
 }
 
@@ -80,7 +80,7 @@ struct MeshProgress {
     /// The input that was last applied to the firewall, and when.
     applied: Option<(MeshInput, Instant)>,
     reported: BTreeSet<DeniedCall>,
-    /// The reason why a certificate is missing or old, and the time of the next attempt.
+    /// The last certificate issuance error, and the time of the next retry.
     refused: Option<(String, Instant)>,
     state: MeshState,
 }
@@ -143,7 +143,7 @@ impl MeshCertManager {
         }
     }
 
-    /// Returns a value that changes with each step of a rotation of the CA.
+    /// Returns the trust bundle's revision, which changes with each step of a CA rotation.
     fn trust(&self) -> Option<Revision> {
         let content = self.keyring.as_ref()?.content();
         let issuer: Option<Fingerprint> = content.credential.map(|own| own.chain().authority());

@@ -157,7 +157,7 @@ fn protected_containers(config: &MeshConfig) -> Option<String> {
     set(config.local.values().filter(|local| !local.ports.is_empty()).flat_map(|local| &local.containers))
 }
 
-/// Writes a set; `None` if it is empty, which nftables refuses.
+/// Formats an nftables set; `None` if it is empty, which nftables rejects.
 fn set(items: impl IntoIterator<Item = impl Display>) -> Option<String> {
     let items: BTreeSet<String> = items.into_iter().map(|item| item.to_string()).collect();
     (!items.is_empty()).then(|| format!("{{ {} }}", Vec::from_iter(items).join(", ")))

@@ -1,4 +1,4 @@
-//! The node's part of the mesh. The proxy is a replica like others; this module gives it what it needs.
+//! The node side of the service mesh. The proxy runs as an ordinary replica, which this module configures.
 //!
 //! - `addresses` allocates the virtual addresses that service discovery returns instead of the replicas' own.
 //! - `cert_manager` renews certificates, writes the proxy's configuration, and reads its report.

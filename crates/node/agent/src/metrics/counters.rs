@@ -40,7 +40,7 @@ impl Meter {
     }
 }
 
-/// Returns the traffic of a container with a network of its own.
+/// Returns the traffic counters of a container with its own network namespace.
 fn own_network(replica: &ReplicaMeasurement) -> Option<NetworkCounters> {
     replica.spec.sandbox.as_ref()?;
     let processes = replica.groups.iter().find_map(|group| fs::read_to_string(group.join("cgroup.procs")).ok())?;

@@ -20,7 +20,7 @@ pub(crate) struct MetricsState {
     /// The cluster's name; `None` before the first node config.
     pub(super) cluster: Option<Name>,
     pub(super) replicas: BTreeMap<ReplicaId, ReplicaInfo>,
-    /// The closures and packages that were fetched, and the attempts that failed.
+    /// The numbers of successful and failed closure and package fetches.
     pub(super) fetches: [u64; 2],
     /// The startup duration of each replica, until it is included in a sample.
     pub(super) starts: BTreeMap<ReplicaId, Millis>,

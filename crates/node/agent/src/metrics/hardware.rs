@@ -1,4 +1,4 @@
-//! The errors of the machine's hardware, as the kernel counts them.
+//! Hardware error counters from sysfs.
 
 use std::fs;
 use std::path::Path;

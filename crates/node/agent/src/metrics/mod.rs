@@ -30,7 +30,7 @@ use self::volumes::VolumeUsage;
 use crate::api::error_response;
 use crate::usage::{KnownRuns, running};
 
-/// The source of this node's metrics. The agent's loop tells it what only the loop knows.
+/// Collects this node's metrics. The main loop feeds it replica lifecycle events.
 #[derive(Debug)]
 pub(crate) struct Meter {
     node: Name,

@@ -10,8 +10,8 @@ const PROBE_COUNT: usize = 5;
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Times some TCP handshakes with the agent at `peer`. Its kernel answers them, so a busy agent does not count, and no further port
-/// has to be open. It blocks.
+/// Measures the RTT to `peer` with TCP handshakes. The peer's kernel completes them, so agent load does not skew the result and no extra
+/// port is needed. It blocks.
 pub(super) fn measure(peer: &str) -> Option<RoundTrips> {
     let address = peer.to_socket_addrs().ok()?.next()?;
     let trip = |_| {

@@ -32,22 +32,22 @@ const SCRAPE_BACKOFF: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 struct Baseline {
     run: u64,
-    /// The CPU time in microseconds, and the moment when it was read.
+    /// The CPU time in microseconds, and when it was sampled.
     cpu_time: Option<(u64, Instant)>,
     /// The state of its scrapes; `None` while one is in progress.
     scraper: Option<Scraper>,
-    /// The reason why the last one has failed.
+    /// The last scrape error.
     problem: Option<String>,
     /// The last report of a gateway; `None` until one is read, if a previous agent may have sent its numbers.
     routed: Option<GatewayReport>,
 }
 
-/// The state that one scrape of a replica leaves for the next.
+/// The per-replica state that is kept between scrapes.
 #[derive(Debug)]
 struct Scraper {
     /// The replica's application metrics, and the time of the scrape.
     totals: Option<(Totals, Instant)>,
-    /// The time until which it is not scraped.
+    /// The end of the scrape backoff.
     skip_until: Instant,
 }
 
@@ -59,7 +59,7 @@ struct Scraped {
     result: Result<ServiceSample, ScrapeError>,
 }
 
-/// Sends samples for as long as the future is awaited.
+/// Sends samples until cancelled.
 pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
     let began = unix_time().millis();
     let mut spec = SampleResponse::default();
@@ -131,7 +131,7 @@ fn read_traffic(meter: &Meter, proxy: &ReplicaId) -> Option<Vec<Flow>> {
     Some(flows)
 }
 
-/// Scrapes the replicas that `spec` names. Returns what they have counted since the last call, as far as it is known in time.
+/// Scrapes the replicas in `spec`. Returns the deltas since the last call, for the scrapes that finish in time.
 async fn scrape_all(
     scrapes: &mut JoinSet<Scraped>,
     baselines: &mut BTreeMap<ReplicaId, Baseline>,
@@ -215,7 +215,7 @@ impl Baseline {
         self.routed = Some(report);
     }
 
-    /// Returns the cores that the replica has used since the last time.
+    /// Returns the replica's average CPU usage since the last sample, in cores.
     fn cores(&mut self, now: &ReplicaMeasurement) -> Option<f32> {
         let (before, at) = self.cpu_time.replace((now.cpu_time, now.at))?;
         Some(now.cpu_time.saturating_sub(before) as f32 / now.at.duration_since(at).as_micros().max(100_000) as f32)

@@ -21,7 +21,7 @@ const SCRAPE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of bytes to read and parse before yielding to other tasks.
 const CHUNK_SIZE: usize = 16 << 10;
 
-/// The reason why a replica's metrics were not read.
+/// An error while scraping a replica.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ScrapeError {
     #[error("metrics scrape failed: {0}")]

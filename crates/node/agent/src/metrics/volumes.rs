@@ -13,14 +13,14 @@ use rustix::fs::statvfs;
 
 use crate::volumes::MEASURE_TIMEOUT;
 
-/// The last measurements of the volumes.
+/// The cached disk usage of volumes.
 #[derive(Debug, Default)]
 pub(super) struct VolumeUsage(Mutex<UsageCache>);
 
 #[derive(Debug, Default)]
 struct UsageCache {
     by_directory: BTreeMap<PathBuf, VolumeCounters>,
-    /// The time from which they are measured again.
+    /// The time at which the cache expires.
     due: Option<Instant>,
     is_measuring: bool,
 }
@@ -42,7 +42,7 @@ impl VolumeUsage {
         let measured =
             volumes.into_iter().filter_map(|(directory, size)| Some((directory.clone(), measure(&directory, size)?)));
         let by_directory = measured.collect();
-        // However large the volumes are, this takes at most a hundredth of the time.
+        // Limit the duty cycle to 1%, however large the volumes are.
         let delay = (start.elapsed() * 100).max(Duration::from_secs(10));
         *self.cache() = UsageCache { by_directory, due: Some(Instant::now() + delay), is_measuring: false };
     }

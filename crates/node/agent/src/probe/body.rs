@@ -2,10 +2,10 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::{Error, HeaderMap};
 
-/// The number of bytes of a body that are read. A longer body is not worth the wait.
+/// The maximum body size to read, in bytes.
 const MAX_BODY_BYTES: usize = 64 << 10;
 
-/// Reads the first 64 KiB of a body. The second value are the trailers, if the body is shorter.
+/// Reads up to 64 KiB of a body. Also returns the trailers, if it reaches them.
 pub(super) async fn read(mut body: Incoming) -> Result<(Vec<u8>, Option<HeaderMap>), Error> {
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {

@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use super::CheckFailure;
 
-/// The number of bytes of the command's stderr that are kept for the message.
+/// The maximum number of stderr bytes in an error message.
 const MAX_STDERR: usize = 512;
 
 /// The time that the shim gets to kill the processes of a command that timed out.
@@ -69,7 +69,7 @@ pub(super) async fn run(
     if status.is_err()
         && let Some(group) = group
     {
-        // The child was not waited for, so its PID cannot have been reused.
+        // The child has not been reaped, so its PID cannot have been reused.
         let _ = kill_process_group(group, Signal::KILL);
     }
     match status {

@@ -15,7 +15,7 @@ use super::http::MAX_RESPONSE_BYTES;
 use super::target::Target;
 use super::{CheckFailure, body, tls};
 
-/// The request of a check.
+/// A gRPC health check request.
 pub(super) struct GrpcRequest<'a> {
     pub(super) service: &'a str,
     pub(super) host: Option<&'a str>,
@@ -115,7 +115,7 @@ fn message(service: &str) -> Vec<u8> {
 fn serving_status(reply: &[u8]) -> Option<u8> {
     match reply {
         [0, 0, 0, 0, 0] => Some(0),
-        // Field 1, a number.
+        // Field 1, a varint.
         [0, 0, 0, 0, 2, 0x08, status] => Some(*status),
         _ => None,
     }

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use super::target::Target;
 use super::{CheckFailure, body, tls};
 
-/// A request of a check.
+/// An HTTP health check request.
 struct HttpRequest<'a> {
     check: &'a HttpCheck,
     /// The value of the header `Host`.

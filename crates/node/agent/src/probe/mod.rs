@@ -21,7 +21,7 @@ pub(crate) use self::target::Target;
 pub(crate) use self::tls::verified;
 use crate::core::CheckResult;
 
-/// The replica that is checked.
+/// The target replica of a health check.
 #[derive(Debug)]
 pub(crate) struct CheckedReplica {
     pub(crate) spec: Arc<LaunchSpec>,

@@ -8,10 +8,10 @@ use tokio::net::{TcpStream, lookup_host};
 
 use super::CheckFailure;
 
-/// A port of a replica, as a check reaches it.
+/// The network endpoint of a health check.
 #[derive(Debug, Clone)]
 pub(crate) struct Target {
-    /// The addresses at which the port may be. At least one.
+    /// The resolved addresses; never empty.
     addresses: Vec<SocketAddr>,
 }
 
@@ -36,8 +36,7 @@ impl Target {
         if found.is_empty() { SocketAddr::from(([127, 0, 0, 1], number)).into() } else { Self { addresses: found } }
     }
 
-    /// Connects to the first address that accepts a connection. A host may have addresses of IPv4 and of IPv6, and a
-    /// program may listen on one of them only.
+    /// Tries each address in turn. On a dual-stack host, a process may listen on only one address family.
     pub(crate) async fn connect(&self) -> Result<TcpStream, CheckFailure> {
         let connected = TcpStream::connect(&self.addresses[..]).await;
         connected.map_err(|source| CheckFailure::Connect { target: self.clone(), source })

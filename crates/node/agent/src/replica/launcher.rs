@@ -36,10 +36,10 @@ use crate::volumes::VolumeDirectories;
 /// The stop signal for the monitor of a container or virtual machine.
 const MONITOR_STOP: Stop = Stop { signal: StopSignal::Term, to: StopTarget::Main };
 
-/// The properties that distinguish one run of a replica from its others.
+/// The per-run launch parameters.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RunParameters {
-    /// The number of the run.
+    /// The run ID.
     pub(crate) run: u64,
     /// The number of restarts before this run.
     pub(crate) restarts: u32,

@@ -38,7 +38,7 @@ pub(crate) fn used_addresses() -> impl Iterator<Item = SocketAddr> {
     listening_addresses().chain(receiving)
 }
 
-/// Returns the TCP addresses that some program of this machine listens on.
+/// Returns the addresses of all listening TCP sockets on this host.
 pub(crate) fn listening_addresses() -> impl Iterator<Item = SocketAddr> {
     let tcp = [procfs::net::tcp(), procfs::net::tcp6()].into_iter().flatten().flatten();
     tcp.filter(|socket| socket.state == TcpState::Listen).map(|socket| socket.local_address)
@@ -48,7 +48,7 @@ pub(crate) fn listening_addresses() -> impl Iterator<Item = SocketAddr> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PortUser {
     pub(super) pid: u32,
-    /// The name of its program.
+    /// The process name.
     pub(super) name: String,
 }
 

@@ -21,11 +21,11 @@ pub(crate) struct Run {
     pub(crate) dirs: ReplicaDir,
     /// The run's process, once it has one.
     pub(crate) process: Option<Process>,
-    /// True if the file that marks the replica as healthy exists.
+    /// True if the health marker file exists.
     marked: bool,
     /// The revision of the templates and data that its files were last rendered from, if this agent rendered them.
     pub(crate) rendered_from: Option<Revision>,
-    /// The number of times that it was killed.
+    /// The number of kill attempts.
     kills: u32,
     pub(crate) oom_kills: OomKills,
 }
@@ -33,10 +33,10 @@ pub(crate) struct Run {
 /// OOM kills of individual processes in a run that kept running.
 #[derive(Debug, Default)]
 pub(crate) struct OomKills {
-    /// The cgroups in which that can happen.
+    /// The cgroups to poll for OOM kills.
     pub(crate) groups: Vec<PathBuf>,
     pub(crate) count: u32,
-    /// A message about the last one.
+    /// The status message for the last OOM kill.
     pub(crate) message: Option<String>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) enum RunEvent {
     Ended(Outcome, Exit),
 }
 
-/// An event of the run with the number `run`.
+/// A run event, tagged with its run ID.
 #[derive(Debug)]
 pub(crate) struct NumberedRunEvent {
     pub(crate) id: ReplicaId,
@@ -112,7 +112,7 @@ impl Run {
         self.kills += 1;
     }
 
-    /// Allows a singleton to run until `until`.
+    /// Extends a singleton's fencing deadline to `until`.
     pub(crate) fn extend_deadline(&self, until: Uptime) {
         if self.spec.fence.is_some()
             && let Err(error) = extend_deadline(&self.dirs.fence(), until)

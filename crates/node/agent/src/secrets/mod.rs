@@ -1,4 +1,4 @@
-//! The secrets of replicas: getting them from the servers, and keeping them in memory for the programs.
+//! Fetches the replicas' secrets from the servers and caches them in memory.
 
 mod fetch;
 mod store;

@@ -20,7 +20,7 @@ pub(crate) type SecretTexts = BTreeMap<String, SecretText>;
 /// Returns the names of a replica's secret variables and their values, if it has any.
 ///
 /// # Errors
-/// A secret is no text, or the values are too large together.
+/// A secret is not valid text, or the total size exceeds the limit.
 pub(crate) fn secret_variables(
     dirs: &DataDir,
     id: &ReplicaId,
@@ -50,7 +50,7 @@ pub(crate) fn secret_variables(
     Ok(Some((SecretVariables { names: variables.keys().cloned().collect(), file }, variables)))
 }
 
-/// The reason why secrets cannot be variables.
+/// An error while passing secrets as environment variables.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SecretVariableError {
     #[error("cannot use the secret {0} as an environment variable: it is not text; pass it as a file")]

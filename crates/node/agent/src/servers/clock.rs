@@ -10,13 +10,13 @@ use tokio::time::Instant;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 const REFRESH_HEARTBEATS: u32 = 20;
 
-/// The part of heartbeats that is about the machine's clock.
+/// Tracks the clock measurements that heartbeats report.
 #[derive(Debug)]
 pub(super) struct ClockReporter {
     measured: watch::Receiver<Option<ClockReport>>,
     rate: RateMonitor,
     beginning: Instant,
-    /// The last report, and its moment.
+    /// The last report, and when it was sent.
     reported: (Option<ClockReport>, Option<i32>),
     reported_at: Instant,
 }
@@ -27,7 +27,7 @@ impl ClockReporter {
         Self { measured, rate: RateMonitor::default(), beginning: now, reported: (None, None), reported_at: now }
     }
 
-    /// Records the time in the response to a heartbeat that was `sent` then.
+    /// Records the server timestamp from a heartbeat response. `sent` is the request's send time.
     pub(super) fn record_response(&mut self, sent: Instant, time: ServerTime) {
         self.rate.note(sent - self.beginning, self.beginning.elapsed(), time);
     }

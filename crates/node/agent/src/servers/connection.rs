@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::Security;
 
-/// The agent's access to the cluster's servers.
+/// The agent's connection to the servers, with failover.
 ///
 /// A client fails over to the next server when it cannot connect, but keeps waiting for one that accepts a request and never responds
 /// (frozen or partitioned). An agent cannot wait while its lease expires, so it then switches to a new client that starts with another

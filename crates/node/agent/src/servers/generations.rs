@@ -14,7 +14,7 @@ pub(crate) struct GenerationWatcher {
     pub(crate) servers: Servers,
     pub(crate) node: Name,
     pub(crate) timings: Timings,
-    /// The number of the generation that the agent has.
+    /// The agent's current generation number.
     pub(crate) own: watch::Receiver<GenerationNumber>,
     /// The newest generation number according to heartbeat responses.
     pub(crate) newest: watch::Receiver<GenerationNumber>,

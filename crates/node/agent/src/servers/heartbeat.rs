@@ -23,7 +23,7 @@ use crate::agent_loop::AgentEvent;
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct Report {
     pub(crate) generation: GenerationNumber,
-    /// The replicas, each with the moment at which its state began.
+    /// The replica reports, each with its last transition time.
     pub(crate) replicas: Vec<(Moment, ReplicaReport)>,
     pub(crate) endpoints: BTreeMap<ServiceName, Option<Revision>>,
     pub(crate) message: Option<Line>,
@@ -58,9 +58,9 @@ pub(crate) struct Heartbeats {
     pub(crate) timings: Timings,
     /// The agent's data directory, whose disk is watched.
     pub(crate) data: PathBuf,
-    /// The start from which moments are counted.
+    /// The monotonic epoch that [`Moment`] values are relative to.
     pub(crate) beginning: Instant,
-    /// The time of the agent's start.
+    /// The agent's wall-clock start time.
     pub(crate) started: Timestamp,
     /// The boot ID of this machine.
     pub(crate) boot: Option<Line>,
@@ -70,7 +70,7 @@ pub(crate) struct Heartbeats {
     pub(crate) clock: watch::Receiver<Option<ClockReport>>,
     /// The send time of the last acknowledged heartbeat.
     pub(crate) contact: watch::Sender<Uptime>,
-    /// The node that the servers want this one to watch.
+    /// The peer that this node is assigned to probe.
     pub(crate) watched: watch::Sender<Option<WatchedNode>>,
 }
 
@@ -199,12 +199,12 @@ impl Heartbeats {
             None if is_first => tracing::warn!("heartbeat timed out; replicas keep running"),
             _ => {}
         }
-        // A server that refuses the heartbeat for good may still have a node config for the node.
+        // A server that permanently rejects the heartbeat may still serve the node's config.
         self.servers.set_interval(error.as_ref().filter(|error| !error.is_transient()).map(|_| self.timings.heartbeat));
         error.is_none_or(|error| error.is_busy())
     }
 
-    /// Returns the time of the heartbeat that follows one that was `sent` then.
+    /// Returns the time of the next heartbeat, given that the last one was sent at `sent`.
     fn next_after(&self, sent: Instant, every: Duration) -> Instant {
         self.beginning + align_down(sent + every - self.beginning, every)
     }

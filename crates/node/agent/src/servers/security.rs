@@ -21,7 +21,7 @@ impl Security {
         }
     }
 
-    /// Returns the connections to the servers.
+    /// Returns the HTTP client for requests to the servers.
     pub(crate) fn to_servers(&self) -> Http {
         match self {
             Self::Plain(token) => Http::local(HttpOptions::default(), token),

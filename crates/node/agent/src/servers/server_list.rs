@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::Servers;
 
-/// The average time between two updates of the list, in a small fleet.
+/// The mean refresh interval in a small fleet.
 const INTERVAL: Duration = Duration::from_secs(600);
 /// The maximum initial jitter, so that agents do not all refresh at once after a change. It is short, because the next change may follow
 /// soon.
@@ -38,7 +38,7 @@ pub(crate) async fn refresh_server_list(
             }
         } else {
             tokio::select! {
-                // This is another change, so the long pauses for the previous one do not apply.
+                // A new change resets the backoff.
                 Ok(()) = announced.changed() => {
                     delay = INITIAL_JITTER;
                     continue;

@@ -6,7 +6,7 @@ use rustix::io::{Errno, ioctl_fionbio};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// The maximum number of bytes that are read at once.
+/// The read buffer size, in bytes.
 const CHUNK_SIZE: usize = 32 << 10;
 
 /// The agent's end of a pipe or of a terminal.
@@ -14,7 +14,7 @@ const CHUNK_SIZE: usize = 32 << 10;
 pub(super) struct Channel(AsyncFd<OwnedFd>);
 
 impl Channel {
-    /// Takes over a pipe that is only read or only written.
+    /// Wraps one end of a pipe.
     pub(super) fn pipe(end: OwnedFd, interest: Interest) -> io::Result<Self> {
         ioctl_fionbio(&end, true)?;
         #[expect(deprecated, reason = "sound for an OwnedFd, which stays what it is; the replacement is unsafe")]
@@ -39,7 +39,7 @@ impl Channel {
         Ok(buffer.into())
     }
 
-    /// Writes all of `bytes`, as fast as they are read on the other side.
+    /// Writes all of `bytes`, with backpressure.
     pub(super) async fn write(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let written = self.0.async_io(Interest::WRITABLE, |end| Ok(rustix::io::write(end, bytes)?)).await?;

@@ -93,7 +93,7 @@ impl Command {
     pub(super) async fn end(&mut self) {
         // Interactive shells ignore SIGTERM, but exit on SIGHUP.
         let signal = if self.streams.has_terminal { Signal::HUP } else { Signal::TERM };
-        // The shim was not waited for, so its PID cannot have been reused.
+        // The shim has not been reaped, so its PID cannot have been reused.
         if let Some(pid) = self.shim.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)) {
             let _ = kill_process(pid, signal);
         }

@@ -51,7 +51,7 @@ use crate::volumes::VolumeHolds;
 /// The maximum number of sessions on a node.
 const MAX_SESSIONS: usize = 64;
 
-/// The time in which the first line of a session must arrive.
+/// The timeout for reading a session's request line.
 const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The HTTP/2 keepalive interval and timeout.
@@ -66,7 +66,7 @@ const BUFFER_SIZE: usize = 64 << 10;
 /// The time that a client has to fetch the rest of the output after the command has exited.
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The data that all sessions of a node share.
+/// The shared state of a node's sessions.
 struct Sessions {
     dirs: DataDir,
     /// See [`crate::AgentConfig::shim_command`].

@@ -55,7 +55,7 @@ pub(super) struct VolumeTransfer {
     client: Arc<ClientSide>,
 }
 
-/// The data for the client's requests within the session.
+/// The shared state of the session's request handlers.
 struct ClientSide {
     /// The other end of the archive, until a request takes it.
     archive: Mutex<Option<DuplexStream>>,
@@ -63,7 +63,7 @@ struct ClientSide {
     outcome: watch::Sender<Option<Result<String, Arc<TransferError>>>>,
 }
 
-/// The reason why volumes were not exported or imported.
+/// An error while exporting or importing volumes.
 #[derive(Debug, thiserror::Error)]
 enum TransferError {
     #[error("the agent has stopped")]
@@ -114,7 +114,7 @@ impl VolumeTransfer {
     }
 }
 
-/// Writes the volumes of a replica to `archive`. Returns the time for which the replica was stopped.
+/// Writes a replica's volumes to `archive`. Returns the replica's downtime.
 #[tracing::instrument(name = "export_volumes", skip_all, fields(replica = %id))]
 async fn export(
     dirs: &DataDir,
@@ -150,7 +150,7 @@ async fn export(
     Ok(Millis::from(begin.elapsed()))
 }
 
-/// Replaces the volumes of a replica by those in `archive`, once that is complete. Returns the time for which the replica was stopped.
+/// Replaces a replica's volumes with those in `archive`, once it is fully received. Returns the replica's downtime.
 #[tracing::instrument(name = "import_volumes", skip_all, fields(replica = %id))]
 async fn import(
     dirs: &DataDir,

@@ -17,7 +17,7 @@ use crate::replica::{Adopted, RunWatch};
 /// The time that units may take to stop after their grace period.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time for which a starting agent waits until systemd reports the state of units.
+/// The timeout for `systemctl show` at agent startup.
 const SHOW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The initial and maximum polling interval while units change state.
@@ -168,7 +168,7 @@ pub(crate) async fn wait_for_exit(
     (outcome, exit)
 }
 
-/// Returns how the run exited.
+/// Returns the run's termination reason.
 fn outcome(spec: &LaunchSpec, state: &UnitState) -> Outcome {
     if !state.has_ended() {
         Outcome::Unknown { message: "restarted outside of Icefield".into() }

@@ -4,7 +4,7 @@ use icefield_runtime::process::read_kernel_file;
 
 use super::Resources;
 
-/// Reads the counters of cgroups, of either version.
+/// Reads resource usage from cgroup v1 or v2.
 pub(super) fn read(groups: &[PathBuf]) -> Resources {
     let cpu_time = groups.iter().find_map(|group| {
         let unified = field(&group.join("cpu.stat"), &[("usage_usec", 1)]);

@@ -1,4 +1,4 @@
-//! The CPU time and the memory that replicas use.
+//! CPU and memory usage of replicas.
 //!
 //! Both come from the replica's cgroups. Without cgroups, they are summed over its processes.
 
@@ -24,12 +24,12 @@ use icefield_runtime::time::Uptime;
 use icefield_spec::{Bytes, Millis, Name};
 use parking_lot::Mutex;
 
-/// The resources that a replica uses, or a part of them.
+/// A replica's resource usage, where available.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Resources {
-    /// The CPU time since its start, in microseconds.
+    /// The cumulative CPU time, in microseconds.
     cpu_time: Option<u64>,
-    /// The memory, in bytes.
+    /// The memory usage, in bytes.
     memory: Option<u64>,
 }
 
@@ -49,9 +49,9 @@ pub(crate) struct ReplicaMeasurement {
     pub(crate) spec: Arc<LaunchSpec>,
     /// The cgroups that were read.
     pub(crate) groups: Vec<PathBuf>,
-    /// The CPU time since its start, in microseconds.
+    /// The cumulative CPU time, in microseconds.
     pub(crate) cpu_time: u64,
-    /// The memory, in bytes.
+    /// The memory usage, in bytes.
     pub(crate) memory: u64,
     memory_limit: Bytes,
     /// True if the cgroups have no CPU accounting, so that CPU time is summed over the processes.
@@ -79,7 +79,7 @@ fn measure(dirs: &DataDir, node: Name) -> NodeUsage {
     NodeUsage { node, at: Millis::new(Uptime::now().millis()), replicas }
 }
 
-/// The runs that were measured last. Their records are not read again for as long as their processes live.
+/// A cache of run records, each valid while its process is alive.
 #[derive(Debug, Default)]
 pub(crate) struct KnownRuns(Mutex<BTreeMap<ReplicaId, KnownRun>>);
 
@@ -87,7 +87,7 @@ pub(crate) struct KnownRuns(Mutex<BTreeMap<ReplicaId, KnownRun>>);
 struct KnownRun {
     spec: Arc<LaunchSpec>,
     process: Process,
-    /// The process that all others of the replica descend from.
+    /// The root PID of the replica's process tree.
     root: Option<u32>,
     last: Option<ReplicaMeasurement>,
 }

@@ -10,7 +10,7 @@ use procfs::{FromRead as _, page_size, ticks_per_second};
 
 use super::Resources;
 
-/// The processes of this machine, by the id of their parent.
+/// The host's processes, by parent PID.
 pub(super) type ProcessTree = BTreeMap<i32, Vec<Stat>>;
 
 /// Returns processes that include the descendants of `root`. If the kernel does not list children, it reads all, and keeps them in

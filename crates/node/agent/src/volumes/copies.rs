@@ -14,7 +14,7 @@ use super::removal::{delete_removed, move_to_trash};
 use crate::Security;
 use crate::agent_loop::AgentEvent;
 
-/// The volumes that this node copies from others.
+/// The incoming volume migrations.
 #[derive(Debug)]
 pub(crate) struct Copies {
     store: VolumeStore,

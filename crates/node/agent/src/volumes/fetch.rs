@@ -52,7 +52,7 @@ enum FailedAttempt {
     Failed(CopyFailure, String),
 }
 
-/// Returns the directory that a copy is in until it is complete.
+/// Returns the staging directory of an incomplete copy.
 pub(super) fn staging_directory(dirs: &DataDir, id: VolumeId, epoch: Epoch) -> PathBuf {
     dirs.incomplete_volumes().join(format!("{id}-{epoch}"))
 }

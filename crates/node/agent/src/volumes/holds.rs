@@ -20,20 +20,20 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(900);
 pub(crate) struct NodeVolumes {
     /// The volumes of the replicas that belong here.
     pub(crate) replicas: BTreeMap<ReplicaId, ReplicaVolumes>,
-    /// The volumes that move to another node.
+    /// The outgoing volume migrations.
     pub(crate) sends: BTreeMap<VolumeId, SentVolume>,
 }
 
 /// The volumes of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReplicaVolumes {
-    /// Those on the node's disk, by key.
+    /// The local volumes, by key.
     pub(crate) ids: BTreeMap<Name, VolumeId>,
     /// True if the replica is held, and its process has exited.
     pub(crate) is_quiesced: bool,
 }
 
-/// A volume that moves to another node.
+/// A volume that is migrating to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SentVolume {
     pub(crate) send: VolumeSend,

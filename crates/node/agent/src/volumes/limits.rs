@@ -19,7 +19,7 @@ use crate::agent_loop::AgentEvent;
 
 /// The interval between checks of the free space.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum time between two measurements while the disk has room.
+/// The minimum measurement interval without disk pressure.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A volume with a declared size.
@@ -34,9 +34,9 @@ pub(crate) struct VolumeLimit {
 /// The replicas whose volumes exceed their sizes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Oversized {
-    /// The key of one such volume of each.
+    /// The key of an oversized volume, by replica.
     pub(crate) volumes: BTreeMap<ReplicaId, Name>,
-    /// Those that must not run, because their excess endangers the disk.
+    /// The replicas that are stopped because they threaten to fill the disk.
     pub(crate) stopped: BTreeMap<ReplicaId, Name>,
 }
 
@@ -61,7 +61,7 @@ impl VolumeLimit {
         limits
     }
 
-    /// Returns the bytes that the volume takes beyond its size.
+    /// Returns the number of bytes by which the volume exceeds its limit.
     fn excess(&self) -> u64 {
         match disk_usage(&self.directory, MEASURE_TIMEOUT) {
             Ok(used) => used.saturating_sub(self.size.get()),
@@ -110,7 +110,7 @@ pub(crate) async fn watch_limits(
             measured.clone_from(&current);
             was_disk_low = is_disk_low;
             let found = spawn_blocking(move || Oversized::among(current, free)).await.ok()?;
-            // Measuring takes at most a hundredth of the time, or a tenth when it is urgent.
+            // Limit the duty cycle to 1%, or 10% under disk pressure.
             due = start + if is_disk_low { start.elapsed() * 10 } else { MEASURE_INTERVAL.max(start.elapsed() * 100) };
             if found != reported {
                 events.send(AgentEvent::VolumesMeasured(found.clone())).ok()?;

@@ -1,5 +1,4 @@
-//! The volumes of replicas: those on the node's disk with their identity, those that are mounted from elsewhere, their owners, their
-//! copies, and their removal.
+//! Local and network volumes: metadata, mounts, ownership, migration and removal.
 
 mod copies;
 mod directories;

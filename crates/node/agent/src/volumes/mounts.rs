@@ -18,7 +18,7 @@ const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sb
 /// The directory in which the kernel lists the mapped images of Ceph: `0/pool` and `0/name` say which one is `/dev/rbd0`.
 const MAPPED_IMAGES: &str = "/sys/bus/rbd/devices";
 
-/// Mounts volumes with programs of the node, which it finds in `path`.
+/// Mounts volumes with the host's mount helpers, looked up in `path`.
 #[derive(Debug, Clone)]
 pub(crate) struct Mounter {
     path: String,
@@ -37,7 +37,7 @@ pub(crate) enum MountError {
     Unmap { device: String, source: ProgramError },
 }
 
-/// An error of a program that mounts or unmounts volumes.
+/// An error from a mount helper.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProgramError {
     #[error("{program} not found on this node; install the package {package}")]
@@ -105,7 +105,7 @@ impl Mounter {
         run(&self.find("rbd", "ceph-common")?, &["unmap".into(), format!("{pool}/{image}")]).await
     }
 
-    /// True if `source` is an image of Ceph that is mapped on this node.
+    /// True if `source` is an RBD image that is mapped on this node.
     fn is_mapped(&self, source: &VolumeSource) -> bool {
         let VolumeSource::Rbd { pool, image, .. } = source else { return false };
         let is = |file: PathBuf, name: &str| fs::read_to_string(file).is_ok_and(|text| text.trim() == name);

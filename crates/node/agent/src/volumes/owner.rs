@@ -1,4 +1,4 @@
-//! Changes the owner of directories that outlive a replica's run to the user that the replica runs as now.
+//! Chowns a replica's persistent directories to its current user.
 
 use std::fs::Metadata;
 use std::io;
@@ -12,7 +12,7 @@ use icefield_runtime::launch::LaunchSpec;
 use icefield_spec::VolumeSource;
 use rustix::fs::{XattrFlags, getxattr, getxattr_query, setxattr};
 
-/// Makes a run's directories belong to its user. That can take long for a volume with many files.
+/// Chowns a run's directories to its user. This can be slow for a volume with many files.
 ///
 /// An NFS export with `root_squash` forbids chown; its own permissions then apply. A shared NFS volume is chowned only if root owns it.
 /// Otherwise, nodes with different UIDs for the service would keep taking it from each other.
@@ -150,7 +150,7 @@ pub(crate) enum OwnerError {
 }
 
 impl OwnerError {
-    /// True if a file system does not let this machine's root change owners.
+    /// True if the file system denies chown to root, as with NFS `root_squash`.
     fn is_forbidden(&self) -> bool {
         matches!(self, Self::ToService { source, .. } if source.kind() == io::ErrorKind::PermissionDenied)
     }

@@ -18,7 +18,7 @@ pub(super) fn free_for_copies(directory: &Path) -> io::Result<u64> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(RESERVED_BYTES))
 }
 
-/// Reads an archive whose files go to the disk of `directory`, as long as that has space. An archive may be larger than its sender says.
+/// A reader that fails when the disk of `directory` runs low on space. An archive may be larger than its sender claims.
 pub(crate) struct SpaceLimitedReader<R> {
     from: R,
     directory: PathBuf,

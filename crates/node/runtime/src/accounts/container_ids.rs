@@ -12,7 +12,7 @@ use crate::data::record::{self, Durability};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ContainerIds {
-    /// The ID of the containers' root.
+    /// The host ID to which root in the containers is mapped.
     pub first: u32,
 }
 

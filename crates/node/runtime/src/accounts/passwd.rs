@@ -9,7 +9,7 @@ use icefield_spec::{SystemGroup, SystemUser};
 
 use crate::Account;
 
-/// The texts of both files.
+/// The contents of `/etc/passwd` and `/etc/group`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Passwd {
     users: String,

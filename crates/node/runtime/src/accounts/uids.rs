@@ -48,7 +48,7 @@ impl UidAllocator {
     /// UID on all nodes, which shared volumes rely on.
     ///
     /// # Errors
-    /// All numbers are taken, or the new one cannot be written to disk.
+    /// The UID range is exhausted, or the allocation cannot be persisted.
     pub(super) fn of(&mut self, service: &ServiceName, passwd: &Passwd) -> Result<u32, UidError> {
         if let Some(number) = self.known.get(service) {
             return Ok(*number);
@@ -77,7 +77,7 @@ impl UidAllocator {
         candidates.find(|number| !taken.contains(number) && !passwd.has_id(*number))
     }
 
-    /// Forgets the services that have left nothing on this node.
+    /// Releases the UIDs of services that own no files on this node.
     fn forget_unused(&mut self) {
         let owners = owners(&self.dirs);
         let replicas = self.dirs.known_replicas().unwrap_or_default();

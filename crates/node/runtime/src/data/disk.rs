@@ -38,7 +38,7 @@ impl DiskMonitor {
 /// The assumed maximum write rate, in bytes per second. The more space is free, the later the next check can be.
 const MAX_WRITE_RATE: u64 = 1 << 30;
 
-/// The bounds of the time between two checks.
+/// The minimum and maximum polling interval.
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);
 

@@ -19,7 +19,7 @@ pub struct GuestConfig {
     pub kernel: Option<PathBuf>,
     /// The initrd for that kernel, unless it has the drivers for virtio and ext4 built in.
     pub initrd: Option<PathBuf>,
-    /// True if machines are emulated though the node has KVM.
+    /// True to force software emulation even if KVM is available.
     pub no_kvm: bool,
 }
 
@@ -28,9 +28,9 @@ pub struct GuestConfig {
 pub struct DriverHost {
     /// The agent's data directory.
     pub dirs: DataDir,
-    /// The variables that every program without a sandbox gets. The agent's own environment is not passed on.
+    /// The base environment of unsandboxed processes. The agent's own environment is not inherited.
     pub base_env: BTreeMap<String, String>,
-    /// The directories in which programs such as Podman are searched, like `PATH`.
+    /// The search path for tools such as Podman.
     pub tool_path: String,
     /// The working directory of `exec` programs, if not the replica's own.
     pub exec_dir: Option<PathBuf>,
@@ -48,7 +48,7 @@ pub struct DriverHost {
     pub initrd: Option<HostFile>,
     /// The agent's own executable, which also runs in guests as the guest agent.
     pub program: Option<HostFile>,
-    /// The group that may use KVM, if virtual machines use it.
+    /// The GID of `/dev/kvm`, if KVM is used.
     pub kvm: Option<u32>,
 }
 
@@ -97,7 +97,7 @@ impl DriverHost {
         }
     }
 
-    /// Finds a program that a driver needs.
+    /// Finds an executable in the tool search path.
     pub fn tool(&self, name: &str) -> io::Result<PathBuf> {
         find_executable(name, &self.tool_path, Path::new("/")).map_err(io::Error::other)
     }

@@ -107,9 +107,9 @@ pub trait Driver: Sync {
 pub struct Launch<'a> {
     /// The cluster's name.
     pub cluster: &'a Name,
-    /// The service and the index of the replica.
+    /// The replica ID.
     pub id: &'a ReplicaId,
-    /// The number of the run.
+    /// The run ID.
     pub run: u64,
     /// The revision, ports and volumes that it starts with.
     pub incarnation: &'a Incarnation,
@@ -117,7 +117,7 @@ pub struct Launch<'a> {
     pub unit: &'a Unit,
     /// The system of its node, such as `x86_64-linux`.
     pub system: &'a str,
-    /// Its variables: those from Icefield and those of its unit.
+    /// The environment variables: Icefield's and the unit's.
     pub variables: &'a BTreeMap<String, String>,
     /// The user that it runs as; `None` for the agent's.
     pub account: Option<&'a Account>,

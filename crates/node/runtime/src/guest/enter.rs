@@ -13,7 +13,7 @@ use super::{GuestProgram, GuestSpec, GuestTask, ROOT, read_spec};
 use crate::context::Context as _;
 use crate::launch::{pack, unpack};
 
-/// The search path of an image that has none.
+/// The default `PATH` for images that set none.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Runs a task with the replica's root, user and environment. Returns the exit status, unless it execs.

@@ -1,4 +1,4 @@
-//! The init of a guest that is a container's image. It starts on the read-only disk with the tools.
+//! The init process of a VM that runs a container image. It starts from the read-only tools disk.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};

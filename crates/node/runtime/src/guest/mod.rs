@@ -30,12 +30,12 @@ use crate::network::resolver::Resolver;
 
 /// The port in the guest on which `guest serve` listens. It is below those that a node gives to replicas.
 pub(crate) const CHANNEL_PORT: u16 = 19_999;
-/// The size of the disk with the identity, in bytes.
+/// The size of the config drive, in bytes.
 pub(crate) const MAX_IDENTITY_BYTES: usize = 16 << 20;
-/// The name of the [`GuestSpec`] on that disk.
+/// The file name of the [`GuestSpec`] on the config drive.
 pub(crate) const SPEC_FILE: &str = "machine.json";
 
-/// The directory to which that disk is unpacked.
+/// The directory to which the config drive is unpacked.
 const IDENTITY: &str = "/run/icefield";
 /// The directory at which the image of a container is mounted.
 const ROOT: &str = "/run/root";
@@ -44,7 +44,7 @@ const ROOT: &str = "/run/root";
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct GuestSpec {
     pub(crate) host_name: String,
-    /// The secret that requests of the node must have.
+    /// The token that authenticates the host's requests.
     pub(crate) token: String,
     /// The replica's variables, with its secrets.
     pub(crate) variables: BTreeMap<String, Zeroizing<String>>,
@@ -52,7 +52,7 @@ pub(crate) struct GuestSpec {
     pub(crate) disks: Vec<GuestDisk>,
     /// The program, if the guest is a container's image.
     pub(crate) program: Option<GuestProgram>,
-    /// Random bytes and the time, if the guest resumes a snapshot.
+    /// An RNG seed and the current time, if the guest resumes from a snapshot.
     pub(crate) resumed: Option<([u8; 32], Timestamp)>,
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct GuestDisk {
     pub(crate) is_volume: bool,
 }
 
-/// The program of a container's image.
+/// The entrypoint and execution settings of a container image.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct GuestProgram {
     pub(crate) arguments: Vec<String>,
@@ -85,16 +85,16 @@ pub(crate) struct GuestProgram {
     pub(crate) exec_context: ExecContext,
     pub(crate) read_only_root: bool,
     pub(crate) tmpfs: Vec<String>,
-    /// The files and directories that also appear at another path.
+    /// The bind mounts.
     pub(crate) binds: Vec<(String, String)>,
 }
 
 /// A console line with which the guest's init reports to the monitor.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum GuestMessage {
-    /// The identity is blank, so this is the moment for a snapshot.
+    /// The guest is waiting for its config drive, and can be snapshotted.
     Waiting,
-    /// The program runs.
+    /// The workload has started.
     Ready,
     /// The program cannot be started, for this reason.
     Failed(String),
@@ -134,10 +134,10 @@ pub(crate) enum GuestAction {
     Update { signal: Option<i32> },
 }
 
-/// The work of `guest enter`.
+/// An operation that `guest enter` performs.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum GuestTask {
-    /// Runs the image's program.
+    /// Runs the image's entrypoint.
     Program,
     Command(Vec<String>),
     Pack(String),

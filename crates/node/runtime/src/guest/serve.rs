@@ -40,7 +40,7 @@ pub(super) struct Server {
 
 struct Shared {
     spec: GuestSpec,
-    /// The process of the image's program.
+    /// The PID of the image's entrypoint.
     program: OnceLock<Pid>,
 }
 
@@ -122,7 +122,7 @@ impl Shared {
 /// An output of a child, and the kind of frame that carries it.
 type FramedOutput = (File, fn(Vec<u8>) -> Frame);
 
-/// The ends of a child's streams that this process has.
+/// The parent's ends of a child's stdio.
 struct CommandStreams {
     input: File,
     outputs: Vec<FramedOutput>,

@@ -13,11 +13,11 @@ use crate::context::Context as _;
 use crate::network::resolver::Resolver;
 use crate::network::{GATEWAY, GUEST_ADDRESS, NAME_SERVER, netlink};
 
-/// The time that the kernel may take to find a device.
+/// The timeout for a device to appear.
 const DEVICE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Sets up a guest that has a system of its own.
+/// Sets up a guest that has its own init system.
 pub(super) fn set_up_system() -> io::Result<()> {
     create_directory(IDENTITY.as_ref())?;
     // The secrets must not reach the root's disk.
@@ -47,7 +47,7 @@ pub(super) fn set_up_identity() -> io::Result<GuestSpec> {
     Ok(spec)
 }
 
-/// Returns the path of the disk with the identity, which the kernel's command line names.
+/// Returns the config drive's device path from the kernel command line.
 pub(super) fn identity_disk() -> io::Result<String> {
     let line = fs::read_to_string("/proc/cmdline")?;
     let disk = line.split_whitespace().find_map(|word| word.strip_prefix("icefield.identity="));
@@ -97,7 +97,7 @@ pub(super) fn mount_disk(disk: &GuestDisk, owner: Option<(u32, u32)>) -> io::Res
     Ok(())
 }
 
-/// Mounts a file system that has no device.
+/// Mounts a pseudo file system, such as tmpfs.
 pub(super) fn mount_new(kind: &str, target: &Path, options: &CStr) -> io::Result<()> {
     create_directory(target)?;
     mount(kind, target, kind, MountFlags::empty(), options).context(format_args!("mount {}", target.display()))

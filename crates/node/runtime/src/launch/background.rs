@@ -1,4 +1,4 @@
-/// The options that keep well-known servers in the foreground, by the beginning of the name of their process.
+/// The flags that keep well-known daemons in the foreground, by process name prefix.
 const FOREGROUND_OPTIONS: [(&str, &str); 23] = [
     ("apache2", "-DFOREGROUND"),
     ("chronyd", "-d"),

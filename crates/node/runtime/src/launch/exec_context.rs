@@ -18,7 +18,7 @@ use crate::data::ReplicaDir;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExecContext {
-    /// The directory that they start in. A relative path is below the replica's own directory.
+    /// The working directory. A relative path is resolved against the replica's own directory.
     workdir: Option<PathBuf>,
     umask: Option<FileMode>,
     limits: BTreeMap<LimitedResource, Limit>,
@@ -69,7 +69,7 @@ impl ExecContext {
         *self == Self::default()
     }
 
-    /// Returns the declared capabilities as the kernel takes them.
+    /// Returns the declared capabilities as a bit set.
     pub(super) fn capability_set(&self) -> CapabilitySet {
         let bits = self.capabilities.iter().fold(0, |bits, capability| bits | 1_u64 << capability.number());
         CapabilitySet::from_bits_retain(bits)
@@ -122,7 +122,7 @@ pub(super) fn apply_context(spec: &LaunchSpec, dirs: &ReplicaDir) -> Result<(), 
     spec.exec_context.apply()
 }
 
-/// Checks that a limit is not higher than that of this process.
+/// Checks that an rlimit does not exceed that of this process.
 pub(crate) fn check_limit(resource: LimitedResource, limit: Limit) -> Result<(), ExecError> {
     match getrlimit(of_kernel(resource)).maximum {
         Some(highest) if number(limit).is_none_or(|wanted| wanted > highest) => {

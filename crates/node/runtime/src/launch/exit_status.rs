@@ -3,7 +3,7 @@ use std::io::{self, Write as _};
 /// The exit status after a failed exec, as in shells.
 pub(crate) const NOT_EXECUTED: i32 = 127;
 
-/// The exit status of a supervisor that could not do its work.
+/// The exit status for an internal supervisor error.
 pub(crate) const FAILED: i32 = 70;
 
 /// Prints the reason why a program was not executed, and returns the exit status for that.

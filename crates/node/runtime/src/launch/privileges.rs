@@ -12,7 +12,7 @@ use rustix::thread::{
 use super::LaunchSpec;
 use crate::Account;
 
-/// The first port that every user may listen on.
+/// The lowest unprivileged port.
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
 /// Makes this process run as the replica's user, if that is not the agent's. It gets that user's groups, cannot gain privileges,
@@ -73,7 +73,7 @@ fn kept_capabilities(mut ports: impl Iterator<Item = u16>) -> CapabilitySet {
     }
 }
 
-/// Limits the number of processes of this user on the whole machine, because not every cgroup can do that.
+/// Sets `RLIMIT_NPROC`, because the pids cgroup controller is not always available.
 fn limit_processes() -> io::Result<()> {
     let mut limit = getrlimit(Resource::Nproc);
     limit.maximum = [limit.maximum, max_tasks()].into_iter().flatten().min();

@@ -24,9 +24,9 @@ pub const DEFERRED_ENV_PREFIX: &str = "ICEFIELD_FOR_PROGRAM_";
 /// `run.json`: one run of a replica, for its supervisor and for the next agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaunchSpec {
-    /// The number that distinguishes this run from the replica's others.
+    /// The run ID, unique per replica.
     pub run: u64,
-    /// The service and the index of the replica.
+    /// The replica ID.
     pub replica: ReplicaId,
     /// The revision, ports and volumes that it starts with.
     pub incarnation: Incarnation,
@@ -80,7 +80,7 @@ pub struct LaunchSpec {
     pub secret: Option<SecretVariables>,
     /// The directories of the cgroups that the program joins.
     pub groups: Vec<PathBuf>,
-    /// The size and the number of its log files.
+    /// The log rotation limits.
     pub log: LogLimits,
     /// The fencing deadline of a singleton, which the agent can extend later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -120,9 +120,9 @@ impl LaunchSpec {
 /// A program with its arguments, environment and working directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgramSpec {
-    /// The file that is executed.
+    /// The path of the executable.
     pub program: PathBuf,
-    /// Its arguments, beginning with its own name.
+    /// The arguments, including `argv[0]`.
     pub arguments: Vec<String>,
     /// Its complete environment.
     pub environment: BTreeMap<String, String>,
@@ -152,18 +152,18 @@ impl ProgramSpec {
 pub struct SandboxSpec {
     /// The name of the driver.
     pub driver: String,
-    /// True if another program accepts the connections to the replica's ports, and passes them on.
+    /// True if a port forwarder accepts connections on the replica's behalf.
     pub forwards_ports: bool,
-    /// The memory that the sandbox itself may use besides that of the unit.
+    /// The sandbox's memory overhead, on top of the unit's limit.
     pub overhead: Bytes,
-    /// The rest, which only the driver reads.
+    /// Opaque driver-specific settings.
     pub(crate) settings: serde_json::Value,
 }
 
 /// A volume of a replica that must be mounted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
-    /// The directory on which it is mounted.
+    /// The mount point.
     pub target: PathBuf,
     /// The NFS export or RBD image.
     pub source: VolumeSource,
@@ -176,9 +176,9 @@ pub struct SystemdUnits {
     pub manager: SystemdConfig,
     /// The target, which is started and stopped.
     pub target: String,
-    /// The service with the program.
+    /// The service unit that runs the workload.
     pub service: String,
-    /// The texts of the files in the manager's directory, by path.
+    /// The contents of the unit files, by path.
     pub files: BTreeMap<String, String>,
     /// The tmpfs file with the secret variables.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -224,7 +224,7 @@ pub struct ProcessRecord {
     /// The main process.
     #[serde(flatten)]
     pub process: Process,
-    /// The time of its start.
+    /// The start time.
     pub started_at: Timestamp,
 }
 
@@ -233,7 +233,7 @@ pub struct ProcessRecord {
 pub struct StopRequest {
     /// See [`LaunchSpec::run`].
     pub run: u64,
-    /// The time at which everything that is left is killed.
+    /// The deadline at which remaining processes get SIGKILL.
     pub kill_at: Uptime,
 }
 

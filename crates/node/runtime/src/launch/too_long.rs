@@ -4,7 +4,7 @@ use zeroize::Zeroizing;
 
 use super::ProgramSpec;
 
-/// The maximum number of bytes that Linux passes on as one argument or variable, with the zero at its end (`MAX_ARG_STRLEN`).
+/// Linux's size limit for one argument or environment variable, in bytes, including the NUL terminator.
 const MAX_ARG_STRLEN: usize = 128 << 10;
 
 /// Explains why the kernel refuses to execute a program with "Argument list too long": it names the largest argument or variable.

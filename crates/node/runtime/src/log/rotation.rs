@@ -35,7 +35,7 @@ pub struct RotatingLog {
     file: Option<File>,
     times: Option<TimestampWriter>,
     size: u64,
-    /// True if the last byte ended a line.
+    /// True if the last byte was a newline.
     line_start: bool,
 }
 
@@ -45,7 +45,7 @@ impl RotatingLog {
     /// The size in bytes that a timestamp index may always reach. Beyond that, it may be as large as its log file.
     const MIN_INDEX_LIMIT: u64 = 64 << 10;
 
-    /// Continues the file at `path`.
+    /// Creates a log that appends to `path`.
     pub const fn new(path: PathBuf, limits: LogLimits) -> Self {
         Self { path, limits, file: None, times: None, size: 0, line_start: true }
     }
@@ -133,7 +133,7 @@ fn move_file(path: &Path, number: u32) -> io::Result<()> {
     let from = rotated(path, number);
     let to = rotated(path, number + 1);
     let moved = std::fs::rename(&from, &to);
-    // The times may be missing, for example after a full disk.
+    // The timestamp index may be missing, for example after a full disk.
     let _ = std::fs::rename(times_path(&from), times_path(&to));
     moved
 }

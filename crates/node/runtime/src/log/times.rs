@@ -114,14 +114,14 @@ pub struct TimestampReader {
     file: Option<File>,
     /// The number of bytes that were read.
     read: u64,
-    /// Entries that were read, but whose positions are still ahead.
+    /// The read-ahead buffer of index entries.
     ahead: VecDeque<(u64, Timestamp)>,
     /// The last entry that was passed.
     current: Option<(u64, Timestamp)>,
 }
 
 impl TimestampReader {
-    /// Finds the times of the log file with this inode. `path` is the path of the newest file; others may have been rotated.
+    /// Opens the timestamp index of the log file with this inode. `path` is the newest file; the file may have been rotated since.
     pub fn find(path: &Path, inode: u64) -> Self {
         for number in 0.. {
             let path = rotated(path, number);
@@ -153,7 +153,7 @@ impl TimestampReader {
         }
     }
 
-    /// Returns the time at which the output at `position` was written. Positions must rise from call to call.
+    /// Returns the timestamp of the output at `position`. Positions must increase monotonically.
     pub fn at(&mut self, position: u64) -> Option<Timestamp> {
         self.entry_at(position).map(|(_, time)| time)
     }

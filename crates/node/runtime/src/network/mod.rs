@@ -5,7 +5,7 @@ pub(crate) mod resolver;
 
 use std::net::Ipv4Addr;
 
-/// The addresses in a network that slirp4netns or QEMU provides: of the sandbox, its router and its name server.
+/// The guest, gateway and DNS addresses in a slirp4netns or QEMU user-mode network.
 pub(crate) const GUEST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 100);
 pub(crate) const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
 pub(crate) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 3);

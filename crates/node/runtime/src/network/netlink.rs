@@ -1,4 +1,4 @@
-//! The few changes of a network namespace that sandboxes need, as messages of rtnetlink(7). Guests may have no `ip`.
+//! A minimal rtnetlink(7) client for sandbox networking, because guests may have no `ip`.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -77,7 +77,7 @@ fn request(kind: u16, flags: u16, body: &[u8]) -> io::Result<()> {
     let length = 16 + body.len() as u32;
     let message = [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body].concat();
     send(&socket, &message, SendFlags::empty())?;
-    // The response has a header of 16 bytes, then the negated number of an error.
+    // The response is a 16-byte header followed by a negated errno.
     let mut response = [0; 20];
     recv(&socket, &mut response, RecvFlags::empty())?;
     match i32::from_ne_bytes([response[16], response[17], response[18], response[19]]) {

@@ -14,9 +14,9 @@ use tokio::time::timeout;
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The maximum number of concurrent queries and connections. Further ones are dropped, and clients retry.
 const MAX_CONCURRENT: usize = 64;
-/// The time for one query, or for all queries of one connection.
+/// The timeout for a UDP query or a TCP connection.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The largest message over UDP, in bytes.
+/// The maximum UDP message size, in bytes.
 const MAX_MESSAGE_BYTES: usize = 4_096;
 
 /// The settings of the name server in a sandbox.
@@ -24,7 +24,7 @@ const MAX_MESSAGE_BYTES: usize = 4_096;
 pub(crate) struct Resolver {
     /// The address of the agent's name server.
     pub(crate) upstream: SocketAddr,
-    /// The domains in which short names such as `db` are looked up, nearest first.
+    /// The DNS search domains, most specific first.
     pub(crate) search: Vec<String>,
 }
 

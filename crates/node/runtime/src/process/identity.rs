@@ -7,8 +7,8 @@ use zeroize::Zeroizing;
 
 use super::table::Entry;
 
-/// A PIDentity that is safe against PID reuse. It can also represent no process: some replicas consist only of systemd units that wait for
-/// an event.
+/// A process identity that is safe against PID reuse. It can also represent no process: some replicas consist only of systemd units that
+/// wait for an event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     /// The PID; 0 for no process.
@@ -72,13 +72,13 @@ impl Process {
         self.start <= start
     }
 
-    /// True if another process has its PID now.
+    /// True if the PID has been reused.
     pub(super) fn is_replaced(&self) -> bool {
         Entry::read(self.pid).is_ok_and(|entry| entry.start != self.start)
     }
 }
 
-/// Returns the id that the kernel chose when this machine booted.
+/// Returns the kernel's boot ID.
 pub fn boot_id() -> io::Result<String> {
     static KNOWN: std::sync::OnceLock<String> = std::sync::OnceLock::new();
     if let Some(known) = KNOWN.get() {

@@ -4,11 +4,11 @@ use std::io;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) pid: u32,
-    /// The name of its program, of which the kernel keeps 15 bytes.
+    /// The process name (`comm`), truncated to 15 bytes by the kernel.
     pub(super) name: String,
     pub(super) state: char,
     pub(super) parent: u32,
-    /// The id of its process group.
+    /// The process group ID.
     pub(super) group: u32,
     pub(super) session: u32,
     /// The start time, in clock ticks since boot.

@@ -23,7 +23,7 @@ pub(super) fn run(limit: &str, user: &str, program: &OsString, arguments: &[OsSt
     run_until(command.args(arguments), deadline)
 }
 
-/// Returns the time at which a limit in milliseconds is over.
+/// Parses a timeout in milliseconds into a deadline.
 pub(super) fn deadline(limit: &str) -> Option<Instant> {
     Instant::now().checked_add(Duration::from_millis(limit.parse().ok()?))
 }
@@ -45,7 +45,7 @@ pub(super) fn run_until(command: &mut Command, deadline: Instant) -> i32 {
     kill_orphans(&OrphanProcesses::new(&[]));
     match status {
         Ok(Some(status)) => status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(FAILED),
-        // The agent has measured the time itself.
+        // The agent detects the timeout itself.
         _ => FAILED,
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct RunningProgram<'a> {
 
 /// The signals that a supervisor receives.
 pub(super) struct Signals {
-    /// A child has exited.
+    /// SIGCHLD: a child has exited.
     children: tokio::signal::unix::Signal,
     /// The agent has left a [`StopRequest`].
     requests: tokio::signal::unix::Signal,
@@ -172,7 +172,7 @@ impl ProgramOutput {
 
 /// Arms `timer` for the SIGKILL at the end of the grace period.
 fn kill_later(timer: &Timer, at: Uptime) -> io::Result<Stage> {
-    // The number zero would stop the timer.
+    // Zero would disarm the timer.
     let at = at.max(Uptime::from_millis(1));
     timer.set(TimerfdTimerFlags::ABSTIME, at.timespec())?;
     Ok(Stage::Terminating(at))

@@ -18,7 +18,7 @@ use crate::launch::{Incarnation, ProgramSpec, SystemdConfig, SystemdManager, Sys
 /// The time that a starting agent waits for systemd to respond. A NixOS switch may restart both of them.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The systemd of this machine that runs replicas.
+/// The systemd instance that runs replicas.
 #[derive(Debug, Clone)]
 pub struct Systemd {
     config: SystemdConfig,
@@ -31,7 +31,7 @@ pub struct Systemd {
 pub struct UnitReplica<'a> {
     /// The configuration of its node.
     pub plan: &'a NodeConfig,
-    /// The service and the index of the replica.
+    /// The replica ID.
     pub id: &'a ReplicaId,
     /// The revision, ports and volumes that it starts with.
     pub incarnation: &'a Incarnation,

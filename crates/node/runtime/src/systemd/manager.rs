@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::UnitState;
 use crate::launch::{SystemdConfig, SystemdManager};
 
-/// The time that `systemctl` may take for commands that do not wait for units.
+/// The timeout for `systemctl` commands that do not wait for units.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl SystemdConfig {

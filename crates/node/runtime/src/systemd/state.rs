@@ -23,7 +23,7 @@ pub struct UnitState {
     condition: bool,
     /// True if these conditions were checked, so that systemd has tried to start it.
     pub was_tried: bool,
-    /// The invocation ID, which is another one after each start.
+    /// The invocation ID, which changes with each start.
     pub invocation: String,
     load_error: String,
 }
@@ -68,7 +68,7 @@ impl UnitState {
         matches!(self.active.as_str(), "active" | "reloading")
     }
 
-    /// Returns how it exited. `limit` is its memory limit.
+    /// Returns the termination reason. `limit` is the unit's memory limit.
     pub fn outcome(&self, limit: Bytes) -> Outcome {
         let unknown = |message: &str| Outcome::Unknown { message: message.to_owned() };
         if !self.load_error.is_empty() {

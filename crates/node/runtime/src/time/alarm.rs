@@ -13,12 +13,12 @@ use super::Timer;
 #[derive(Debug)]
 pub struct Alarm {
     timer: Timer,
-    /// The time to which the timer is set.
+    /// The deadline for which the timer is armed.
     set: Option<Instant>,
 }
 
 impl Alarm {
-    /// Creates an alarm that is not set.
+    /// Creates a disarmed alarm.
     pub fn new() -> io::Result<Self> {
         Ok(Self { timer: Timer::new(TimerfdClockId::Monotonic)?, set: None })
     }
@@ -43,7 +43,7 @@ impl Alarm {
     }
 
     fn fire_after(&self, time: Duration) -> io::Result<()> {
-        // Zero would turn the timer off.
+        // Zero would disarm the timer.
         let time = time.max(Duration::from_nanos(1));
         self.timer.set(TimerfdTimerFlags::empty(), Timespec::try_from(time).map_err(io::Error::other)?)
     }

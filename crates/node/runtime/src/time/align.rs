@@ -2,10 +2,9 @@ use std::time::Duration;
 
 use super::Moment;
 
-/// Returns the last multiple of `every` that is not after `latest`.
+/// Rounds `latest` down to a multiple of `every`.
 ///
-/// An agent does its periodic work on such multiples. So several tasks are due at the same time, and it wakes up once for all of
-/// them.
+/// Aligning periodic tasks this way coalesces the agent's wake-ups.
 pub fn align_down(latest: Moment, every: Duration) -> Moment {
     let over = latest.as_nanos().checked_rem(every.as_nanos()).unwrap_or(0);
     latest.saturating_sub(Duration::from_nanos(u64::try_from(over).unwrap_or(0)))

@@ -12,5 +12,5 @@ pub(crate) use timer::Timer;
 pub use uptime::Uptime;
 pub use wall_clock::unix_time;
 
-/// A point in time, as the duration since a fixed start.
+/// A monotonic timestamp: the duration since an arbitrary epoch.
 pub type Moment = std::time::Duration;

@@ -7,7 +7,7 @@ use rustix::time::{
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// A timer of the kernel (`timerfd`).
+/// An async `timerfd`.
 #[derive(Debug)]
 pub(crate) struct Timer(AsyncFd<OwnedFd>);
 
@@ -20,7 +20,7 @@ impl Timer {
         Ok(Self(timer))
     }
 
-    /// Sets the timer to fire once, which replaces its previous setting. If `value` is zero, it never fires.
+    /// Arms the timer to fire once, replacing any previous deadline. A zero `value` disarms it.
     pub(crate) fn set(&self, flags: TimerfdTimerFlags, value: Timespec) -> io::Result<()> {
         let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value: value };
         timerfd_settime(&self.0, flags, &once)?;

@@ -49,7 +49,7 @@ impl Add<Millis> for Uptime {
     }
 }
 
-/// The difference to a later time is zero.
+/// Saturates at zero.
 impl Sub for Uptime {
     type Output = Millis;
 

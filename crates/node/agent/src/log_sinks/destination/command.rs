@@ -27,7 +27,7 @@ pub(in crate::log_sinks) struct CommandSink {
 impl CommandSink {
     /// The timeout for the command.
     const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
-    /// The number of bytes of its stderr that are read for the message.
+    /// The maximum number of stderr bytes in an error message.
     const MAX_STDERR: usize = 512;
 
     /// Runs the command with these lines. Exit status 0 acknowledges them. Any processes that it orphans are killed.

@@ -11,7 +11,7 @@ use super::{Failure, Network, NodeContext, Rejections, SendError, loki, otlp, ro
 use crate::log_sinks::line::LogLine;
 use crate::probe::verified;
 
-/// A log sink that is an HTTP server.
+/// An HTTP log sink.
 #[derive(Debug)]
 pub(in crate::log_sinks) struct HttpSink {
     http: Http,
@@ -32,7 +32,7 @@ pub(super) enum Format {
 }
 
 impl Format {
-    /// Returns the path at which servers accept it.
+    /// Returns the URL path of the ingestion endpoint.
     const fn path(&self) -> &'static str {
         match self {
             Self::Loki { .. } => "/loki/api/v1/push",
@@ -45,7 +45,7 @@ impl HttpSink {
     /// The connect timeout, and the default request timeout.
     const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
     const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-    /// The size of a response that is read, in bytes.
+    /// The maximum response size to read, in bytes.
     const MAX_RESPONSE_BYTES: usize = 4 << 10;
 
     pub(super) fn new(

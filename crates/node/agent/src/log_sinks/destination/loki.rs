@@ -18,7 +18,7 @@ struct Stream<'a> {
     values: Vec<(String, &'a str)>,
 }
 
-/// Writes lines as the body of a request. Each replica is a stream of its own.
+/// Encodes lines as a push request, with one stream per replica.
 pub(super) fn encode(lines: &[LogLine], node: &Name, labels: &BTreeMap<String, String>) -> Vec<u8> {
     let stream = |lines: &'_ [LogLine]| {
         let first = &lines[0];

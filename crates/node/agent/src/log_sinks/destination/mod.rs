@@ -28,7 +28,7 @@ pub(crate) struct NodeContext {
     pub(crate) node: Name,
     /// The node's CA bundle, in PEM format.
     pub(crate) authorities: PathBuf,
-    /// The variables of commands.
+    /// The environment of command sinks.
     pub(crate) environment: BTreeMap<String, String>,
     /// The UID and GID that commands run as; `None` for the agent's user.
     pub(crate) user: Option<u32>,
@@ -61,7 +61,7 @@ enum SendError {
     Refused(String),
 }
 
-/// Lines that a log sink does not accept.
+/// Lines that a log sink has permanently rejected.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Rejections {
     pub(super) lines: u64,
@@ -81,7 +81,7 @@ impl From<Failure> for SendError {
 }
 
 impl Destination {
-    /// The longest line of messages over HTTP, in bytes. Loki accepts up to 256 KiB by default.
+    /// The maximum line length for HTTP sinks, in bytes. Loki accepts up to 256 KiB by default.
     const MAX_LINE_LENGTH: usize = 64 << 10;
 
     pub(super) fn new(
@@ -149,7 +149,7 @@ impl Destination {
 /// Sends lines. If the batch is rejected, bisects it to find and drop the offending lines.
 ///
 /// # Errors
-/// All lines must be sent again later, and some may come twice then.
+/// Delivery failed. The whole batch must be retried, which may duplicate lines.
 pub(super) async fn deliver(destination: &mut Destination, lines: &[LogLine]) -> Result<Rejections, Failure> {
     /// The request and time limits for bisecting. After that, a rejected batch is dropped whole.
     const BISECT_LIMITS: (u32, Duration) = (64, Duration::from_secs(60));

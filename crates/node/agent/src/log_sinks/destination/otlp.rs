@@ -15,7 +15,7 @@ fn string_value(text: &str) -> AnyValue {
     AnyValue { value: Some(any_value::Value::StringValue(text.to_owned())) }
 }
 
-/// Writes lines as the body of a request. The attributes are those of the semantic conventions.
+/// Encodes lines as an export request. Attributes follow the OpenTelemetry semantic conventions.
 pub(super) fn encode(lines: &[LogLine], node: &Name) -> Vec<u8> {
     let groups: Vec<(String, &[LogLine])> =
         lines.chunk_by(|a, b| a.replica == b.replica).map(|lines| (lines[0].replica.to_string(), lines)).collect();
@@ -57,12 +57,12 @@ struct ExportResponse {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct PartialSuccess {
-    /// A number, or a text with one: JSON has no 64-bit integers.
+    /// A number or a numeric string: JSON has no 64-bit integers.
     rejected_log_records: Value,
     error_message: String,
 }
 
-/// Reads from the response to an accepted request which lines were refused all the same.
+/// Parses the rejected line count from a partial-success response.
 pub(super) fn refusals(answer: &[u8]) -> Rejections {
     let answer = serde_json::from_slice::<ExportResponse>(answer).ok();
     let Some(partial) = answer.and_then(|answer| answer.partial_success) else { return Rejections::default() };

@@ -28,7 +28,7 @@ pub(in crate::log_sinks) struct SyslogSink {
 }
 
 impl SyslogSink {
-    /// The longest line in bytes. Many servers accept messages of 8 KiB.
+    /// The maximum line length in bytes. Many servers accept messages of 8 KiB.
     pub(super) const MAX_LINE_LENGTH: usize = 7 << 10;
     /// The timeout for a connection, including all of its messages.
     const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -110,7 +110,7 @@ impl SyslogSink {
         socket.take_error()?.map_or(Ok(()), Err)
     }
 
-    /// Writes a line as a message of RFC 5424: facility "user", severity "informational".
+    /// Formats a line as an RFC 5424 message: facility "user", severity "informational".
     fn message(&self, line: &LogLine) -> String {
         const MAX_NAME_LENGTH: usize = 48;
         let time =

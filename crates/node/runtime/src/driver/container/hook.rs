@@ -141,7 +141,7 @@ impl<'a> NetworkSetup<'a> {
         hook.write_all(b"!")
     }
 
-    /// Returns the process that provides the network, if one does.
+    /// Returns the PID of slirp4netns, if it is used.
     pub(super) fn process(&self) -> Option<Pid> {
         self.running.as_ref().map(|network| network.process)
     }

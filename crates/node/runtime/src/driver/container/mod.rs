@@ -36,7 +36,7 @@ use crate::{Account, StartError};
 /// Marker files in a replica's directory. They exist while Podman may still hold its container, or secrets for it.
 const CREATED: &str = "container";
 const SECRETS: &str = "container-secrets";
-/// The record of the container's first process, in a replica's directory.
+/// The record of the container's init process, in a replica's directory.
 const PROCESS: &str = "container.json";
 
 /// The file with the container's address on the bridge, in a replica's directory.

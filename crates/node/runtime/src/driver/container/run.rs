@@ -25,7 +25,7 @@ use crate::driver::sandbox::{Monitor, MonitorEvent, Podman, delete, run_tool, ru
 use crate::launch::{LaunchSpec, Outcome, SecretValues};
 use crate::process::{Process, pidfd, signal_descendants_of, signal_number};
 
-/// The files in the replica's directory to which Podman writes the ids of its `conmon` and of the container's first process.
+/// The PID files of `conmon` and of the container's init process, in the replica's directory.
 const CONMON_PID: &str = "conmon.pid";
 const FIRST_PID: &str = "container.pid";
 
@@ -157,7 +157,7 @@ async fn await_start(
     }
 }
 
-/// Returns the part of an error of Podman that means something to a user.
+/// Extracts the user-relevant part of a Podman error.
 fn reason(line: &str) -> String {
     let line = line.trim_start_matches("Error: ");
     let line = line.rsplit_once("unable to start container process: ").map_or(line, |(_, cause)| cause);
@@ -235,11 +235,11 @@ fn read_pid(file: &str) -> io::Result<Pid> {
     number.and_then(Pid::from_raw).ok_or_else(|| io::Error::other(format!("Podman wrote no PID to {file}")))
 }
 
-/// Opens the container's first process, and records it. Returns `None` if it has exited already.
+/// Opens a pidfd for the container's init process, and records it. Returns `None` if it has already exited.
 fn first_process(conmon: Pid) -> io::Result<Option<AsyncFd<OwnedFd>>> {
     let pid = read_pid(FIRST_PID)?.as_raw_nonzero().get().unsigned_abs();
     let (Some(opened), Ok(process)) = (pidfd(pid)?, Process::of(pid)) else { return Ok(None) };
-    // Another process may have its id by now.
+    // The PID may have been reused.
     if crate::process::lineage(pid).get(1) != Some(&conmon.as_raw_nonzero().get().unsigned_abs()) {
         return Ok(None);
     }
@@ -250,11 +250,11 @@ fn first_process(conmon: Pid) -> io::Result<Option<AsyncFd<OwnedFd>>> {
 struct RunningContainer {
     conmon: Pid,
     first: Option<AsyncFd<OwnedFd>>,
-    /// The process that provides its network, if one does.
+    /// The slirp4netns process, if any.
     network: Option<Pid>,
     stop: Stop,
     has_systemd: bool,
-    /// The time at which the request to stop is repeated.
+    /// The time to resend the stop signal.
     stop_retry_at: Option<Instant>,
 }
 

@@ -18,14 +18,14 @@ use crate::driver::sandbox::{
 use crate::driver::{DriverHost, DriverSpec, Launch, built_closure};
 use crate::network::resolver::Resolver;
 
-/// The memory that the monitor, Podman and the network may use besides that of the container.
+/// The memory overhead of the monitor, Podman and networking.
 const MEMORY_OVERHEAD: Bytes = Bytes::new(128 << 20);
 
 /// The settings of one run of a container.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ContainerSpec {
     pub(super) podman: Podman,
-    /// The container's name, which no other run has.
+    /// The container name, unique per run.
     pub(super) name: String,
     /// The options of `podman run`, except those for the network, the variables and the cgroups.
     pub(super) options: Vec<String>,
@@ -35,11 +35,11 @@ pub(super) struct ContainerSpec {
     pub(super) network: Option<ContainerNetwork>,
     pub(super) stop: Stop,
     pub(super) nice: u8,
-    /// The node's ID of the container's root, if its first process is systemd.
+    /// The host UID of the container's root user, if its init process is systemd.
     pub(super) systemd_user: Option<u32>,
 }
 
-/// The network of a container that does not share that of its node.
+/// The network settings of a container that does not use host networking.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ContainerNetwork {
     pub(super) forwards: Vec<Forward>,

@@ -14,7 +14,7 @@ const MAX_LINE: u64 = 64 << 10;
 
 /// A pseudoterminal whose output goes to the replica's log.
 pub(super) struct ConsoleTerminal {
-    /// The path of the container's end.
+    /// The path of the PTY slave.
     pub(super) path: String,
     /// Keeps the terminal open between two messages of the container.
     peer: OwnedFd,

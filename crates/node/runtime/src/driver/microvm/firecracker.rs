@@ -57,7 +57,7 @@ pub(super) async fn is_listening() -> bool {
     UnixStream::connect(SOCKET).await.is_ok()
 }
 
-/// Describes the machine to Firecracker, and starts it.
+/// Configures and boots the VM through the Firecracker API.
 pub(super) async fn boot(hardware: &Hardware, identity: &Path) -> io::Result<()> {
     put("/machine-config", json!({"vcpu_count": hardware.vcpus, "mem_size_mib": hardware.memory.get() >> 20})).await?;
     let mut source = json!({"kernel_image_path": hardware.kernel, "boot_args": hardware.cmdline});

@@ -13,7 +13,7 @@ use crate::driver::sandbox::Forward;
 use crate::network::GUEST_ADDRESS;
 
 pub(super) const PROGRAM: &str = "qemu-system-x86_64";
-/// The socket for commands (QMP), in QEMU's working directory.
+/// The QMP socket, in QEMU's working directory.
 pub(super) const SOCKET: &str = "vmm.sock";
 
 /// The timeout for a QMP response.
@@ -93,12 +93,12 @@ fn emulated_clock() -> String {
         .unwrap_or_default()
 }
 
-/// Keeps QEMU from starting programs and from gaining privileges.
+/// Enables QEMU's seccomp sandbox, which denies spawning processes and elevating privileges.
 pub(super) fn confine(command: &mut Command) {
     command.args(["-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny"]);
 }
 
-/// Returns a path as the value of an option, in which a comma would begin the next one.
+/// Escapes the commas in a path for use in a QEMU option.
 fn escaped(path: &Path) -> String {
     path.to_string_lossy().replace(',', ",,")
 }

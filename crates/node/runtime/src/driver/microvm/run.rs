@@ -24,7 +24,7 @@ use crate::time::unix_time;
 /// The interval for polling files for changes, and for repeating a shutdown request.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the disk in the directory of a volume.
+/// Returns the path of a volume's disk image.
 pub(super) fn volume_disk(directory: &Path) -> PathBuf {
     directory.join("disk.ext4")
 }
@@ -124,7 +124,7 @@ fn create_volume(path: &str, directory: &Path, size: Bytes) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Returns values that change whenever one of the guest's files does.
+/// Returns fingerprints of the guest's files, for change detection.
 fn file_versions(machine: &VmSpec) -> Vec<Option<(u64, i64, i64)>> {
     let version = |path: &PathBuf| fs::metadata(path).ok().map(|file| (file.ino(), file.mtime(), file.mtime_nsec()));
     machine.files.values().map(version).collect()
@@ -133,7 +133,7 @@ fn file_versions(machine: &VmSpec) -> Vec<Option<(u64, i64, i64)>> {
 struct RunningMachine {
     machine: VmSpec,
     vmm: Pid,
-    /// The process that provides its network, if the VMM does not.
+    /// The slirp4netns process, unless the VMM provides networking.
     network: Option<Pid>,
     /// The versions of the files that the guest has.
     versions: Vec<Option<(u64, i64, i64)>>,

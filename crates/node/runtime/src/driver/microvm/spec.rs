@@ -15,7 +15,7 @@ use crate::guest::{CHANNEL_PORT, GuestDisk, GuestProgram, GuestSpec};
 use crate::launch::ExecContext;
 use crate::network::GATEWAY;
 
-/// The memory that the monitor and the VMM may use besides that of the guest.
+/// The memory overhead of the monitor and the VMM.
 const MEMORY_OVERHEAD: Bytes = Bytes::new(192 << 20);
 /// The size of a volume's disk, unless the volume declares one.
 const VOLUME_SIZE: Bytes = Bytes::new(1 << 30);
@@ -42,7 +42,7 @@ pub(super) struct VmSpec {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Hardware {
     pub(super) vmm: Vmm,
-    /// The directories in which programs are searched.
+    /// The executable search path.
     pub(super) path: String,
     pub(super) has_kvm: bool,
     pub(super) vcpus: u64,
@@ -62,9 +62,9 @@ pub(super) enum Disk {
     ReadOnly(PathBuf),
     /// A copy-on-write view of a shared file. The guest's writes are discarded when it exits.
     Copy(PathBuf),
-    /// The replica's identity.
+    /// The config drive with the replica's identity.
     Identity,
-    /// A file in the directory of a volume, with the size that it is created with.
+    /// A volume's disk image, with its initial size.
     Volume(PathBuf, Bytes),
 }
 
@@ -77,7 +77,7 @@ pub(super) struct GuestChannel {
 }
 
 impl Hardware {
-    /// Returns the machine of a unit, without its volumes.
+    /// Returns a unit's virtual hardware, excluding volumes.
     pub(super) fn of(host: &DriverHost, unit: &Unit, files: &BootFiles) -> Self {
         let vm = unit.run.vm().copied().unwrap_or_default();
         // The root of a NixOS guest is in memory, and its disk is the store.
@@ -115,7 +115,7 @@ impl Hardware {
     }
 }
 
-/// Returns the guest's name for the disk at this index.
+/// Returns the guest's block device for the disk at `index`.
 fn device(index: usize) -> String {
     format!("/dev/vd{}", char::from(b'a' + index.min(25) as u8))
 }

@@ -15,9 +15,9 @@ use crate::context::Context as _;
 use crate::driver::exec::expanded;
 use crate::driver::{DriverHost, Launch, not_built};
 
-/// The largest configuration of an image, in bytes.
+/// The maximum size of an image config, in bytes.
 const MAX_CONFIG_BYTES: u64 = 4 << 20;
-/// The maximum number of bytes in all layers of an image when they are decompressed.
+/// The maximum uncompressed image size, in bytes.
 const MAX_IMAGE_BYTES: u64 = 32 << 30;
 /// The timeout for unpacking an image.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -30,7 +30,7 @@ pub(crate) struct NodeImage {
     layers: Vec<PathBuf>,
 }
 
-/// The part of an image's configuration that says how to run it.
+/// The execution parameters of an OCI image config.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct ImageSettings {
@@ -59,7 +59,7 @@ impl NodeImage {
         })
     }
 
-    /// Returns its name in Podman.
+    /// Returns the image's Podman tag.
     pub(crate) fn tag(&self) -> String {
         tag(&self.name)
     }
@@ -166,7 +166,7 @@ impl NodeImage {
     }
 }
 
-/// A file that stops growing before it has filled the disk with the directory `disk`.
+/// A file writer that fails before the file system of `disk` fills up.
 struct SpaceLimitedFile<'a> {
     file: File,
     disk: &'a Path,
@@ -196,7 +196,7 @@ fn unload(podman: &Podman, name: &str) {
 }
 
 impl ImageSettings {
-    /// Returns the program of a container with its arguments. The rules are Docker's.
+    /// Resolves a container's entrypoint and arguments by Docker's rules.
     pub(crate) fn arguments(&self, launch: &Launch<'_>, container: &Container) -> Result<Vec<String>, StartError> {
         let entrypoint = match &container.entrypoint {
             Some(own) => expanded(launch, own)?,

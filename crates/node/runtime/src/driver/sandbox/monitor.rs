@@ -31,7 +31,7 @@ pub(crate) struct Monitor {
     ended: BTreeMap<i32, WaitStatus>,
     children: unix::Signal,
     stop: unix::Signal,
-    /// Arrives when the supervisor has exited.
+    /// The parent-death signal, delivered when the supervisor exits.
     abandoned: unix::Signal,
     reloads: Vec<(Signal, unix::Signal)>,
 }
@@ -114,7 +114,7 @@ impl Monitor {
         self.ended.get(&child.as_raw_nonzero().get()).copied()
     }
 
-    /// Records that the program runs.
+    /// Marks the workload as started.
     pub(crate) fn set_ready(&mut self) -> io::Result<()> {
         self.progress.set_ready()
     }

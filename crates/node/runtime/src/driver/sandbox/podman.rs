@@ -26,11 +26,11 @@ const CONTAINER_STATE_DIRS: [&str; 3] = ["libpod", "overlay-containers", "secret
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Podman {
     program: PathBuf,
-    /// The directory on the disk, with the images and what containers write.
+    /// The on-disk storage for images and writable layers.
     pub(crate) directory: PathBuf,
     /// The tmpfs directory, with the state of the containers.
     pub(crate) memory: PathBuf,
-    /// The boot that these directories belong to.
+    /// The boot ID for which these directories are valid.
     boot: String,
     /// The variables `PATH` and `HOME`.
     pub(crate) path: String,

@@ -21,7 +21,7 @@ const INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 /// Runs a command to completion, with the timeout `limit`.
 ///
 /// # Errors
-/// It fails or takes longer. The message is the last line of its errors.
+/// The command fails or times out. The message is the last line of its stderr.
 pub fn run_tool(command: &mut Command, limit: Duration) -> io::Result<()> {
     run_tool_into(command, Stdio::null(), limit)
 }

@@ -19,7 +19,7 @@ use crate::network::GUEST_ADDRESS;
 
 /// The socket of slirp4netns, in the working directory. A whole path could be too long for a socket.
 const SOCKET: &str = "slirp.sock";
-/// The time that slirp4netns may take to start.
+/// The startup timeout of slirp4netns.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A host port that is forwarded into a sandbox.
@@ -48,7 +48,7 @@ impl Forward {
         Self { protocol: Protocol::Tcp, from, to }
     }
 
-    /// Returns the address on the node, which must be one of IPv4 for a network in user space.
+    /// Returns the host address. User-mode networking requires IPv4.
     pub(crate) fn ipv4(&self) -> io::Result<Ipv4Addr> {
         match self.from.ip() {
             IpAddr::V4(address) => Ok(address),
