@@ -305,7 +305,7 @@ impl Group {
             Rpc::Removed => self.leave(),
             Rpc::Append | Rpc::PreVote | Rpc::Vote | Rpc::TransferLeader | Rpc::Snapshot => {}
         }
-        rpc::handle_rpc(&self.raft, &self.contact, rpc, body).await
+        rpc::answer(&self.raft, &self.contact, rpc, body).await
     }
 
     /// Waits until Raft or the log has failed, and returns the reason.
