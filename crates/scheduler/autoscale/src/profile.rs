@@ -69,7 +69,7 @@ impl Profile {
     }
 
     /// Returns the seasonal baseline at `time`, in replicas.
-    pub fn usual(&self, time: u32) -> f32 {
+    pub fn baseline(&self, time: u32) -> f32 {
         let since = (i64::from(time) - i64::from(self.origin)).rem_euclid(self.day.into());
         self.parts[(since * self.parts.len() as i64 / i64::from(self.day)) as usize].max(0.0)
     }
@@ -78,7 +78,7 @@ impl Profile {
     /// a day.
     pub fn expected(&self, (now, need): (u32, f32), ahead: u32) -> f32 {
         let kept = (-8.0 * ahead as f32 / self.day as f32).exp();
-        (self.usual(now.saturating_add(ahead)) + (need - self.usual(now)) * kept).max(0.0)
+        (self.baseline(now.saturating_add(ahead)) + (need - self.baseline(now)) * kept).max(0.0)
     }
 
     /// Returns the offsets within the next `lead` seconds at which to check for a peak.
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn two_days_that_are_alike_make_a_profile_and_noise_makes_none() {
         let profile = fit(230, rush).unwrap();
-        assert_eq!([38, 41, 58, 61].map(|time| profile.usual(5_000 + time) > 6.0), [false, true, true, false]);
+        assert_eq!([38, 41, 58, 61].map(|time| profile.baseline(5_000 + time) > 6.0), [false, true, true, false]);
         assert!((9.0..12.0).contains(&profile.expected((5_035, 2.5), 6)));
         assert_eq!(fit(199, rush), None);
         assert_eq!([200, 300, 700].map(|seconds| fit(seconds, noise)), [None, None, None]);
@@ -119,6 +119,6 @@ mod tests {
     #[test]
     fn single_outlier_does_not_become_seasonal() {
         let profile = fit(700, |time| if time == 1_610 { 1e30 } else { rush(time) }).unwrap();
-        assert!(profile.usual(5_010) < 4.0);
+        assert!(profile.baseline(5_010) < 4.0);
     }
 }

@@ -94,7 +94,7 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
 
 /// Returns the forecast demand for the `day` after `now`.
 fn expected_trace(profile: &Profile, need: Option<f32>, (now, step): (u32, u32), day: u32) -> Trace {
-    let today = (now, need.unwrap_or_else(|| profile.usual(now)));
+    let today = (now, need.unwrap_or_else(|| profile.baseline(now)));
     Trace {
         start: now,
         step,
@@ -123,13 +123,13 @@ fn changes(autoscaler: &Autoscaler, trace: &Trace, mut replicas: u32) -> impl It
 
 /// Replays the last `days` of a service's load against each autoscaling rule.
 pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days: u32) -> Result<Replay, ApiError> {
-    let usual = || {
+    let baseline = || {
         Autoscale::new(
             service.replicas.clamp(1, 2),
             service.replicas.saturating_mul(4).clamp(10, Service::MAX_REPLICAS),
         )
     };
-    let auto = service.autoscale.clone().unwrap_or_else(usual);
+    let auto = service.autoscale.clone().unwrap_or_else(baseline);
     let time = now(app);
     let step = app.monitoring.step.load(Ordering::Relaxed);
     let response = app.monitoring.history.read(move |history| {
