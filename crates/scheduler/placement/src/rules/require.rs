@@ -148,10 +148,10 @@ impl HardRule for Require {
 
     fn eviction_reason(&self, state: &State, node: NodeId) -> String {
         let name = state.world.name(node);
-        let describe_condition = self.describe_condition();
+        let requirement = self.describe_condition();
         match self.is_plain() || self.label == CLOCK_LABEL {
-            true => format!("{name} no longer has {describe_condition}"),
-            false => format!("{name} no longer meets the condition \"{describe_condition}\""),
+            true => format!("{name} no longer has {requirement}"),
+            false => format!("{name} no longer meets the condition \"{requirement}\""),
         }
     }
 
