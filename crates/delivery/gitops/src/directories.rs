@@ -12,7 +12,7 @@ use icefield_spec::{Name, RepositoryName, StackName};
 
 use crate::PushError;
 
-/// The time after which an unused cache is evicted.
+/// The TTL of an unused cache.
 const CACHE_TTL: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// The directories of an endpoint.
@@ -22,7 +22,7 @@ pub struct Directories {
 }
 
 impl Directories {
-    /// Uses the directory `root`, which only this user can enter. It is created if it does not exist.
+    /// Opens or creates the working directory `root`, accessible only to this user.
     ///
     /// # Errors
     /// It cannot be created.
@@ -33,12 +33,12 @@ impl Directories {
         Ok(Self { root: fs::canonicalize(root)? })
     }
 
-    /// Returns the directory with a temporary directory for each session.
+    /// Returns the parent of the per-session temporary directories.
     pub(crate) fn sessions(&self) -> PathBuf {
         self.root.join("sessions")
     }
 
-    /// Returns the directory with the packs of a repository.
+    /// Returns a repository's pack cache directory.
     pub(crate) fn packs(&self, repository: &RepositoryName) -> io::Result<PathBuf> {
         self.cache("packs", &repository.to_string())
     }

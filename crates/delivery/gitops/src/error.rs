@@ -3,13 +3,13 @@ use std::io;
 use icefield_client::ClientError;
 use icefield_command::CommandError;
 
-/// The reason why a push, a fetch or a build has failed.
+/// An error during a push, fetch or build.
 #[derive(Debug, thiserror::Error)]
 pub enum PushError {
     /// The request or repository was rejected. The message says why, and what to do.
     #[error("{0}")]
     Refused(String),
-    /// `git` has failed.
+    /// A `git` command failed.
     #[error("git cannot {what}: {output}")]
     Git {
         /// The operation that failed.
@@ -29,7 +29,7 @@ pub enum PushError {
     /// The cluster rejected a request or is unreachable.
     #[error(transparent)]
     Cluster(#[from] ClientError),
-    /// A file or a connection cannot be read or written.
+    /// A file or network I/O error.
     #[error(transparent)]
     Io(#[from] io::Error),
 }

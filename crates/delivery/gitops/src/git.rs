@@ -82,7 +82,7 @@ impl Git {
         }
     }
 
-    /// Adds the packs and indexes in `directory`, by hard links.
+    /// Hard-links the packs and indexes in `directory` into the repository.
     pub(crate) fn link_packs(&self, directory: &Path) -> io::Result<()> {
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
@@ -103,7 +103,7 @@ impl Git {
         command
     }
 
-    /// Returns those of `ids` that are commits of this repository.
+    /// Filters `ids` to the commits that exist in this repository.
     pub(crate) fn commits<'a>(
         &self,
         ids: impl IntoIterator<Item = &'a CommitId>,
@@ -150,7 +150,7 @@ impl Git {
     }
 }
 
-/// Runs a command of git with `input`, and returns its output. `what` completes "git cannot".
+/// Runs a git command with `input` on stdin, and returns its stdout. `what` names the operation in errors.
 pub(crate) fn run(mut command: Command, input: &[u8], what: &'static str) -> Result<String, PushError> {
     /// The number of trailing stderr lines included in an error.
     const STDERR_TAIL_LINES: usize = 5;

@@ -58,7 +58,7 @@ impl Objects {
         Ok(objects)
     }
 
-    /// Returns those of `ids` that are commits, and are here with all their history and files.
+    /// Filters `ids` to the commits whose reachable objects are all present.
     pub(crate) fn intact_commits<'a>(
         &self,
         ids: impl IntoIterator<Item = &'a CommitId>,

@@ -104,7 +104,7 @@ pub fn flake_machine(name: &Name, configuration: &str, policy: &PushPolicy) -> S
     )
 }
 
-/// Returns a string as a literal of Starlark.
+/// Quotes a Starlark string literal.
 fn quote(text: &str) -> String {
     let plain: String = text.chars().map(|character| if character.is_control() { ' ' } else { character }).collect();
     format!("\"{}\"", plain.replace('\\', "\\\\").replace('"', "\\\""))
@@ -227,7 +227,7 @@ impl<'a> Setup<'a> {
         Self { prefix: repository.name.as_ref(), steps: steps.into_iter().map(String::from).collect() }
     }
 
-    /// Installs a further library together with those of `requirements.txt`.
+    /// Installs an extra library in addition to `requirements.txt`.
     fn with_python_library(mut self, library: Option<&str>) -> Self {
         if let Some((step, library)) = self.steps.iter_mut().find(|step| *step == PIP).zip(library) {
             *step = format!("{PIP} {library}");
@@ -258,7 +258,7 @@ impl<'a> Setup<'a> {
         )
     }
 
-    /// Returns a service. That with the name `web` gets a port.
+    /// Generates a service definition. The `web` service gets a port.
     fn service(&self, name: &str, command: &str, more: &str) -> String {
         let grace = if self.steps.is_empty() { "" } else { ", grace = \"5m\"" };
         let rest = match name {

@@ -30,7 +30,7 @@ pub struct PushOptions {
     pub no_wait: bool,
     /// True to approve changes that would otherwise need manual confirmation.
     pub confirm: bool,
-    /// The changes of the branch's variables; `None` removes one.
+    /// Updates to the branch's variables; `None` unsets one.
     pub variables: BTreeMap<String, Option<String>>,
 }
 
@@ -59,12 +59,12 @@ impl PushOptions {
     }
 }
 
-/// One branch of a push.
+/// A request to deploy one pushed branch.
 #[derive(Debug)]
 pub struct Deploy<'a> {
-    /// The branch.
+    /// The pushed branch.
     pub branch: &'a BranchName,
-    /// Its stack.
+    /// The stack that the branch deploys to.
     pub stack: StackName,
     /// The new commit, and the directory with its files; `None` if the branch is deleted.
     pub source: Option<(&'a CommitId, &'a Path)>,
@@ -193,7 +193,7 @@ fn receive(
     Ok(())
 }
 
-/// Writes the pack of a push into a new directory, and returns that; `None` if the pack is empty.
+/// Stages the pushed pack in a new directory, and returns its path; `None` if the pack is empty.
 fn stage(session: &Session, input: &mut dyn BufRead, deployer: &dyn Deployer) -> Result<Option<PathBuf>, PushError> {
     let directory = session.new_path("pack");
     fs::create_dir(&directory)?;

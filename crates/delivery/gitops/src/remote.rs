@@ -55,7 +55,7 @@ pub struct Remote<'a> {
     policy: &'a PushPolicy,
     source: &'a GitopsSource,
     credentials: Option<&'a SecretValue>,
-    /// The sandbox's directory, with all that was fetched.
+    /// The fetch cache, used as the sandbox's working directory.
     fetched: PathBuf,
     /// A temporary repository that has the fetched objects.
     pub git: Git,

@@ -22,12 +22,12 @@ use crate::{Directories, Git, PushError};
 pub struct SessionRequest {
     /// The user; `None` for the developer of a cluster without users, and for a GitOps sync, whose user is in the cluster state.
     pub user: Option<GitUser>,
-    /// The request.
+    /// The operation to perform.
     pub task: Task,
 }
 
 impl SessionRequest {
-    /// The name of its file.
+    /// The file name in the session directory.
     pub(crate) const FILE: &str = "ticket.json";
 }
 
@@ -50,17 +50,17 @@ pub enum Task {
 /// A push or a fetch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GitRequest {
-    /// The direction.
+    /// The git service: receive-pack or upload-pack.
     pub service: GitService,
-    /// The repository's path as the client has written it: `/shop.git`.
+    /// The repository path as sent by the client: `/shop.git`.
     pub path: String,
-    /// The part of the exchange.
+    /// The protocol phase.
     pub phase: GitPhase,
     /// True if the client asks for version 2 of the protocol.
     pub version_2: bool,
 }
 
-/// The direction of a [`GitRequest`].
+/// The git service that a [`GitRequest`] invokes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GitService {
     /// `git push`.
@@ -84,7 +84,7 @@ pub enum GitPhase {
 }
 
 impl GitService {
-    /// Returns the service that git calls `name`.
+    /// Parses a git service name.
     pub(crate) fn named(name: &str) -> Option<Self> {
         [Self::Receive, Self::Upload].into_iter().find(|service| service.name() == name)
     }
@@ -161,7 +161,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Reads the ticket in `directory`. `search_path` is the value of `PATH` for git.
+    /// Reads the session request in `directory`. `search_path` is the value of `PATH` for git.
     ///
     /// # Errors
     /// It cannot be read.
@@ -209,7 +209,7 @@ impl Session {
         Git::create(self.new_path("repository"), self.search_path.clone())
     }
 
-    /// Returns true if the user may see what belongs to `team`.
+    /// Returns true if the user has access to `team`.
     pub fn is_of(&self, team: &str) -> bool {
         self.ticket.user.as_ref().is_none_or(|user| user.namespaces.is_empty() || user.namespaces.contains(team))
     }

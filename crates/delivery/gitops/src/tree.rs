@@ -24,7 +24,7 @@ const MAX_DEPTH: usize = 64;
 /// Linux's limits on the symlinks followed in one path, and on the length of a target.
 const MAX_SYMLINK_HOPS: usize = 40;
 const MAX_TARGET_LEN: u64 = 1_024;
-/// The maximum number of links.
+/// The maximum number of symlinks.
 const MAX_SYMLINKS: usize = 10_000;
 
 /// Rejects a commit that is unsafe to check out on a server.
@@ -68,7 +68,7 @@ pub(crate) fn check(git: &Git, commit: &CommitId) -> Result<(), PushError> {
 #[derive(Debug, Clone, Copy, Default)]
 struct TreeStats {
     entries: u64,
-    /// The bytes of the paths of all entries.
+    /// The total length of all paths, in bytes.
     paths: u64,
     depth: usize,
 }
@@ -155,7 +155,7 @@ struct ObjectReader {
     child: Child,
     requests: ChildStdin,
     responses: BufReader<ChildStdout>,
-    /// The bytes of all objects that were read.
+    /// The total size of the objects read so far, in bytes.
     bytes: u64,
 }
 

@@ -14,11 +14,11 @@ use crate::{BuildCache, Built, Closure, Nix, NixError};
 /// Builds targets in parallel.
 #[derive(Debug)]
 pub struct Builder<'a> {
-    /// The Nix that builds.
+    /// The Nix installation to build with.
     pub nix: &'a Nix,
     /// The cache of earlier build results.
     pub cache: &'a BuildCache,
-    /// The number of targets that are built at the same time.
+    /// The maximum number of parallel builds.
     pub jobs: usize,
     /// The timeout of one build.
     pub timeout: Duration,
@@ -39,11 +39,11 @@ pub enum Event<'a> {
     Started,
     /// Nix or the build printed a line.
     Output(&'a str),
-    /// The evaluation, now or earlier, has printed this warning.
+    /// An evaluation warning, possibly replayed from the cache.
     Warning(&'a str),
-    /// The target was built in this time.
+    /// The build succeeded. Holds its duration.
     Built(Duration),
-    /// The target was evaluated, and no more was asked for.
+    /// The target was evaluated but not built (`evaluate_only`).
     Evaluated,
     /// The build failed.
     Failed(&'a NixError),

@@ -46,7 +46,7 @@ impl BuildCache {
         Self { directory: directory.into() }
     }
 
-    /// Returns the earlier result for `target`. The store may have deleted it since then.
+    /// Returns the cached result for `target`. It may have been garbage-collected from the store.
     pub(crate) fn find(&self, target: &Target) -> Option<Built> {
         if target.uncacheable.is_some() {
             return None;

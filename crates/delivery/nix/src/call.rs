@@ -27,7 +27,7 @@ pub(crate) struct Call<'a> {
 
 /// The number of trailing stderr lines shown after a failure.
 const STDERR_TAIL_LINES: usize = 25;
-/// The longest line that is kept whole, in bytes.
+/// The maximum line length, in bytes.
 const MAX_LINE: u64 = 64 << 10;
 /// The maximum size of stdout, in bytes.
 const MAX_STDOUT: u64 = 64 << 20;
@@ -163,7 +163,7 @@ impl<'a> Call<'a> {
     }
 }
 
-/// The reason why a call no longer waits for output.
+/// The outcome of a subprocess.
 enum Outcome {
     /// The process exited with this status and stdout.
     Finished(ExitStatus, String),

@@ -7,11 +7,11 @@ use serde_json::Value;
 /// A store path and its transitive runtime dependencies.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Closure {
-    /// The paths, including the first one.
+    /// The store paths, including the root.
     pub paths: BTreeMap<StorePath, ClosurePath>,
 }
 
-/// A path of a closure.
+/// The metadata of a store path in a closure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClosurePath {
     /// The path's size as an archive (NAR), in bytes.
@@ -40,7 +40,7 @@ impl Closure {
                 }
             }
             Value::Object(set) => {
-                // The newest format names paths by their last part.
+                // The newest format keys paths by their base name.
                 let (set, store) = match (set.get("info").and_then(Value::as_object), set.get("storeDir")) {
                     (Some(info), store) => {
                         (info, format!("{}/", store.and_then(Value::as_str).unwrap_or("/nix/store")))

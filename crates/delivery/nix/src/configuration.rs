@@ -11,7 +11,7 @@ use crate::scope::searched;
 use crate::source::flake_url;
 use crate::{Nix, NixError};
 
-/// The properties of a machine that its NixOS configuration in a flake declares.
+/// The machine properties extracted from a flake's NixOS configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Configuration {
     /// The Nix system type: `x86_64-linux`.
@@ -34,7 +34,7 @@ pub struct Deployment {
     pub target_port: Option<u16>,
     /// True if Colmena builds the system on the host.
     pub build_on_target: bool,
-    /// The tags.
+    /// The Colmena deployment tags.
     pub tags: Vec<String>,
     /// The names of the secret files that Colmena uploads.
     pub keys: Vec<String>,

@@ -48,7 +48,7 @@ const DAEMON: &str = "/nix/var/nix/daemon-socket/socket";
 /// The memory limit of an evaluation, in bytes. On small machines, three quarters of total memory is used instead.
 const MAX_MEMORY: u64 = 8 << 30;
 
-/// The files and the memory that one run of Nix can use.
+/// The file access and memory limits of one Nix process.
 #[derive(Debug)]
 pub(crate) struct Confinement {
     readable: Vec<PathBuf>,
@@ -62,7 +62,7 @@ pub(crate) struct Confinement {
 }
 
 impl Confinement {
-    /// Allows Nix its own files and its store, and to read `sources`.
+    /// Grants Nix access to its own files and store, and read access to `sources`.
     ///
     /// # Errors
     /// Fails if there is no place for temporary files.
@@ -197,7 +197,7 @@ fn directory_with_git(parent: &Path) -> io::Result<TempDir> {
     Ok(directory)
 }
 
-/// Returns the directories of flakes with the git repositories that they are part of, because Nix takes those as a whole.
+/// Returns the flake directories plus their enclosing git repositories, which Nix copies in full.
 pub(crate) fn with_repositories(directories: &[PathBuf]) -> Vec<PathBuf> {
     let home = env::home_dir().unwrap_or_default();
     directories.iter().flat_map(|directory| repository(directory, &home)).chain(directories.iter().cloned()).collect()

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use icefield_spec::Bytes;
 
-/// The reason why something could not be built or fetched.
+/// An error from a Nix build or fetch.
 #[derive(Debug, thiserror::Error)]
 pub enum NixError {
     /// A path to fetch is a derivation, or is not a direct child of the store.
     #[error("{path} is not a build output in the Nix store {store}")]
     NotAnOutput {
-        /// The path.
+        /// The rejected store path.
         path: icefield_spec::StorePath,
         /// The store's directory.
         store: String,
@@ -36,7 +36,7 @@ pub enum NixError {
     NotRun {
         /// The executable.
         program: String,
-        /// The reason.
+        /// The underlying error.
         source: io::Error,
     },
     /// `nix` exited with an error.
@@ -66,7 +66,7 @@ pub enum NixError {
     OutOfMemory {
         /// The operation that failed.
         what: String,
-        /// The limit.
+        /// The exceeded limit, in bytes.
         limit: Bytes,
     },
     /// The output of `nix` is too large.
@@ -74,7 +74,7 @@ pub enum NixError {
     OutputTooLarge {
         /// The operation that failed.
         what: String,
-        /// The limit.
+        /// The exceeded limit, in bytes.
         limit: Bytes,
     },
     /// The call was cancelled by the user or by another failure.
@@ -96,9 +96,9 @@ pub enum NixError {
     File {
         /// The attempted operation.
         action: &'static str,
-        /// The file.
+        /// The affected file.
         path: PathBuf,
-        /// The reason.
+        /// The underlying error.
         source: io::Error,
     },
     /// A flake uses files of this machine that pure evaluation must not read.
@@ -114,7 +114,7 @@ pub enum NixError {
     Declared {
         /// The affected part of the spec.
         what: String,
-        /// The reason.
+        /// The underlying error.
         reason: String,
     },
 }

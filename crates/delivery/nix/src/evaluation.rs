@@ -14,7 +14,7 @@ use crate::{Nix, NixError, Scope};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Evaluation {
     mode: EvaluationMode,
-    /// The files and directories of this machine that Nix lets expressions read, beside stores.
+    /// The local paths that expressions may read, in addition to stores.
     readable: Vec<PathBuf>,
     /// The paths that Landlock allows, if Nix is confined.
     confined_to: Option<Vec<PathBuf>>,
@@ -43,7 +43,7 @@ impl Evaluation {
         Self { mode, readable: scope.readable(), confined_to: scope.confined_to(has_flakes) }
     }
 
-    /// Has `run` evaluate the expression in `directory`, and returns its derivation.
+    /// Evaluates the expression in `directory` using `run`, and returns its derivation.
     ///
     /// # Errors
     /// Fails if the expression cannot be evaluated, or has a forbidden input. `what` describes the purpose in errors.
@@ -95,7 +95,7 @@ impl Evaluation {
         command.arg("--impure").arg("--file").arg(directory.join(ROOT)).arg("drvPath");
     }
 
-    /// Returns a command of Nix whose builds cannot read the user's files, unless the expression may.
+    /// Returns a Nix command with build sandboxing enforced, unless evaluation is unrestricted.
     fn in_sandbox(&self, nix: &Nix, arguments: &[&str]) -> Command {
         let mut command = nix.command(arguments);
         if self.mode != EvaluationMode::Unrestricted && nix.config().builds_as_user() {

@@ -7,11 +7,11 @@ use rnix::SyntaxKind::{
 };
 use rnix::{NodeOrToken, SyntaxNode, SyntaxToken};
 
-/// The functions that fetch something.
+/// The built-in fetcher functions.
 const FETCHERS: [&str; 7] =
     ["fetchClosure", "fetchGit", "fetchMercurial", "fetchTarball", "fetchTree", "fetchurl", "getFlake"];
 
-/// The types of trees whose `rev` is a commit that Nix checks. For other types it is only a remark.
+/// The `fetchTree` types whose `rev` Nix verifies. For other types it is only informational.
 const REPOSITORIES: [&str; 4] = ["git", "github", "gitlab", "sourcehut"];
 
 /// Returns the first fetcher in the expression `root` that may give another result next time. Each call is judged by its own arguments. A

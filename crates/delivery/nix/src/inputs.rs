@@ -14,7 +14,7 @@ use rnix::SyntaxNode;
 
 use crate::fetchers;
 
-/// The content of files, collected over several expressions.
+/// The hashed input files of one or more expressions.
 #[derive(Debug, Default)]
 pub(crate) struct Inputs {
     /// The hash of each file, or another description of what is at its path.
@@ -44,7 +44,7 @@ impl Inputs {
         self.expression(&text, directory, &path.display().to_string(), search_path);
     }
 
-    /// Adds everything that an expression without a file can reach.
+    /// Adds everything that an inline expression can reach.
     pub(crate) fn text(&mut self, text: &str, search_path: Option<&str>) {
         self.expression(text, Path::new("/"), "the expression", search_path);
     }
@@ -190,7 +190,7 @@ fn is_small(path: &Path) -> bool {
     !path.join("pkgs/top-level").exists()
 }
 
-/// Removes `.` and `..` from a path, without following links.
+/// Normalizes a path lexically, without following symlinks.
 fn normal(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for part in path.components() {
@@ -210,13 +210,13 @@ fn is_in_store(path: &Path) -> bool {
     path.ancestors().any(|path| path.to_str().is_some_and(|path| path.parse::<StorePath>().is_ok()))
 }
 
-/// A path that is written in an expression.
+/// A path literal in a Nix expression.
 enum Literal {
     Path(String),
     Search(String),
 }
 
-/// Returns the paths that are written in `text`, and the first function in it whose result depends on more than files.
+/// Returns the path literals in `text`, and its first impure function.
 fn literals(text: &str) -> (Vec<Literal>, Option<String>) {
     let root = rnix::Root::parse(text).syntax();
     let tokens = tokens(&root);
@@ -235,7 +235,7 @@ fn literals(text: &str) -> (Vec<Literal>, Option<String>) {
                     found.push(Literal::Search(name.to_owned()));
                 }
             }
-            // This is the rest of a path with a variable part.
+            // This is the tail of an interpolated path.
             _ if at > 0 && tokens[at - 1].0 == TOKEN_INTERPOL_END => {}
             TOKEN_PATH_REL | TOKEN_PATH_ABS | TOKEN_PATH_HOME => {
                 let goes_on = tokens.get(at + 1).is_some_and(|(next, _)| *next == TOKEN_INTERPOL_START);

@@ -12,10 +12,10 @@ use crate::call::Call;
 use crate::confinement::Confinement;
 use crate::version::Version;
 
-/// The Nix program and the store to use.
+/// The Nix executable and store to use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NixConfig {
-    /// The program: a path, or a name to search for in `PATH`.
+    /// The executable: a path, or a name to look up in `PATH`.
     pub program: OsString,
     /// The URL of the store, in the syntax of `nix --store`. If it is absent, the machine's default store is used.
     pub store: Option<String>,
@@ -28,10 +28,10 @@ impl Default for NixConfig {
 }
 
 impl NixConfig {
-    /// The usual prefix of store paths.
+    /// The default store directory.
     pub const DEFAULT_DIRECTORY: &str = "/nix/store";
 
-    /// Returns the prefix of the store's paths: the one in the store's URL, or else the usual one.
+    /// Returns the logical store directory from the store URL, or the default.
     pub fn store_directory(&self) -> &str {
         let parameters = self.store.as_deref().and_then(|store| store.split_once('?'));
         parameters.and_then(|(_, parameters)| url_parameter(parameters, "store")).unwrap_or(Self::DEFAULT_DIRECTORY)
@@ -96,7 +96,7 @@ pub struct Nix {
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Nix {
-    /// Finds the program and checks its version.
+    /// Locates the `nix` executable and checks its version.
     ///
     /// # Errors
     /// Fails if the program is missing, is too old, or does not run.

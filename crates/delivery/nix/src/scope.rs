@@ -29,7 +29,7 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// The release of NixOS that is used if nothing names another.
+    /// The default NixOS release.
     pub const DEFAULT_NIXPKGS: &str = "github:NixOS/nixpkgs/nixos-26.05";
 
     pub(crate) fn nixpkgs(&self) -> &str {

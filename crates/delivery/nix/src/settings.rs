@@ -1,4 +1,4 @@
-//! The user's settings of Nix (`nix.conf`), for a Nix that must not read their files.
+//! Inlines the user's `nix.conf`, for a confined Nix that cannot read it.
 
 use std::fs;
 use std::path::{Path, PathBuf};

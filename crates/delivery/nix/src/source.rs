@@ -19,8 +19,8 @@ fn work_tree(directory: &Path) -> Option<&Path> {
     directory.ancestors().find(|above| above.join(".git").exists())
 }
 
-/// Returns the URL that the command line of Nix would make of a flake's directory. As the input of another flake, a bare path would
-/// include untracked files and `.git`, and have no `self.rev`.
+/// Returns the flake URL that the Nix CLI would derive from a directory. As the input of another flake, a bare path would include untracked
+/// files and `.git`, and have no `self.rev`.
 pub(crate) fn flake_url(directory: &Path) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
     let encode = |path: &Path| percent_encode(path.as_os_str().as_encoded_bytes(), RESERVED).to_string();

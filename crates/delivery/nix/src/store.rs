@@ -8,7 +8,7 @@ use icefield_spec::StorePath;
 use crate::call::Call;
 use crate::{Closure, Nix, NixError};
 
-/// The sources from which an agent fetches closures.
+/// The substituter settings for fetching closures.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sources {
     /// Substituter URLs, queried before those in the machine's `nix.conf`.
@@ -45,7 +45,7 @@ impl Sources {
 #[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub(crate) struct FlakeMetadata {
-    /// The reference with its current revision.
+    /// The locked flake reference.
     pub(crate) url: String,
     /// The revision and the hash of its source.
     locked: serde_json::Value,
@@ -85,7 +85,7 @@ impl Nix {
         Call::new(command, format!("fetching {path}")).timeout(COPY_TIMEOUT).run().map(drop)
     }
 
-    /// Deletes all paths of the store that no root and no running process refers to.
+    /// Runs the Nix garbage collector.
     ///
     /// # Errors
     /// Fails if the store cannot be changed.
@@ -98,7 +98,7 @@ impl Nix {
         Call::new(self.command(["store", "ping"]), "opening the store").run().map(drop)
     }
 
-    /// Returns those of `paths` that the store has, with their properties.
+    /// Returns the metadata of the `paths` that exist in the store.
     ///
     /// # Errors
     /// Fails if the store cannot be asked.

@@ -26,7 +26,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Returns the word for this kind.
+    /// Returns the display name.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Base => "base",
@@ -111,7 +111,7 @@ pub fn targets(spec: &Spec, scope: &Scope, nix: &Nix) -> Result<Targets, NixErro
     })
 }
 
-/// The NixOS image of a pool that is to be built.
+/// A request to build a pool's NixOS image.
 #[derive(Debug, Clone, Copy)]
 pub struct ImageRequest<'a> {
     /// The image's name, made of the pool and the format: `web-qcow2`.
@@ -122,7 +122,7 @@ pub struct ImageRequest<'a> {
     pub system: &'a str,
     /// One of [`Base::IMAGE_FORMATS`].
     pub format: &'a str,
-    /// The name of the disk's file in the result; `None` for machines that boot by network.
+    /// The disk image's file name in the result; `None` for netboot.
     pub disk: Option<&'a str>,
 }
 
@@ -188,7 +188,7 @@ struct Collector<'a, 'w> {
 }
 
 impl Collector<'_, '_> {
-    /// Adds what `modules` refer to to the inputs, and returns the files that belong alongside them in `destination`.
+    /// Adds the files that `modules` reference to the inputs, and returns those to copy into `destination`.
     fn modules(
         &self,
         what: &str,
@@ -274,7 +274,7 @@ impl Collector<'_, '_> {
         }
     }
 
-    /// Adds an expression without a file to the inputs.
+    /// Adds an inline expression to the inputs.
     fn text(&self, what: &str, text: &str, inputs: &mut Inputs) -> Result<(), NixError> {
         if let Some(path) = relative_path(text) {
             let reason = format!(

@@ -6,7 +6,7 @@ use url::{Host, Position, Url};
 
 use crate::RegistryError;
 
-/// The address of a registry's API. That of a mirror is parsed from its URL.
+/// A registry API endpoint. For a mirror, it is parsed from the URL.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
     pub(crate) tls: bool,
@@ -26,7 +26,7 @@ impl Endpoint {
         self.location.split_once('/').map_or(&self.location, |(authority, _)| authority)
     }
 
-    /// True if nobody on the network can read the requests.
+    /// True if the connection uses TLS or a loopback address.
     pub(crate) fn is_confidential(&self) -> bool {
         self.tls || is_loopback(&self.location)
     }

@@ -8,7 +8,7 @@ use icefield_spec::Name;
 /// The maximum number of remaining replicas that are named while a drain is followed.
 pub const MAX_NAMED: usize = 12;
 
-/// Returns lines about the rest of a drain: first the replicas that are left, then the reasons why some cannot leave yet.
+/// Describes an unfinished drain: the remaining replicas, then what blocks their eviction.
 pub fn drain_remaining(report: &DrainReport) -> Vec<String> {
     let replicas = &report.replicas;
     if replicas.is_empty() {

@@ -7,7 +7,7 @@ use icefield_command::format::count;
 use icefield_pki::JoinToken;
 use icefield_spec::{Millis, Name};
 
-/// The machines that a join token is for.
+/// The scope of a join token.
 #[derive(Debug, Clone)]
 pub enum TokenHolder {
     /// One server.

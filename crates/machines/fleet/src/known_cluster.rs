@@ -24,7 +24,7 @@ impl KnownCluster {
         directory.join("cluster.json")
     }
 
-    /// Returns true if `directory` remembers a cluster.
+    /// Returns true if `directory` has a cluster record.
     pub(super) fn is_in(directory: &Path) -> bool {
         Self::path(directory).exists()
     }

@@ -1,4 +1,4 @@
-//! The seeds of Kubernetes machines, and the state on this computer that goes with a file's infrastructure.
+//! Seeds for Kubernetes machines, and the local infrastructure state directory.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ pub fn infrastructure_directory(cluster: &Name) -> Result<PathBuf, CommandError>
     Ok(std::path::absolute(user_state_dir()?.join("infrastructure").join(cluster.as_str()))?)
 }
 
-/// The part that the seeds of one Kubernetes pool have in common.
+/// Generates the seeds of one Kubernetes pool.
 pub struct KubernetesSeeder {
     endpoint: String,
     token: String,
@@ -24,7 +24,7 @@ pub struct KubernetesSeeder {
 }
 
 impl KubernetesSeeder {
-    /// Gets the token and the CA. The first seed of a control plane makes both, in `directory`.
+    /// Loads the bootstrap token and the CA. For a control plane's first seed, generates both in `directory`.
     pub fn new(
         directory: &Path,
         name: &Name,

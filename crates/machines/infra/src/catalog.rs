@@ -9,7 +9,7 @@ pub(crate) struct KnownProvider {
     pub(crate) name: &'static str,
     pub(crate) source: &'static str,
     pub(crate) version: &'static str,
-    /// A line for each type, with its required arguments; `None` if the provider's schema could not be had.
+    /// One line per resource type, with its required arguments; `None` if the provider's schema is unavailable.
     types: Option<&'static str>,
 }
 
@@ -69,7 +69,7 @@ impl KnownProvider {
     }
 }
 
-/// Returns the other words of the line that begins with `name`, or else a similar first word.
+/// Returns the fields of the catalog line for `name`, or else the closest name.
 fn find_line(
     lines: impl Iterator<Item = &'static str> + Clone,
     name: &str,
@@ -124,7 +124,7 @@ impl MachineSize {
         Ok(Self { cores: number(0), memory_mib: number(1).into(), is_arm: words.len() > 2 })
     }
 
-    /// Knows the general-purpose families, whose names give their sizes.
+    /// Derives the size from the name of a general-purpose GCP machine type.
     pub(crate) fn of_gcp(name: &str) -> Result<Self, UnknownMachineType> {
         const SMALL: [u32; 5] = [2, 4, 8, 16, 32];
         const LARGE: [u32; 8] = [2, 4, 8, 16, 32, 48, 64, 80];
@@ -153,7 +153,7 @@ impl MachineSize {
         Self::among(&all, name)
     }
 
-    /// Knows the series B, D, E and F, whose names give their sizes.
+    /// Derives the size from the name of an Azure B, D, E or F series machine type.
     pub(crate) fn of_azure(name: &str) -> Result<Self, UnknownMachineType> {
         const D: &str = "s_v3 s_v4 ds_v4 as_v4 s_v5 ds_v5 as_v5 ads_v5 ps_v5 s_v6 ds_v6 as_v6 ads_v6 ps_v6";
         let series: [(&str, &str, &[u32], u64); 5] = [

@@ -11,7 +11,7 @@ use crate::reference::{has_damaged_reference, references, references_in, texts};
 use crate::terraform::{EACH, GROUP_SIZE, STATE_SIZE, fixed_port};
 use crate::{Address, Backend, Cloud, Infrastructure, Reference, Role, Settings, Target};
 
-/// The maximum size in bytes of settings in all files together.
+/// The maximum total size of all settings, in bytes.
 const MAX_BYTES: usize = 128 << 20;
 
 /// Identifies an item of the [`Infrastructure`].
@@ -36,7 +36,7 @@ pub struct InfraError {
     pub subject: Subject,
     /// The offending setting.
     pub key: Option<String>,
-    /// The description. It holds no credential.
+    /// The error message. It never contains credentials.
     pub message: String,
     /// A hint on how to fix it.
     pub help: Option<String>,
@@ -67,7 +67,7 @@ impl Infrastructure {
     /// The number of errors after which validation stops.
     const MAX_ERRORS: usize = 100;
 
-    /// Returns the errors. `spec` is that of the same file.
+    /// Validates the infrastructure against the `spec` of the same file.
     pub fn check(&self, spec: &Spec) -> Vec<InfraError> {
         let mut errors = Vec::new();
         let graph = Graph::new(&spec.cluster, self, &mut errors);

@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use crate::reference::references;
 use crate::{Address, MachineSize, Reference, Resource, Role, Settings, Target, UnknownMachineType};
 
-/// The description of a pool's machines in a cloud.
+/// The machine template of a cloud pool.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CloudMachine {
-    /// The cloud, with the settings that only it has.
+    /// The cloud provider and its specific settings.
     pub cloud: Cloud,
     /// The cloud's name for the pool's image; `None` for the one that is named after the cluster and the pool.
     pub image: Option<String>,
@@ -91,7 +91,7 @@ pub(crate) struct PoolResources {
 }
 
 impl PoolResources {
-    /// Adds a further resource of each machine, and returns the reference to its id.
+    /// Adds a per-machine auxiliary resource, and returns a reference to its ID.
     fn add(&mut self, kind: &str, name: String, settings: Value) -> String {
         self.parts.push(resource(Address::of_resource(kind, name), settings));
         self.parts.last().map(id).unwrap_or_default()
@@ -128,7 +128,7 @@ impl CloudMachine {
         })
     }
 
-    /// Returns the cloud's name for the type of the machine.
+    /// Returns the provider's instance type.
     pub fn kind(&self) -> &str {
         match &self.cloud {
             Cloud::Hetzner { kind, .. }

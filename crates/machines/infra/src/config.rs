@@ -9,7 +9,7 @@ use crate::{Address, CloudMachine, KubernetesPool, KubernetesRole, Wsl};
 /// The arguments of a resource or a provider. Their strings may hold [references](crate::Reference).
 pub type Settings = serde_json::Map<String, serde_json::Value>;
 
-/// Everything that a file declares and that is not part of its spec.
+/// The infrastructure that a config file declares alongside its spec.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Infrastructure {
     /// Resources and data sources of Terraform.
@@ -18,7 +18,7 @@ pub struct Infrastructure {
     pub providers: Vec<Provider>,
     /// The Terraform state backend; `None` for local state.
     pub backend: Option<Backend>,
-    /// The values that become secrets of the cluster.
+    /// The outputs that are stored as cluster secrets.
     pub outputs: Vec<Output>,
     /// The pools that Terraform provisions.
     pub pools: BTreeMap<Name, CloudPool>,
@@ -60,7 +60,7 @@ impl Infrastructure {
 pub enum Role {
     /// The control plane of a Kubernetes cluster.
     ControlPlane,
-    /// A node of Icefield.
+    /// An Icefield node.
     Node,
     /// A worker of a Kubernetes cluster.
     Worker,
@@ -92,11 +92,11 @@ pub struct Resource {
 /// One configuration of a provider.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Provider {
-    /// The name that the types of its resources begin with.
+    /// The provider's local name, which prefixes its resource types.
     pub name: String,
     /// Its address in a registry, such as `hetznercloud/hcloud`.
     pub source: Option<String>,
-    /// The constraint on its version.
+    /// The version constraint.
     pub version: Option<String>,
     /// Its arguments.
     pub settings: Settings,
@@ -123,7 +123,7 @@ pub struct Output {
     pub name: Name,
     /// The secret's namespace.
     pub namespace: Option<Name>,
-    /// The text, with references.
+    /// The value, which may contain references.
     pub value: String,
 }
 

@@ -59,7 +59,7 @@ impl Graph {
         graph
     }
 
-    /// Returns the resource that must exist before a reference has a value.
+    /// Returns the resource that a reference depends on.
     fn needed(&self, reference: &Reference) -> Option<&Address> {
         match &reference.target {
             Target::Resource(address) => self.blocks.get_key_value(address).map(|(address, _)| address),
@@ -138,7 +138,7 @@ impl Graph {
         self.blocks.entry(address.clone()).and_modify(|block| block.pool = found);
     }
 
-    /// Returns the pool for whose machines a reference has one value each.
+    /// Returns the pool of a per-machine reference.
     pub(crate) fn pool_of<'a>(&'a self, reference: &'a Reference) -> Option<&'a Name> {
         match &reference.target {
             Target::EachMachine(pool) => self.machines.contains_key(pool).then_some(pool),

@@ -14,7 +14,7 @@ use crate::{InfraError, Infrastructure, Subject};
 pub struct KubernetesPool {
     /// The number of machines.
     pub count: u32,
-    /// The base that the image begins with; `None` for plain NixOS.
+    /// The base that the image extends; `None` for plain NixOS.
     pub base: Option<Name>,
     /// The Nix system type.
     pub system: String,
@@ -29,7 +29,7 @@ pub struct KubernetesPool {
 /// The role of a machine in Kubernetes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KubernetesRole {
-    /// It runs pods.
+    /// A worker node.
     Worker {
         /// The API server.
         endpoint: Endpoint,
@@ -52,7 +52,7 @@ pub struct WorkerCredentials {
 /// The settings of a control plane.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlPlane {
-    /// The address at which workers and users reach it.
+    /// The API server endpoint for workers and users.
     pub endpoint: Endpoint,
     /// The pod CIDR.
     pub pods: String,
@@ -64,7 +64,7 @@ pub struct ControlPlane {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
     host: String,
-    /// The port.
+    /// The API server's port.
     pub port: u16,
 }
 

@@ -19,7 +19,7 @@ pub struct Address {
     pub is_data: bool,
     /// The type, such as `aws_vpc`.
     pub kind: String,
-    /// The name.
+    /// The resource's local name.
     pub name: String,
 }
 
@@ -72,7 +72,7 @@ pub struct Reference {
 }
 
 impl Reference {
-    /// The attributes of a machine that Icefield gives, and not the cloud.
+    /// The machine attributes supplied by Icefield rather than by the provider.
     pub(crate) const NODE: &str = ".node";
     pub(crate) const NUMBER: &str = ".number";
     pub(crate) const USER_DATA: [&str; 2] = [".user_data", ".user_data_base64"];
@@ -120,7 +120,7 @@ impl Reference {
             && Self::USER_DATA.contains(&self.path.as_str())
     }
 
-    /// Returns true if it is something of a machine that is known before the machine exists.
+    /// Returns true for a machine attribute that is known before the machine is created.
     pub(crate) fn is_identity(&self) -> bool {
         self.is_user_data() || [Self::NODE, Self::NUMBER].contains(&self.path.as_str())
     }
@@ -170,7 +170,7 @@ fn is_path(mut path: &str) -> bool {
     true
 }
 
-/// A part of a string.
+/// A literal or a reference within a string.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Segment<'a> {
     Text(&'a str),
@@ -206,7 +206,7 @@ pub(crate) fn references_in(text: &str) -> impl Iterator<Item = Reference> {
     })
 }
 
-/// Returns true if a string has the remains of a reference that was cut or changed.
+/// Returns true if a string contains a truncated or mangled reference.
 pub(crate) fn has_damaged_reference(text: &str) -> bool {
     segments(text).iter().any(|piece| matches!(piece, Segment::Text(plain) if plain.contains([OPEN, CLOSE])))
 }
@@ -233,7 +233,7 @@ pub(crate) fn references(value: &Value) -> Vec<Reference> {
     texts(value).into_iter().flat_map(references_in).collect()
 }
 
-/// Returns a value in which `change` has replaced each text and each key.
+/// Applies `change` to every string and object key in a value.
 pub(crate) fn map_texts(value: &Value, change: &mut impl FnMut(&str) -> String) -> Value {
     match value {
         Value::String(text) => change(text).into(),

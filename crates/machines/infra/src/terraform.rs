@@ -24,7 +24,7 @@ pub(crate) const STATE_SIZE: u32 = 500;
 /// The name prefix of user-defined per-machine resources.
 pub(crate) const EACH: &str = "each";
 
-/// One of Terraform's states, with a directory of its own.
+/// A Terraform state, with its own working directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct State {
     /// Its name: [`State::MAIN`], or that of its first machine.
@@ -63,12 +63,12 @@ pub struct MachineAddress {
     pub pool: Name,
     /// Its role.
     pub role: Role,
-    /// False for a further resource that Icefield creates for the machine, such as its network interface.
+    /// False for an auxiliary resource of the machine, such as its network interface.
     pub is_machine: bool,
 }
 
 impl MachineAddress {
-    /// Reads the name of a resource and the key of its instance; `None` if it is not of a machine.
+    /// Parses a resource name and instance key; `None` if they do not belong to a machine.
     pub fn parse(name: &str, key: &str) -> Option<Self> {
         let words: Vec<&str> = name.split('_').collect();
         let role = Role::ALL.into_iter().find(|role| role.prefix() == words[0])?;
@@ -94,7 +94,7 @@ pub struct Layout<'a> {
 }
 
 impl<'a> Layout<'a> {
-    /// Divides infrastructure in which [`Infrastructure::check`] has found no error.
+    /// Shards infrastructure that has passed [`Infrastructure::check`].
     pub fn new(spec: &'a Spec, infrastructure: &'a Infrastructure) -> Self {
         Self { spec, infrastructure, graph: Graph::new(&spec.cluster, infrastructure, &mut Vec::new()) }
     }
@@ -119,7 +119,7 @@ impl<'a> Layout<'a> {
         self.write(&self.states()[0], Machines::Declared).1
     }
 
-    /// Returns the addresses of a machine, and of the further resources that Icefield creates for it.
+    /// Returns the resource addresses of a machine and its auxiliary resources.
     pub fn addresses(&self, pool: &Name, node: &Name) -> Vec<String> {
         let number: u32 = node.as_str().rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(1);
         let parts = self.graph.blocks.iter().filter(|(_, block)| block.is_part && block.pool.as_ref() == Some(pool));
@@ -136,7 +136,7 @@ impl<'a> Layout<'a> {
         self.states().into_iter().map(file).chain([("README".to_owned(), readme)]).collect()
     }
 
-    /// Returns the text of [`State::FILE`]. For a state without machines that is not the main one, it destroys all that is left.
+    /// Renders [`State::FILE`]. For a secondary state without machines, applying it destroys all remaining resources.
     pub fn configuration(&self, state: &State, machines: Machines) -> String {
         format!("{:#}\n", self.write(state, machines).0)
     }
@@ -245,7 +245,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// Returns the address that a resource of each machine has in one group.
+    /// Returns the address of a per-machine resource within one group.
     fn in_group(&self, address: &Address, group: u32) -> Address {
         let name = match self.graph.blocks.get(address).is_some_and(|block| block.is_part) {
             true => format!("{}_{group}", address.name),
@@ -286,7 +286,7 @@ impl<'a> StateWriter<'a> {
         map_texts(value, &mut |text| self.text(text))
     }
 
-    /// Returns a string as a template of Terraform.
+    /// Converts a string to a Terraform string template.
     fn text(&mut self, text: &str) -> String {
         let mut template = String::new();
         for piece in segments(text) {
@@ -360,7 +360,7 @@ impl<'a> StateWriter<'a> {
         (1..=layout.infrastructure.pools[pool].count.div_ceil(GROUP_SIZE)).map(|group| layout.in_group(machine, group))
     }
 
-    /// Returns the whole resources that a reference leads to, for `depends_on`. Those of the main state exist before any other state.
+    /// Returns the `depends_on` entries for a reference. Resources of the main state exist before any other state is applied.
     fn whole(&self, reference: &Reference) -> Vec<String> {
         let graph = &self.layout.graph;
         let own = |address| vec![self.layout.in_group(address, self.group).to_string()];

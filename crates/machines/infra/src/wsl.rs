@@ -1,4 +1,4 @@
-//! The files that make a Windows machine a node, by a distribution of WSL 2.
+//! Generates the files that run a node on Windows, in a WSL 2 distribution.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ pub struct Wsl {
     pub distribution: Name,
 }
 
-/// The configuration within the distribution. Services must reach neither the drives nor the programs of Windows.
+/// The distribution's `wsl.conf`. Services must not access Windows drives or executables.
 const WSL_CONF: &str = "\
 [boot]
 systemd=true

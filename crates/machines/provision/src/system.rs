@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use icefield_spec::Timestamp;
 
-/// The maximum number of bytes that are read of a program's output.
+/// The maximum captured output of a subprocess, in bytes.
 const OUTPUT: u64 = 16 << 10;
 
 /// Adds the failed action to an error.
@@ -68,7 +68,7 @@ pub(crate) fn run(command: &mut Command) -> io::Result<String> {
     run_with(command, Stdio::null())
 }
 
-/// Reads a stream to its end, and returns the last part of it as text.
+/// Reads a stream to EOF, and returns its tail.
 fn last_bytes(mut from: impl io::Read) -> String {
     let mut kept = Vec::new();
     while from.by_ref().take(OUTPUT).read_to_end(&mut kept).is_ok_and(|read| read > 0) {
@@ -77,7 +77,7 @@ fn last_bytes(mut from: impl io::Read) -> String {
     String::from_utf8_lossy(&kept).trim().to_owned()
 }
 
-/// Returns the time by this machine's clock.
+/// Returns the current wall-clock time.
 pub(crate) fn now() -> Timestamp {
     Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().into()
 }

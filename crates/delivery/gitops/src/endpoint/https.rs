@@ -71,7 +71,7 @@ async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
         .strip_prefix("/hooks/")
         .filter(|secret| GitService::named(secret).is_none() && !secret.contains('/'));
     if let (Some(secret), &Method::POST) = (hook, &head.method) {
-        // The body says what has changed, which the next fetch finds out anyway.
+        // Discard the webhook payload: the next fetch finds the changes anyway.
         forward_body(body, None, 32 << 20).await;
         return match endpoint.client.call(StepSync, [], &SyncStep::Wake { hook: Revision::of(secret) }).await {
             Ok(_) => text(StatusCode::ACCEPTED, "the branch will be fetched"),

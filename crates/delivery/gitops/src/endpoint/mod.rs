@@ -35,7 +35,7 @@ const MAX_SESSIONS_PER_USER: usize = 16;
 /// The credentials of the only user of a cluster without TLS.
 #[derive(Debug, Clone)]
 pub struct Developer {
-    /// The keys for SSH.
+    /// The authorized SSH keys.
     pub keys: BTreeSet<SshKey>,
     /// The cluster's token, for HTTP.
     pub token: LocalToken,

@@ -45,7 +45,7 @@ async fn start_due(
     for stack in sources.into_iter().map(|status| status.stack) {
         let Some(permit) = rounds.take(stack.as_ref().map(StackName::team).cloned()) else { continue };
         let Ok(turn) = random().map(|bytes| u64::from_le_bytes(bytes) >> 11) else { return };
-        // Another endpoint may have been faster.
+        // Another endpoint may have claimed it first.
         if endpoint.client.call(StepSync, [], &SyncStep::Claim { stack: stack.clone(), turn }).await.is_err() {
             continue;
         }

@@ -55,7 +55,7 @@ pub fn call_socket(socket: &Path, key: SshKey, command: Option<(String, String)>
 pub async fn serve_socket(endpoint: Arc<Endpoint>, listener: UnixListener) {
     loop {
         let Ok((mut stream, _)) = listener.accept().await else {
-            // The process has no file descriptor left.
+            // Back off: the process is out of file descriptors.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };

@@ -40,7 +40,7 @@ impl HostKey {
         Self(Ed25519Keypair::from_seed(&blake3::derive_key("icefield 2026 host key of git endpoints", secret)).into())
     }
 
-    /// Returns the key that all endpoints of a cluster have.
+    /// Returns the host key shared by all endpoints of a cluster.
     ///
     /// # Errors
     /// The cluster is unreachable.
@@ -72,7 +72,7 @@ pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: Host
     let authenticated = ConcurrencyLimit::new(MAX_AUTHENTICATED.0, MAX_AUTHENTICATED.1);
     loop {
         let Ok((stream, from)) = listener.accept().await else {
-            // The process has no file descriptor left.
+            // Back off: the process is out of file descriptors.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
@@ -118,7 +118,7 @@ async fn serve_connection(config: Arc<Config>, stream: TcpStream, connection: Co
     ended
 }
 
-/// The commands of a connection.
+/// Tracks a connection's commands, for the idle timeout.
 #[derive(Default)]
 struct Activity {
     running: Mutex<usize>,

@@ -28,13 +28,13 @@ pub(super) struct Commit<'a> {
     /// The stack; `None` for the fleet's.
     pub(super) stack: Option<&'a StackName>,
     pub(super) branch: &'a BranchName,
-    /// The directory with all files, and the path in it that has the stack.
+    /// The checkout directory, and the stack's subdirectory in it.
     pub(super) source: (&'a Path, &'a str),
     pub(super) variables: &'a BTreeMap<String, String>,
 }
 
 impl Pipeline<'_> {
-    /// Returns the spec of a commit. Its packages are in the session's directory, and its closures where nodes find them.
+    /// Builds the spec of a commit. Stores its packages in the session directory, and publishes its closures for nodes.
     pub(super) fn build(&self, commit: &Commit<'_>, is_tried: bool) -> Result<Spec, CommandError> {
         let session = self.session;
         let applied_spec = session.wait(applied_spec(self.client));
@@ -65,7 +65,7 @@ impl Pipeline<'_> {
             response = self.run(&job, commit.source.0, &session.directories.builds(team)?, &scratch)?;
         }
         let BuildResponse { spec, packages } = response;
-        // This drops all bases, whose systems are taken over unchecked.
+        // This drops all bases, because their systems would be imported without verification.
         let spec = if commit.stack.is_some() { spec.into_workloads() } else { spec };
         // Otherwise the name of another team's package or closure would be enough to run it, and so to read it.
         let received: BTreeSet<StorePath> = packages.into_iter().flatten().map(|(path, _)| path).collect();
@@ -107,7 +107,7 @@ impl Pipeline<'_> {
             .run(&command, &input, self.say, |output| receive(output, &packages, job.policy.build_disk.get()))?
         {
             (Ok(response), true) => Ok(response),
-            // The worker ends with an error, too, if its response is not read to the end.
+            // The worker also exits with an error if its response is not fully read.
             (Err(error), _) if error.kind() != io::ErrorKind::UnexpectedEof => {
                 Err(CommandError::caused_by("invalid build result", &error))
             }
@@ -116,7 +116,7 @@ impl Pipeline<'_> {
         }
     }
 
-    /// Checks the closures that a sandbox has left in the directory `from`, and copies them to where nodes find them.
+    /// Verifies the closures that a sandbox exported to `from`, and publishes them for nodes.
     fn take_closures(&self, spec: &Spec, from: &Path) -> Result<(), CommandError> {
         let closures = spec.units().filter_map(|(_, unit)| unit.run.closures());
         let services: Vec<StorePath> = closures.flat_map(|closures| closures.values().cloned()).collect();
@@ -178,7 +178,7 @@ fn required_logins(spec: &mut Spec) -> Vec<RegistryLoginRequest> {
     wanted
 }
 
-/// Reads the response of a worker, and stores its packages, which may have `most` bytes together. Each is checked against its name.
+/// Reads a worker's response, and stores its packages, up to `most` bytes in total. Each is verified against its content hash.
 fn receive(output: &mut dyn Read, packages: &Packages, most: u64) -> io::Result<BuildResponse> {
     let mut output = BufReader::new(output.take(most));
     let mut line = String::new();

@@ -43,7 +43,7 @@ struct Pipeline<'a> {
     client: &'a Client,
     /// The lease that prevents concurrent changes to the stack.
     lease: &'a Lease,
-    /// Shows text to that user.
+    /// Prints a progress message to the deploying user.
     say: &'a (dyn Fn(&str) + Sync),
 }
 

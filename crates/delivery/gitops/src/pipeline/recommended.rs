@@ -1,4 +1,4 @@
-//! The changes of a file that `auto(mode = "recommend")` proposes.
+//! The config edits that `auto(mode = "recommend")` proposes.
 
 use icefield_api::{Forecast, Sizing};
 use icefield_client::{Client, ClientError};
@@ -30,7 +30,7 @@ fn edit(service: &ServiceName, parameter: &'static str, argument: &'static str, 
     Edit::Auto { service: service.name().to_owned(), parameter, argument, value }
 }
 
-/// Returns the sizes that differ from the declared ones by more than a fifth, once nine tenths of a day were measured.
+/// Returns the recommended sizes that differ from the declared ones by more than 20%. Requires metrics for 90% of a day.
 fn sizes(service: &ServiceName, auto: Autosize, size: &Sizing) -> Option<impl Iterator<Item = Edit> + use<>> {
     let asked = size.requested;
     let proposed = size.proposed?;
@@ -48,8 +48,8 @@ fn sizes(service: &ServiceName, auto: Autosize, size: &Sizing) -> Option<impl It
     Some(edits.into_iter().flatten())
 }
 
-/// Returns the number of replicas that the peak of the last day needed, once nine tenths of it were measured. A review takes too long to
-/// follow the load itself.
+/// Returns the replica count for the last day's peak load. Requires metrics for 90% of that day. Code review is too slow to track the
+/// current load.
 fn replicas(forecast: &Forecast) -> Option<Edit> {
     let needs = || forecast.past.iter().filter_map(|past| past.need);
     let peak = needs().reduce(f32::max)?;

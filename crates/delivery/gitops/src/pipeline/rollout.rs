@@ -20,9 +20,9 @@ use super::Pipeline;
 
 /// The overall rollout timeout. Each step has its own deadline, so only a long job reaches it.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// The number of last lines that are shown of a replica that has failed.
+/// The number of trailing log lines shown for a failed replica.
 const LOG_LINES: u32 = 15;
-/// The number of services and jobs whose last lines are shown.
+/// The maximum number of services and jobs whose logs are shown.
 const MAX_LOGS_SHOWN: usize = 3;
 
 /// The options for waiting on a rollout.
@@ -180,8 +180,8 @@ impl Pipeline<'_> {
         has_promoted
     }
 
-    /// Shows the last output of new replicas that have crashed, and of what else has failed if the rollout `has_failed`. Each service
-    /// is shown once, and added to `shown`. A crash is shown at once because the verdict can be minutes away, and the log gone by then.
+    /// Shows the log tail of new replicas that crashed, and of other failures if the rollout `has_failed`. Each service is shown once, and
+    /// added to `shown`. Crashes are shown immediately, because the rollout may take minutes to fail and the log may be gone by then.
     async fn show_logs(&self, status: &Status, has_failed: bool, shown: &mut BTreeSet<ServiceName>) {
         let replicas = status.services.iter().filter_map(|service| {
             let is_rolling = service.rollout.as_ref().is_some_and(|rollout| rollout.state == RolloutState::Progressing);
@@ -212,13 +212,13 @@ impl Pipeline<'_> {
                 }
                 Some(())
             };
-            // The verdict does not depend on it.
+            // Best effort: logs do not affect the rollout's result.
             let _ = tokio::time::timeout(Duration::from_secs(5), read).await;
         }
     }
 }
 
-/// Returns a line for each replica that is healthy with the revision that is declared.
+/// Returns a line for each healthy replica of the desired revision.
 fn replica_lines(status: &Status) -> Vec<String> {
     let mut lines = Vec::new();
     for service in status.services.iter().filter(|service| service.desired > 0) {

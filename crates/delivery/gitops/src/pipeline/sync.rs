@@ -84,7 +84,7 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// Updates the report. After an error, its outcome says how far the round has come.
+    /// Runs the sync and updates the report. After an error, its outcome shows which phase failed.
     fn run(&mut self, credentials: Option<&icefield_api::SecretValue>) -> Result<(), CommandError> {
         let Pipeline { session, build_settings, client, .. } = self.pipeline;
         let before = std::mem::replace(&mut self.report.outcome, SyncOutcome::Unreachable);
@@ -154,7 +154,7 @@ impl Round<'_> {
         let mut plan = pipeline.plan(&request)?;
         let is_new = self.report.applied.as_ref() != Some(&commit);
         if is_new {
-            // They were made for the commit before.
+            // The recommendations were for the previous commit.
             self.report.recommended = None;
         } else {
             edits.extend(recommended);
@@ -198,7 +198,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Pushes the changes as a commit for review, if that is wanted and there are any. Returns a line about it.
+    /// Pushes any edits as a commit for review, if enabled. Returns a summary line.
     fn propose(
         &self,
         remote: &Remote<'_>,
@@ -267,7 +267,7 @@ fn begin_attempt(
     true
 }
 
-/// Returns the line about a change in the message of a commit.
+/// Formats an edit as a commit message line.
 fn describe(change: &Edit) -> String {
     match change {
         Edit::Replicas { service, replicas } => format!("- {service} runs {replicas} replicas"),
@@ -292,7 +292,7 @@ fn drift(plan: &PlanReport, is_new: bool) -> Vec<String> {
     changes.chain(scales).take(SyncReport::MAX_DETAILS - 1).collect()
 }
 
-/// Returns the digests that the build has chosen for images that the file names by a tag.
+/// Returns the digests that the build resolved for tagged images.
 fn pinned_digests(spec: &mut Spec) -> Vec<Edit> {
     let pinned = units(spec).filter_map(|(_, unit)| match &unit.run {
         Run::Container(container) => match (&container.image, &container.stored) {
@@ -306,9 +306,9 @@ fn pinned_digests(spec: &mut Spec) -> Vec<Edit> {
     pinned.collect()
 }
 
-/// Returns the texts of the Starlark files in `directory` and below, by their paths within `source`. No link is followed.
+/// Reads the Starlark files under `directory`, keyed by path relative to `source`. Does not follow symlinks.
 fn config_files(source: &Path, directory: &Path) -> BTreeMap<PathBuf, String> {
-    /// The maximum number of bytes that are read in all.
+    /// The total size limit, in bytes.
     const MAX_BYTES: u64 = 16 << 20;
     let mut files = BTreeMap::new();
     let mut directories = vec![PathBuf::new()];

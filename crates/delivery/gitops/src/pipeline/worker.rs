@@ -18,13 +18,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Proposal, flake_machine, propose};
 
-/// The directory within `/tmp` that gets the closures, as a binary cache.
+/// The binary cache directory under `/tmp` that closures are exported to.
 pub(super) const CLOSURES: &str = "closures";
 
 /// A build request for a sandbox.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct BuildJob {
-    /// The directory of the commit with the config file.
+    /// The subdirectory of the checkout that contains the config file.
     pub(super) directory: String,
     pub(super) policy: PushPolicy,
     pub(super) step: BuildStep,
@@ -84,7 +84,7 @@ pub fn run_build(
                 evaluate(&directory, team.map(|team| *team), &branch, variables, &policy, evaluator, listener)?;
             customise(&mut spec, if is_team { policy.customise.as_ref() } else { None })?;
             if is_team {
-                // Those of the fleet are there only to check the team's file.
+                // The fleet's bases are present only to validate the team's file.
                 spec.bases.values_mut().for_each(|base| *base = Base { unmanaged: true, ..Base::default() });
             }
             if is_needed(&spec, true) || units(&mut spec).any(|(_, unit)| needs_network(&unit.run)) {
@@ -122,7 +122,7 @@ fn write(output: &mut dyn Write, respond: &BuildResponse) -> Result<(), CommandE
     Ok(writeln!(output, "{}", serde_json::to_string(respond).map_err(io::Error::other)?)?)
 }
 
-/// Evaluates the commit's `icefield.star`, or one that is proposed for it, and says which.
+/// Evaluates the commit's `icefield.star`, or a generated one, and reports which was used.
 fn evaluate(
     directory: &Path,
     team: Option<TeamContext>,
@@ -209,7 +209,7 @@ fn export_closures(spec: &mut Spec, build: &BuildOptions) -> Result<(), CommandE
     Ok(())
 }
 
-/// Writes the settings with which Podman builds here: without cgroups, networks and its own runtime.
+/// Configures Podman for builds in the sandbox: no cgroups, networks or runtime of its own.
 fn configure_podman() -> io::Result<()> {
     const OVERLAYFS: i64 = 0x794c_7630;
     // The overlay driver does not work on top of overlayfs.

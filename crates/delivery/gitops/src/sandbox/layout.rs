@@ -34,7 +34,7 @@ const NIX_STORE: &str = "/nix/store";
 /// The address at which `slirp4netns` answers DNS.
 const RESOLVER: &str = "nameserver 10.0.2.3\n";
 
-/// Returns the command up to the program that runs inside, and prepares the directories.
+/// Prepares the directories, and returns the bubblewrap command without the inner command.
 pub(super) fn command(sandbox: &Sandbox<'_>, network: Network) -> io::Result<Command> {
     let is_root = geteuid().is_root();
     for directory in [sandbox.work, sandbox.scratch] {
@@ -107,7 +107,7 @@ impl Layout {
         self.0.arg(kind).arg(outside).arg(inside);
     }
 
-    /// Adds the machine's programs, and sets `PATH` to those directories of `search_path` that are among them.
+    /// Bind-mounts the host's binary directories, and restricts `PATH` to the entries of `search_path` inside them.
     fn programs(&mut self, search_path: &OsStr) -> io::Result<()> {
         for directory in PROGRAMS {
             match fs::read_link(directory) {

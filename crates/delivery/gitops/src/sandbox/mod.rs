@@ -33,7 +33,7 @@ use self::watchdog::Watchdog;
 use crate::PushError;
 use crate::directories::remove_tree;
 
-/// The network of a sandbox.
+/// The network mode of a sandbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Network {
     /// No network.
@@ -49,39 +49,39 @@ pub enum Network {
 pub struct SandboxSettings {
     /// The `icefield` binary, which is [`Sandbox::PROGRAM`] inside. With the argument [`Sandbox::ENTRY`], it must call [`enter_sandbox`].
     pub program: PathBuf,
-    /// The value of `PATH` outside.
+    /// The host's `PATH`.
     pub search_path: OsString,
     /// The network of builds that need one.
     pub network: Network,
-    /// Additional files and directories that can be read inside, under the same paths.
+    /// Additional host paths, bind-mounted read-only at the same location.
     pub readable: Vec<PathBuf>,
     /// Additional environment variables.
     pub variables: Vec<(String, OsString)>,
 }
 
-/// One run of a program in a sandbox.
+/// One sandboxed command invocation.
 #[derive(Debug, Clone, Copy)]
 pub struct Sandbox<'a> {
     /// The endpoint's settings.
     pub settings: &'a SandboxSettings,
-    /// The limits.
+    /// The resource limits.
     pub policy: &'a PushPolicy,
-    /// True if it gets the network of the settings.
+    /// True to enable the configured network mode.
     pub is_online: bool,
-    /// The directory that is `/source`.
+    /// The host directory mounted at `/source`.
     pub source: &'a Path,
-    /// The directory that is `/work`. It is emptied if it grows beyond the limit.
+    /// The host directory mounted at `/work`. It is wiped if it exceeds the disk limit.
     pub work: &'a Path,
-    /// The directory that is `/tmp`. It is created.
+    /// The host directory mounted at `/tmp`, created on start.
     pub scratch: &'a Path,
     /// The cancellation flag.
     pub stop: &'a AtomicBool,
 }
 
 impl Sandbox<'_> {
-    /// The path of `icefield` inside.
+    /// The path of the `icefield` binary in the sandbox.
     pub const PROGRAM: &'static str = "/icefield";
-    /// The hidden subcommand that is the first process inside.
+    /// The hidden subcommand that serves as the sandbox entry point.
     pub const ENTRY: &'static str = "sandbox-entry";
 
     /// Runs `command` with `input` on stdin. `on_line` receives each stderr line, and `read` consumes stdout. Returns the result of `read`,
@@ -146,7 +146,7 @@ fn forward_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
         on_line(String::from_utf8_lossy(&line).trim_end());
         line.clear();
     }
-    // The pipe ends with the sandbox.
+    // The pipe closes when the sandbox exits.
     let _ = io::copy(&mut reader.into_inner(), &mut io::sink());
 }
 

@@ -16,7 +16,7 @@ use procfs::Current as _;
 use super::{BuildCgroup, InitProcess, Sandbox};
 use crate::PushError;
 
-/// The time between two measurements of memory and processes, in milliseconds.
+/// The sampling interval for memory usage and process count, in milliseconds.
 const INTERVAL: i64 = 50;
 /// The host's minimum free memory and disk space, in bytes; below it, builds are killed. This also catches a build that hides its usage in
 /// a tmpfs or in deleted files.
@@ -79,7 +79,7 @@ impl<'a> Watchdog<'a> {
         }
     }
 
-    /// Returns the bytes of memory and the number of threads of all processes.
+    /// Returns the sandbox's total memory usage in bytes and its thread count.
     fn usage(&self) -> (u64, u64) {
         let processes = procfs::process::all_processes_with_root(&self.processes).into_iter().flatten();
         processes.filter_map(|process| process.ok()?.status().ok()).fold((0, 0), |(memory, threads), status| {

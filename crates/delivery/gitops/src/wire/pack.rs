@@ -24,7 +24,7 @@ struct Budget(u64, u64, u64);
 
 /// The limit for decompression. Source code shrinks to a fifth, and zeros to a thousandth.
 const INFLATED: Budget = Budget(100 << 20, 100, 8 << 30);
-/// The limit for the results of deltas. A long history of large files stands for a few hundred times its pack.
+/// The limit for delta expansion. A long history of large files expands to a few hundred times its pack size.
 const PATCHED: Budget = Budget(1 << 30, 500, 32 << 30);
 
 impl Budget {
@@ -97,9 +97,9 @@ impl PackReader<'_> {
         Ok(())
     }
 
-    /// Reads the compressed data of an entry, which must become `size` bytes. Returns the first ones.
+    /// Inflates an entry, which must expand to `size` bytes. Returns its leading bytes.
     fn inflate(&mut self, size: u64) -> Result<Vec<u8>, PushError> {
-        /// The bytes of the two sizes at the start of a delta, at most.
+        /// The maximum length of the two size varints in a delta header.
         const START: usize = 16;
         let mut start = Vec::new();
         self.inflater.reset(true);

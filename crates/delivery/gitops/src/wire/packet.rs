@@ -10,13 +10,13 @@ pub(crate) const FLUSH: &[u8] = b"0000";
 /// The maximum payload of a sent packet, in bytes. The protocol allows slightly more.
 pub(super) const MAX_PAYLOAD: usize = 60_000;
 
-/// Returns the packet with `data`, which has at most [`MAX_PAYLOAD`] bytes.
+/// Encodes at most [`MAX_PAYLOAD`] bytes as a pkt-line.
 pub(crate) fn packet(data: impl AsRef<[u8]>) -> Vec<u8> {
     let data = data.as_ref();
     [format!("{:04x}", data.len() + 4).as_bytes(), data].concat()
 }
 
-/// Reads a packet as a line of text without its end; `None` for [`FLUSH`].
+/// Reads a pkt-line as text, without the trailing newline; `None` for [`FLUSH`].
 pub(super) fn read_line(input: &mut dyn Read) -> Result<Option<String>, PushError> {
     let mut length = [0; 4];
     input.read_exact(&mut length)?;

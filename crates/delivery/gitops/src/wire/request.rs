@@ -31,9 +31,9 @@ pub(crate) fn advertisement(repository: &Repository) -> Vec<u8> {
 /// A ref update that a client requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RefUpdate {
-    /// The reference as the client has named it: `refs/heads/main`.
+    /// The full ref name: `refs/heads/main`.
     pub(crate) name: String,
-    /// The commit that the client has seen there.
+    /// The old commit, as seen by the client.
     pub(crate) from: Option<CommitId>,
     /// The new commit; `None` to delete it.
     pub(crate) to: Option<CommitId>,
@@ -57,7 +57,7 @@ pub(crate) enum RefStatus {
     Refused(String),
 }
 
-/// Everything that a client sends before its pack.
+/// The ref update request that precedes the pack.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct UpdateRequest {
     pub(crate) updates: Vec<RefUpdate>,

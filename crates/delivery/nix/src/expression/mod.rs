@@ -15,7 +15,7 @@ use crate::source::flake_url;
 use crate::store::FlakeMetadata;
 use crate::{LockFile, Nix, NixError};
 
-/// The text of each file by its path within the directory. Nix builds `build.nix`.
+/// File contents, keyed by relative path. The entry point is `build.nix`.
 pub(crate) type Files = BTreeMap<String, String>;
 
 /// The file that Nix builds.
@@ -24,7 +24,7 @@ pub(crate) const ROOT: &str = "build.nix";
 /// The file that lists the flakes for [`ROOT`], if it needs any and is evaluated in Nix's pure mode.
 pub(crate) const FLAKE: &str = "flake.nix";
 
-/// Writes expressions.
+/// Generates the Nix expressions of build targets.
 pub(crate) struct Writer<'a> {
     pub(crate) scope: &'a Scope,
     pub(crate) nix: &'a Nix,

@@ -60,7 +60,7 @@ pub(super) fn needed_machines(spec: &Spec, pool: &Name, (mut least, mut most): (
     most
 }
 
-/// True if a replica is on no node although it would fit on an empty machine of `pool`.
+/// True if a replica is unscheduled although it would fit on an empty machine of `pool`.
 pub(super) fn lacks_capacity(spec: &Spec, status: &Status, pool: &Name) -> bool {
     let waiting =
         status.services.iter().filter(|service| service.replicas.iter().any(|replica| replica.node.is_none()));

@@ -48,13 +48,13 @@ pub(super) struct PoolNode {
     pub(super) has_volumes: bool,
 }
 
-/// The pool at one moment.
+/// A snapshot of the pool's state.
 #[derive(Debug)]
 pub(super) struct Observation {
     pub(super) now: Timestamp,
-    /// In the cluster's order.
+    /// The pool's nodes, in the cluster's order.
     pub(super) nodes: Vec<(Name, PoolNode)>,
-    /// The number of machines that the load needs.
+    /// The desired number of machines for the load.
     pub(super) needed: usize,
     /// True if nothing runs on the node of the pending drain any more.
     pub(super) drained: bool,
@@ -70,7 +70,7 @@ impl Observation {
     }
 }
 
-/// The earliest times for new operations.
+/// The cooldown deadlines for scaling up and down.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Cooldowns {
     pub(super) scale_up: Timestamp,

@@ -234,7 +234,7 @@ impl<'a> Autoscaler<'a> {
     /// Returns the number of machines for the current replicas, and for those forecast before another machine would be ready.
     async fn needed(&self, mut spec: Spec, status: &Status) -> Result<u32, CommandError> {
         let max = self.config.max(&spec)?;
-        // A quarter more allows for the poll interval, and for a slower start.
+        // Add 25% for the poll interval and for slower starts.
         let startup_time = self.measured_startup.unwrap_or(self.config.startup_time) * 5 / 4;
         for (name, service) in spec.services.iter_mut().filter(|(_, service)| service.autoscale.is_some()) {
             service.replicas = expected_replicas(&self.client.forecast(name).await?, now(), startup_time);
@@ -322,7 +322,7 @@ impl<'a> Autoscaler<'a> {
         self.cooldowns.scale_down = now() + self.config.scale_down_delay;
     }
 
-    /// Changes the pending operations durably, or not at all.
+    /// Updates and persists the pending operations atomically.
     fn record<T>(&mut self, change: impl FnOnce(&mut Pending) -> T) -> Result<(), CommandError> {
         let mut pending = self.pending.clone();
         change(&mut pending);

@@ -213,7 +213,7 @@ impl<'a> Clusters<'a> {
         let nodes = of_role(&machines, Role::Node);
         let before = self.nodes(&client)?;
         let drained = self.runtime.block_on(drain(&client, &nodes, timeout, force)).map_err(kept);
-        // A volume may have come to one of them since the plan was made.
+        // A volume may have been placed on one of them since planning.
         if let Some(error) = drained.and_then(|()| self.check_data(&machines)).err()
             && !force
         {

@@ -1,7 +1,7 @@
 //! Cloud machines and other resources, through OpenTofu or Terraform.
 //!
-//! A [`Survey`] plans every state, and is shown. Then [`Steps`] carries it out, and [`Clusters`] drains, seeds and awaits the machines
-//! in between. Each step is planned again, and is refused if it would do more than was shown.
+//! A [`Survey`] holds the plans of all states, for the user to review. [`Steps`] applies them, and [`Clusters`] drains, seeds and awaits
+//! the machines in between. Each step is re-planned, and rejected if it exceeds the reviewed plan.
 
 mod clusters;
 mod steps;
@@ -29,7 +29,7 @@ pub struct Project<'a> {
     pub infrastructure: &'a Infrastructure,
     layout: Layout<'a>,
     terraform: Terraform,
-    /// The directory of the cluster's infrastructure on this computer.
+    /// The local state directory of the cluster's infrastructure.
     pub directory: PathBuf,
 }
 

@@ -1,10 +1,10 @@
-//! Applies a survey, in these steps:
+//! Applies the reviewed plans, in these steps:
 //!
-//! 1. The machines that go are drained, and leave their cluster.
-//! 2. Terraform does all that needs no further drain. Machines that serve and must be replaced are held as they are meanwhile.
+//! 1. Machines to be destroyed are drained and removed from their cluster.
+//! 2. Terraform applies everything that needs no further drain. Serving machines that must be replaced are held back.
 //! 3. The new machines are awaited, because the next drains may need their capacity.
-//! 4. The held machines are drained, replaced and awaited, a few at a time.
-//! 5. Terraform makes the harmless changes that were held with them.
+//! 4. The held machines are drained, replaced and awaited in batches.
+//! 5. Terraform applies the non-disruptive changes that were held back with them.
 //!
 //! Progress is recorded only in the Terraform state and in the clusters, so an interrupted run can be resumed.
 
@@ -41,7 +41,7 @@ pub struct ApplyOptions {
 
 /// Applies the plans that were shown to the user.
 pub struct Steps<'a> {
-    /// The project.
+    /// The Terraform project.
     pub project: &'a Project<'a>,
     /// The machines' clusters.
     pub clusters: &'a Clusters<'a>,
@@ -49,18 +49,18 @@ pub struct Steps<'a> {
     pub survey: &'a Survey,
     /// The membership of the machines when the plans were shown.
     pub member_states: &'a MemberStates,
-    /// The settings.
+    /// The apply options.
     pub options: &'a ApplyOptions,
 }
 
-/// The step in which a machine changes.
+/// The apply phase in which a machine changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Turn {
     /// It is destroyed in the first apply.
     Leaves,
     /// It is created in the first apply, possibly replacing one that is not serving.
     Comes,
-    /// It is replaced later.
+    /// It is replaced in a later batch.
     Waits,
 }
 

@@ -9,10 +9,10 @@ use serde_json::Value;
 
 use super::Project;
 
-/// A state with its plan.
+/// A Terraform state and its plan.
 pub(super) struct PlannedState {
     pub(super) state: State,
-    /// The values that it has from the main state.
+    /// The values imported from the main state.
     pub(super) shared: Option<Value>,
     pub(super) plan: Plan,
 }

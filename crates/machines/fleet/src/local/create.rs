@@ -14,17 +14,17 @@ use icefield_spec::{Bytes, Millis, Name, Pool, Spec, Timestamp};
 use super::Site;
 use crate::join::{TokenHolder, create_token, free_names, server_urls};
 
-/// The memory in bytes that a machine has for its system, besides that for replicas.
+/// The memory reserved for a VM's operating system, in bytes.
 const SYSTEM_MEMORY: u64 = 512 << 20;
-/// The time within which new machines must join.
+/// The TTL of new machines' join tokens.
 const TOKEN_TTL: Millis = Millis::new(24 * 3_600_000);
-/// The start of the lines on the machine's console.
+/// The prefix of Icefield's messages on the serial console.
 pub const CONSOLE_PREFIX: &str = "icefield: ";
 
 /// The settings that new VMs share.
 #[derive(Debug)]
 pub struct VmTemplate {
-    /// Their pool.
+    /// The pool that the VMs join.
     pub pool: Name,
     /// The seed formats, used round-robin.
     pub seed: Vec<SeedForm>,
@@ -37,7 +37,7 @@ pub struct VmTemplate {
 }
 
 impl VmTemplate {
-    /// Creates `count` further machines, which are off.
+    /// Creates `count` additional VMs, powered off.
     pub async fn add(
         &self,
         site: &Site,
@@ -125,7 +125,7 @@ pub async fn declare_machines(client: &Client, spec: &Spec) -> Result<bool, Comm
     Ok(has_work(spec))
 }
 
-/// Waits until the agents of all machines report, and shows what their consoles say meanwhile.
+/// Waits until all agents have reported, relaying console messages meanwhile.
 pub async fn wait(
     client: &Client,
     mut machines: Vec<LocalMachine>,

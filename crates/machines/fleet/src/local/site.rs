@@ -18,12 +18,12 @@ use icefield_provision::seed::SeedDirectory;
 use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
 
-/// The port at which machines get their seeds.
+/// The seed server's port.
 const SEED_PORT: u16 = 7780;
 /// The startup timeout of the local server.
 const SERVER_START: Duration = Duration::from_secs(60);
 
-/// The directory `machines` in the user's state.
+/// The local VM environment, stored under `machines` in the user's state directory.
 ///
 /// ```text
 /// site.json    the network, and the cluster
@@ -139,7 +139,7 @@ impl Site {
         Ok(())
     }
 
-    /// Starts the server for seeds, unless it runs.
+    /// Starts the seed server, unless it is running.
     fn serve_seeds(&self) -> Result<(), CommandError> {
         let mut command = Command::new(own_binary());
         command
@@ -148,7 +148,7 @@ impl Site {
         Ok(Detached::new(&self.directory, "seeds").start(&mut command)?)
     }
 
-    /// Returns a directory with the files of an image that stays as long as a machine uses it.
+    /// Pins an image's files for as long as a VM uses them, and returns their directory.
     pub fn keep(&self, image: &PoolImage) -> Result<PathBuf, CommandError> {
         let directory = self.directory.join("images").join(&image.name);
         fs::create_dir_all(&directory)?;

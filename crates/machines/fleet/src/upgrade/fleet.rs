@@ -37,7 +37,7 @@ impl Candidate {
     }
 }
 
-/// The machines of a cluster, sorted by what an upgrade does to them.
+/// A cluster's machines, grouped by upgrade status.
 #[derive(Debug, Default)]
 pub struct Fleet {
     /// The machines that need the upgrade, in upgrade order.

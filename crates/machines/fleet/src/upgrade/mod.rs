@@ -20,9 +20,9 @@ pub struct UpgradeOptions {
     pub only: Vec<Name>,
     /// The number of nodes to upgrade concurrently; at least 1.
     pub parallel: u16,
-    /// The time for which a machine must stay healthy.
+    /// The minimum healthy time of an upgraded machine.
     pub healthy_for: Millis,
-    /// The time within which it must become healthy.
+    /// The timeout for an upgraded machine to become healthy.
     pub deadline: Millis,
     /// The SSH user.
     pub ssh_user: String,

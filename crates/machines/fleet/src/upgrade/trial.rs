@@ -25,7 +25,7 @@ const ROLLBACK_MARGIN: Duration = Duration::from_secs(120);
 /// The reason why a machine's upgrade failed.
 #[derive(Debug)]
 pub(super) enum TrialFailure {
-    /// A command on it has failed.
+    /// A command failed on the machine.
     Shell(io::Error),
     /// The cluster reports the machine as unhealthy.
     Unhealthy(&'static str),
@@ -45,19 +45,19 @@ impl std::fmt::Display for TrialFailure {
 
 type Verdict = Result<(), TrialFailure>;
 
-/// The cluster and the conditions for an upgrade.
+/// Upgrades batches of machines, with health checks and rollback.
 pub(super) struct Trial<'a> {
     client: Client,
     program: &'a Program,
     healthy_for: Millis,
     deadline: Millis,
-    /// The last view of the cluster, with its time. All machines of a wave share it, because the status of a large fleet is large.
+    /// The cached cluster status and its fetch time. All machines of a wave share it, because it is expensive for a large fleet.
     view: Mutex<Option<(Instant, Option<Arc<ClusterView>>)>>,
     runtime: &'a Runtime,
     reporter: &'a dyn Reporter,
 }
 
-/// The cluster's view of its machines at one moment.
+/// A snapshot of the cluster's server and node status.
 struct ClusterView {
     servers: Servers,
     status: Status,

@@ -6,8 +6,8 @@ use url::Url;
 
 use crate::seed::Seed;
 
-/// Returns the seed's static address, or else the one that leads to a server, or else that of the `last` boot. Returns `None` until
-/// the machine has it. No packet is sent to a server.
+/// Returns the seed's static address, else the source address of the route to a server, else the address of the `last` boot. Returns `None`
+/// until it is assigned. Sends no packets.
 pub(super) fn find(seed: &Seed, last: Option<IpAddr>) -> Option<IpAddr> {
     let is_own = |address: &IpAddr| UdpSocket::bind((*address, 0)).is_ok();
     match &seed.network {
@@ -16,7 +16,7 @@ pub(super) fn find(seed: &Seed, last: Option<IpAddr>) -> Option<IpAddr> {
     }
 }
 
-/// Returns the address from which the kernel would send to a server.
+/// Returns the source address of the route to a server.
 fn source_address(server: &str) -> Option<IpAddr> {
     Url::parse(server).ok()?.socket_addrs(|| None).ok()?.into_iter().find_map(|server| {
         let any = if server.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };

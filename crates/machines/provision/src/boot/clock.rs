@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum skew that is left for NTP to correct.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(1_800);
 
-/// A comparison of this machine's clock with those of its cluster's servers.
+/// A clock skew check against the cluster's servers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ClockCheck {
     /// The URLs of the servers.

@@ -1,4 +1,4 @@
-//! The properties of the machine that this process runs on.
+//! Gathers facts about the local machine.
 
 use std::io;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::system::{Context as _, read_small};
 /// The file in which cloud-init keeps the metadata of every cloud in one format.
 const INSTANCE_DATA: &str = "/run/cloud-init/instance-data.json";
 
-/// Measures the machine. `data` is the agent's data directory.
+/// Gathers the machine's facts. `data` is the agent's data directory.
 pub(super) fn measure(data: &Path, seed: &Seed) -> io::Result<MachineFacts> {
     let memory = Meminfo::current().map_err(io::Error::other).context("measure the memory")?.mem_total;
     let disk = rustix::fs::statvfs(data).context("measure the disk")?;

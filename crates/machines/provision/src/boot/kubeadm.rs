@@ -86,7 +86,7 @@ impl KubeadmRun<'_> {
             "timeouts": {"discovery": "30s"}, "nodeRegistration": self.registration()})
     }
 
-    /// Puts the CA in place, and returns the configuration.
+    /// Installs the CA, and returns the `kubeadm init` configuration.
     fn prepare_init(&self, plane: &ControlPlaneSeed) -> io::Result<Vec<Value>> {
         fs::create_dir_all(PKI).context(format_args!("create {PKI}"))?;
         write_private(&Path::new(PKI).join("ca.key"), plane.key.as_bytes())?;
@@ -106,7 +106,7 @@ impl KubeadmRun<'_> {
     }
 }
 
-/// Returns the line of kubeadm's messages that says why it has failed.
+/// Extracts the error line from kubeadm's output.
 fn reason(error: &io::Error) -> String {
     let text = error.to_string();
     text.lines().rfind(|line| line.starts_with("error")).or(text.lines().last()).unwrap_or_default().to_owned()

@@ -35,11 +35,11 @@ pub struct Boot {
     pub seed: Option<PathBuf>,
     /// The agent's data directory.
     pub data: PathBuf,
-    /// The address for replicas; `None` for that of the seed, or else the one that leads to the servers.
+    /// The node address; `None` to use the seed's, or else the source address of the route to the servers.
     pub address: Option<IpAddr>,
     /// True to configure the hostname, network, SSH keys and clock.
     pub configures_host: bool,
-    /// The directory in which the kernel shows the machine's DMI data.
+    /// The sysfs directory with the machine's DMI data.
     pub dmi: PathBuf,
 }
 
@@ -52,7 +52,7 @@ pub struct Booted {
     pub address: IpAddr,
     /// The URLs of the servers.
     pub servers: Vec<String>,
-    /// True if the machine has joined just now.
+    /// True if the machine joined during this boot.
     pub is_new: bool,
     /// A clock check to keep retrying alongside the agent, if the clock is wrong and no server has responded yet.
     pub clock: Option<ClockCheck>,
@@ -72,7 +72,7 @@ impl JoinedCluster {
     pub const NO_AGENT: u8 = 6;
 }
 
-/// The reason why a machine is not a node yet.
+/// An error that prevents a machine from joining.
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
     /// No source has a seed.
@@ -89,7 +89,7 @@ pub enum BootError {
     /// The machine's identity cannot be read.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// A file, a program or the seed's server has failed.
+    /// An I/O error from a file, a subprocess or the seed server.
     #[error(transparent)]
     Io(#[from] io::Error),
 }

@@ -15,7 +15,7 @@ use crate::system::{Context as _, run};
 
 /// The file for systemd-networkd. Its name sorts before that of the images' file for DHCP.
 const NETWORK_FILE: &str = "/run/systemd/network/05-icefield.network";
-/// The file with the instance id of the seed whose SSH keys the machine has.
+/// The marker file with the instance ID of the seed whose SSH keys are installed.
 const KEYS_MARKER_FILE: &str = "/etc/icefield/keys-of";
 /// The file with further options for the serial console's login. Images of a root file system read it.
 const CONSOLE_FILE: &str = "/run/icefield-console";
@@ -82,7 +82,7 @@ fn configure(network: &Network) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes a file and its directories. Returns false if it has this text already.
+/// Writes a file, creating parent directories. Returns false if the content is unchanged.
 fn put(path: &str, text: &str) -> io::Result<bool> {
     if fs::read_to_string(path).is_ok_and(|known| known == text) {
         return Ok(false);

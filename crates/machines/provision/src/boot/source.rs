@@ -14,7 +14,7 @@ use crate::system::{Context as _, read_small};
 /// The request timeout for the seed server.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The sources of one machine.
+/// The locations where a machine looks for its seed.
 #[derive(Debug)]
 pub(super) struct SeedSources {
     /// The credential that systemd got by SMBIOS or fw_cfg.

@@ -1,7 +1,7 @@
 //! The images that the machines of a pool boot from.
 //!
-//! An image is a directory with `kernel`, `initrd` and `cmdline`, and with a disk unless its machines boot by network. NixOS makes its
-//! own; [`RootImage`] makes one of any other root file system.
+//! An image is a directory with `kernel`, `initrd`, `cmdline` and, except for netboot, a disk. NixOS builds its own; [`RootImage`] builds
+//! one from any other root file system.
 
 mod root;
 
@@ -14,7 +14,7 @@ pub use self::root::RootImage;
 pub struct Format {
     /// The user-facing name.
     pub name: &'static str,
-    /// The name of the disk's file; `None` for machines that boot by network.
+    /// The disk image's file name; `None` for netboot.
     pub disk: Option<&'static str>,
 }
 

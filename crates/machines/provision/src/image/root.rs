@@ -11,7 +11,7 @@ use crate::system::{Context as _, run};
 /// The script that turns the inputs into an image.
 const ASSEMBLE: &str = include_str!("assemble.sh");
 
-/// The inputs of an image that is made of a root file system.
+/// The inputs for building an image from a root file system.
 #[derive(Debug, Clone, Copy)]
 pub struct RootImage<'a> {
     /// The root file system: a tar archive, compressed or not, or a directory. It needs systemd, udev and a kernel with its initrd.

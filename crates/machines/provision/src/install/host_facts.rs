@@ -16,14 +16,14 @@ use crate::system::Context as _;
 /// The binary that is to be installed.
 #[derive(Debug, Clone)]
 pub struct Program {
-    /// Its file on this machine.
+    /// The local path.
     pub path: PathBuf,
-    /// The hash of the file, as `sha256sum` shows it.
+    /// The hex-encoded SHA-256 checksum.
     pub sha256: String,
 }
 
 impl Program {
-    /// Reads the binary in a file.
+    /// Computes the checksum of the binary at `path`.
     ///
     /// # Errors
     /// It cannot be read.
@@ -61,17 +61,17 @@ impl Program {
 /// Facts gathered from a machine before an install or upgrade.
 #[derive(Debug, Clone, Default)]
 pub struct HostFacts {
-    /// The first part of its host name.
+    /// The short hostname.
     pub host_name: String,
     /// Its addresses, excluding loopback, link-local and container bridge addresses.
     pub addresses: Vec<IpAddr>,
-    /// True if systemd runs it.
+    /// True if its init system is systemd.
     pub has_systemd: bool,
     /// True if it runs NixOS.
     pub is_nixos: bool,
     /// The hash of [`PROGRAM`], if it exists.
     pub installed: Option<String>,
-    /// The hash of the binary of a package manager, if there is one.
+    /// The checksum of the binary installed by a package manager, if any.
     pub packaged: Option<String>,
     /// The units that run [`PROGRAM`].
     pub units: Vec<&'static str>,
@@ -93,9 +93,9 @@ pub struct HostFacts {
     pub node_bundle: Option<Bundle>,
     /// True if it has the `nft` binary.
     pub has_nft: bool,
-    /// The hashes of the files of those units that run, and whose binary has not been replaced since their start.
+    /// The unit file hashes of running units whose binary has not been replaced since they started.
     pub(super) running: Vec<String>,
-    /// True if an upgrade is neither confirmed nor undone yet.
+    /// True if an upgrade is neither committed nor rolled back yet.
     pub is_upgrading: bool,
 }
 

@@ -25,7 +25,7 @@ pub const SERVER_DATA: &str = "/var/lib/icefield/server";
 pub const AGENT_DATA: &str = "/var/lib/icefield/agent";
 /// The server's port.
 pub const SERVER_PORT: u16 = 7700;
-/// The port of the git endpoint for SSH. The next one is that for HTTPS.
+/// The git endpoint's SSH port. HTTPS uses the next port.
 pub const GIT_PORT: u16 = 7722;
-/// The port of the agent's API. The next one is that of its cache.
+/// The agent's API port. Its cache uses the next port.
 pub const AGENT_PORT: u16 = 7701;

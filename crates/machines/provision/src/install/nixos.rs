@@ -19,7 +19,7 @@ pub(super) fn arguments_file(unit: &str) -> String {
     format!("/var/lib/icefield/{unit}.arguments")
 }
 
-/// Adapts a unit to a NixOS that does not know Icefield yet.
+/// Adapts a unit to a NixOS system without the Icefield module.
 pub(super) fn adapt(unit: Unit) -> Unit {
     const PROGRAMS: &str = "/run/current-system/sw/bin";
     let mut settings = format!("[Service]\nEnvironment=PATH=/run/wrappers/bin:{PROGRAMS}\n");

@@ -15,7 +15,7 @@ const JOIN_TIMEOUT_SECS: u32 = 120;
 pub struct Installation {
     /// The name of its server and of its node.
     pub name: Name,
-    /// The address of both.
+    /// The IP address of its server and node.
     pub address: IpAddr,
     /// True if it runs a server.
     pub server: bool,
@@ -31,7 +31,7 @@ pub struct Installation {
     pub retires_server: bool,
     /// The URLs of the cluster's servers, without spaces, `%` and `$`.
     pub servers: Vec<String>,
-    /// The binary.
+    /// The binary to install.
     pub program: Program,
 }
 
@@ -137,7 +137,7 @@ impl Installation {
         .map(drop)
     }
 
-    /// Returns the command that stops a unit, and keeps it from starting at boot.
+    /// Returns the command that stops and disables a unit.
     fn disable(&self, unit: &str) -> String {
         if self.is_nixos { nixos::disable(unit) } else { format!("systemctl -q disable --now {unit}") }
     }

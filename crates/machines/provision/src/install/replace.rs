@@ -13,7 +13,7 @@ pub(super) const TIMER: &str = "icefield-upgrade";
 /// loses its connection.
 #[derive(Debug, Clone)]
 pub struct Replacement {
-    /// The machine.
+    /// The root shell on the machine.
     pub shell: Shell,
     /// The units that run the binary.
     pub units: Vec<&'static str>,

@@ -11,14 +11,14 @@ use crate::system::{Context as _, run_with};
 /// The timeout of one script, in seconds. Sized for copying the binary over a slow link.
 const TIMEOUT: &str = "900";
 
-/// A machine that is reached by SSH.
+/// An SSH destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SshTarget {
-    /// The user; `None` for that of SSH's own configuration.
+    /// The login user; `None` to use the SSH config.
     pub user: Option<String>,
     /// The host name or the address.
     pub host: String,
-    /// The port; `None` for that of SSH's own configuration.
+    /// The port; `None` to use the SSH config.
     pub port: Option<u16>,
 }
 
@@ -45,13 +45,13 @@ impl FromStr for SshTarget {
 /// Runs scripts as root on a machine. Non-root users need passwordless `sudo`.
 #[derive(Debug, Clone)]
 pub enum Shell {
-    /// On this machine.
+    /// Runs locally.
     Local,
-    /// On another one.
+    /// Runs over SSH.
     Ssh {
         /// The SSH binary with its options.
         command: Vec<String>,
-        /// The machine.
+        /// The SSH destination.
         target: SshTarget,
     },
 }

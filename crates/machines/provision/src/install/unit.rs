@@ -71,9 +71,9 @@ const ONLINE: &str = "Wants=network-online.target\nAfter=network-online.target t
 pub struct Unit {
     /// Its name, without `.service`.
     pub name: &'static str,
-    /// The content of its file.
+    /// The contents of the unit file.
     pub text: String,
-    /// The directory of its file.
+    /// The directory of the unit file.
     pub(super) directory: &'static str,
 }
 
@@ -154,7 +154,7 @@ WantedBy=multi-user.target
         Self { name, text, directory: UNITS }
     }
 
-    /// Returns the path of its file.
+    /// Returns the path of the unit file.
     pub fn path(&self) -> String {
         format!("{}/{}.service", self.directory, self.name)
     }

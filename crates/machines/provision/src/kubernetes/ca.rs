@@ -41,15 +41,15 @@ pub struct KubernetesCa {
 /// A bootstrap token of Kubernetes.
 #[derive(Serialize, Deserialize)]
 pub struct BootstrapToken {
-    /// The token: six and sixteen letters or digits, with a dot between them.
+    /// The token, in the format `[a-z0-9]{6}.[a-z0-9]{16}`.
     pub text: String,
     made: Timestamp,
 }
 
 impl BootstrapToken {
-    /// The hours for which a token is valid.
+    /// The token TTL, in hours.
     pub const TTL_HOURS: u64 = 24;
-    /// The age up to which a token goes into new seeds.
+    /// The maximum age at which a token is reused for new seeds.
     const MAX_REUSE_AGE: Millis = Millis::new(Self::TTL_HOURS * 3_600_000 / 2);
 
     /// Returns true if a string has the form of a token.
@@ -84,7 +84,7 @@ impl KubernetesCa {
         Ok(Some(Self { directory: directory.into(), ..read.context(format_args!("read {}", path.display()))? }))
     }
 
-    /// Creates a CA for ten years in `directory`.
+    /// Generates a CA in `directory`, valid for ten years.
     ///
     /// # Errors
     /// It cannot be written.
@@ -104,7 +104,7 @@ impl KubernetesCa {
         KeyPair::from_pem(&self.key).map_err(io::Error::other)
     }
 
-    /// Returns the hash of the public key, by which kubeadm recognises the cluster.
+    /// Returns the public key hash that kubeadm pins for discovery.
     ///
     /// # Errors
     /// The key is corrupt.

@@ -12,7 +12,7 @@ use crate::system::{Context as _, run, run_with};
 /// The `kubectl` binary with the kubeconfig of one cluster. The user's current context is never used: it may be another cluster.
 #[derive(Debug, Clone)]
 pub struct Kubectl {
-    /// The kubeconfig.
+    /// The path of the kubeconfig file.
     pub kubeconfig: PathBuf,
 }
 
@@ -23,7 +23,7 @@ impl Kubectl {
         command
     }
 
-    /// Returns all nodes, each with true unless its kubelet has stopped reporting.
+    /// Lists all nodes. The value is false if the kubelet has stopped reporting.
     ///
     /// # Errors
     /// The API server is unreachable.

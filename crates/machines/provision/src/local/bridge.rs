@@ -59,7 +59,7 @@ impl Bridge {
         delete(&self.name())
     }
 
-    /// Returns the address of this computer.
+    /// Returns the host's address on the bridge.
     pub const fn host(self) -> Ipv4Addr {
         Ipv4Addr::new(10, 77, self.number, 1)
     }

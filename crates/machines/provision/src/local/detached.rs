@@ -21,7 +21,7 @@ pub struct Detached {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct ProcessIdentity {
     pid: i32,
-    /// The time of its start, in ticks since the boot.
+    /// The process start time, in clock ticks since boot.
     started: u64,
     boot: String,
 }
@@ -46,7 +46,7 @@ impl Detached {
         (ProcessIdentity::of_running(recorded.pid)? == recorded).then_some(recorded.pid)
     }
 
-    /// Starts it, unless it runs.
+    /// Starts the process, unless it is running.
     ///
     /// # Errors
     /// It cannot be started, or exited immediately.

@@ -46,13 +46,13 @@ pub struct MachineSettings {
     pub pool: Name,
     /// The directory of its image, which must stay as long as the machine does.
     pub image: PathBuf,
-    /// Its network.
+    /// The bridge that it is attached to.
     pub bridge: Bridge,
     /// The last octet of its address.
     pub slot: u8,
-    /// The number of its CPUs.
+    /// The number of vCPUs.
     pub cores: u64,
-    /// The size of its memory.
+    /// The amount of RAM.
     pub memory: Bytes,
     /// The size of its thin-provisioned disk.
     pub disk: Bytes,
@@ -64,7 +64,7 @@ pub struct MachineSettings {
     pub arguments: Vec<String>,
 }
 
-/// A virtual machine on this computer, with a directory of its own. It may be off.
+/// A local VM with its own state directory. It may be powered off.
 #[derive(Debug, Clone)]
 pub struct LocalMachine {
     /// The name of its node.
@@ -140,7 +140,7 @@ impl LocalMachine {
         fs::remove_dir_all(&self.directory).context(format_args!("delete {}", self.directory.display()))
     }
 
-    /// Returns the last `max_bytes` bytes that it has written to its serial console since it was switched on.
+    /// Returns the last `max_bytes` bytes of serial console output since power-on.
     pub fn console_log(&self, max_bytes: u64) -> String {
         File::open(self.directory.join(CONSOLE_LOG)).and_then(|log| tail(&log, max_bytes)).unwrap_or_default()
     }

@@ -1,7 +1,7 @@
-//! Virtual machines on this computer.
+//! Local QEMU virtual machines.
 //!
-//! Each has two interfaces. `eth0` leads out, through QEMU's own NAT and DHCP. `eth1` is on a [`Bridge`] with this computer and the
-//! other machines, and has the node's address.
+//! Each has two interfaces. `eth0` provides outbound access through QEMU's NAT and DHCP. `eth1` shares a [`Bridge`] with the host and the
+//! other VMs, and has the node's address.
 
 mod bridge;
 mod detached;

@@ -84,7 +84,7 @@ pub(super) fn command(machine: &LocalMachine, port: &str, seeds: &SeedDirectory,
     Ok(command)
 }
 
-/// Returns a UUID that is the same for the same text.
+/// Derives a deterministic UUID from a string.
 fn uuid(text: &str) -> String {
     let digits = blake3::hash(text.as_bytes()).to_hex();
     [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &digits[part]).join("-")

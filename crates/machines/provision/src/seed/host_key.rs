@@ -6,7 +6,7 @@ use ssh_key::private::{Ed25519Keypair, Ed25519PrivateKey};
 use ssh_key::public::Ed25519PublicKey;
 use ssh_key::{LineEnding, PrivateKey, PublicKey};
 
-/// The Ed25519 key of an SSH server, in the formats of OpenSSH.
+/// An Ed25519 SSH host key, in OpenSSH format.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostKey {
     /// The content of `ssh_host_ed25519_key`.
@@ -35,8 +35,7 @@ impl std::fmt::Debug for HostKey {
     }
 }
 
-/// Returns the public keys in a string with one on each line; `None` if there is none, or if a line is something else, such as a part of a
-/// private key.
+/// Parses public keys, one per line; `None` if there are none or any line is invalid, such as part of a private key.
 pub fn authorized_keys(text: &str) -> Option<Vec<String>> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let keys = lines.map(|line| PublicKey::from_openssh(line).is_ok().then(|| line.to_owned()));

@@ -52,10 +52,10 @@ pub struct Seed {
     /// The machine's static address; `None` for DHCP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<Network>,
-    /// The zone of a machine whose cloud names none.
+    /// The fallback zone, if the cloud metadata has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// The key of the machine's SSH server.
+    /// The SSH host key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_key: Option<HostKey>,
     /// The public SSH keys that may log in as root.
@@ -64,7 +64,7 @@ pub struct Seed {
     /// True if the serial console has a root shell without a password.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub console_shell: bool,
-    /// The settings of a machine that serves Kubernetes instead of being a node.
+    /// The Kubernetes settings, if the machine joins Kubernetes instead of Icefield.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<KubernetesSeed>,
 }
@@ -72,7 +72,7 @@ pub struct Seed {
 /// An error parsing a seed. It never includes the seed's secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidSeed {
-    /// It is not the JSON of a seed.
+    /// The JSON is malformed or does not match the schema.
     #[error("invalid seed JSON (line {line}, column {column})")]
     Syntax {
         /// The line of the first error.
@@ -83,7 +83,7 @@ pub enum InvalidSeed {
     /// Its token is corrupt.
     #[error(transparent)]
     Token(#[from] InvalidToken),
-    /// A field has a value that cannot be used.
+    /// A field has an invalid value.
     #[error("invalid seed field `{0}`")]
     Field(&'static str),
 }
@@ -171,7 +171,7 @@ impl Seed {
         self.token.parse()
     }
 
-    /// Returns the id by which cloud-init tells machines apart. Unlike [`Seed::id`], it is no secret.
+    /// Returns the cloud-init instance ID. Unlike [`Seed::id`], it is not secret.
     pub fn instance_id(&self) -> String {
         format!("icefield-{}", &blake3::hash(self.id.as_bytes()).to_hex()[..16])
     }

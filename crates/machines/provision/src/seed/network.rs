@@ -6,12 +6,12 @@ use ipnet::{IpAdd as _, IpNet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// The static address of a machine, at which its replicas are reached.
+/// A machine's static network configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
     /// The interface that has the address.
     pub interface: Interface,
-    /// The address, with the length of its network's prefix.
+    /// The address in CIDR notation.
     pub address: IpNet,
     /// The default gateway.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -26,7 +26,7 @@ pub struct Network {
 #[serde(try_from = "String")]
 pub struct Interface(String);
 
-/// The error for a string that cannot name an interface.
+/// An invalid network interface name.
 #[derive(Debug, thiserror::Error)]
 #[error("an interface name must be 1 to 15 letters, digits, '.', '_' or '-'")]
 pub struct InvalidInterface;
@@ -56,8 +56,8 @@ impl fmt::Display for Interface {
 }
 
 impl Network {
-    /// Returns the same settings with an address that is greater by `steps`; `None` if no machine can have that one, because it is
-    /// outside the network, or the network's own, its broadcast address or its router's.
+    /// Returns a copy with the address incremented by `steps`; `None` if the result is outside the subnet, or is the network, broadcast or
+    /// gateway address.
     pub fn shifted(&self, steps: u32) -> Option<Self> {
         let address = match self.address.addr() {
             IpAddr::V4(first) => IpAddr::from(first.saturating_add(steps)),
@@ -84,7 +84,7 @@ impl Network {
         json!({"version": 1, "config": [{"type": "physical", "name": self.interface, "subnets": [subnet]}]})
     }
 
-    /// Returns the settings as a file of systemd-networkd.
+    /// Renders a systemd-networkd `.network` file.
     pub(crate) fn for_networkd(&self) -> String {
         let mut text = format!("[Match]\nName={}\n\n[Network]\nAddress={}\n", self.interface, self.address);
         for resolver in &self.dns {

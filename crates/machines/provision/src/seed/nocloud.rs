@@ -1,4 +1,4 @@
-//! A seed in the forms of cloud-init's data source NoCloud. The files are JSON, which is valid YAML.
+//! Renders a seed for cloud-init's NoCloud data source. The files are JSON, which is valid YAML.
 
 use std::io::{self, Cursor, Write as _};
 
@@ -10,12 +10,12 @@ use super::{SEED_FILE, Seed};
 /// The names of the files that cloud-init asks for.
 pub(super) const FILES: [&str; 4] = ["meta-data", "user-data", "vendor-data", "network-config"];
 
-/// The way in which a machine gets its user data.
+/// The delivery mechanism for user data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Delivery {
-    /// It has them at every boot: on a volume, or from its cloud.
+    /// Available at every boot, from a volume or the cloud's metadata service.
     Attached,
-    /// It fetches them from a server, which may be gone at the next boot.
+    /// Fetched from a seed server, which may be gone at the next boot.
     Fetched,
 }
 
@@ -53,7 +53,7 @@ impl Seed {
     fn user_data(&self, delivery: Delivery) -> Value {
         let mut files = vec![json!({"path": SEED_FILE, "permissions": "0600", "content": self.to_json()})];
         if delivery == Delivery::Fetched {
-            // Otherwise cloud-init asks again at every boot. Without a response it waits, and then forgets who the machine is.
+            // Otherwise cloud-init refetches at every boot. Without a response it times out, and then discards the instance identity.
             files.push(json!({"path": "/var/lib/cloud/instance/manual-clean", "content": ""}));
         }
         // Images resize their own file systems. Generating a locale or more key types would take longer than everything else.

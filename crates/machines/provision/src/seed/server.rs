@@ -33,10 +33,10 @@ const LIMITS: Limits = Limits {
     http2: None,
 };
 
-/// The time after which the directory is read again, for seeds that were written since.
+/// The minimum interval between rescans of the seed directory.
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// The seeds that are served.
+/// The state of the seed server.
 struct SeedServer {
     directory: SeedDirectory,
     index: Mutex<SeedIndex>,
@@ -46,7 +46,7 @@ struct SeedServer {
 struct SeedIndex {
     /// The names of the seeds by their ids.
     names: HashMap<String, String>,
-    /// The earliest time for reading the directory again.
+    /// The earliest time of the next rescan.
     next: Option<Instant>,
 }
 

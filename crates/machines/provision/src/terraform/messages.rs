@@ -5,14 +5,14 @@ use serde_json::Value;
 
 use super::{Action, TerraformError};
 
-/// A step of an apply that is done.
+/// A completed resource operation of an apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Completed {
     /// The address of the resource.
     pub address: String,
-    /// The machine that it is, or that it is a part of.
+    /// The machine that the resource belongs to, if any.
     pub machine: Option<MachineAddress>,
-    /// The step. A replacement is a deletion and a creation.
+    /// The action. A replacement is reported as a destroy and a create.
     pub action: Action,
 }
 
@@ -21,7 +21,7 @@ pub(super) struct Messages {
     /// The secrets to redact. Providers and provisioners may echo them in errors.
     secrets: Vec<String>,
     errors: Vec<RepeatedError>,
-    /// The number of errors that are of further kinds.
+    /// The number of errors dropped after the limit on distinct summaries was reached.
     dropped: usize,
 }
 
@@ -42,7 +42,7 @@ impl Messages {
         Self { secrets, errors: Vec::new(), dropped: 0 }
     }
 
-    /// Notes an error, or returns a step that is done.
+    /// Parses an output line: records an error, or returns a completed operation.
     pub(super) fn read(&mut self, line: &[u8]) -> Option<Completed> {
         let message: Value = serde_json::from_slice(line).ok()?;
         let hidden =
@@ -72,7 +72,7 @@ impl Messages {
         None
     }
 
-    /// Returns the error of a run that has failed. `otherwise` is the reason if it has printed none.
+    /// Builds the error for a failed run. `otherwise` is the fallback message.
     pub(super) fn into_error(self, command: &str, state: &str, otherwise: String) -> TerraformError {
         if let Some(lock) = self.errors.iter().find(|error| error.summary.contains("acquiring the state lock")) {
             let is_fact =

@@ -43,22 +43,22 @@ pub enum TerraformError {
     /// Another client holds the backend's state lock.
     #[error("Terraform state {state} is locked")]
     Locked {
-        /// The state.
+        /// The name of the Terraform state.
         state: String,
         /// Terraform's description of the lock.
         holder: String,
     },
-    /// The program has failed.
+    /// Terraform exited with an error.
     #[error("Terraform cannot {command} the state {state}")]
     Failed {
         /// Its subcommand.
         command: String,
-        /// The state.
+        /// The name of the Terraform state.
         state: String,
-        /// Its reasons.
+        /// The error diagnostics.
         reasons: Vec<String>,
     },
-    /// A file cannot be used.
+    /// An I/O error.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -81,7 +81,7 @@ impl From<TerraformError> for CommandError {
 pub struct Terraform {
     program: PathBuf,
     directory: PathBuf,
-    /// The environment variables that it gets besides ours. They hold secrets.
+    /// Extra environment variables, which contain secrets.
     variables: Vec<(String, String)>,
     lock: File,
 }
@@ -183,7 +183,7 @@ impl Terraform {
         Ok(serde_json::from_slice(&stdout).context("parse Terraform's output")?)
     }
 
-    /// Runs a subcommand to its end, and returns the file with its output.
+    /// Runs a subcommand to completion, and returns its output file.
     fn run(
         &self,
         state: &str,

@@ -10,7 +10,7 @@ use serde_json::Value;
 /// Arguments whose in-place update stops the machine. Terraform would do that to a whole pool at once.
 const DISRUPTIVE_ARGUMENTS: [&str; 6] = ["instance_type", "server_type", "machine_type", "size", "cpu", "memory"];
 
-/// The change of one resource.
+/// The planned action for a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
@@ -39,20 +39,20 @@ impl Action {
         })
     }
 
-    /// Returns true if the resource that exists now is gone afterwards.
+    /// Returns true if the action destroys the existing resource.
     pub const fn destroys(self) -> bool {
         matches!(self, Self::Replace | Self::Destroy)
     }
 }
 
-/// A resource in a plan.
+/// A planned resource change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// Its address.
+    /// The resource address.
     pub address: String,
-    /// The machine that it is, or that it is a part of.
+    /// The machine that the resource belongs to, if any.
     pub machine: Option<MachineAddress>,
-    /// The change. A machine that would be stopped for an update is to be replaced instead.
+    /// The planned action. An update that would stop a machine becomes a replacement.
     pub action: Action,
     /// The names of the arguments that lead to an update or a replacement. Their values may be secret.
     pub arguments: Vec<String>,
@@ -65,9 +65,9 @@ pub struct Plan {
     pub changes: Vec<Change>,
     /// True if an output changes.
     pub changes_outputs: bool,
-    /// The further states that the last apply of the main state knew.
+    /// The secondary states recorded by the last apply of the main state.
     pub former_states: Vec<Name>,
-    /// The values for the further states; `None` if some are known only after the apply.
+    /// The values exported to secondary states; `None` if some are known only after the apply.
     pub shared: Option<Value>,
 }
 
