@@ -90,7 +90,7 @@ use serde::{Deserialize, Serialize};
 /// unchanged data.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct State {
-    /// The number of the last command that changed anything.
+    /// The version of the last command that changed the state.
     pub version: StateVersion,
     /// The last version with a change that placement depends on: of the spec, a node, a rollout or the placement itself.
     /// Never more than [`Self::version`].
@@ -102,21 +102,20 @@ pub struct State {
     pub former_lease: Option<FormerLease>,
     /// The record of each service. That of a service that is gone stays while replicas of it are placed.
     pub services: BTreeMap<ServiceName, ServiceRecord>,
-    /// Every node whose agent has ever registered. A record is never dropped, because the numbers of a node's
-    /// generations must not start again.
+    /// Every node that has ever registered. Records are never deleted, because generation numbers must not reset.
     pub nodes: OrdMap<Name, NodeRecord>,
     /// The unreachable nodes whose leases have not expired yet.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unreachable: BTreeMap<Name, Evacuation>,
     /// The placement of all replicas.
     pub placed: Placed,
-    /// The volumes on the nodes' own disks.
+    /// The local volumes of all nodes.
     #[serde(default, skip_serializing_if = "VolumeTable::is_empty")]
     pub volumes: VolumeTable,
-    /// The volumes that move to another node.
+    /// The volume moves in progress.
     #[serde(default, skip_serializing_if = "VolumeMoves::is_empty")]
     pub moves: VolumeMoves,
-    /// The recovery after a restore, while it lasts.
+    /// The post-restore recovery, if one is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
     /// The nodes that may be running singletons.
@@ -125,10 +124,10 @@ pub struct State {
     /// The record of each base that declares a system.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub bases: BTreeMap<Name, BaseRecord>,
-    /// The systems that each node was told to run, with their outcomes, newest last.
+    /// Each node's history of system switches, newest last.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub systems: BTreeMap<Name, VecDeque<SystemEntry>>,
-    /// The closures in the cluster's cache, by their first paths.
+    /// The closures in the cluster's cache, by root store path.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub closures: OrdMap<icefield_spec::StorePath, CachedClosure>,
     /// The record of each job.
@@ -141,7 +140,7 @@ pub struct State {
     /// The machine conditions that have been reported as events. Storing them prevents duplicate events after a leader change.
     #[serde(default, skip_serializing_if = "NodeConditions::is_empty")]
     pub node_conditions: NodeConditions,
-    /// The alerts that each receiver knows as firing.
+    /// The firing alerts last sent to each receiver.
     #[serde(default, skip_serializing_if = "Notified::is_empty")]
     pub notified: Notified,
     /// The nodes that show signs of failing.
@@ -150,7 +149,7 @@ pub struct State {
     /// The traffic that the mesh has measured.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub traffic: Arc<TrafficTable>,
-    /// The services whose number of replicas a user has set.
+    /// The manual replica count overrides.
     #[serde(default, skip_serializing_if = "Scales::is_empty")]
     pub scales: Scales,
     /// The rebalance in progress.
@@ -178,7 +177,7 @@ pub struct State {
     /// The events of successful scheduled runs of jobs.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub routine: VecDeque<EventRecord>,
-    /// The number of the newest event.
+    /// The sequence number of the newest event.
     pub last_event: u64,
     /// The CAs, machines and tokens that the cluster trusts.
     #[serde(default, skip_serializing_if = "no_trust")]
@@ -189,7 +188,7 @@ pub struct State {
     /// The audit log.
     #[serde(default, skip_serializing_if = "Audit::is_empty")]
     pub audit: Audit,
-    /// The outcomes of the last requests.
+    /// The idempotency cache.
     #[serde(default, skip_serializing_if = "Requests::is_empty")]
     pub requests: Requests,
 }

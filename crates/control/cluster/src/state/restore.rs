@@ -5,10 +5,10 @@ use icefield_spec::Timestamp;
 
 use super::State;
 
-/// The least by which the numbers of generations rise when a cluster starts again from this state.
+/// The minimum increase of generation numbers after a restore.
 const LEAP: u64 = 1_000_000;
 
-/// The start of 2026 in seconds since 1970.
+/// 2026-01-01T00:00:00Z as a Unix timestamp, in seconds.
 const YEAR_2026: u64 = 1_767_225_600;
 
 impl State {

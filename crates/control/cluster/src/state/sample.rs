@@ -8,7 +8,7 @@ use icefield_spec::{Bytes, Cpu, Machine, Node, Revision, Run, Service, Spec, Tim
 
 use super::{Applied, Command, Proposal, RolloutStep, State};
 
-/// Returns the time `millis` milliseconds after the beginning of 1970.
+/// Returns the timestamp `millis` milliseconds after the Unix epoch.
 pub(crate) const fn time(millis: u64) -> Timestamp {
     Timestamp::from_millis(millis)
 }

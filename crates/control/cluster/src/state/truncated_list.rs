@@ -2,13 +2,12 @@ use std::fmt::{self, Display};
 
 use serde::{Deserialize, Serialize};
 
-/// The first items of a list, and the number of the others: enough for a message, and small enough for the state to
-/// keep.
+/// A list truncated to its first few items, with a count of the rest. It keeps stored events and errors small.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TruncatedList<T> {
     /// The first items.
     pub first: Vec<T>,
-    /// The number of the others.
+    /// The number of omitted items.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub more: u64,
 }

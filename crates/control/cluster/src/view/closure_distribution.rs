@@ -7,7 +7,7 @@ use icefield_spec::{Name, Revision, StorePath, Unit};
 use crate::State;
 use crate::observe::{NodeObservation, Observations};
 
-/// The number of nodes that fetch a closure from the same node, as children in a heap.
+/// The fan-out of the distribution tree.
 const CHILDREN: usize = 4;
 /// The maximum number of fallback peers in case a node's ancestors fail: this many from its own zone, and this many from all zones.
 const OTHERS: usize = 4;
@@ -16,7 +16,7 @@ const MAX_PEERS: usize = 12;
 /// The label that names a node's zone, in which nodes are near each other. Nodes without it form a zone of their own.
 const ZONE: &str = "zone";
 
-/// The nodes that have a closure or need it, in an order in which each fetches it from those before it.
+/// The peer-to-peer distribution tree of a closure, over the nodes that have or need it.
 ///
 /// The nodes of a zone form a heap: first those that have the closure, then the others, ordered by a hash. Each node
 /// fetches the closure from its parent, which passes it on while it is still receiving it. The first nodes of all zones
@@ -25,14 +25,14 @@ const ZONE: &str = "zone";
 #[derive(Debug, Default)]
 pub struct ClosureDistribution {
     zones: BTreeMap<String, Vec<Candidate>>,
-    /// The first node of each zone.
+    /// The root node of each zone.
     roots: Vec<Candidate>,
     place: BTreeMap<Name, (String, usize)>,
     /// The closure's path in the store.
     path: Option<StorePath>,
 }
 
-/// A node's place in the order. Nodes that have the closure sort first.
+/// A node's sort key in the tree. Nodes that have the closure sort first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     lacks: bool,
@@ -42,7 +42,7 @@ struct Candidate {
 }
 
 impl ClosureDistribution {
-    /// Creates the order for the closure whose path in the store begins with `hash`.
+    /// Builds the tree for the closure whose store path starts with `hash`.
     pub fn new(state: &State, seen: &Observations, hash: &str) -> Self {
         let (nodes, path) = wanting(state, hash);
         let mut distribution = Self { path, ..Self::default() };
@@ -103,7 +103,7 @@ impl ClosureDistribution {
     }
 }
 
-/// Returns the nodes at the start of a line that have the closure.
+/// Returns the leading nodes of `line` that already have the closure.
 fn with_closure(line: &[Candidate]) -> impl Iterator<Item = &Candidate> {
     line.iter().take_while(|one| !one.lacks)
 }

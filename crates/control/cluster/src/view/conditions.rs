@@ -57,7 +57,7 @@ pub(super) fn recorded_conditions(
     all
 }
 
-/// Sorts conditions by urgency, and keeps the first of those with one key.
+/// Sorts conditions by severity, and deduplicates them by key.
 pub(super) fn sorted(mut conditions: Vec<Condition>) -> Vec<Condition> {
     conditions.sort_by_cached_key(Condition::key);
     conditions.dedup_by(|later, first| later.kind == first.kind && later.subject == first.subject);

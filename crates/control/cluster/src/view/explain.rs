@@ -5,7 +5,7 @@ use icefield_spec::ServiceName;
 use crate::State;
 use crate::reconcile::{UnjoinedNodes, engine};
 
-/// Explains why each replica of a service, or the attempt of a job, is where it is; `None` if neither is declared.
+/// Explains the placement of a service's replicas or a job's attempt; `None` if neither is declared.
 pub fn explain(state: &State, service: &ServiceName) -> Option<ServiceExplanation> {
     if !state.spec.as_ref()?.services.contains_key(service) && !state.is_job(service) {
         return None;

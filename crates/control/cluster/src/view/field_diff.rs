@@ -16,7 +16,7 @@ const WIDTH: usize = 60;
 const LEAD: usize = 20;
 /// The maximum number of changed lines shown for a string.
 const LINES: usize = 12;
-/// Levels of the JSON that are omitted of a field's path, because they mean nothing to users.
+/// JSON keys that are omitted from field paths, because they mean nothing to users.
 const OMITTED_KEYS: [&str; 10] =
     ["unit", "gateway", "machine", "rules", "content", "text", "command", "probe", "fixed", "in"];
 
@@ -144,12 +144,12 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// Returns the number of characters that two texts have in common at their starts.
+/// Returns the length of the common prefix of two strings, in characters.
 fn same_start(old: &str, new: &str) -> usize {
     old.chars().zip(new.chars()).take_while(|(old, new)| old == new).count()
 }
 
-/// Returns the part of a long text around its first difference, which is after `same` characters.
+/// Truncates a long string around its first difference, at character `same`.
 fn cut(text: &str, same: usize) -> String {
     let length = text.chars().count();
     if length <= WIDTH {

@@ -181,7 +181,7 @@ fn unplaced_row(
     }
 }
 
-/// Returns the reason why a replica fits on no node, if the leader has found that.
+/// Returns the reason why a replica is unschedulable, if known.
 pub(super) fn fits_nowhere(seen: &Observations, replica: &ReplicaId) -> Option<String> {
     let reasons = seen.unplaced(replica)?;
     let rules = reasons.iter().map(|reason| format!("{} ({})", reason.rule, count(reason.nodes, "node")));

@@ -7,8 +7,8 @@ use serde::Serialize;
 use super::created;
 use super::field_diff::fields;
 
-/// Returns the stacks that differ between two specs, in the order of a file: the cluster, bases, nodes, pools,
-/// namespaces, the policy, services, jobs, log sinks.
+/// Returns the objects that differ between two specs, in file order: the cluster, bases, nodes, pools, namespaces, the policy, services,
+/// jobs, log sinks.
 pub(super) fn changes(before: Option<&Spec>, after: &Spec) -> Vec<PlannedChange> {
     let empty = Spec::empty(after.cluster.clone());
     let mut changes = Vec::new();

@@ -19,7 +19,7 @@ use crate::state::Rebalance;
 pub struct Group {
     /// The URL of the responding server.
     pub api: String,
-    /// The name of the leading server, if there is one.
+    /// The name of the leader, if there is one.
     pub leader: Option<String>,
     /// All servers.
     pub servers: Vec<ServerStatus>,

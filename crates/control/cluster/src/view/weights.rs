@@ -1,4 +1,4 @@
-//! The shares of a service's requests that proxies send to its replicas.
+//! Load-balancing weights for a service's replicas.
 
 use icefield_api::{RiskLevel, RolloutPhase, RolloutState};
 use icefield_plan::Endpoint;
@@ -11,7 +11,7 @@ const EVEN: f64 = 10_000.0;
 /// The maximum weight of a replica, as a multiple of an even share.
 const HEADROOM: f64 = 2.0;
 
-/// Gives the endpoints of `service` their weights, if a rollout wants its canaries to have a certain share, or if nodes are avoided.
+/// Sets the endpoint weights of `service`, if a canary has a traffic share or at-risk nodes are avoided.
 pub(super) fn weigh(state: &State, service: &ServiceName, endpoints: &mut [Endpoint]) {
     let canary = canary_shares(state, service, endpoints);
     if canary.is_none() && endpoints.iter().all(|endpoint| state.avoided(&endpoint.node).is_none()) {
@@ -32,7 +32,7 @@ pub(super) fn weigh(state: &State, service: &ServiceName, endpoints: &mut [Endpo
     }
 }
 
-/// Returns the share of each endpoint, if a rollout wants its canaries to have a certain one.
+/// Returns each endpoint's traffic share, if the rollout sets one for its canaries.
 fn canary_shares(state: &State, service: &ServiceName, endpoints: &[Endpoint]) -> Option<Vec<f64>> {
     let percent = state.spec.as_ref()?.services.get(service)?.update.traffic?;
     let rollout = &state.services.get(service)?.rollout;
@@ -52,7 +52,7 @@ fn canary_shares(state: &State, service: &ServiceName, endpoints: &[Endpoint]) -
     Some(endpoints.iter().map(|endpoint| if is_canary(endpoint) { new } else { old }).collect())
 }
 
-/// Returns the weights for `shares`, whose sum is 1. They move towards even ones until no replica gets more than it can carry.
+/// Converts `shares`, which sum to 1, to weights. They are blended towards an even split until no replica exceeds its headroom.
 fn bearable(shares: &[f64]) -> impl Iterator<Item = u16> {
     let loads = shares.iter().map(|share| share * shares.len() as f64);
     let most = loads.clone().fold(HEADROOM, f64::max);

@@ -16,7 +16,7 @@ use crate::system::System;
 pub(crate) struct Agent {
     /// False for a node without power, which has no processes and sends nothing.
     pub(crate) powered: bool,
-    /// False for a node that is cut off: it runs on, and neither sends nor receives anything.
+    /// False for a partitioned node: it keeps running, but cannot send or receive.
     pub(crate) connected: bool,
     /// The time until which the agent is suspended, while its node runs on.
     pub(crate) paused: u64,
@@ -31,7 +31,7 @@ pub(crate) struct Agent {
     pub(crate) disk: BTreeMap<VolumeId, StoredVolume>,
     /// The node's system, if its agent activates any.
     pub(crate) system: Option<System>,
-    /// The replicas that it reports as killed for want of memory.
+    /// The replicas that it reports as OOM-killed.
     pub(crate) killed: Vec<(ReplicaId, Bytes)>,
     /// The measurement of its clock.
     pub(crate) clock: Option<icefield_api::ClockReport>,

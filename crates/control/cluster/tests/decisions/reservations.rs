@@ -1,4 +1,4 @@
-//! Plans from measurements and forecasts: their moves, and the capacity that they keep for expected replicas.
+//! Rebalance plans based on usage and forecasts: their moves and capacity reservations.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

@@ -1,4 +1,4 @@
-//! Sizes that the cluster chooses.
+//! Vertical autoscaling.
 
 use std::collections::BTreeMap;
 

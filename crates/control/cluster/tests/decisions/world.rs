@@ -25,7 +25,7 @@ pub(crate) struct World {
     pub(crate) config: Config,
     /// The fewest replicas of "web" that were healthy at once since this was last reset.
     pub(crate) fewest: usize,
-    /// The fewest that discovery knew, and the most that were placed, since then.
+    /// The minimum number of discoverable replicas, and the maximum number of placed ones, since the last reset.
     pub(crate) fewest_known: usize,
     pub(crate) most_placed: usize,
     reconciler: Reconciler,

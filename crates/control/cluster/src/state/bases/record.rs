@@ -6,16 +6,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::Rollout;
 
-/// The cluster's record of a base, besides its spec. Its revisions are hashes of systems.
+/// The rollout state of a base. Its revisions are hashes of NixOS systems.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BaseRecord {
     /// The system of every revision that this record mentions.
     pub systems: BTreeMap<Revision, StorePath>,
-    /// The system that the base's nodes are to run. It differs from the declared one only after a rollback.
+    /// The desired system of the base's nodes. It differs from the declared one only after a rollback.
     pub target: StorePath,
     /// The last successfully rolled-out system: the rollback target.
     pub good: Option<StorePath>,
-    /// The good system before that one.
+    /// The previous known-good system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<StorePath>,
     /// The current or most recent rollout.
@@ -25,7 +25,7 @@ pub struct BaseRecord {
     pub basis: StateVersion,
     /// The version of the state that declared the current system. Bases with the same one share a rollout.
     pub batch: StateVersion,
-    /// The nodes that were told to run a system.
+    /// The nodes that have been assigned a system.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub nodes: BTreeMap<Name, BaseNode>,
     /// The earlier rollouts, newest last.
@@ -33,12 +33,12 @@ pub struct BaseRecord {
     pub past: VecDeque<RolloutEntry>,
 }
 
-/// A node of a base, with the system that it was told to run.
+/// A node's assigned system, and the progress of its switch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BaseNode {
-    /// The system.
+    /// The assigned NixOS system.
     pub system: StorePath,
-    /// The time when the node was told to run it.
+    /// The time at which the switch was requested.
     pub asked: Timestamp,
     /// The time of the node's last step.
     pub since: Timestamp,
@@ -48,24 +48,23 @@ pub struct BaseNode {
     pub held: bool,
 }
 
-/// The progress of a node's switch to another system. `uncordon` is true if the node is drained for the reboot only, and
-/// takes replicas again afterwards.
+/// The progress of a node's system switch. `uncordon` is true if the node was drained only for the reboot, and is uncordoned afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SwitchProgress {
-    /// The node was told to run the system.
+    /// The switch was requested.
     Requested {
         /// True if the node was drained for an earlier system.
         uncordon: bool,
     },
-    /// The replicas are to leave the node, so that it can be rebooted.
+    /// The node is being drained for a reboot.
     Draining {
-        /// True if the node takes replicas again afterwards.
+        /// True if the node is uncordoned afterwards.
         uncordon: bool,
     },
     /// The node is empty and may be rebooted.
     MayReboot {
-        /// True if the node takes replicas again afterwards.
+        /// True if the node is uncordoned afterwards.
         uncordon: bool,
     },
     /// The node runs the system and was healthy for long enough.
@@ -86,7 +85,7 @@ impl SwitchProgress {
         matches!(self, Self::MayReboot { .. } | Self::Ready { rebooted: true })
     }
 
-    /// Returns true if the node takes replicas again after the switch, because it was drained for the reboot only.
+    /// Returns true if the node is uncordoned after the switch, because it was drained only for the reboot.
     pub(in crate::state) const fn uncordons(self) -> bool {
         match self {
             Self::Requested { uncordon } | Self::Draining { uncordon } | Self::MayReboot { uncordon } => uncordon,
@@ -184,7 +183,7 @@ impl BaseRecord {
         true
     }
 
-    /// Dates the start of the rollout after all earlier questions to nodes.
+    /// Moves the rollout's start time past all earlier switch requests.
     pub(in crate::state) fn start_after_requests(&mut self) {
         self.rollout.start_after(self.nodes.values().map(|node| node.asked).max());
     }

@@ -16,7 +16,7 @@ use crate::state::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
 pub enum BaseStep {
-    /// Asks nodes to run the target system.
+    /// Switches nodes to the target system.
     Advance {
         /// The nodes.
         nodes: Vec<Name>,
@@ -59,7 +59,7 @@ pub enum BaseStep {
         /// The reason.
         reason: String,
     },
-    /// Executes a user's action.
+    /// Applies a user's rollout action, such as pause, promote or undo.
     Steer {
         /// The action.
         action: RolloutAction,
@@ -122,15 +122,14 @@ impl State {
         self.bases.retain(|name, _| is_managed(name));
     }
 
-    /// Forgets the system that a removed node was told to run: the node is asked again once it has joined again.
+    /// Clears a removed node's assigned system. It is reassigned if the node rejoins.
     pub(in crate::state) fn forget_node_of_bases(&mut self, node: &Name) {
         for record in self.bases.values_mut() {
             record.nodes.remove(node);
         }
     }
 
-    /// Withdraws the permission to reboot `node`, because it takes replicas again. Returns true if it had that
-    /// permission.
+    /// Revokes the permission to reboot `node`, because it was uncordoned. Returns true if it had that permission.
     pub(in crate::state) fn forbid_restart(&mut self, node: &Name) -> bool {
         for asked in self.bases.values_mut().filter_map(|record| record.nodes.get_mut(node)) {
             if let SwitchProgress::MayReboot { uncordon } = asked.progress {
@@ -146,7 +145,7 @@ impl State {
         check_step(self.bases.get(base).map(|record| record.basis).unwrap_or_default(), seen)
     }
 
-    /// Returns the system that a node is to run; `None` if it was never told to run one.
+    /// Returns a node's assigned system, if it has one.
     pub(crate) fn planned_system(&self, node: &Name) -> Option<PlannedSystem> {
         let spec = self.spec.as_deref()?;
         let name = spec.fleet_node(node.as_str())?.machine.base.clone()?;
@@ -244,8 +243,7 @@ impl State {
             let before = record.nodes.get(node);
             let asked = BaseNode {
                 system: record.target.clone(),
-                // The time must rise with every question, although the leader's clock may be behind that of the one
-                // before.
+                // Request timestamps must increase, even if this leader's clock is behind its predecessor's.
                 asked: before.map_or(at, |before| at.max(before.asked + Millis::new(1))).max(record.rollout.started),
                 since: at,
                 progress: SwitchProgress::Requested {
@@ -308,7 +306,7 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    /// Sends a node back to the last other system that worked on it, where it stays until its base gets another system.
+    /// Rolls a node back to its previous known-good system, and pins it there until its base changes.
     pub(in crate::state) fn roll_back_node(&mut self, at: Timestamp, node: &Name) -> Result<Effect, Rejection> {
         let bases = self.bases.iter_mut();
         let Some((base, record)) = bases.into_iter().find(|(_, record)| record.nodes.contains_key(node)) else {

@@ -26,14 +26,14 @@ impl Audit {
         self.entries.is_empty()
     }
 
-    /// Returns the entries with a greater number than `number`, oldest first.
+    /// Returns the entries after sequence number `number`, oldest first.
     pub fn after(&self, number: u64) -> impl Iterator<Item = &Arc<AuditEntry>> {
         let first = self.entries.front().map_or(1, |entry| entry.number);
         let skip = (number + 1).saturating_sub(first);
         self.entries.iter().skip(usize::try_from(skip).unwrap_or(usize::MAX))
     }
 
-    /// Returns the number of the newest entry; 0 if there is none.
+    /// Returns the sequence number of the newest entry; 0 if there is none.
     pub fn last(&self) -> u64 {
         self.entries.back().map_or(0, |entry| entry.number)
     }

@@ -18,7 +18,7 @@ pub struct Author {
     pub from: String,
     /// The id of the API operation.
     pub operation: String,
-    /// The object that the request is about: at first its path.
+    /// The target of the request. Defaults to the request path.
     pub subject: String,
     /// The namespaces that the author may change; all if empty.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -26,7 +26,7 @@ pub struct Author {
 }
 
 impl Author {
-    /// The limit for the characters of [`Self::subject`]: anybody can choose a path, and the audit log keeps it.
+    /// The maximum length of [`Self::subject`] in characters, because the path is untrusted and is stored in the audit log.
     pub const SUBJECT: usize = 300;
 
     /// Returns the entry for the audit log.
@@ -35,12 +35,12 @@ impl Author {
         AuditRecord { at, who, from, operation, subject, revision, outcome }
     }
 
-    /// Returns true if this author may change things of `namespace`; `None` stands for things of no namespace.
+    /// Returns true if this author may change objects in `namespace`; `None` means objects without a namespace.
     fn may_change(&self, namespace: Option<&Name>) -> bool {
         self.namespaces.is_empty() || namespace.is_some_and(|namespace| self.namespaces.contains(namespace))
     }
 
-    /// Rejects what belongs to another team; `None` stands for the fleet.
+    /// Checks that the author may act for `team`; `None` means the fleet.
     ///
     /// # Errors
     /// The author may not change the team's namespace.
@@ -131,8 +131,7 @@ impl crate::state::State {
         if author.namespaces.is_empty() {
             return Ok(());
         }
-        // The spec has the replica counts of its file. Numbers that others have set must not count as this
-        // author's change.
+        // The spec has the declared replica counts. Scaling by others must not count as this author's change.
         let mut spec = spec.clone();
         self.fill_in_replicas(&mut spec);
         let mut outside = crate::access::changes_outside(self.spec.as_deref(), &spec, &author.namespaces);

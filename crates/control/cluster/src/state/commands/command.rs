@@ -21,9 +21,9 @@ use crate::state::{
 pub enum Command {
     /// Applies the fleet's spec. The stacks of teams are unaffected.
     Apply {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
-        /// The spec.
+        /// The spec to apply.
         spec: Box<Spec>,
         /// The state that the spec was planned against. The command is rejected if that has changed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -31,7 +31,7 @@ pub enum Command {
     },
     /// Applies the spec of a team's stack.
     Declare {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The stack.
         stack: Stack,
@@ -40,70 +40,70 @@ pub enum Command {
         /// The state that the spec was checked against. The command is rejected if that has changed.
         expect: Option<ExpectedState>,
     },
-    /// Takes a step of a push.
+    /// Applies one step of a git push.
     Repository {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The repository.
         name: RepositoryName,
         /// The user who pushes: `user anna`.
         by: String,
-        /// The step.
+        /// The step to apply.
         change: RepositoryChange,
     },
     /// Creates, updates or removes a GitOps source.
     SetGitopsSource {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
-        /// The user with whose rights the branch is applied.
+        /// The user whose permissions the sync runs with.
         user: Option<Name>,
         /// The stack and its branch.
         change: GitopsSourceRequest,
     },
-    /// Takes a step of a followed branch's round.
+    /// Applies one step of a GitOps sync.
     Round {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
-        /// The step.
+        /// The step to apply.
         step: SyncStep,
     },
-    /// Starts the ordinary replicas of an unreachable node elsewhere.
+    /// Reschedules the ordinary replicas of an unreachable node.
     Evacuate {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The version of the state that the changes were decided from; see [`Self::Place`].
         seen: StateVersion,
-        /// The node.
+        /// The name of the node.
         node: Name,
         /// The moves away from it.
         changes: Vec<Change>,
     },
     /// Returns an evacuated node's replicas to it, because it reconnected within its lease.
     RevertEvacuation {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The version of the state that the changes were decided from; see [`Self::Place`].
         seen: StateVersion,
-        /// The node.
+        /// The name of the node.
         node: Name,
         /// The moves back to it.
         changes: Vec<Change>,
     },
     /// Changes the placement.
     Place {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The version of the state that the changes were decided from. The command is rejected if the spec, the nodes
         /// or the placement have changed since.
         seen: StateVersion,
-        /// The changes.
+        /// The placement changes.
         changes: Vec<Change>,
     },
     /// Registers the agent of a node, or records its new facts.
     Register {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
-        /// The node.
+        /// The name of the node.
         node: Name,
         /// The address of the node's replicas.
         address: String,
@@ -118,27 +118,27 @@ pub enum Command {
     },
     /// Declares a node lost, or records that it is back.
     Lease {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
-        /// The node.
+        /// The name of the node.
         node: Name,
         /// True if the node is lost.
         lost: bool,
-        /// The reason.
+        /// The reason, as shown in events.
         reason: String,
     },
     /// Executes an operator's action on a node.
     Node {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
-        /// The node.
+        /// The name of the node.
         node: Name,
         /// The action.
         action: NodeAction,
     },
-    /// Takes a step of a service's rollout.
+    /// Applies one step of a service rollout.
     Rollout {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The service.
         service: ServiceName,
@@ -147,12 +147,12 @@ pub enum Command {
         /// The version of the state that the step was decided from. The command is rejected if the service's spec
         /// or its rollout has changed since.
         seen: StateVersion,
-        /// The step.
+        /// The step to apply.
         step: RolloutStep,
     },
     /// Executes a user's action on a service's rollout.
     Steer {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The service.
         service: ServiceName,
@@ -161,39 +161,39 @@ pub enum Command {
     },
     /// Overrides a service's declared replica count.
     Scale {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The service.
         service: ServiceName,
-        /// The number; `None` for the number in the file.
+        /// The replica count; `None` resets it to the declared count.
         replicas: Option<u32>,
     },
-    /// Sets the replica counts that the leader has chosen by the load.
+    /// Sets the replica counts chosen by the autoscaler.
     Autoscale {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The changes. Stale ones are skipped.
         changes: Vec<ReplicaChange>,
     },
-    /// Sets the sizes that the leader has chosen for services.
+    /// Sets the desired CPU and memory of vertically autoscaled services.
     Resize {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The changes. Stale ones are skipped.
         changes: Vec<SizeChange>,
     },
-    /// Gives replicas the sizes that their services want.
+    /// Resizes replicas to their services' desired sizes.
     GrantSizes {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The version of the state in which there was capacity for them.
         seen: StateVersion,
-        /// The sizes.
+        /// The new size of each replica.
         grants: SizeGrants,
     },
-    /// Records the risks of nodes.
+    /// Records the failure risks of nodes.
     Risks {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The nodes whose risks have changed; `None` for those that have none any more.
         changes: std::collections::BTreeMap<Name, Option<icefield_api::Risk>>,
@@ -205,14 +205,14 @@ pub enum Command {
     },
     /// Records the grades of the nodes' clocks.
     Clocks {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The nodes whose grades have changed; `None` for those that no longer have a time source.
         changes: std::collections::BTreeMap<Name, Option<crate::state::ClockGrade>>,
     },
-    /// Takes a step of a base's rollout, or executes a user's action on it.
+    /// Applies a step or a user action to a base rollout.
     Base {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The base.
         base: Name,
@@ -224,71 +224,71 @@ pub enum Command {
         /// if the base's spec or its rollout has changed since.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         seen: Option<StateVersion>,
-        /// The step.
+        /// The step to apply.
         step: BaseStep,
     },
     /// Records whether a node's switch to a system succeeded.
     System {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
-        /// The node.
+        /// The name of the node.
         node: Name,
         /// The system and the outcome.
         entry: SystemEntry,
     },
     /// Adds a closure to the cluster's cache, and drops those that are no longer needed.
     Closure {
-        /// Its first path.
+        /// The root store path of the closure.
         root: icefield_spec::StorePath,
-        /// Its entry.
+        /// The cache entry.
         closure: crate::state::CachedClosure,
     },
-    /// Takes a step of a job.
+    /// Applies one step of a job run.
     Job {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The job.
         job: ServiceName,
-        /// The step.
+        /// The step to apply.
         step: JobStep,
     },
     /// Starts or ends a rebalance.
     Rebalance {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
-        /// The start or the end.
+        /// The step to apply.
         step: RebalanceStep,
     },
-    /// Releases a singleton from its last node, which certainly no longer runs it.
+    /// Releases a singleton once it is guaranteed to have stopped on its last node.
     Release {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The singleton.
         replica: ReplicaId,
-        /// The node.
+        /// The name of the node.
         node: Name,
-        /// The reason why that is certain.
+        /// The evidence that it has stopped.
         reason: String,
     },
     /// Adds events that change nothing else.
     Note {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The events: the kind, the subject and the message of each.
         notes: Vec<(EventKind, String, String)>,
     },
     /// Changes the cluster's CAs, machines or tokens.
     Trust {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
-        /// The step.
+        /// The step to apply.
         step: TrustStep,
     },
-    /// Changes the secrets, or the servers that can open them.
+    /// Changes the secrets, or the servers that can decrypt them.
     Secret {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
-        /// The step.
+        /// The step to apply.
         step: SecretStep,
     },
     /// Raises the cluster version. The leader proposes it once every server supports that version.
@@ -298,25 +298,25 @@ pub enum Command {
     },
     /// Raises or clears a machine's condition.
     Condition {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
         /// The condition.
         node_condition: NodeCondition,
         /// The change.
         step: NodeConditionStep,
     },
-    /// Records that a receiver of alerts has got a notification.
+    /// Records that an alert receiver was notified.
     Notified {
         /// The hash of the receiver's spec.
         receiver: Revision,
-        /// The conditions that it knows as firing now.
+        /// The conditions reported to it as firing.
         firing: Vec<Condition>,
     },
-    /// Changes the volumes on the nodes' own disks.
+    /// Changes local volumes.
     Volume {
-        /// The time.
+        /// The timestamp of the command.
         at: Timestamp,
-        /// The step.
+        /// The step to apply.
         step: VolumeStep,
     },
     /// Adds an entry to the audit log for something that changes nothing else: a rejection, a backup, a node that read
@@ -333,21 +333,21 @@ pub enum Command {
 pub enum RolloutStep {
     /// Starts the first replicas, because the service's dependencies are ready.
     Begin,
-    /// Gives replicas the new revision.
+    /// Updates replicas to the new revision.
     Advance {
-        /// Their indexes.
+        /// The replica indexes.
         indexes: Vec<ReplicaIndex>,
     },
-    /// Starts additional replicas at the new revision.
+    /// Starts surge replicas at the new revision.
     Add {
-        /// Their indexes.
+        /// The replica indexes.
         indexes: Vec<ReplicaIndex>,
         /// True if discovery must not list them yet.
         hidden: bool,
     },
     /// Removes surge replicas that are no longer needed.
     Drop {
-        /// Their indexes.
+        /// The replica indexes.
         indexes: Vec<ReplicaIndex>,
     },
     /// Holds the rollout for its bake time or promotion, because the new replicas are healthy.
@@ -360,7 +360,7 @@ pub enum RolloutStep {
     Finish,
     /// Fails the rollout. It rolls back if the service declares that, and otherwise stops where it is.
     Fail {
-        /// The reason.
+        /// The reason, as shown in events.
         reason: String,
     },
 }
@@ -389,12 +389,12 @@ pub enum RebalanceStep {
     },
     /// Releases reservations.
     Release {
-        /// The reason, which also says which ones.
+        /// The cause, which also determines the reservations to release.
         cause: crate::state::ReleaseCause,
     },
     /// Aborts the rebalance, and releases all reservations.
     End {
-        /// The reason.
+        /// The reason, as shown in events.
         reason: String,
     },
 }
@@ -402,7 +402,7 @@ pub enum RebalanceStep {
 /// The outcome of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
-    /// The command was applied. The number is the version of the state after it.
+    /// The command was applied; holds the resulting state version.
     Done(StateVersion),
     /// The command was a no-op for everything that runs; holds the current state version. A spec can still clear a manual scale by
     /// declaring the same count.

@@ -2,12 +2,12 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The first 128 bits of a BLAKE3 hash, so that two texts never have the same one by chance. Written as 32 hex digits.
+/// A BLAKE3 hash truncated to 128 bits, enough to rule out accidental collisions. Serialized as 32 hex digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fingerprint(u128);
 
 impl Fingerprint {
-    /// Computes the fingerprint of a list of parts. The same bytes in other parts have another fingerprint.
+    /// Hashes a list of byte slices. Their boundaries affect the result.
     pub fn of<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let mut hasher = blake3::Hasher::new();
         for part in parts {

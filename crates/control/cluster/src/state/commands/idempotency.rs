@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::state::{Applied, Fingerprint, Request};
 
-/// The outcomes of the last requests. A request that is repeated gets the outcome of the first one, and changes
-/// nothing.
+/// The idempotency cache: the outcomes of recent requests. A retry gets the original outcome and has no effect.
 ///
 /// The newest [`Self::MAX_REQUESTS`] outcomes are kept, for [`Self::RETENTION`]. They are grouped into slices of time,
 /// which are forgotten as a whole: so a copy of the state shares all slices, and only the newest is ever copied.
@@ -18,9 +17,9 @@ pub struct Requests(VecDeque<Arc<Slice>>);
 /// The outcomes of successive requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Slice {
-    /// The date of the first request.
+    /// The timestamp of the first request.
     first: Timestamp,
-    /// The date of the last request.
+    /// The timestamp of the last request.
     last: Timestamp,
     /// The outcomes by idempotency key. It is a hash map, because each new request is looked up in every slice.
     #[serde(serialize_with = "sorted")]
@@ -34,13 +33,13 @@ struct RequestOutcome {
 }
 
 impl Requests {
-    /// The limit for the number of requests.
+    /// The maximum number of cached outcomes.
     pub const MAX_REQUESTS: usize = 65_536;
-    /// The time for which an outcome is kept.
+    /// The TTL of a cached outcome.
     pub const RETENTION: Millis = Millis::new(10 * 60 * 1_000);
-    /// The limit for the requests of one slice.
+    /// The maximum number of requests per slice.
     const SLICE: usize = 4_096;
-    /// The limit for the time that one slice spans.
+    /// The maximum time span of a slice.
     const SPAN: Millis = Millis::new(60_000);
 
     /// Returns the outcome of the first request with the same idempotency key; `None` if there was none.
@@ -49,7 +48,7 @@ impl Requests {
         Some(if outcome.content == request.content { outcome.applied.clone() } else { Applied::KeyReused })
     }
 
-    /// Returns the date of the newest request.
+    /// Returns the timestamp of the newest request.
     pub fn newest(&self) -> Option<Timestamp> {
         self.0.back().map(|slice| slice.last)
     }
@@ -59,12 +58,12 @@ impl Requests {
         self.0.is_empty()
     }
 
-    /// Returns the number of outcomes to retain.
+    /// Returns the number of cached outcomes.
     pub fn len(&self) -> usize {
         self.0.iter().map(|slice| slice.outcomes.len()).sum()
     }
 
-    /// Keeps the outcome of a request, and forgets those that are too old or too many.
+    /// Caches the outcome of a request, and evicts expired or excess entries.
     pub(in crate::state) fn remember(&mut self, request: Request, applied: Applied) {
         let Request { key, content, at } = request;
         let full = |slice: &Arc<Slice>| slice.outcomes.len() >= Self::SLICE || at - slice.first >= Self::SPAN;

@@ -10,8 +10,7 @@ pub struct Request {
     pub key: Fingerprint,
     /// The fingerprint of the request's content.
     pub content: Fingerprint,
-    /// The date of the request. It starts as the time since 1970 by the first leader's clock, and then
-    /// only advances while there is a leader.
+    /// The logical timestamp of the request. It starts at the first leader's Unix time, and only advances while there is a leader.
     pub at: Timestamp,
 }
 

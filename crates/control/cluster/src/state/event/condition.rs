@@ -24,18 +24,18 @@ pub enum NodeConditionEvent {
     FreeDisk,
     /// The machine's certificate expires soon.
     CertificateExpiring {
-        /// The time that is left.
+        /// The remaining validity.
         #[serde(with = "icefield_spec::plain_millis")]
         left: Millis,
     },
     /// The certificate was renewed after all.
     Renewed,
-    /// The machine's clock runs at another rate than its server's.
+    /// The machine's clock is drifting relative to its server's.
     RunawayClock {
-        /// The parts per million by which it gains.
+        /// The drift in ppm; positive if the clock runs fast.
         ppm: i32,
     },
-    /// The clock has the right rate again.
+    /// The clock drift is back to normal.
     SteadyClock,
 }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::because;
 use crate::count::count;
 
-/// A step of a job.
+/// An event in a job's lifecycle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum JobEvent {
@@ -16,9 +16,9 @@ pub enum JobEvent {
     },
     /// A run began.
     Begun {
-        /// The number of the run.
+        /// The run number.
         run: u64,
-        /// The cause.
+        /// The trigger of the run.
         cause: RunCause,
         /// The revision.
         revision: Revision,
@@ -32,7 +32,7 @@ pub enum JobEvent {
     },
     /// A run finished.
     Ended {
-        /// The number of the run.
+        /// The run number.
         run: u64,
         /// The outcome.
         outcome: RunOutcome,

@@ -11,7 +11,7 @@ use crate::state::{Author, State};
 /// The number of events to retain.
 const MAX_EVENTS: usize = 1_000;
 
-/// The number of events of successful scheduled runs that are kept besides.
+/// The number of routine events, from successful scheduled runs, to retain separately.
 const MAX_ROUTINE_EVENTS: usize = 300;
 
 /// The number of events that one command may add. The others are only counted.
@@ -51,7 +51,7 @@ impl EventBatch {
 }
 
 impl State {
-    /// Keeps the events of a command.
+    /// Appends a command's events to the event log.
     pub(in crate::state) fn log_all(&mut self, batch: EventBatch) {
         let EventBatch { at, events, more, last_kind } = batch;
         for event in events {
@@ -62,7 +62,7 @@ impl State {
         }
     }
 
-    /// Keeps an event that happens at `at`.
+    /// Appends an event with timestamp `at`.
     pub(in crate::state) fn log(&mut self, at: Timestamp, details: EventDetails) {
         self.last_event += 1;
         let team = match &details {
@@ -100,7 +100,7 @@ impl State {
         trim(&mut self.routine, MAX_ROUTINE_EVENTS);
     }
 
-    /// Returns all events with a greater number than `after`, oldest first.
+    /// Returns the events after sequence number `after`, oldest first.
     pub fn events_after(&self, after: u64) -> Vec<&EventRecord> {
         let mut events: Vec<&EventRecord> =
             self.events.iter().chain(&self.routine).filter(|event| event.number > after).collect();

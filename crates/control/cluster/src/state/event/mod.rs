@@ -1,4 +1,4 @@
-//! The events that the state keeps.
+//! The replicated event log.
 //!
 //! They are stored as structured data, so that two releases that word an event differently still hold the same state.
 //! [`EventRecord::message`] formats an event when it is read.
@@ -39,10 +39,10 @@ pub use self::volume::VolumeEvent;
 use super::RolloutSubject;
 use crate::access::namespace_in;
 
-/// An event as the state keeps it.
+/// A stored event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventRecord {
-    /// The event's number, which rises by one with every event.
+    /// The event's sequence number.
     pub number: u64,
     /// The time of the event.
     pub at: Timestamp,
@@ -70,28 +70,28 @@ pub enum EventDetails {
     Rollout {
         /// The service or base.
         subject: RolloutSubject,
-        /// The event.
+        /// The event details.
         event: RolloutEvent,
     },
     /// A node switches to another system.
     System {
         /// The node.
         node: Name,
-        /// The event.
+        /// The event details.
         event: SystemEvent,
     },
-    /// A node joined, was lost, returned or was removed, or an operator changed whether it takes replicas.
+    /// A node joined, was lost, returned, was removed, or was cordoned or uncordoned.
     Node {
         /// The node.
         node: Name,
-        /// The event.
+        /// The event details.
         event: NodeEvent,
     },
     /// A replica was placed, moved, restarted or removed.
     Placement {
         /// The replica.
         replica: ReplicaId,
-        /// The event.
+        /// The event details.
         event: PlacementEvent,
     },
     /// Volumes have changed.
@@ -102,7 +102,7 @@ pub enum EventDetails {
     Job {
         /// The job.
         job: ServiceName,
-        /// The event.
+        /// The event details.
         event: JobEvent,
     },
     /// A certificate, a token or the CA changed.
@@ -113,14 +113,14 @@ pub enum EventDetails {
     Condition {
         /// The machine.
         machine: Identity,
-        /// The event.
+        /// The event details.
         event: NodeConditionEvent,
     },
-    /// The number of further events of one command, which are not kept one by one.
+    /// A summary of the events that exceeded the per-command limit.
     More {
-        /// The kind of the last of them.
+        /// The kind of the last omitted event.
         kind: EventKind,
-        /// Their number.
+        /// The number of omitted events.
         count: u64,
     },
     /// A free-form event; see [`crate::Command::Note`].
@@ -240,7 +240,7 @@ fn named(machine: &Identity) -> String {
     }
 }
 
-/// Returns `reason` after a colon, or nothing if there is none.
+/// Formats `reason` as a `: reason` suffix; empty if there is none.
 fn because(reason: &str) -> String {
     if reason.is_empty() { String::new() } else { format!(": {reason}") }
 }

@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 use super::because;
 use crate::state::ClockGrade;
 
-/// A change of a node.
+/// An event in a node's lifecycle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeEvent {
@@ -11,19 +11,19 @@ pub enum NodeEvent {
     Joined,
     /// A node that was removed joined again.
     Rejoined,
-    /// The node has another address.
+    /// The node's address changed.
     Moved {
         /// The new address.
         address: String,
     },
-    /// The agent registered with another capacity, other drivers or another URL.
+    /// The node's capacity, drivers or agent URL changed.
     Changed,
     /// The node's risk of failing has changed.
     AtRisk {
         /// The new risk; `None` if it has none any more.
         risk: Option<icefield_api::Risk>,
     },
-    /// The node's clock has got or lost its bound, or has crossed a grade that a service requires.
+    /// The node's clock error became bounded or unbounded, or crossed a threshold that a service requires.
     ClockGraded {
         /// The new grade.
         grade: ClockGrade,
@@ -44,11 +44,11 @@ pub enum NodeEvent {
         /// The reason; may be empty.
         reason: String,
     },
-    /// An operator keeps new replicas off the node.
+    /// An operator cordoned the node.
     Cordoned,
-    /// An operator has all replicas leave the node.
+    /// An operator started draining the node.
     Draining,
-    /// An operator lets the node take replicas again.
+    /// An operator uncordoned the node.
     Uncordoned,
     /// An operator removed the node.
     Removed,

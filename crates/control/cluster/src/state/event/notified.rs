@@ -6,8 +6,8 @@ use icefield_spec::Revision;
 
 use crate::state::{Effect, State};
 
-/// The conditions that each receiver of alerts knows as firing, by the hash of its spec. With them, a new leader resolves
-/// the alerts of its predecessor, and does not repeat them.
+/// The firing conditions last sent to each alert receiver, keyed by the hash of its spec. A new leader uses them to resolve its
+/// predecessor's alerts without repeating them.
 pub type Notified = BTreeMap<Revision, Arc<Vec<Condition>>>;
 
 impl State {

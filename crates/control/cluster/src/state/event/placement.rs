@@ -17,14 +17,14 @@ pub enum PlacementEvent {
     },
     /// The replica was moved to another node.
     Moved {
-        /// The node before.
+        /// The previous node.
         from: Name,
         /// The new node.
         to: Name,
         /// The reason; may be empty.
         reason: String,
     },
-    /// The replica got another revision or other ports on its node.
+    /// The replica was replaced in place, with a new revision or new ports.
     Replaced {
         /// The node.
         node: Name,
@@ -47,7 +47,7 @@ pub enum PlacementEvent {
     Released {
         /// The node.
         node: Name,
-        /// The reason why that is certain.
+        /// The evidence that it has stopped.
         reason: String,
     },
 }

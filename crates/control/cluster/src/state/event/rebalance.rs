@@ -7,23 +7,23 @@ use crate::state::ReleaseCause;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RebalanceEvent {
-    /// It started.
+    /// The rebalance started.
     Started {
-        /// The number of replicas that are to move.
+        /// The number of planned moves.
         moves: u32,
     },
     /// No moves are left.
     Done {
         /// The number of replicas that have moved.
         done: u32,
-        /// The number of replicas that were to move.
+        /// The number of planned moves.
         moves: u32,
     },
-    /// It was aborted.
+    /// The rebalance was aborted.
     Ended {
         /// The number of replicas that have not moved.
         left: u64,
-        /// The number of replicas that were to move.
+        /// The number of planned moves.
         moves: u32,
         /// The reason; `None` if another spec was applied.
         reason: Option<String>,
@@ -37,7 +37,7 @@ pub enum RebalanceEvent {
     },
     /// Reservations were released.
     Released {
-        /// Their number.
+        /// The number of released reservations.
         released: u32,
         /// The reason.
         cause: ReleaseCause,

@@ -15,12 +15,12 @@ pub enum RolloutEvent {
     },
     /// A rollout started.
     Started {
-        /// The revision before; `None` for bases.
+        /// The previous revision; `None` for bases.
         from: Option<Revision>,
         /// The new version.
         to: RolloutTarget,
     },
-    /// A rollout started once more, because its version had failed or was undone.
+    /// A failed or undone rollout was retried.
     Retried {
         /// The version.
         to: RolloutTarget,
@@ -29,7 +29,7 @@ pub enum RolloutEvent {
     Begun,
     /// The new version is healthy, and the rollout is baking or awaiting promotion.
     Held {
-        /// The time for which it waits; `None` if it waits for a confirmation.
+        /// The bake time; `None` if it awaits manual promotion.
         wait: Option<Millis>,
     },
     /// The new version is healthy, and the rollout continues.

@@ -7,7 +7,7 @@ use crate::state::{SecretId, TruncatedList};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SecretEvent {
-    /// A secret got a value.
+    /// A secret was created or updated.
     Set {
         /// The secret.
         id: SecretId,
@@ -23,7 +23,7 @@ pub enum SecretEvent {
         /// The secret.
         id: SecretId,
     },
-    /// The cluster got its first key.
+    /// The cluster key was generated.
     KeyCreated,
     /// The cluster key was replaced, because a server that had it was removed.
     KeyReplaced,

@@ -17,29 +17,29 @@ pub enum SpecEvent {
         /// The number of its nodes.
         nodes: u64,
     },
-    /// A user set the number of replicas of a service.
+    /// A user scaled a service manually.
     Scaled {
         /// The service.
         service: ServiceName,
-        /// The number before.
+        /// The previous replica count.
         from: u32,
-        /// The number now.
+        /// The new replica count.
         to: u32,
-        /// The number in the file.
+        /// The declared replica count.
         declared: u32,
     },
-    /// The service has the number of replicas of its file again.
+    /// The manual scale was reset to the declared replica count.
     Unscaled {
         /// The service.
         service: ServiceName,
-        /// The number.
+        /// The declared replica count.
         replicas: u32,
     },
-    /// The cluster has chosen another number of replicas.
+    /// The autoscaler changed the replica count.
     Autoscaled(ReplicaChange),
-    /// The cluster has chosen another size for the replicas.
+    /// The vertical autoscaler changed the replica size.
     Resized(SizeChange),
-    /// The cluster chooses the number of replicas again.
+    /// Autoscaling resumed after a manual scale.
     Unpinned {
         /// The service.
         service: ServiceName,

@@ -10,16 +10,16 @@ use super::because;
 pub enum SystemEvent {
     /// The rollout of its base has reached the node.
     Requested {
-        /// The system that it is to run.
+        /// The target system.
         system: StorePath,
     },
-    /// The node must be rebooted for the system, so its replicas leave it first.
+    /// The node is being drained, because the new system requires a reboot.
     Draining,
     /// The node runs the system and is healthy.
     Ready {
         /// The system.
         system: StorePath,
-        /// True if it was drained for the reboot, and takes replicas again.
+        /// True if the node was uncordoned after its reboot.
         uncordoned: bool,
     },
     /// The node failed after the rollout had finished, and keeps the system that it has.

@@ -10,15 +10,15 @@ use crate::state::TruncatedList;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TrustEvent {
-    /// The cluster got its CA and its first admin.
+    /// The CA and the first admin were created.
     Bootstrapped,
     /// A join token was created.
     JoinTokenCreated {
         /// The token.
         id: TokenId,
-        /// Its author.
+        /// The user who created it.
         by: String,
-        /// The role that machines join in with it.
+        /// The role that the token grants.
         role: JoinRole,
     },
     /// A join token was revoked.
@@ -43,12 +43,12 @@ pub enum TrustEvent {
         /// The machine.
         machine: Identity,
     },
-    /// A user got other SSH keys.
+    /// A user's SSH keys changed.
     SshKeysChanged {
         /// The user.
         user: Name,
     },
-    /// A user got a token.
+    /// A user was created and issued a token.
     UserCreated {
         /// The user.
         user: Name,
@@ -57,7 +57,7 @@ pub enum TrustEvent {
         /// The user's role.
         role: Role,
     },
-    /// A user got another token.
+    /// A user's token was rotated.
     UserRotated {
         /// The user.
         user: Name,

@@ -12,7 +12,7 @@ use crate::state::MoveAbort;
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "the fields mean the same in all variants")]
 pub enum VolumeEvent {
-    /// An owner got an orphaned volume back.
+    /// An orphaned volume was reattached to its owner.
     Attached { owner: VolumeOwner, key: Name, node: Name },
     /// A volume is no longer used, and stays on its node.
     Orphaned { owner: VolumeOwner, key: Name, node: Name, reason: OrphanReason },

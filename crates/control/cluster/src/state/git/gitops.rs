@@ -6,7 +6,7 @@ use icefield_spec::{Name, StackName, Timestamp};
 use crate::state::{Effect, GitRejection, State};
 
 impl State {
-    /// Returns the branch that a stack follows; `None` names the fleet's.
+    /// Returns a stack's GitOps source; `None` selects the fleet's.
     pub fn gitops_source(&self, stack: Option<&StackName>) -> Option<&GitopsStatus> {
         self.gitops_sources.iter().find(|status| status.stack.as_ref() == stack)
     }
@@ -42,7 +42,7 @@ impl State {
         Ok(Effect::Noted)
     }
 
-    /// Takes a step of a round.
+    /// Applies one step of a GitOps sync.
     pub(in crate::state) fn step_sync(&mut self, at: Timestamp, step: SyncStep) -> Result<Effect, GitRejection> {
         let status = self.gitops_sources.iter_mut().find(|status| match &step {
             SyncStep::Wake { hook } => status.source.hook == *hook,
@@ -56,7 +56,7 @@ impl State {
             SyncStep::Claim { turn, .. } => {
                 match holder {
                     Some(holder) if holder == turn => {}
-                    // The next round is planned now, so that a webhook during this one is not forgotten.
+                    // Schedule the next sync now, so that a webhook arriving during this one is not lost.
                     None if status.due <= at || status.turn.is_some() => {
                         status.due = at + status.source.interval.max(GitopsSource::MIN_INTERVAL)
                     }

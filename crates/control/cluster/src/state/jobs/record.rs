@@ -11,7 +11,7 @@ const HISTORY: usize = 10;
 /// The number of attempts of a run to retain.
 const ATTEMPTS: usize = 10;
 
-/// The cluster's record of a job, besides its spec.
+/// The run state and history of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRecord {
     /// The unit of every revision that is declared, runs or is still placed.

@@ -17,7 +17,7 @@ use crate::state::{Effect, JobRecord, JobRejection, NotFound, Rejection, State};
 pub enum JobStep {
     /// Sets the time of the next scheduled run.
     Next {
-        /// The time.
+        /// The scheduled time.
         due: Timestamp,
         /// The reason why a run that was due is skipped; `None` if none was.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -25,7 +25,7 @@ pub enum JobStep {
     },
     /// Begins a run.
     Start {
-        /// The cause.
+        /// The trigger of the run.
         cause: RunCause,
         /// The revision of the run. The step is rejected if another one is declared by now.
         revision: Revision,
@@ -35,7 +35,7 @@ pub enum JobStep {
     },
     /// Begins an attempt of the run in progress. The step is rejected while a node may still run an earlier one.
     Attempt {
-        /// The number of the run.
+        /// The run number.
         run: u64,
     },
     /// Records the result of an attempt, as reported by its node.
@@ -47,21 +47,21 @@ pub enum JobStep {
         /// The exit code, if it had one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         exit_code: Option<i32>,
-        /// The time that it ran for.
+        /// The duration of the attempt.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         took: Option<Millis>,
         /// The termination message.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         message: Option<String>,
     },
-    /// Stops the run in progress and its attempt, for a user.
+    /// Cancels the current run and its attempt, at a user's request.
     Cancel {
-        /// The number of the run.
+        /// The run number.
         run: u64,
     },
     /// Fails the run in progress and ends its attempt.
     Fail {
-        /// The number of the run.
+        /// The run number.
         run: u64,
         /// The reason.
         reason: String,

@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use crate::state::event::{EventBatch, EventDetails, NodeEvent};
 use crate::state::{Effect, State};
 
-/// The quality of a clock. Better ones come first.
+/// The accuracy of a clock. Better grades sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ClockGrade {
-    /// Its error is at most this.
+    /// The error is within this bound.
     Within(Nanos),
-    /// Nothing limits its error.
+    /// The error is unbounded.
     Unbounded,
 }
 
@@ -59,7 +59,7 @@ impl State {
         effect
     }
 
-    /// Gives the events after number `last` the error of the clock that they were timed by.
+    /// Sets the clock error bound on all events after sequence number `last`.
     pub(in crate::state) fn bound_events(&mut self, last: u64, error: Option<Nanos>) {
         if error.is_some() {
             for events in [&mut self.events, &mut self.routine] {

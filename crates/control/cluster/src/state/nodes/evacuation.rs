@@ -15,12 +15,12 @@ use crate::state::{Effect, NotFound, Rejection, State};
 /// The node gets no new config meanwhile. So after a brief partition, its replicas are still running when the evacuation is reverted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evacuation {
-    /// The places that they had on the node.
+    /// Their original assignments on the node.
     pub replicas: BTreeMap<ReplicaId, Assignment>,
 }
 
 impl State {
-    /// Returns true if a command with these changes would be executed.
+    /// Returns true if these changes would pass validation.
     pub(crate) fn allows(&self, changes: &[Change]) -> bool {
         self.check(changes).is_ok()
     }

@@ -6,8 +6,8 @@ use icefield_spec::{MeshTarget, Name, ServiceName, Spec};
 use crate::state::{SecretId, State};
 
 impl State {
-    /// Gives the gateways in `plan` the newest versions of their secrets. They are not in the spec, so a renewed certificate makes no
-    /// new version of it.
+    /// Adds the newest secret versions to the gateways of a node config. They are not in the spec, so a certificate renewal creates no new
+    /// spec version.
     pub(in crate::state) fn plan_gateways(&self, plan: &mut NodeConfig) {
         for (name, planned) in &mut plan.gateways {
             let service = self.spec.as_ref().and_then(|spec| spec.services.get(name));

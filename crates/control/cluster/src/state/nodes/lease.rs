@@ -7,7 +7,7 @@ use crate::state::{Effect, NotFound, Rejection, State};
 /// A longer lease that was declared until recently. A leader may have granted it to nodes that run singletons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerLease {
-    /// The lease.
+    /// The lease duration.
     pub lease: Millis,
     /// The time until which a node may rely on it. There is a margin, because the clocks of
     /// two servers may differ.
@@ -17,7 +17,7 @@ pub struct FormerLease {
 impl State {
     /// Keeps the lease of `before` if the spec that replaces it at `at` declares a shorter one.
     pub(in crate::state) fn shorten_lease(&mut self, at: Timestamp, before: Option<&Spec>, after: &Spec) {
-        /// The largest difference between the clocks of two servers.
+        /// The maximum clock skew between two servers.
         const CLOCKS: Millis = Millis::new(600_000);
         self.former_lease = self.former_lease.filter(|former| at < former.until);
         let Some(lease) = before.and_then(|before| before.lease).filter(|lease| Some(*lease) > after.lease) else {

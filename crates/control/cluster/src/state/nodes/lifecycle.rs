@@ -29,9 +29,9 @@ pub struct NodeRecord {
     /// True if an operator has removed the node: it counts as lost until another agent joins. The record stays, because
     /// the numbers of generations must not start again.
     pub removed: bool,
-    /// True if the node takes no new replicas.
+    /// True if the node is cordoned and accepts no new replicas.
     pub cordoned: bool,
-    /// True if all replicas are to leave the node.
+    /// True if the node is being drained.
     pub draining: bool,
     /// The grade of its clock; `None` if it has no time source, or has not reported since it got one.
     #[serde(default, skip_serializing_if = "Option::is_none")]

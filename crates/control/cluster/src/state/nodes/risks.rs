@@ -9,7 +9,7 @@ use crate::state::event::{EventBatch, EventDetails, NodeEvent};
 use crate::state::{Effect, State};
 
 impl State {
-    /// Returns the treatment of nodes that show signs of failing; `None` if they are not looked for.
+    /// Returns the policy for at-risk nodes; `None` if risk detection is disabled.
     pub fn risk_policy(&self) -> Option<RiskPolicy> {
         self.spec.as_ref()?.policy.risks
     }

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use icefield_api::StateVersion;
 use icefield_placement::ReplicaId;
 
-/// The replicas of the last changes of the placement, so that others can follow the placement without comparing all of
-/// it.
+/// A log of recently changed replicas, so that consumers can track the placement incrementally.
 ///
 /// Each process has its own journal. It is not stored, and it does not count when two states are compared.
 #[derive(Debug, Clone, Default)]

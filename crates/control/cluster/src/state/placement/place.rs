@@ -66,7 +66,7 @@ impl State {
     }
 
     fn put(&mut self, version: StateVersion, mut replica: ReplicaId, mut to: Assignment, decision: Decision) {
-        // Each name in a command is an allocation of its own, and a million replicas would keep them.
+        // Intern the names: each one in a command is a separate allocation, and a million replicas would retain them.
         if let Some((service, _)) = self.services.get_key_value(&replica.service) {
             replica.service = service.clone();
         }

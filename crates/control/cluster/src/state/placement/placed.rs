@@ -22,7 +22,7 @@ pub struct Placed {
     journal: Journal,
 }
 
-/// The decision that a replica is where it is.
+/// The reason for and time of a replica's placement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
     /// The reason for the choice of the node.
@@ -59,7 +59,7 @@ impl Placed {
         self.placement.get(replica)
     }
 
-    /// Returns the decision that `replica` is where it is.
+    /// Returns the placement decision for `replica`.
     pub fn decision(&self, replica: &ReplicaId) -> Option<&Decision> {
         self.decisions.get(replica)
     }
@@ -103,7 +103,7 @@ impl Placed {
         self.placement.insert(replica, assignment);
     }
 
-    /// Dates the decision about `replica` at `at`, although its node, revision and ports stay the same.
+    /// Updates the timestamp of a replica's placement decision, without changing its assignment.
     pub(in crate::state) fn date(&mut self, replica: &ReplicaId, at: Timestamp) {
         if let Some(decision) = self.decisions.get_mut(replica) {
             decision.at = at;

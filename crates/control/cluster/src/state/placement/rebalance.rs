@@ -11,7 +11,7 @@ use crate::state::{Effect, PlaceRejection, RebalanceStep, Rejection, ReleaseCaus
 pub struct Rebalance {
     /// The time when it started.
     pub started: Timestamp,
-    /// The number of replicas that it is to move.
+    /// The total number of planned moves.
     pub moves: u32,
     /// The number of replicas that have moved.
     pub done: u32,

@@ -15,7 +15,7 @@ use crate::state::{Effect, Rejection, State};
 /// The reservations of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Reservations {
-    /// Those that wait for the end of a rebalance.
+    /// The reservations that become active once the rebalance finishes.
     pub(crate) planned: Vec<Reservation>,
     /// The active reservations, by node. No list is empty.
     pub(crate) held: BTreeMap<Name, Vec<Reservation>>,
@@ -27,7 +27,7 @@ pub struct Reservations {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReleaseCause {
-    /// Their time is over.
+    /// They have expired.
     Expired,
     /// A running replica would otherwise be unplaced. All are released.
     Needed,

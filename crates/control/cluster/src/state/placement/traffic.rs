@@ -26,7 +26,7 @@ impl State {
         flows.map(|(service, rate)| (service.clone(), *rate)).collect()
     }
 
-    /// Records new rates; 0 ends a flow.
+    /// Records new rates; a rate of 0 removes the flow.
     pub(in crate::state) fn set_traffic(&mut self, changes: Vec<Flow>) -> Effect {
         let traffic = Arc::make_mut(&mut self.traffic);
         for Flow { caller, service, rate } in changes {

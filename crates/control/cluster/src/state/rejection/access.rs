@@ -12,7 +12,7 @@ pub enum AccessRejection {
     /// A secret of another namespace, or of none.
     #[error("{author} may only change secrets in namespaces {} (--namespace)", names(.allowed))]
     Secret {
-        /// The author.
+        /// The user who made the request.
         author: String,
         /// The namespaces that the author may change.
         allowed: BTreeSet<Name>,
@@ -24,7 +24,7 @@ pub enum AccessRejection {
         belongs(.namespace.as_ref())
     )]
     Service {
-        /// The author.
+        /// The user who made the request.
         author: String,
         /// The namespaces that the author may change.
         allowed: BTreeSet<Name>,
@@ -36,7 +36,7 @@ pub enum AccessRejection {
     /// A job of another namespace, or of none.
     #[error("{author} may only run jobs in namespaces {}", names(.allowed))]
     Job {
-        /// The author.
+        /// The user who made the request.
         author: String,
         /// The namespaces that the author may change.
         allowed: BTreeSet<Name>,
@@ -44,7 +44,7 @@ pub enum AccessRejection {
     /// A stack or a repository of another team.
     #[error("{author} may only use namespaces {}, but this needs {}", names(.allowed), .needed.as_ref().map_or("all", Name::as_str))]
     Team {
-        /// The author.
+        /// The user who made the request.
         author: String,
         /// The namespaces that the author may change.
         allowed: BTreeSet<Name>,
@@ -59,13 +59,13 @@ pub enum AccessRejection {
         and_more(*.more)
     )]
     Spec {
-        /// The author.
+        /// The user who made the request.
         author: String,
         /// The namespaces that the author may change.
         allowed: BTreeSet<Name>,
         /// The first few things outside of them that the spec changes: `service web`, `node n1`.
         outside: Vec<String>,
-        /// The number of further ones.
+        /// The number of changes omitted from that list.
         more: u64,
     },
 }

@@ -2,7 +2,7 @@ use icefield_api::ErrorCode;
 use icefield_spec::{Bytes, StackName};
 use serde::{Deserialize, Serialize};
 
-/// The reason why a repository or a followed branch is not changed.
+/// The reason why a change to a repository or GitOps source is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum GitRejection {
@@ -12,7 +12,7 @@ pub enum GitRejection {
     /// Too many pushes wait for the repository.
     #[error("too many pushes are queued for this repository; try again later")]
     QueueFull,
-    /// The user has as many repositories as allowed.
+    /// The user has reached the repository quota.
     #[error("quota of {limit} repositories reached; delete all branches of a repository to remove it")]
     Repositories {
         /// The quota.
@@ -28,19 +28,19 @@ pub enum GitRejection {
         /// The quota.
         limit: Bytes,
     },
-    /// The repository has as many branches as allowed.
+    /// The repository has reached the branch limit.
     #[error("limit of {limit} branches per repository reached; delete some")]
     Branches {
         /// The limit.
         limit: u32,
     },
-    /// The team has as many stacks as allowed.
+    /// The team has reached the stack quota.
     #[error("the team's quota of {limit} stacks is reached; delete a branch that is no longer needed")]
     Stacks {
         /// The quota.
         limit: u32,
     },
-    /// The stack follows no branch.
+    /// The stack has no GitOps source.
     #[error("{} has no GitOps source; `icefield gitops` lists all sources", StackName::describe(.0.as_ref()))]
     NoGitopsSource(Option<StackName>),
 }

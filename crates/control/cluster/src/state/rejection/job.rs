@@ -2,7 +2,7 @@ use icefield_placement::ReplicaId;
 use icefield_spec::{Name, Revision, ServiceName};
 use serde::{Deserialize, Serialize};
 
-/// The reason why a job does not start, retry or end a run.
+/// The reason why a job command is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum JobRejection {
@@ -17,7 +17,7 @@ pub enum JobRejection {
     InProgress {
         /// The job.
         job: ServiceName,
-        /// The number of the run.
+        /// The run number.
         run: u64,
     },
     /// The run is for a revision that is no longer declared.
@@ -30,12 +30,12 @@ pub enum JobRejection {
         /// The revision of the command.
         revision: Revision,
     },
-    /// The run is over, or its last attempt is not.
+    /// The run has finished, or its last attempt is still active.
     #[error("run {run} of job {job} cannot start another attempt now")]
     NoAttempt {
         /// The job.
         job: ServiceName,
-        /// The number of the run.
+        /// The run number.
         run: u64,
     },
     /// A node may still run an earlier attempt.
@@ -63,7 +63,7 @@ pub enum JobRejection {
     RunEnded {
         /// The job.
         job: ServiceName,
-        /// The number of the run.
+        /// The run number.
         run: u64,
     },
 }

@@ -40,7 +40,7 @@ pub enum Rejection {
     /// The author may not change this.
     #[error(transparent)]
     Access(#[from] AccessRejection),
-    /// The command names something that the cluster does not have.
+    /// The command references an object that does not exist.
     #[error(transparent)]
     NotFound(#[from] NotFound),
     /// The command was decided from a state that is out of date.
@@ -56,19 +56,19 @@ pub enum Rejection {
     /// The spec cannot be applied.
     #[error(transparent)]
     Spec(#[from] SpecRejection),
-    /// The placement cannot be changed like this.
+    /// The placement change is invalid.
     #[error(transparent)]
     Place(#[from] PlaceRejection),
-    /// The rollout cannot do this now.
+    /// The operation is invalid in the rollout's current state.
     #[error(transparent)]
     Rollout(#[from] RolloutRejection),
     /// The service or replica cannot be restarted now.
     #[error(transparent)]
     Restart(#[from] RestartRejection),
-    /// The node cannot do this now.
+    /// The operation is invalid in the node's current state.
     #[error(transparent)]
     Node(#[from] NodeRejection),
-    /// The job cannot do this now.
+    /// The operation is invalid in the job's current state.
     #[error(transparent)]
     Job(#[from] JobRejection),
     /// The volumes cannot be released, used or removed now.
@@ -77,10 +77,10 @@ pub enum Rejection {
     /// The secret cannot be changed now.
     #[error(transparent)]
     Secret(#[from] SecretRejection),
-    /// The cluster's trust cannot be changed like this.
+    /// The certificate, token or CA change is invalid.
     #[error(transparent)]
     Trust(#[from] TrustRejection),
-    /// The repository or the followed branch cannot be changed like this.
+    /// The change to a repository or GitOps source is invalid.
     #[error(transparent)]
     Git(#[from] GitRejection),
     /// Not all servers support the command yet.

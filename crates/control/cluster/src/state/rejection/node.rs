@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::count::count;
 
-/// The reason why a node, or its system, is not changed.
+/// The reason why a node command is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeRejection {
@@ -40,7 +40,7 @@ pub enum NodeRejection {
         /// The base.
         base: Name,
     },
-    /// The node was never told to run a system, so it cannot roll back to an earlier one.
+    /// The node was never assigned a system, so it cannot roll back.
     #[error("node {node} has no system history")]
     NoSystem {
         /// The node.

@@ -2,7 +2,7 @@ use icefield_placement::ReplicaId;
 use icefield_spec::{Name, Revision};
 use serde::{Deserialize, Serialize};
 
-/// The reason why a change of the placement does not fit the state.
+/// The reason why a placement change is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum PlaceRejection {
@@ -35,7 +35,7 @@ pub enum PlaceRejection {
     NoSuchNode {
         /// The replica.
         replica: ReplicaId,
-        /// The target.
+        /// The target node.
         node: Name,
     },
     /// The replica is not declared.
@@ -49,7 +49,7 @@ pub enum PlaceRejection {
     Pinned {
         /// The replica.
         replica: ReplicaId,
-        /// The target.
+        /// The target node.
         node: Name,
         /// The node that has the volumes.
         pinned_to: Name,
@@ -59,7 +59,7 @@ pub enum PlaceRejection {
     Held {
         /// The replica.
         replica: ReplicaId,
-        /// The target.
+        /// The target node.
         node: Name,
         /// The node that may still run it.
         holder: Name,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{RolloutSubject, RolloutTarget};
 
-/// The reason why a rollout does not take a step, or is not steered.
+/// The reason why a rollout step or action is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutRejection {
@@ -49,29 +49,29 @@ pub enum RolloutRejection {
         /// The replica.
         replica: ReplicaId,
     },
-    /// A daemon runs once on each node, so it has no additional replicas during a rollout.
+    /// A daemon runs once per node, so it cannot have surge replicas.
     #[error("{service} is a daemon, which cannot have surge replicas")]
     Daemon {
         /// The service.
         service: ServiceName,
     },
-    /// There would be more additional replicas than `max_surge` allows.
+    /// The step would exceed `max_surge`.
     #[error("{service} allows {max} surge replicas and already has {present}")]
     TooMany {
         /// The service.
         service: ServiceName,
         /// The limit.
         max: u64,
-        /// The number of additional replicas that it has.
+        /// The current number of surge replicas.
         present: u64,
     },
-    /// An additional replica has the index of one that exists.
+    /// The index of a new surge replica is already in use.
     #[error("{replica} already exists")]
     Exists {
         /// The replica.
         replica: ReplicaId,
     },
-    /// None of the replicas that are to be dropped is an additional one.
+    /// None of the replicas to drop is a surge replica.
     #[error("none of these is a surge replica of {service}")]
     NotAdditional {
         /// The service.
@@ -87,7 +87,7 @@ pub enum RolloutRejection {
         /// The number of replicas that the service declares.
         replicas: u32,
     },
-    /// There is no rollout that could be paused, resumed or confirmed.
+    /// There is no rollout to pause, resume or promote.
     #[error("no rollout of {subject} is in progress")]
     NotInProgress {
         /// The service or base.

@@ -10,7 +10,7 @@ pub enum SecretRejection {
     /// The cluster key was replaced while the value was being sealed.
     #[error("the secrets encryption key was just rotated; try again")]
     KeyReplaced,
-    /// The limit of the number of secrets is reached.
+    /// The maximum number of secrets has been reached.
     #[error("limit of {limit} secrets reached; remove some (`icefield secret rm NAME`)")]
     TooMany {
         /// The limit.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{MissingSecret, VolumeSpecError};
 
-/// The reason why a spec, or a service's number of replicas, is not applied.
+/// The reason why an apply or a scale is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum SpecRejection {
@@ -18,7 +18,7 @@ pub enum SpecRejection {
         /// The name in the spec.
         declared: Name,
     },
-    /// A team's stack comes before the fleet's.
+    /// A team's stack was applied before the fleet's spec.
     #[error("the cluster has no machines yet; an operator must declare them first with `icefield apply FILE`")]
     NoFleet,
     /// The spec declares a service or job both with and without the namespace in its name.
@@ -30,13 +30,13 @@ pub enum SpecRejection {
     /// A replica or job would lose its data.
     #[error(transparent)]
     Volumes(VolumeSpecError),
-    /// A daemon has no number of replicas that could be set.
+    /// A daemon cannot be scaled.
     #[error("{service} is a daemon and cannot be scaled: it runs one replica on every eligible node")]
     ScaledDaemon {
         /// The service.
         service: ServiceName,
     },
-    /// The service already has the number of replicas of its file.
+    /// The service has no manual scale to reset.
     #[error("{service} is not scaled manually: it has the {replicas} of its spec")]
     NotScaled {
         /// The service.

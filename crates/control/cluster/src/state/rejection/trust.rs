@@ -48,7 +48,7 @@ pub enum TrustRejection {
         /// The other machine.
         by: Identity,
     },
-    /// As many machines have joined with a pool's token as it allows.
+    /// The pool's join token has reached its usage limit.
     #[error("this join token has reached its use limit of {limit}; create a new one")]
     JoinTokenSpent {
         /// The number of machines that it allows.
@@ -57,7 +57,7 @@ pub enum TrustRejection {
     /// The applied spec does not declare the pool of a join token.
     #[error("pool {0} not found; declare it and apply the file first")]
     NoPool(Name),
-    /// Every name of a pool belongs to a machine.
+    /// All node names of the pool are taken.
     #[error(
         "all {count} names of pool {pool} are taken; raise its count, or free one with `icefield node remove NAME`"
     )]
@@ -83,17 +83,17 @@ pub enum TrustRejection {
         /// The role of the machine.
         role: JoinRole,
     },
-    /// The join token is for one machine, and that has another name.
+    /// The join token is bound to a different machine name.
     #[error("this join token is for {role} {only}, not {name}")]
     OtherName {
-        /// The role of both.
+        /// The role of the token and the machine.
         role: JoinRole,
         /// The name that the token is for.
         only: Name,
         /// The name of the machine.
         name: Name,
     },
-    /// A machine that joins has the name of another one, and its token does not allow it to replace that.
+    /// The name is already in use, and the join token does not allow replacing that machine.
     #[error("{}", taken(.0))]
     NameTaken(Identity),
     /// The machine whose name the new one takes over has renewed its certificate while the new one was being issued.
@@ -105,19 +105,19 @@ pub enum TrustRejection {
     /// Another machine has joined under this name.
     #[error("the identity of {0} was taken over by another machine; this one needs a new join token")]
     Replaced(Identity),
-    /// A new token has the id of another one.
+    /// The token ID is already in use.
     #[error("a token with this ID already exists; create another one")]
     TokenIdTaken,
-    /// The limit of the number of join tokens is reached.
+    /// The maximum number of join tokens has been reached.
     #[error("limit of {limit} join tokens reached; revoke unused ones")]
     TooManyJoinTokens {
         /// The limit.
         limit: u64,
     },
-    /// A join token would be valid for too short or too long.
+    /// The join token's TTL is out of range.
     #[error("invalid --ttl: a join token's TTL must be between one second and seven days")]
     JoinTokenValidity,
-    /// The user has a token.
+    /// The user already exists.
     #[error(
         "{0} already has a token; replace it with `icefield auth token rotate {0}`, or revoke it with `icefield auth token revoke \
          {0}`"
@@ -126,7 +126,7 @@ pub enum TrustRejection {
     /// Another user has the SSH key.
     #[error("this SSH key already belongs to {0}; users cannot share a key")]
     SshKeyTaken(Name),
-    /// The limit of the number of users is reached.
+    /// The maximum number of users has been reached.
     #[error("limit of {limit} users reached; revoke unused tokens")]
     TooManyUsers {
         /// The limit.
@@ -135,10 +135,10 @@ pub enum TrustRejection {
     /// An admin cannot be restricted to namespaces.
     #[error("the admin role is cluster-wide; omit the namespaces, or use the deployer role")]
     RestrictedAdmin,
-    /// A user's token would have expired before it is created.
+    /// The token's expiry is in the past.
     #[error("invalid --ttl: the token would already be expired")]
     TokenExpired,
-    /// Without this user nobody could administer the cluster.
+    /// The user is the last admin.
     #[error("{0} is the only admin; create another one first (`icefield auth token create NAME --role admin`)")]
     OnlyAdmin(Name),
     /// Users of single sign-on have no permanent tokens and no SSH keys.

@@ -1,5 +1,4 @@
-//! The sealed secrets of the cluster; see [`icefield_secrets`]. The state alone, in a log or a snapshot, does not open
-//! them.
+//! The cluster's encrypted secrets; see [`icefield_secrets`]. A log or snapshot alone is not enough to decrypt them.
 
 mod id;
 mod resolve;
@@ -15,7 +14,7 @@ pub use self::id::SecretId;
 pub use self::resolve::MissingSecret;
 pub use self::step::SecretStep;
 
-/// All secrets, and the servers that can open them.
+/// All secrets, and the servers that can decrypt them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Secrets {
     /// The number of the newest version of any secret. Each number is used once.
@@ -56,7 +55,7 @@ pub struct SecretRecord {
 /// One value of a secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version {
-    /// The value.
+    /// The encrypted value.
     pub sealed: Sealed,
     /// The time when it was set.
     pub set: Timestamp,

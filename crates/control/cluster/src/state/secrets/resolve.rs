@@ -19,7 +19,7 @@ pub struct MissingSecret {
 
 impl fmt::Display for MissingSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        /// The number of users that are named.
+        /// The maximum number of consumers listed in the message.
         const MAX_LISTED: usize = 5;
         let SecretId { name, namespace } = &self.id;
         let named: Vec<&str> = self.users.iter().take(MAX_LISTED).map(String::as_str).collect();
@@ -134,8 +134,8 @@ impl State {
         self.check_namespaces(&spec.resolve(), author)
     }
 
-    /// Completes a spec that has the replica counts of its file: with the fixed ports of the services that it
-    /// uses, the replica counts that users have set, and the newest version of each secret.
+    /// Resolves a declared spec: fills in the fixed ports of its dependencies, manual replica counts, and the newest version of each
+    /// secret.
     ///
     /// If the author is restricted to `namespaces` (all if empty), services and jobs outside them keep their secret versions. So the author
     /// neither reruns another tenant's finished job because of a new secret, nor fails because another tenant's secret was force-removed.

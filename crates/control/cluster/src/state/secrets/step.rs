@@ -16,7 +16,7 @@ use crate::state::{Effect, NotFound, Rejection, SecretRejection, State};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
 pub enum SecretStep {
-    /// Gives a secret a value.
+    /// Creates or updates a secret.
     Set {
         /// The secret.
         id: SecretId,
@@ -131,7 +131,7 @@ impl State {
         sealed: Sealed,
         by: String,
     ) -> Result<Effect, Rejection> {
-        /// The limit for the number of secrets.
+        /// The maximum number of secrets.
         const MAX_SECRETS: usize = 10_000;
         if self.secrets.key.as_ref().is_none_or(|key| key.id != sealed.key) {
             return Err(SecretRejection::KeyReplaced.into());

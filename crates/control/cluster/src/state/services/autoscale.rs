@@ -1,7 +1,7 @@
-//! Replica counts that the leader has chosen by the load.
+//! Replica counts chosen by the autoscaler.
 //!
-//! Like those that users set, they are written into the applied spec. But they make no new version of it: they are not in its history, do
-//! not change its revision, and are no drift.
+//! Like manual scales, they are written into the applied spec. But they create no history entry, do not change its revision, and do not
+//! count as drift.
 
 use std::sync::Arc;
 
@@ -18,9 +18,9 @@ use crate::state::{Effect, State};
 pub struct ReplicaChange {
     /// The service.
     pub service: ServiceName,
-    /// The number that the change was decided from.
+    /// The replica count that the decision was based on.
     pub from: u32,
-    /// The new number.
+    /// The new replica count.
     pub to: u32,
     /// The reason.
     pub reason: ScaleReason,
@@ -67,8 +67,8 @@ impl State {
             && self.placed.get(replica).is_none()
     }
 
-    /// Writes the numbers that the cluster and its users have chosen into `spec`, which must have those of its file. A service that
-    /// gets `auto()` begins with the replicas that it has.
+    /// Overlays autoscaled and manual replica counts on `spec`, which must have the declared ones. A service that switches to `auto()`
+    /// starts from its current count.
     pub(in crate::state) fn fill_in_replicas(&self, spec: &mut Spec) {
         let pinned = self.scales.lasting(spec);
         for (name, service) in &mut spec.services {

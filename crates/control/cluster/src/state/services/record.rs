@@ -8,19 +8,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{ChosenSizes, Rollout};
 
-/// The cluster's record of a service, besides its spec.
+/// The revisions and rollout state of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceRecord {
-    /// The unit of every revision that replicas have, are to get, or may roll back to.
+    /// The units of all current, desired and rollback revisions.
     pub units: BTreeMap<Revision, PlannedUnit>,
-    /// The revision that replicas are to have. It differs from the declared one only after a rollback.
+    /// The desired revision. It differs from the declared one only after a rollback.
     pub target: Revision,
     /// The last successfully rolled-out revision: the rollback target.
     pub good: Option<Revision>,
-    /// The good revision before that one.
+    /// The previous known-good revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<Revision>,
-    /// The good revisions before the previous one, newest last.
+    /// Older known-good revisions, newest last.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub earlier: VecDeque<Revision>,
     /// The indexes of the service's regular replicas; `None` if they are the first ones: 0, 1, 2, …
@@ -65,7 +65,7 @@ impl ServiceRecord {
         self.previous.as_ref() == Some(revision) || self.earlier.contains(revision)
     }
 
-    /// Makes the target the good revision, because a rollout to it was completed.
+    /// Marks the target revision as known-good after a successful rollout.
     pub(in crate::state) fn prove(&mut self) {
         if let Some(good) = self.good.filter(|good| *good != self.target) {
             self.earlier.extend(self.previous.replace(good));
@@ -112,7 +112,7 @@ impl ServiceRecord {
         }
     }
 
-    /// Returns the revision that replica `index` is to have; `current` is the one that it has.
+    /// Returns the desired revision of replica `index`, given its `current` one.
     ///
     /// A replica that is unplaced takes the target revision, because no running replica is stopped for that. But
     /// during a canary phase, and after a rollout that failed and stopped where it was, it takes the good revision.
@@ -146,7 +146,7 @@ impl ServiceRecord {
         }
     }
 
-    /// Returns true if replica `index` is one of the service's own; `replicas` is the declared number.
+    /// Returns true if `index` is a regular replica; `replicas` is the declared count.
     pub fn is_own(&self, index: ReplicaIndex, replicas: u32) -> bool {
         match &self.own {
             Some(own) => own.contains(&index),
@@ -154,8 +154,7 @@ impl ServiceRecord {
         }
     }
 
-    /// Returns true if the service has a replica `index`, its own or an additional one; `replicas` is the declared
-    /// number.
+    /// Returns true if `index` is a regular or surge replica; `replicas` is the declared count.
     pub fn has(&self, index: ReplicaIndex, replicas: u32) -> bool {
         self.is_own(index, replicas) || self.rollout.is_extra(index)
     }
@@ -232,7 +231,7 @@ impl ServiceRecord {
         self.target = to;
     }
 
-    /// Puts the current rollout into the history, and `next` in its place.
+    /// Archives the current rollout and replaces it with `next`.
     fn replace_rollout(&mut self, next: Rollout, at: Timestamp) {
         self.past.push_back(self.rollout.entry(Some(at)));
         while self.past.len() > Self::MAX_PAST_ROLLOUTS {

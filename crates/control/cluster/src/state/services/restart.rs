@@ -20,13 +20,13 @@ pub struct Restart {
 }
 
 impl State {
-    /// Returns the number of `replica`'s last restart for its agent; 0 if it was not restarted.
+    /// Returns the restart ID that the agent sees for `replica`; 0 if it was never restarted.
     pub(crate) fn restart_of(&self, replica: &ReplicaId) -> u64 {
         let restart = self.services.get(&replica.service).and_then(|record| record.restarts.get(&replica.index));
         restart.map_or(0, |version| version.get())
     }
 
-    /// Writes the numbers of the replicas' last restarts into `plan`.
+    /// Adds the replicas' restart IDs to a node config.
     pub(in crate::state) fn plan_restarts(&self, plan: &mut NodeConfig) {
         for (id, replica) in &mut plan.replicas {
             replica.restart = self.restart_of(id);
@@ -102,7 +102,7 @@ impl State {
         self.refresh(&nodes);
     }
 
-    /// Rejects to restart a service that is no longer declared.
+    /// Rejects a restart of a service that is no longer declared.
     fn check_restart(&self, service: &ServiceName) -> Result<(), RestartRejection> {
         if !self.spec.as_ref().is_some_and(|spec| spec.services.contains_key(service)) {
             return Err(RestartRejection::Undeclared { service: service.clone() });
@@ -111,7 +111,7 @@ impl State {
     }
 }
 
-/// Rejects to restart a service whose last rollout is not over.
+/// Rejects a restart while the last rollout is unfinished.
 fn check_rollout(service: &ServiceName, record: &ServiceRecord) -> Result<(), RestartRejection> {
     let rollout = &record.rollout;
     let service = service.clone();

@@ -14,7 +14,7 @@ use crate::state::{
 };
 
 impl State {
-    /// Takes a step of a service's rollout to the revision `to`.
+    /// Applies one step of a service's rollout to revision `to`.
     pub(in crate::state) fn rollout(
         &mut self,
         version: StateVersion,
@@ -94,7 +94,7 @@ pub(in crate::state) fn revisions(placement: &Placement, service: &ServiceName) 
     placement.service(service.as_str()).map(|(index, assignment)| (index, assignment.revision)).collect()
 }
 
-/// A service whose rollout takes a step.
+/// The context for applying a rollout step to a service.
 pub(in crate::state) struct RolledService<'a> {
     /// The service's name.
     pub(in crate::state) service: &'a ServiceName,
@@ -132,7 +132,7 @@ impl RolledService<'_> {
         Ok(RolloutEvent::Begun)
     }
 
-    /// Gives replicas the new revision.
+    /// Updates replicas to the new revision.
     pub(in crate::state) fn advance(&mut self, indexes: &[ReplicaIndex]) -> Result<Effect, RolloutRejection> {
         let is_declared = |index: &ReplicaIndex| {
             self.declared.is_some_and(|declared| declared.daemon || self.record.is_own(*index, declared.replicas))
@@ -214,7 +214,7 @@ impl RolledService<'_> {
         RolloutEvent::Continued
     }
 
-    /// Makes the new replicas of a blue/green rollout the service's own, all at once.
+    /// Cuts a blue/green rollout over to the new replicas, all at once.
     pub(in crate::state) fn switch(&mut self) -> Result<RolloutEvent, RolloutRejection> {
         let replicas = self.replicas();
         let record = &mut *self.record;

@@ -15,9 +15,9 @@ use crate::state::Restart;
 /// one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
-    /// The revision before; `None` for a new service.
+    /// The previous revision; `None` for a new service.
     pub from: Option<Revision>,
-    /// The revision after.
+    /// The new revision.
     pub to: Revision,
     /// The state.
     pub state: RolloutState,
@@ -33,7 +33,7 @@ pub struct Rollout {
     /// The service's regular replicas that get the target revision. The others keep theirs. It is not used for the first
     /// rollout, which starts all replicas at once, and it is empty when the rollout is over.
     pub advanced: BTreeSet<ReplicaIndex>,
-    /// Additional replicas that serve like the service's own, so that some of those can be taken down.
+    /// Surge replicas, which serve traffic while regular ones are replaced.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub surge: BTreeSet<ReplicaIndex>,
     /// The new replicas of a blue/green rollout. Discovery does not list them until they become the service's own, all
@@ -71,12 +71,12 @@ impl Rollout {
         self.paused.is_some() || matches!(self.phase, RolloutPhase::Held | RolloutPhase::Waiting)
     }
 
-    /// Returns the additional replicas.
+    /// Returns the extra replicas: surge, green and retired.
     pub fn beside(&self) -> impl Iterator<Item = ReplicaIndex> {
         self.surge.iter().chain(&self.green).chain(&self.retired).copied()
     }
 
-    /// Returns true if replica `index` is an additional one.
+    /// Returns true if `index` is a surge, green or retired replica.
     pub fn is_extra(&self, index: ReplicaIndex) -> bool {
         self.surge.contains(&index) || self.is_hidden(index)
     }
@@ -138,7 +138,7 @@ impl Rollout {
         self.started = newest.map_or(self.started, |newest| self.started.max(newest + Millis::new(1)));
     }
 
-    /// Enters another phase.
+    /// Transitions to `phase`.
     pub(in crate::state) fn turn(&mut self, phase: RolloutPhase, at: Timestamp) {
         self.phase = phase;
         self.since = at;
@@ -224,7 +224,7 @@ impl RolloutTarget {
         }
     }
 
-    /// Returns the version in short.
+    /// Returns the abbreviated version.
     pub(in crate::state) fn short(&self) -> String {
         match self {
             Self::Revision(revision) => revision.short(),

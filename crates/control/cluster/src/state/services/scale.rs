@@ -1,4 +1,4 @@
-//! Replica counts that users have set without changing the file.
+//! Manual overrides of declared replica counts.
 //!
 //! They are written into the applied spec, so that placement, rollouts, quotas, discovery and views need not know of
 //! them.
@@ -13,8 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::event::{EventDetails, SpecEvent};
 use crate::state::{Effect, NotFound, Rejection, SpecRejection, State};
 
-/// The services that are scaled. A scale lasts until a file is applied that declares another number than at the time of
-/// the scale.
+/// The manual scales, by service. Each lasts until an apply changes the declared replica count.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Scales(BTreeMap<ServiceName, Scale>);
@@ -25,12 +24,12 @@ impl Scales {
         self.0.is_empty()
     }
 
-    /// Returns the scale of `service`; `None` if the service has the number of its file.
+    /// Returns the manual scale of `service`, if it has one.
     pub fn get(&self, service: &ServiceName) -> Option<&Scale> {
         self.0.get(service)
     }
 
-    /// Returns the scales that last when `spec` is applied. It must have the numbers of its file.
+    /// Returns the manual scales that survive applying `spec`, which must have the declared replica counts.
     pub(in crate::state) fn lasting(&self, spec: &Spec) -> Self {
         let lasts = |(name, scale): &(&ServiceName, &Scale)| {
             let service = spec.services.get(*name).filter(|service| !service.daemon);
@@ -39,7 +38,7 @@ impl Scales {
         Self(self.0.iter().filter(lasts).map(|(name, scale)| (name.clone(), scale.clone())).collect())
     }
 
-    /// Returns `spec` with the numbers of its file instead of the scaled ones.
+    /// Returns `spec` with its declared replica counts restored.
     pub(in crate::state) fn taken_out(&self, spec: &Arc<Spec>) -> Arc<Spec> {
         if self.is_empty() && !spec.services.values().any(Service::is_autoscaled) {
             return Arc::clone(spec);
@@ -54,8 +53,7 @@ impl Scales {
         Arc::new(spec)
     }
 
-    /// Returns the scales of the services in `spec`, each with the number of the file. `spec` must have the numbers of
-    /// its file.
+    /// Returns the manual scales of the services in `spec`, each with its declared count. `spec` must have the declared counts.
     pub fn planned(&self, spec: &Spec) -> Vec<PlannedScale> {
         let planned = |(name, scale): (&ServiceName, &Scale)| {
             let file = spec.services.get(name).filter(|service| !service.daemon)?.replicas;
@@ -73,8 +71,7 @@ impl Scales {
 }
 
 impl State {
-    /// Returns the applied spec with another number of replicas for `service`; `None` stands for the number in the
-    /// file.
+    /// Returns the applied spec with `service` scaled to `replicas`; `None` means the declared count.
     ///
     /// # Errors
     /// The service does not exist, is a daemon, or is not scaled and so cannot be reset.
@@ -99,7 +96,7 @@ impl State {
         Ok(spec)
     }
 
-    /// Sets the number of replicas of `service`; `None` stands for the number in the file.
+    /// Scales `service`; `None` resets it to the declared count.
     pub(in crate::state) fn scale(
         &mut self,
         version: StateVersion,

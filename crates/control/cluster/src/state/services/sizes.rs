@@ -1,4 +1,4 @@
-//! Sizes of replicas that the leader has chosen by their use.
+//! Vertical autoscaling: replica sizes chosen from measured usage.
 //!
 //! A resize has two steps. First the service's desired size changes. Then each replica is granted it, as soon as its node has capacity and
 //! it may restart, if it has to. So a resize never evicts a replica.
@@ -18,19 +18,19 @@ use crate::state::{Effect, Rejection, ServiceRecord, State};
 /// The sizes of a service's replicas. Each counts only as far as the unit of a replica allows; see [`Unit::nearest_size`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChosenSizes {
-    /// The size that all replicas are to get.
+    /// The desired size of all replicas.
     pub wanted: Size,
     /// The last size that all replicas had. New replicas begin with it, because the desired one may fit nowhere.
     pub usual: Size,
     /// The replicas that were granted another size since then.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub granted: BTreeMap<ReplicaIndex, Size>,
-    /// The last time that it got more memory because a replica was killed.
+    /// The time of the last memory increase after an OOM kill.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub killed: Option<Timestamp>,
 }
 
-/// A change of the size that a service wants.
+/// A change of a service's desired size.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SizeChange {
     /// The service.
@@ -69,7 +69,7 @@ impl ServiceRecord {
         self.units.get(&self.target).map(|planned| &planned.unit)
     }
 
-    /// Returns the size that replicas with `unit` are to get.
+    /// Returns the desired size of replicas with `unit`.
     pub fn desired_size(&self, unit: &Unit) -> Size {
         unit.nearest_size(self.sizes.as_ref().map_or(unit.size(), |sizes| sizes.wanted))
     }
@@ -81,7 +81,7 @@ impl ServiceRecord {
         unit.is_autosized() && (self.sizes.is_some() || chosen(before) != chosen(unit))
     }
 
-    /// Lets a resource that `unit` leaves to the cluster begin with the amount that the replicas have.
+    /// Starts each newly autoscaled resource of `unit` at the replicas' current amount.
     pub(in crate::state) fn keep_size(&mut self, before: &Unit, unit: &Unit) {
         if before == unit || !self.keeps_size(before, unit) {
             return;
@@ -153,7 +153,7 @@ impl State {
         effect
     }
 
-    /// Gives replicas other sizes, and restarts those that need it. A service whose replicas all have the desired size is settled.
+    /// Resizes replicas, and restarts those that need it. A service is settled once all its replicas have the desired size.
     pub(in crate::state) fn grant_sizes(
         &mut self,
         version: StateVersion,
@@ -207,7 +207,7 @@ impl State {
         placed.map(|(_, assignment)| assignment.node.clone()).collect()
     }
 
-    /// Writes the sizes that the cluster chooses into `plan`.
+    /// Adds the autoscaled replica sizes to a node config.
     pub(in crate::state) fn plan_sizes(&self, plan: &mut NodeConfig) {
         for (id, replica) in &mut plan.replicas {
             if plan.units.get(&replica.revision).is_some_and(|planned| planned.unit.is_autosized()) {

@@ -55,7 +55,7 @@ impl State {
         self.nodes.keys().filter(changed).cloned().collect()
     }
 
-    /// Returns all nodes if the log sinks in `before` were different ones.
+    /// Returns all nodes if the log sinks have changed since `before`.
     pub(in crate::state) fn with_other_sinks(&self, before: Option<&Spec>) -> Vec<Name> {
         match (before, self.spec.as_deref()) {
             (Some(before), Some(spec)) if before.log_sinks != spec.log_sinks => self.nodes.keys().cloned().collect(),
@@ -63,7 +63,7 @@ impl State {
         }
     }
 
-    /// Returns the nodes with replicas whose names for other services stood for different services in `before`.
+    /// Returns the nodes with replicas whose service references resolve differently than in `before`.
     fn nodes_with_changed_names(&self, before: &Spec) -> BTreeSet<Name> {
         let Some(spec) = self.spec.as_deref().filter(|spec| !spec.services.keys().eq(before.services.keys())) else {
             return BTreeSet::new();

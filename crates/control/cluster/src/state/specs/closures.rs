@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{Effect, State};
 
-/// The time for which a closure that nothing uses is kept. A saved plan may still need it.
+/// The garbage collection grace period of an unused closure. A saved plan may still need it.
 const GRACE: Millis = Millis::new(24 * 3_600_000);
 
 /// A closure that nodes trust.

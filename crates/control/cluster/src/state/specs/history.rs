@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{Scales, State};
 
-/// The number of specs that the history lists of the fleet's stack, and of all others together.
+/// The maximum number of history entries for the fleet's stack, and separately for all other stacks combined.
 const MAX_HISTORY: usize = 100;
 
 impl State {
@@ -60,7 +60,7 @@ fn changed_services(before: Option<&Spec>, after: &Spec) -> Vec<ServiceName> {
 
 /// The maximum number of past specs to retain.
 const MAX_SPECS: usize = 20;
-/// The limit for their total size as JSON, in bytes, because every snapshot contains them.
+/// Their maximum total JSON size in bytes. Every snapshot contains them.
 const MAX_BYTES: u64 = 4 << 20;
 
 /// The newest past specs, oldest first, with the replica counts of their files. Successive versions with the same

@@ -20,7 +20,7 @@ pub struct ExpectedState {
 pub enum Outdated {
     /// Another spec is applied. There is a line for each spec that was applied since.
     Spec(Vec<String>),
-    /// Something that placement depends on has changed, so the plan may be another one now.
+    /// A placement input has changed, so the plan may be stale.
     Basis,
 }
 

@@ -11,7 +11,7 @@ use crate::state::{Applied, Author, Command, SpecRejection, State};
 
 /// The maximum number of releases that are kept of one stack.
 const MAX_RELEASES: usize = 10;
-/// The limit for the size of a stack's past specs as JSON, in bytes. The two newest are kept in any case.
+/// The maximum JSON size of a stack's past specs, in bytes. The two newest are always kept.
 const MAX_BYTES: usize = 256 << 10;
 
 /// The last releases of each stack, the current one first.
@@ -78,7 +78,7 @@ pub(in crate::state) struct NewRelease {
 }
 
 impl State {
-    /// Returns the applied spec with `new` in the place of a part, and with the replica counts of the files.
+    /// Returns the applied spec with the stack `part` replaced by `new`, using declared replica counts.
     ///
     /// # Errors
     /// The part is a team's, and the fleet has not been declared yet.

@@ -17,9 +17,9 @@ use crate::state::TrustRejection;
 pub struct Enrollment {
     /// The time when the machine joined.
     pub since: Timestamp,
-    /// The start of its first certificate.
+    /// The not-before time of its first certificate.
     pub starts: Timestamp,
-    /// The start of the newest certificate that is recorded.
+    /// The not-before time of its newest recorded certificate.
     pub newest: Timestamp,
     /// The CA of the certificate that the machine used last.
     pub authority: Fingerprint,
@@ -30,7 +30,7 @@ pub struct Enrollment {
     /// machine that has not been in contact since a restore. Then the first key that it uses is taken for its own.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<KeyPin>,
-    /// The machine's report about itself when it joined. It cannot change that later.
+    /// The facts that the machine reported when it joined. They are immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub facts: Option<MachineFacts>,
 }
@@ -38,9 +38,9 @@ pub struct Enrollment {
 /// The renewal of a machine's certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renewal {
-    /// The start of the certificate that the machine has shown.
+    /// The not-before time of the certificate that the machine presented.
     pub shown: Timestamp,
-    /// The start of the new certificate.
+    /// The not-before time of the new certificate.
     pub next: Timestamp,
     /// The key of the new certificate.
     pub key: KeyPin,
@@ -56,7 +56,7 @@ pub(super) struct Report {
 }
 
 impl Enrollment {
-    /// Returns the start of the machine's newest certificate.
+    /// Returns the not-before time of the machine's newest certificate.
     pub fn latest(&self) -> Timestamp {
         self.starts.max(self.newest)
     }
@@ -147,7 +147,7 @@ impl Trust {
 /// The validity of an issued certificate. It is renewed after half of that.
 pub const VALIDITY: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// The time by which the start of a certificate lies before its issue.
+/// The amount by which certificates are backdated.
 pub(super) const BACKDATE: Millis = Millis::new(CertificateAuthority::BACKDATE.as_millis() as u64);
 
 /// The validity period of a certificate.

@@ -36,11 +36,11 @@ pub struct JoinTokenUse {
     pub chain: Chain,
 }
 
-/// The limit for the number of join tokens.
+/// The maximum number of join tokens.
 const MAX_JOIN_TOKENS: usize = 1_000;
 
 impl Trust {
-    /// The longest validity of a join token: a week.
+    /// The maximum TTL of a join token: one week.
     pub const MAX_JOIN_TOKEN_TTL: Millis = Millis::new(7 * 24 * 3_600_000);
 
     /// Returns the record of a join token that is valid, or that was used for the same request. `request` is the hash
@@ -55,9 +55,8 @@ impl Trust {
         Ok(record)
     }
 
-    /// Returns the earliest start for the first certificate of a machine that joins as `identity`. It is the
-    /// next whole second after the start of all certificates under this name, because certificates only have whole
-    /// seconds.
+    /// Returns the earliest not-before time for a machine that joins as `identity`: the next whole second after that of all earlier
+    /// certificates for this name, because X.509 has one-second resolution.
     pub fn first_start(&self, identity: &Identity) -> Timestamp {
         let enrolled = self.enrolled.get(identity).map(Enrollment::latest);
         let last = enrolled.max(self.revoked.last(identity));

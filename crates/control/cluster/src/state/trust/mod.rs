@@ -35,7 +35,7 @@ pub use self::user_token::{Secret, UserRecord};
 pub struct Trust {
     /// The CAs that are trusted: one, or two during a rotation.
     pub authorities: Vec<CaRecord>,
-    /// A short summary of the CAs and the revoked certificates, which machines compare with theirs.
+    /// The revisions of the CA bundle and the revocation list, which machines compare with their own.
     pub mark: Option<TrustRevisions>,
     /// The CAs' certificates.
     pub bundle: Option<Bundle>,
@@ -74,7 +74,7 @@ impl Trust {
         self.authorities.iter().find(|authority| authority.fingerprint() == signer)
     }
 
-    /// Updates the bundle and the mark after a change of the CAs.
+    /// Rebuilds the CA bundle and its revisions after the CAs change.
     fn trust_now(&mut self, signer: Fingerprint) {
         let bundles = self.authorities.iter().map(|authority| Bundle::from(&authority.certificate));
         self.bundle = bundles.reduce(|all, one| all.with(&one));

@@ -16,13 +16,13 @@ pub(super) const MAX_SESSIONS_PER_USER: usize = 500;
 /// One login through single sign-on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SsoSession {
-    /// The user. All sessions with one name have the same identity and rights.
+    /// The user name. All sessions with the same name have the same identity and permissions.
     pub user: Name,
     /// A hash of the identity at the provider. One identity has a separate user for each set of permissions.
     pub identity: Revision,
-    /// The rights, and one token.
+    /// The session's permissions and token.
     pub record: UserRecord,
-    /// The IDs of the role bindings that granted the rights.
+    /// The IDs of the role bindings that granted the permissions.
     pub bindings: BTreeSet<Revision>,
 }
 

@@ -45,9 +45,9 @@ pub enum TrustStep {
         token: TokenId,
         /// The hash of the machine's request.
         request: Revision,
-        /// The certificate that it gets.
+        /// The issued certificate.
         chain: Chain,
-        /// Its report about itself.
+        /// The facts that the machine reported.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         facts: Option<MachineFacts>,
     },
@@ -82,14 +82,14 @@ pub enum TrustStep {
         /// The machine.
         identity: Identity,
     },
-    /// Gives a new user a token.
+    /// Creates a user with a token.
     CreateUser {
         /// The user.
         name: Name,
         /// The user's role, namespaces and token.
         record: UserRecord,
     },
-    /// Gives a user another token.
+    /// Rotates a user's token.
     RotateUser {
         /// The user.
         name: Name,

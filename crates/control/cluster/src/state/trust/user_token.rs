@@ -19,9 +19,9 @@ pub struct UserRecord {
     pub secrets: Vec<Secret>,
     /// The time when the user was created.
     pub created: Timestamp,
-    /// The author.
+    /// The user who created this one.
     pub by: String,
-    /// The keys with which the user pushes by SSH.
+    /// The user's SSH public keys for git pushes.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ssh_keys: BTreeSet<SshKey>,
 }
@@ -39,7 +39,7 @@ pub struct Secret {
     pub expires: Option<Timestamp>,
 }
 
-/// The limit for the number of users.
+/// The maximum number of users.
 const MAX_USERS: usize = 1_000;
 
 impl Secret {
@@ -159,7 +159,7 @@ impl Trust {
         other.map_or(Ok(()), |(other, _)| Err(TrustRejection::SshKeyTaken(other.clone())))
     }
 
-    /// Gives a user another token. The earlier ones expire after `overlap`.
+    /// Rotates a user's token. Earlier tokens expire after `overlap`.
     pub(super) fn rotate_user(
         &mut self,
         at: Timestamp,

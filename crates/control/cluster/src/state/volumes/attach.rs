@@ -34,7 +34,7 @@ impl VolumeTable {
         self.iter().filter(|(_, record)| record.is_current()).filter_map(takeover).collect()
     }
 
-    /// Gives all copies of an owner to another one.
+    /// Transfers all volume copies of one owner to another.
     pub(super) fn transfer(&mut self, Takeover { from, to, .. }: &Takeover) {
         let records = self.edit(from, std::mem::take);
         self.edit(to, |own| own.extend(records));
@@ -146,7 +146,7 @@ impl State {
         });
     }
 
-    /// Gives a declared owner its data back, whatever has become of the node: waiting for it is better than starting empty.
+    /// Reattaches a declared owner's orphaned volumes, even if their node is gone: waiting is safer than starting empty.
     fn attach_orphans(&mut self, owner: &VolumeOwner, events: &mut EventBatch) {
         let Ok(needed) = self.needed_keys(owner) else { return };
         self.volumes.edit(owner, |records| {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::attach::{Takeover, declared_unit};
 use crate::State;
 
-/// The limit for each namespace. Records are never forgotten, and each renaming of a service adds some.
+/// The maximum number of orphaned volumes per namespace. Records are never pruned, and each service rename adds some.
 const MAX_ORPHANS: usize = 10_000;
 
 /// The reason why a spec does not fit the volumes that exist.

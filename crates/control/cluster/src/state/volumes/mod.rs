@@ -1,4 +1,4 @@
-//! The volumes on the nodes' own disks.
+//! Local volumes, stored on the nodes' disks.
 //!
 //! The rule of this module: a replica that had data starts only on the newest copy of that data, or waits. It rests on three things.
 //!
@@ -38,7 +38,7 @@ use crate::changed_keys;
 #[serde(from = "StoredTable", into = "StoredTable")]
 pub struct VolumeTable(OrdMap<VolumeOwner, Vec<VolumeRecord>>);
 
-/// The keys of a JSON object are strings, and an owner is none.
+/// Serialized as a list, because JSON object keys must be strings.
 type StoredTable = Vec<(VolumeOwner, Vec<VolumeRecord>)>;
 
 /// The copy of a volume on one node.
@@ -55,7 +55,7 @@ pub struct VolumeRecord {
     /// The name by which another service can take it over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<Name>,
-    /// Its use.
+    /// The attachment state.
     pub usage: Usage,
     /// The step that the node must report as done before a replica starts on it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -68,20 +68,20 @@ pub struct VolumeRecord {
     pub detachable: bool,
 }
 
-/// The use of a copy.
+/// The attachment state of a volume copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Usage {
-    /// It is its owner's data, and pins the owner to its node.
+    /// The copy is attached to its owner, and pins the owner to its node.
     Attached {
-        /// True if a rival was known when it was attached, so that nothing starts on it. A rival that is reported later stops no
-        /// replica that was in service: otherwise any node could keep all databases from restarting.
+        /// True if a conflicting copy was known at attach time, which blocks startup. A conflict reported later does not stop a replica
+        /// that was in service: otherwise any node could keep all databases from restarting.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         contested: bool,
     },
-    /// Nothing uses it.
+    /// The copy is retained but not attached.
     Orphaned {
-        /// The time since when this is so.
+        /// The time at which it was orphaned.
         since: Timestamp,
         /// The reason.
         reason: OrphanReason,
@@ -96,7 +96,7 @@ impl VolumeRecord {
         Self { id, node, epoch, key, name: None, usage, preparation: None, fault: None, detachable: false }
     }
 
-    /// Returns true if it is its owner's data.
+    /// Returns true if the copy is attached to its owner.
     pub const fn is_attached(&self) -> bool {
         matches!(self.usage, Usage::Attached { .. })
     }
@@ -109,7 +109,7 @@ impl VolumeRecord {
         }
     }
 
-    /// Returns true if it is its owner's data, or will be when the owner is declared again.
+    /// Returns true if the copy is attached, or will be reattached when its owner is declared again.
     pub const fn is_current(&self) -> bool {
         self.is_attached() || matches!(self.orphan_reason(), Some(OrphanReason::Undeclared | OrphanReason::ScaledDown))
     }
@@ -124,7 +124,7 @@ impl VolumeRecord {
         self.preparation == Some(Preparation::Create)
     }
 
-    /// Returns what a node config says about it.
+    /// Returns the volume's entry in a node config.
     pub fn planned(&self) -> PlannedVolume {
         PlannedVolume { id: self.id, epoch: self.epoch, preparation: self.preparation }
     }
@@ -184,7 +184,7 @@ impl VolumeTable {
         unrecorded.filter(|other| other.key == record.key || record.is_new()).max_by_key(|other| other.epoch)
     }
 
-    /// Returns true if no replica may start on `record` before an operator has chosen between it and its rival.
+    /// Returns true if `record` is blocked until an operator resolves its conflict with another copy.
     fn is_contested(&self, owner: &VolumeOwner, record: &VolumeRecord) -> bool {
         (record.usage == Usage::Attached { contested: true } || record.is_new()) && self.rival(owner, record).is_some()
     }

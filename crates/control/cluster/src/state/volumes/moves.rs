@@ -24,9 +24,9 @@ pub type VolumeMoves = BTreeMap<ReplicaId, VolumeMove>;
 pub struct VolumeMove {
     /// The version of the state that began the move. It tells the move apart from later ones.
     pub number: StateVersion,
-    /// The node that has the volumes.
+    /// The source node.
     pub from: Name,
-    /// The node that gets them.
+    /// The destination node.
     pub to: Name,
     /// The volumes, each with the epoch of its new copy.
     pub epochs: BTreeMap<VolumeId, Epoch>,
@@ -40,9 +40,9 @@ pub struct VolumeMove {
 pub enum MoveAbort {
     /// A user cancelled it.
     Cancelled,
-    /// The other node was lost, removed, or is no longer declared.
+    /// The destination node was lost, removed, or is no longer declared.
     TargetGone,
-    /// The replica no longer fits on the other node.
+    /// The replica no longer fits on the destination node.
     NoCapacity,
     /// The replica is gone, or has other volumes now.
     OwnerChanged,

@@ -24,7 +24,7 @@ impl State {
         if self.spec.is_none() {
             return;
         }
-        // Only the disks know how these have ended.
+        // Only the nodes' disks record the outcome of these moves.
         self.moves.clear();
         self.recovery = Some(Recovery { since: at });
         self.refresh_all();

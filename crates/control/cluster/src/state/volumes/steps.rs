@@ -32,10 +32,10 @@ pub enum VolumeStep {
     Move {
         /// The owner.
         owner: VolumeOwner,
-        /// The other node.
+        /// The destination node.
         node: Name,
     },
-    /// Completes a move, because the other node has a copy of each volume.
+    /// Completes a move once the destination has a copy of each volume.
     CompleteMove {
         /// The replica.
         replica: ReplicaId,
