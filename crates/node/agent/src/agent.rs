@@ -25,7 +25,7 @@ use crate::agent_loop::{AgentLoop, Alarms, Listeners};
 use crate::api::defer_accept;
 use crate::discovery::Discovery;
 use crate::generation::GenerationSelector;
-use crate::metrics::Meter;
+use crate::metrics::MetricsCollector;
 use crate::replica::{Launcher, free_address};
 use crate::shutdown::Shutdown;
 use crate::volumes::removal;
@@ -58,7 +58,7 @@ impl Agent {
         format::check_format(&config.data)?;
         let data = prepare(&config.data).map_err(|source| directory(&config.data, source))?;
         let dirs = DataDir::new(&data);
-        format::mark(&dirs)?;
+        format::write_marker(&dirs)?;
         let lock = lock(&dirs).await?;
         removal::delete_removed(&dirs);
         icefield_runtime::data::trash::empty(&dirs);
@@ -117,12 +117,12 @@ impl Agent {
             Some(address) => Some(bind(&dirs, address).await?),
             None => None,
         };
-        let meter = Meter::new(config.node.clone(), dirs, dns.as_ref().map(DnsServer::queries).unwrap_or_default());
+        let collector = MetricsCollector::new(config.node.clone(), dirs, dns.as_ref().map(DnsServer::queries).unwrap_or_default());
         let clock = match config.clock.clone() {
             Some(clock) => Some(icefield_clock::ClockMonitor::start(clock).await),
             None => None,
         };
-        let mut agent_loop = AgentLoop::new(config, launcher, generation, discovery, activation, meter, clock);
+        let mut agent_loop = AgentLoop::new(config, launcher, generation, discovery, activation, collector, clock);
         agent_loop.adopt().await.map_err(|source| directory(&data, source))?;
         let alarm = || Alarm::new().map_err(AgentError::Timer);
         let alarms = Alarms { work: alarm()?, heartbeats: alarm()? };
@@ -132,7 +132,7 @@ impl Agent {
     }
 
     /// Returns the names of the drivers that an agent would have on this machine. `path` is its `PATH`.
-    pub fn drivers_here(path: &str, nix: NixConfig, guests: &GuestConfig) -> Vec<String> {
+    pub fn detect_drivers(path: &str, nix: NixConfig, guests: &GuestConfig) -> Vec<String> {
         let environment = [("PATH".to_owned(), path.to_owned())].into();
         Drivers::new(DriverHost::new(DataDir::new("/"), environment, nix, guests)).names()
     }

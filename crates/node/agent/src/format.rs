@@ -40,7 +40,7 @@ pub fn check_format(data: &Path) -> Result<(), AgentError> {
 
 /// Records the format in a directory that has passed [`check_format`]. Call it before creating the lock file: a crash in
 /// between must not leave what looks like a development build's directory.
-pub(crate) fn mark(dirs: &DataDir) -> Result<(), AgentError> {
+pub(crate) fn write_marker(dirs: &DataDir) -> Result<(), AgentError> {
     if dirs.format().exists() {
         return Ok(());
     }
@@ -68,7 +68,7 @@ mod tests {
             fs::write(dirs.root().join(file), "{").unwrap();
             check_format(dirs.root()).unwrap();
         }
-        mark(&dirs).unwrap();
+        write_marker(&dirs).unwrap();
         check_format(dirs.root()).unwrap();
         fs::write(dirs.lock(), "").unwrap();
         check_format(dirs.root()).unwrap();

@@ -22,32 +22,32 @@ const UPDATES_AFTER_STEP: u8 = 2;
 
 /// A paired reading of the wall clock and the monotonic clock.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Moment {
+pub(crate) struct ClockReading {
     /// The time since the Unix epoch.
     pub(crate) wall: Duration,
     /// The monotonic time just before that was read.
     pub(crate) monotonic: Duration,
     /// The latency of reading both clocks.
-    pub(crate) took: Duration,
+    pub(crate) read_latency: Duration,
 }
 
-impl Moment {
+impl ClockReading {
     /// Returns a lower bound on how far the wall clock was stepped since `before`.
     fn step_since(&self, before: &Self) -> Duration {
-        (self.wall + before.monotonic).abs_diff(before.wall + self.monotonic).saturating_sub(self.took + before.took)
+        (self.wall + before.monotonic).abs_diff(before.wall + self.monotonic).saturating_sub(self.read_latency + before.read_latency)
     }
 }
 
 /// Estimates the error bound of one clock over time.
 #[derive(Debug, Default)]
 pub(crate) struct Estimator {
-    previous: Option<Moment>,
+    previous: Option<ClockReading>,
     /// Chrony's last estimate, with its monotonic time.
     last: Option<(Tracking, Duration)>,
     /// The sum of the steps that chrony may not know of, and the number of its updates that are still awaited.
     steps: (Duration, u8),
     /// The grades observed since a bound became available, each with the time it was last seen.
-    grades: BTreeMap<Nanos, Moment>,
+    grades: BTreeMap<Nanos, ClockReading>,
     /// The time since which the clock has been continuously graded.
     graded_since: Option<Duration>,
 }
@@ -67,7 +67,7 @@ fn timestamp(wall: Duration) -> Timestamp {
 
 impl Estimator {
     /// Updates the estimate with chrony's state, or with `None` if chrony did not respond.
-    pub(crate) fn update(&mut self, reading: Option<Reading>, now: Moment) -> ClockReport {
+    pub(crate) fn update(&mut self, reading: Option<Reading>, now: ClockReading) -> ClockReport {
         let state = match &reading {
             None => ClockState::NoDaemon,
             Some(reading) if reading.has_conflict => ClockState::Conflict,
@@ -103,7 +103,7 @@ impl Estimator {
         ClockReport { source: Some(tracking.source.into()), leap: tracking.leap, ..report }
     }
 
-    fn track_steps(&mut self, tracking: Option<&Tracking>, now: Moment) {
+    fn track_steps(&mut self, tracking: Option<&Tracking>, now: ClockReading) {
         let last = self.last.as_ref().map(|(last, _)| last);
         if tracking.is_some_and(|tracking| last.is_none_or(|last| last.update != tracking.update)) {
             self.steps = if self.steps.1 > 1 { (self.steps.0, self.steps.1 - 1) } else { Default::default() };
@@ -118,14 +118,14 @@ impl Estimator {
     }
 
     /// Returns the worst grade within `settling`, and the time since when the clock has been no worse.
-    fn grade(&mut self, error: Duration, settling: Duration, now: Moment) -> Option<(Nanos, Duration)> {
+    fn grade(&mut self, error: Duration, settling: Duration, now: ClockReading) -> Option<(Nanos, Duration)> {
         let Some(grade) = clock_grade(error.into()) else {
             self.forget_grades();
             return None;
         };
         self.grades.insert(grade, now);
         let first = *self.graded_since.get_or_insert(now.wall);
-        let is_recent = |had: &Moment| now.monotonic.saturating_sub(had.monotonic) < settling;
+        let is_recent = |had: &ClockReading| now.monotonic.saturating_sub(had.monotonic) < settling;
         let (worst, _) = self.grades.iter().rev().find(|(_, had)| is_recent(had))?;
         let worse = self.grades.iter().filter(|(grade, _)| *grade > worst);
         Some((*worst, worse.map(|(_, had)| had.wall + INTERVAL).max().unwrap_or(first)))
@@ -154,7 +154,7 @@ mod tests {
         fn take(&mut self, reading: Option<Reading>) -> ClockReport {
             self.seconds += 2;
             let wall = Duration::from_secs((1_000 + self.seconds).saturating_add_signed(self.stepped));
-            let now = Moment { wall, monotonic: Duration::from_secs(self.seconds), took: Duration::from_micros(1) };
+            let now = ClockReading { wall, monotonic: Duration::from_secs(self.seconds), read_latency: Duration::from_micros(1) };
             self.estimator.update(reading, now)
         }
 

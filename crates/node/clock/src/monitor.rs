@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::estimator::{Estimator, INTERVAL, Moment};
+use crate::estimator::{Estimator, INTERVAL, ClockReading};
 use crate::segment::Segment;
 use crate::{chrony, receiver};
 
@@ -52,7 +52,7 @@ impl ClockMeter {
         let before = monotonic();
         let wall = read(ClockId::Realtime);
         let after = monotonic();
-        self.estimator.update(reading, Moment { wall, monotonic: before, took: after.saturating_sub(before) })
+        self.estimator.update(reading, ClockReading { wall, monotonic: before, read_latency: after.saturating_sub(before) })
     }
 }
 
@@ -140,10 +140,10 @@ async fn read_receivers(
             let Some(own) = own else { return pending().await };
             // A new system of the node may bring gpsd, or take it away.
             loop {
-                let is_own = receiver::is_for_agent(&own);
+                let is_own = receiver::needs_builtin_reader(&own);
                 tokio::select! {
                     () = receiver::feed(&own, &socket, &problem), if is_own => {}
-                    () = async { while receiver::is_for_agent(&own) == is_own { sleep(IDLE_INTERVAL).await } } => {}
+                    () = async { while receiver::needs_builtin_reader(&own) == is_own { sleep(IDLE_INTERVAL).await } } => {}
                 }
                 problem.send_replace(None);
             }

@@ -19,7 +19,7 @@ const CLOCK_RESOLUTION: f64 = 0.001;
 
 /// A request/response round trip, timed by the node's monotonic clock.
 #[derive(Debug, Clone, Copy)]
-struct Exchange {
+struct RoundTrip {
     sent: Duration,
     received: Duration,
     server: ServerTime,
@@ -29,14 +29,14 @@ struct Exchange {
 #[derive(Debug, Default)]
 pub struct RateMonitor {
     /// The current and the next baseline of the drift measurement.
-    anchors: Option<[Exchange; 2]>,
+    anchors: Option<[RoundTrip; 2]>,
     ppm: Option<i32>,
 }
 
 impl RateMonitor {
     /// Records a round trip and the server's timestamp. `sent` and `received` share an arbitrary monotonic epoch.
-    pub fn note(&mut self, sent: Duration, received: Duration, server: ServerTime) {
-        let now = Exchange { sent, received, server };
+    pub fn record(&mut self, sent: Duration, received: Duration, server: ServerTime) {
+        let now = RoundTrip { sent, received, server };
         let anchors = self.anchors.filter(|[first, _]| first.server.clock == server.clock);
         let [mut first, mut next] = anchors.unwrap_or([now; 2]);
         if sent.saturating_sub(next.sent) >= WINDOW {
@@ -76,7 +76,7 @@ mod tests {
     /// Records a heartbeat at `second` by the server's clock, with a node's clock that shows `local` then.
     fn beat(watch: &mut RateMonitor, second: u64, local: f64, [there, back]: [f64; 2]) {
         let server = ServerTime { clock: 1, now: Timestamp::from_millis(second * 1_000) };
-        watch.note(Duration::from_secs_f64(local + 9.0 - there), Duration::from_secs_f64(local + 9.0 + back), server);
+        watch.record(Duration::from_secs_f64(local + 9.0 - there), Duration::from_secs_f64(local + 9.0 + back), server);
     }
 
     #[test]
@@ -97,7 +97,7 @@ mod tests {
         let mut watch = RateMonitor::default();
         beat(&mut watch, 0, 0.0, [0.0; 2]);
         let now = Duration::from_secs(20);
-        watch.note(now, now, ServerTime { clock: 2, now: Timestamp::MAX });
+        watch.record(now, now, ServerTime { clock: 2, now: Timestamp::MAX });
         assert_eq!(watch.runaway_ppm(), None);
     }
 

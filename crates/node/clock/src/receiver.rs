@@ -43,7 +43,7 @@ enum ReceiverError {
 }
 
 /// Returns true if the agent has to read this receiver, because gpsd does not.
-pub(crate) fn is_for_agent(receiver: &GpsReceiver) -> bool {
+pub(crate) fn needs_builtin_reader(receiver: &GpsReceiver) -> bool {
     !receiver.gpsd || !GPSD_DIRECTORIES.iter().any(|directory| Path::new(directory).join("gpsd").exists())
 }
 

@@ -17,5 +17,5 @@ use crate::args::guest::GuestArgs;
 /// Returns the drivers that work on this machine.
 fn local_drivers(nix: &NixConfig) -> Vec<String> {
     let path = variable("PATH").unwrap_or_default();
-    Agent::drivers_here(&path.to_string_lossy(), nix.clone(), &GuestArgs::from_environment().config())
+    Agent::detect_drivers(&path.to_string_lossy(), nix.clone(), &GuestArgs::from_environment().config())
 }

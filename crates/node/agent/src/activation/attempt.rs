@@ -129,7 +129,7 @@ impl Attempt {
     pub(super) fn action_timeout(&self, clock: &Clock) -> Millis {
         let whole = self.desired.confirm;
         match &self.deadline {
-            Some(deadline) if self.step.is_unconfirmed() => deadline.left(clock).min(whole),
+            Some(deadline) if self.step.is_unconfirmed() => deadline.remaining(clock).min(whole),
             _ => whole,
         }
     }
@@ -226,7 +226,7 @@ impl Attempt {
         if self.step.is_unconfirmed() {
             self.roll_back("superseded by another system before it was confirmed".into(), machine, clock);
         }
-        self.step.is_before_the_switch() || self.step.state().is_final()
+        self.step.is_pre_switch() || self.step.state().is_final()
     }
 
     /// Resumes an attempt after an agent restart or a reboot.
@@ -281,7 +281,7 @@ impl Attempt {
     }
 
     pub(super) fn is_past_deadline(&self, clock: &Clock) -> bool {
-        self.deadline.as_ref().is_some_and(|deadline| deadline.left(clock) == Millis::default())
+        self.deadline.as_ref().is_some_and(|deadline| deadline.remaining(clock) == Millis::default())
     }
 
     fn await_confirmation(&mut self, clock: &Clock) {

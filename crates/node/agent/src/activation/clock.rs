@@ -31,7 +31,7 @@ impl Deadline {
     }
 
     /// Returns the remaining time.
-    pub(super) fn left(&self, clock: &Clock) -> Millis {
+    pub(super) fn remaining(&self, clock: &Clock) -> Millis {
         if self.boot == clock.boot { self.uptime - clock.uptime } else { self.wall - clock.wall }
     }
 }

@@ -225,7 +225,7 @@ impl Activation {
         let result = tokio::select! {
             result = self.host.execute(change, limit) => result,
             // An attempt that has changed nothing yet can be superseded immediately.
-            gone = superseded(input, attempt), if step.is_before_the_switch() => return !gone,
+            gone = superseded(input, attempt), if step.is_pre_switch() => return !gone,
         };
         let result = result.or_else(|error| without_unrelated_units(error, attempt));
         let failed = result.is_err();

@@ -40,7 +40,7 @@ impl RollbackTimer {
 }
 
 fn request(Attempt { desired, before, step, .. }: &Attempt) -> Option<String> {
-    if step.is_before_the_switch() || step.state().is_final() {
+    if step.is_pre_switch() || step.state().is_final() {
         return None;
     }
     let seconds = desired.confirm.duration().as_secs() + MARGIN;

@@ -50,7 +50,7 @@ impl Step {
     }
 
     /// True if nothing on the machine has been changed yet.
-    pub(super) const fn is_before_the_switch(self) -> bool {
+    pub(super) const fn is_pre_switch(self) -> bool {
         matches!(self, Self::Fetch | Self::Verify | Self::AwaitDrain)
     }
 

@@ -13,16 +13,16 @@ use crate::core::{CheckKind, CheckResult};
 use crate::host::FirewallState;
 use crate::log_sinks::SinkReport;
 use crate::mesh::MeshState;
-use crate::replica::NumberedRunEvent;
+use crate::replica::TaggedRunEvent;
 use crate::servers::AckedHeartbeat;
 use crate::volumes::{Oversized, Scan};
 
 /// An event that one of the agent's tasks reports to its loop.
 pub(crate) enum AgentEvent {
     /// A replica has started, exited or failed to start.
-    Run(NumberedRunEvent),
+    Run(TaggedRunEvent),
     /// A health check has completed.
-    HealthChecked(CheckedRun),
+    HealthChecked(HealthCheckEvent),
     /// The templates of a replica's files were rendered.
     FilesRendered(RenderedFiles),
     /// A heartbeat response contains changes.
@@ -54,7 +54,7 @@ pub(crate) enum AgentEvent {
 }
 
 /// A health check result, tagged with its run ID.
-pub(crate) struct CheckedRun {
+pub(crate) struct HealthCheckEvent {
     pub(super) id: ReplicaId,
     pub(super) run: u64,
     pub(super) kind: CheckKind,
@@ -78,7 +78,7 @@ impl AgentLoop {
             AgentEvent::HeartbeatAcked(heartbeat) => self.on_heartbeat_acked(heartbeat, link),
             AgentEvent::GenerationOffered(offered) => {
                 let (generation, spans) = *offered;
-                self.meter.facts().set_spans(spans);
+                self.collector.facts().set_spans(spans);
                 self.on_generation_offered(generation, link);
             }
             AgentEvent::SecretsReceived(secrets) => {
@@ -95,7 +95,7 @@ impl AgentLoop {
                 self.volume_scans.request();
             }
             AgentEvent::ClosureFetched(closure) => {
-                self.meter.facts().record_fetch(closure.result.is_err());
+                self.collector.facts().record_fetch(closure.result.is_err());
                 self.requirements.closures.record(closure);
                 self.request_missing();
                 // The node config may have changed while it was fetched.

@@ -60,17 +60,17 @@ impl AgentLoop {
         }
         for (id, run, rendered_from, drafts) in drafted {
             match drafts {
-                Ok(drafts) if drafts.have_templates() && rendered_from == Some(drafts.revision()) => {
-                    self.state.set_message(&id, self.message_about(&id));
+                Ok(drafts) if drafts.has_templates() && rendered_from == Some(drafts.revision()) => {
+                    self.state.set_message(&id, self.status_message(&id));
                 }
-                Ok(drafts) if drafts.have_templates() => {
+                Ok(drafts) if drafts.has_templates() => {
                     self.renderer.render(&id, drafts, RenderPurpose::Update { run }, &mut self.tasks);
                 }
                 Ok(drafts) => match drafts.finish(|_, _| Ok(Vec::new())) {
                     Ok(files) => self.write_files(&id, &files),
-                    Err(error) => self.keep_files(&id, &error),
+                    Err(error) => self.report_file_error(&id, &error),
                 },
-                Err(error) => self.keep_files(&id, &error),
+                Err(error) => self.report_file_error(&id, &error),
             }
         }
     }
@@ -80,9 +80,9 @@ impl AgentLoop {
         let Some(run) = self.runs.get(id) else { return };
         let reloads = match write_changed(id, files, run.spec.access()) {
             Ok(reloads) => reloads,
-            Err(error) => return self.keep_files(id, &error),
+            Err(error) => return self.report_file_error(id, &error),
         };
-        self.state.set_message(id, self.message_about(id));
+        self.state.set_message(id, self.status_message(id));
         let now = self.now();
         let Some(process) = &run.process else { return };
         for reload in reloads {
@@ -94,7 +94,7 @@ impl AgentLoop {
     }
 
     /// Reports why the files of a running replica were not updated.
-    fn keep_files(&mut self, id: &ReplicaId, reason: &dyn Display) {
+    fn report_file_error(&mut self, id: &ReplicaId, reason: &dyn Display) {
         self.state.set_message(id, Some(format!("{reason}; keeping the last good version")));
     }
 
@@ -115,11 +115,11 @@ impl AgentLoop {
             }
             RenderPurpose::Update { run: number } => {
                 // A newer run has its own files.
-                let Some(run) = self.runs.get_numbered(&id, number).filter(|run| run.process.is_some()) else { return };
+                let Some(run) = self.runs.get_by_run_id(&id, number).filter(|run| run.process.is_some()) else { return };
                 run.rendered_from = files.is_ok().then_some(rendered_from);
                 match files {
                     Ok(files) => self.write_files(&id, &files),
-                    Err(error) => self.keep_files(&id, &error),
+                    Err(error) => self.report_file_error(&id, &error),
                 }
             }
         }

@@ -19,7 +19,7 @@ use crate::replica::listening_addresses;
 /// The state of the mesh on this node.
 pub(super) struct NodeMesh {
     /// The allocated virtual IPs; `None` if the mesh is disabled.
-    book: Option<AddressBook>,
+    address_book: Option<AddressBook>,
     /// The mesh config derived from the node config alone.
     planned: Option<MeshInput>,
     /// The certificate manager's input: `planned`, plus terminating replicas and container addresses.
@@ -31,9 +31,9 @@ pub(super) struct NodeMesh {
 
 impl NodeMesh {
     pub(super) fn open(dirs: &DataDir) -> Self {
-        let book = AddressBook::read(&dirs.mesh_addresses());
-        let published = watch::Sender::new(published(book.as_ref()));
-        Self { book, planned: None, input: watch::Sender::new(None), published, state: MeshState::default() }
+        let address_book = AddressBook::read(&dirs.mesh_addresses());
+        let published = watch::Sender::new(published(address_book.as_ref()));
+        Self { address_book, planned: None, input: watch::Sender::new(None), published, state: MeshState::default() }
     }
 
     /// Returns the reason why a replica is blocked. It starts only once the proxy is ready to serve it.
@@ -48,8 +48,8 @@ impl NodeMesh {
     }
 }
 
-fn published(book: Option<&AddressBook>) -> Arc<MeshTargets> {
-    Arc::new(book.filter(|book| book.is_published).map(|book| book.targets.clone()).unwrap_or_default())
+fn published(address_book: Option<&AddressBook>) -> Arc<MeshTargets> {
+    Arc::new(address_book.filter(|address_book| address_book.is_published).map(|address_book| address_book.targets.clone()).unwrap_or_default())
 }
 
 /// Returns the TCP ports of a replica. A team may have declared UDP ports before the cluster got its mesh.
@@ -68,43 +68,43 @@ impl AgentLoop {
     pub(super) fn plan_mesh(&mut self) {
         let (Some(node_config), dirs) = (self.generation.node_config(), &self.launcher.dirs) else { return };
         let firewall = self.firewall(&node_config.address);
-        let book = node_config.mesh.as_ref().map(|mesh| {
-            let book = self.mesh.book.clone().unwrap_or_default().with(&mesh.targets, firewall.is_some());
-            AddressBook { is_published: book.is_published || self.mesh.state.served.is_some(), ..book }
+        let address_book = node_config.mesh.as_ref().map(|mesh| {
+            let address_book = self.mesh.address_book.clone().unwrap_or_default().with(&mesh.targets, firewall.is_some());
+            AddressBook { is_published: address_book.is_published || self.mesh.state.served.is_some(), ..address_book }
         });
-        match &book {
-            _ if book == self.mesh.book => {}
-            Some(book) => {
-                book.write(&dirs.mesh_addresses());
+        match &address_book {
+            _ if address_book == self.mesh.address_book => {}
+            Some(address_book) => {
+                address_book.write(&dirs.mesh_addresses());
                 // The proxy watches the directory from its start on.
                 let _ = access::ensure_listable_by_services(&dirs.mesh_endpoints());
             }
             None => self.mesh.state = MeshState::default(),
         }
         let proxy = node_config.replicas.keys().find(|id| id.service == *Mesh::NAME);
-        self.mesh.planned = node_config.mesh.as_deref().zip(book.as_ref()).map(|(mesh, book)| MeshInput {
-            config: self.mesh_config(node_config, mesh, book),
+        self.mesh.planned = node_config.mesh.as_deref().zip(address_book.as_ref()).map(|(mesh, address_book)| MeshInput {
+            config: self.mesh_config(node_config, mesh, address_book),
             zone: node_config.zone.clone(),
             replicas: node_config.replicas.keys().filter(|id| mesh.involves(&id.service)).cloned().collect(),
             proxy: proxy.map(|id| (id.clone(), self.user_of(node_config, id))),
             firewall,
             listeners: self.listeners(node_config, mesh),
             memory: proxy.and_then(|id| node_config.unit(id)).map(|planned| planned.unit.memory).unwrap_or_default(),
-            is_closed: !mesh.permissive && book.is_published,
+            is_enforcing: !mesh.permissive && address_book.is_published,
         });
-        set(&self.mesh.published, published(book.as_ref()));
+        set(&self.mesh.published, published(address_book.as_ref()));
         self.requirements.use_endpoints(node_config, Arc::clone(&self.mesh.published.borrow()));
         self.update_mesh();
-        if book.is_none() {
+        if address_book.is_none() {
             self.remove_mesh();
         }
-        self.mesh.book = book;
+        self.mesh.address_book = address_book;
     }
 
     /// Removes the rules, keys and addresses of the mesh, if the node has had one.
     pub(super) fn remove_mesh(&mut self) {
-        let Some(book) = self.mesh.book.take() else { return };
-        if let (true, Ok(program)) = (book.is_redirected, self.launcher.drivers.host.tool("nft")) {
+        let Some(address_book) = self.mesh.address_book.take() else { return };
+        if let (true, Ok(program)) = (address_book.is_redirected, self.launcher.drivers.host.tool("nft")) {
             Firewall { program }.remove();
         }
         let _ = remove_tree(&self.launcher.dirs.mesh());
@@ -137,7 +137,7 @@ impl AgentLoop {
         listeners
     }
 
-    fn mesh_config(&self, node_config: &NodeConfig, mesh: &PlannedMesh, book: &AddressBook) -> MeshConfig {
+    fn mesh_config(&self, node_config: &NodeConfig, mesh: &PlannedMesh, address_book: &AddressBook) -> MeshConfig {
         let mut local: BTreeMap<ServiceName, LocalService> = BTreeMap::new();
         let mut users: BTreeMap<u32, BTreeSet<&ServiceName>> = BTreeMap::new();
         for (id, replica) in &node_config.replicas {
@@ -159,10 +159,10 @@ impl AgentLoop {
             }
         }
         let address = node_config.address.clone();
-        let targets = book.targets.clone();
+        let targets = address_book.targets.clone();
         MeshConfig {
             address,
-            is_redirected: book.is_redirected,
+            is_redirected: address_book.is_redirected,
             report_only: mesh.report_only,
             authorities: String::new(),
             local,
@@ -240,7 +240,7 @@ impl AgentLoop {
             return;
         }
         self.mesh.state = state;
-        if self.mesh.state.served.is_some() && self.mesh.book.as_ref().is_some_and(|book| !book.is_published) {
+        if self.mesh.state.served.is_some() && self.mesh.address_book.as_ref().is_some_and(|address_book| !address_book.is_published) {
             self.plan_mesh();
             self.schedule_file_check();
         }
@@ -250,7 +250,7 @@ impl AgentLoop {
     /// Returns the reason why the mesh is degraded on this node.
     pub(super) fn mesh_problem(&self) -> Option<String> {
         let (node_config, planned) = self.generation.node_config().zip(self.mesh.planned.as_ref())?;
-        let is_open = planned.is_closed && planned.firewall.is_none() && !shares_machine(&node_config.address);
+        let is_open = planned.is_enforcing && planned.firewall.is_none() && !shares_machine(&node_config.address);
         let open =
             "the mesh can be bypassed: firewalling service ports needs root and nft (Debian: apt install nftables)";
         self.mesh.state.problem.clone().or_else(|| is_open.then(|| open.into()))

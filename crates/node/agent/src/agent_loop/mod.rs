@@ -32,7 +32,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 pub(crate) use self::event::AgentEvent;
-use self::event::CheckedRun;
+use self::event::HealthCheckEvent;
 use self::firewall::NodeFirewall;
 use self::foreign_ports::ForeignPorts;
 use self::memory::{OomChecks, watch_memory};
@@ -52,7 +52,7 @@ use crate::discovery::Discovery;
 use crate::files::ReloadSchedule;
 use crate::generation::GenerationSelector;
 use crate::log_sinks::LogSinks;
-use crate::metrics::Meter;
+use crate::metrics::MetricsCollector;
 use crate::replica::archived_logs::ArchivedLogs;
 use crate::replica::{Adopted, Launcher, Run, Teams, adopt};
 use crate::servers::AckedHeartbeat;
@@ -86,14 +86,14 @@ pub(crate) struct AgentLoop {
     teams: Teams,
     volume_scans: VolumeScans,
     copies: Copies,
-    meter: Arc<Meter>,
+    collector: Arc<MetricsCollector>,
     clock: Option<ClockMonitor>,
     /// Watches service endpoints, if this agent serves DNS. `None` once the loop has spawned it.
     discovery: Option<Discovery>,
     tasks: Tasks,
     events: mpsc::UnboundedReceiver<AgentEvent>,
     stopping: bool,
-    beginning: Instant,
+    monotonic_epoch: Instant,
     /// The agent's start time.
     started: Timestamp,
 }
@@ -111,7 +111,7 @@ impl AgentLoop {
         generation: GenerationSelector,
         discovery: Option<Discovery>,
         activation: Option<Activation>,
-        meter: Meter,
+        collector: MetricsCollector,
         clock: Option<ClockMonitor>,
     ) -> Self {
         if let Some(missing) = launcher.groups.missing() {
@@ -141,13 +141,13 @@ impl AgentLoop {
             teams: Teams::default(),
             holds: VolumeHolds::new(store.clone(), sender.clone()),
             copies: Copies::new(store, config.security.clone(), sender.clone()),
-            meter: Arc::new(meter),
+            collector: Arc::new(collector),
             clock,
             discovery,
             tasks: Tasks::new(sender),
             events,
             stopping: false,
-            beginning: Instant::now(),
+            monotonic_epoch: Instant::now(),
             started: unix_time(),
             config,
             launcher,
@@ -189,7 +189,7 @@ impl AgentLoop {
         }
         // A previous agent may have exited before it updated the files of its replicas.
         self.schedule_file_check();
-        let next = self.act();
+        let next = self.reconcile();
         let mut link = self.connect(listeners, alarms.heartbeats);
         match self.handle_events(&link, alarms.work, next, shutdown).await {
             Some(Shutdown::Stop) => self.stop(&mut link).await,
@@ -225,19 +225,19 @@ impl AgentLoop {
                     Ok(Shutdown::Leave) => return Some(Shutdown::Leave),
                     Err(_) => return None,
                 },
-                () = reached(&mut alarm, next) => if self.state.is_steady() && self.next_housekeeping().is_none_or(|due| due > self.now()) {
+                () = sleep_until_deadline(&mut alarm, next) => if self.state.is_steady() && self.next_housekeeping().is_none_or(|due| due > self.now()) {
                     // Only health checks are due, and their start changes no report.
-                    next = self.act();
+                    next = self.reconcile();
                     continue;
                 },
-                () = self.tasks.ended() => continue,
+                () = self.tasks.wait_any() => continue,
             }
             if self.generation.check(self.now()) {
                 self.apply_generation();
             }
             self.scan_volumes();
             let now = self.now();
-            if self.requirements.next_collection.take_if(|due| *due <= now).is_some() {
+            if self.requirements.next_gc.take_if(|due| *due <= now).is_some() {
                 self.release_closures();
             }
             self.update_files();
@@ -245,7 +245,7 @@ impl AgentLoop {
             self.check_units();
             self.check_memory();
             self.archived_logs.check(unix_time(), self.now());
-            next = self.act();
+            next = self.reconcile();
             self.publish_state(link);
         }
         Some(Shutdown::Stop)
@@ -285,7 +285,7 @@ impl AgentLoop {
             self.clock.iter().for_each(|clock| clock.set_receiver(node_config.receiver.as_ref()));
         }
         if let Some(node_config) = self.generation.node_config() {
-            self.meter.facts().sync(node_config, &self.launcher.dirs, &self.state);
+            self.collector.facts().sync(node_config, &self.launcher.dirs, &self.state);
         }
         self.sizes.schedule(self.now());
         self.volume_scans.request();
@@ -313,7 +313,7 @@ impl AgentLoop {
     }
 
     /// Reconciles: decides and executes actions until none is due. Returns when to do so again.
-    fn act(&mut self) -> Option<Instant> {
+    fn reconcile(&mut self) -> Option<Instant> {
         self.hold_replicas();
         loop {
             let now = self.now();
@@ -324,7 +324,7 @@ impl AgentLoop {
             };
             let (actions, next) = decide(desired, &mut self.state, now);
             if actions.is_empty() {
-                return next.into_iter().chain(self.next_housekeeping()).min().map(|next| self.beginning + next);
+                return next.into_iter().chain(self.next_housekeeping()).min().map(|next| self.monotonic_epoch + next);
             }
             for action in actions {
                 self.execute(action);
@@ -343,7 +343,7 @@ impl AgentLoop {
             self.sizes.next(),
             self.archived_logs.next(),
             self.volume_scans.next(),
-            self.requirements.next_collection,
+            self.requirements.next_gc,
         ];
         times.into_iter().flatten().min()
     }
@@ -363,7 +363,7 @@ impl AgentLoop {
                 // The directory of a job's attempt stays.
                 if !run.as_ref().is_some_and(|run| run.spec.once) {
                     let dirs = self.launcher.dirs.replica(&id);
-                    self.archived_logs.keep(&id, &dirs, (unix_time(), self.now()));
+                    self.archived_logs.archive(&id, &dirs, (unix_time(), self.now()));
                 }
                 self.launcher.remove(&id, run.as_ref().map(|run| &*run.spec));
                 self.release_closures();
@@ -372,12 +372,12 @@ impl AgentLoop {
     }
 
     fn now(&self) -> Moment {
-        self.beginning.elapsed()
+        self.monotonic_epoch.elapsed()
     }
 }
 
 /// Sleeps until `moment`, or forever if it is `None`.
-async fn reached(alarm: &mut Alarm, moment: Option<Instant>) {
+async fn sleep_until_deadline(alarm: &mut Alarm, moment: Option<Instant>) {
     match moment {
         Some(moment) => alarm.at(moment).await,
         None => pending().await,

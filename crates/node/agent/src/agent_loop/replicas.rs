@@ -8,10 +8,10 @@ use icefield_spec::{Port, Revision};
 use tokio::time::Instant;
 
 use super::renderer::RenderPurpose;
-use super::{AgentEvent, AgentLoop, CheckedRun, watch_memory};
+use super::{AgentEvent, AgentLoop, HealthCheckEvent, watch_memory};
 use crate::core::{CheckResult, Event};
 use crate::files::RenderedFile;
-use crate::replica::{NumberedRunEvent, RunEvent, used_ports_from};
+use crate::replica::{TaggedRunEvent, RunEvent, used_ports_from};
 
 impl AgentLoop {
     /// Begins to start a replica: immediately, or after its templates are rendered.
@@ -19,7 +19,7 @@ impl AgentLoop {
         let node_config =
             self.generation.node_config().ok_or_else(|| StartError::retryable("no node config has been received"))?;
         let drafts = self.launcher.draft_files(node_config, id, id, &incarnation, &self.requirements.secrets)?;
-        if drafts.have_templates() {
+        if drafts.has_templates() {
             self.renderer.render(id, drafts, RenderPurpose::Start(incarnation), &mut self.tasks);
             return Ok(());
         }
@@ -46,7 +46,7 @@ impl AgentLoop {
             self.check_volumes(&planned.unit, replica)?;
         }
         let parameters =
-            self.runs.next_parameters(self.state.restarts(id), self.state.failures(id), self.meter.facts().span(id));
+            self.runs.next_parameters(self.state.restarts(id), self.state.failures(id), self.collector.facts().span(id));
         let spec =
             self.launcher.prepare(node_config, id, incarnation, (&self.requirements.secrets, files), parameters)?;
         self.runs.start(spec, self.launcher.dirs.replica(id), rendered_from, &mut self.tasks);
@@ -58,7 +58,7 @@ impl AgentLoop {
         tracing::warn!(replica = %id, "failed to start: {message}");
         if let Some(port) = used_port.filter(|port| self.is_foreign(id, *port)) {
             // The servers would choose the next port. If that is in use as well, the replica would fail once for each.
-            let used = used_ports_from(port).into_iter().filter(|used| !self.runs.use_port(*used));
+            let used = used_ports_from(port).into_iter().filter(|used| !self.runs.is_port_in_use(*used));
             for port in std::iter::once(port).chain(used).take(Heartbeat::MAX_FOREIGN_PORTS / 2) {
                 self.foreign_ports.add(port, self.now());
             }
@@ -72,12 +72,12 @@ impl AgentLoop {
         let Some(node_config) = self.generation.node_config() else { return false };
         let (Some(replica), Some(planned)) = (node_config.replicas.get(id), node_config.unit(id)) else { return false };
         let mut names = replica.ports.iter().filter(|(_, number)| **number == port).map(|(name, _)| name);
-        names.any(|name| planned.unit.ports.get(name) == Some(&Port::Dynamic)) && !self.runs.use_port(port)
+        names.any(|name| planned.unit.ports.get(name) == Some(&Port::Dynamic)) && !self.runs.is_port_in_use(port)
     }
 
-    pub(super) fn on_run_event(&mut self, NumberedRunEvent { id, run: number, event }: NumberedRunEvent) {
+    pub(super) fn on_run_event(&mut self, TaggedRunEvent { id, run: number, event }: TaggedRunEvent) {
         let now = self.now();
-        let Some(run) = self.runs.get_numbered(&id, number) else { return };
+        let Some(run) = self.runs.get_by_run_id(&id, number) else { return };
         match event {
             RunEvent::Started(process) => {
                 let pid = process.pid();
@@ -92,7 +92,7 @@ impl AgentLoop {
                 }
                 // The data behind its files may have changed while it was starting.
                 self.schedule_file_check();
-                self.state.set_message(&id, self.message_about(&id));
+                self.state.set_message(&id, self.status_message(&id));
                 self.state.on_event(&id, Event::Started { pid }, now);
                 // If a previous agent began this run, the firewall has mistaken its ports for those of a host process.
                 self.request_firewall();
@@ -100,7 +100,7 @@ impl AgentLoop {
                 self.release_closures();
             }
             RunEvent::NotStarted(error) => self.on_not_started(&id, error),
-            RunEvent::Ended(mut outcome, exit) => {
+            RunEvent::Exited(mut outcome, exit) => {
                 if let Outcome::OutOfMemory { limit } = &mut outcome {
                     // Its supervisor knows only the limit that it began with.
                     *limit = run.spec.memory;
@@ -108,8 +108,8 @@ impl AgentLoop {
                 }
                 tracing::info!(replica = %id, "{outcome}");
                 run.process = None;
-                self.meter.facts().record_exit(&id, &outcome);
-                self.state.on_event(&id, Event::Ended { how: outcome.to_string(), exit }, now);
+                self.collector.facts().record_exit(&id, &outcome);
+                self.state.on_event(&id, Event::Exited { exit_reason: outcome.to_string(), exit }, now);
                 if matches!(outcome, Outcome::TookPort { .. }) {
                     self.state.delay_restart(&id, now + self.config.timings.port_hijack_delay);
                 }
@@ -122,21 +122,21 @@ impl AgentLoop {
 
     /// Fast path for another passing check of a healthy replica. Returns the time of the next check, or `None` for any other event.
     pub(super) fn on_routine_check(&mut self, event: &AgentEvent) -> Option<Instant> {
-        let AgentEvent::HealthChecked(CheckedRun { id, run, kind, result: CheckResult::Passed, health }) = event else {
+        let AgentEvent::HealthChecked(HealthCheckEvent { id, run, kind, result: CheckResult::Passed, health }) = event else {
             return None;
         };
-        self.runs.get_numbered(id, *run)?;
-        Some(self.beginning + self.state.record_repeat_pass(id, *kind, health, self.now())?)
+        self.runs.get_by_run_id(id, *run)?;
+        Some(self.monotonic_epoch + self.state.record_repeat_pass(id, *kind, health, self.now())?)
     }
 
-    pub(super) fn on_check_result(&mut self, CheckedRun { id, run, kind, result, health }: CheckedRun) {
-        if self.runs.get_numbered(&id, run).is_some() {
+    pub(super) fn on_check_result(&mut self, HealthCheckEvent { id, run, kind, result, health }: HealthCheckEvent) {
+        if self.runs.get_by_run_id(&id, run).is_some() {
             self.state.on_event(&id, Event::Checked { kind, result, health }, self.now());
         }
     }
 
     /// Returns any warnings about a running replica's user or memory.
-    pub(super) fn message_about(&self, id: &ReplicaId) -> Option<String> {
+    pub(super) fn status_message(&self, id: &ReplicaId) -> Option<String> {
         let planned = self.generation.node_config().and_then(|node_config| node_config.unit(id));
         let user = planned.and_then(|planned| self.launcher.accounts.message(&planned.unit));
         let memory = self.runs.get(id).and_then(|run| run.oom_kills.message.clone());

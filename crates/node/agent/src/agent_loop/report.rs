@@ -11,7 +11,7 @@ impl AgentLoop {
     /// Publishes the current state to the servers and the activation controller, and persists replica health.
     pub(super) fn publish_state(&mut self, link: &ServerLink) {
         self.runs.mark_health(&self.state);
-        self.meter.facts().record_starts(&self.state);
+        self.collector.facts().record_starts(&self.state);
         if self.system.is_active() {
             self.system.update(self.activation_input());
         }
@@ -57,8 +57,8 @@ impl AgentLoop {
         problems.extend(self.generation.problem().map(str::to_owned));
         problems.extend(self.launcher.groups.missing().map(str::to_owned));
         problems.extend(self.launcher.systemd.as_ref().err().map(ToString::to_string));
-        problems.extend(self.launcher.accounts.closed().map(ToString::to_string));
-        problems.extend(self.without_activation());
+        problems.extend(self.launcher.accounts.access_error().map(ToString::to_string));
+        problems.extend(self.activation_disabled_warning());
         problems.extend(self.mesh_problem());
         problems.extend(self.firewall.as_ref().and_then(|firewall| firewall.state.error()));
         problems.extend(self.resolv_conf_problem.clone());
@@ -67,7 +67,7 @@ impl AgentLoop {
     }
 
     /// Returns a warning if the node config names a system but activation is disabled.
-    fn without_activation(&self) -> Option<String> {
+    fn activation_disabled_warning(&self) -> Option<String> {
         let desired = self.generation.node_config()?.nixos.as_ref()?;
         if self.system.is_active() {
             return None;

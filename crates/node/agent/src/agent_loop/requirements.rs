@@ -28,7 +28,7 @@ pub(super) struct Requirements {
     pub(super) endpoints: EndpointFiles,
     pub(super) preparations: Preparations,
     /// The time of the next check for disk pressure.
-    pub(super) next_collection: Option<Moment>,
+    pub(super) next_gc: Option<Moment>,
     dirs: DataDir,
     /// The versions of secrets that are missing.
     pub(super) missing_secrets: watch::Sender<BTreeSet<SecretVersion>>,
@@ -42,7 +42,7 @@ impl Requirements {
             closures: Closures::new(dirs.closures(), dirs.packages()),
             endpoints: EndpointFiles::new(dirs.clone()),
             preparations: Preparations::default(),
-            next_collection: None,
+            next_gc: None,
             dirs: dirs.clone(),
             missing_secrets: watch::Sender::default(),
             missing_closures: watch::Sender::default(),
@@ -50,7 +50,7 @@ impl Requirements {
     }
 
     /// Returns true if the disk is under pressure, or if a release did not fit.
-    fn lacks_space(&self) -> bool {
+    fn has_disk_pressure(&self) -> bool {
         let is_low = is_under_pressure(self.dirs.root());
         // Nix and Podman report their errors as text.
         let mut errors = self.closures.errors().chain(self.preparations.errors());
@@ -59,7 +59,7 @@ impl Requirements {
 
     /// Creates endpoint files for the services that `node_config` uses, and deletes stale ones.
     pub(super) fn use_endpoints(&mut self, node_config: &NodeConfig, mesh: Arc<MeshTargets>) {
-        self.endpoints.use_only(used_services(&self.dirs, node_config), mesh);
+        self.endpoints.sync_files(used_services(&self.dirs, node_config), mesh);
     }
 
     /// Requests the secrets and closures that `node_config` lacks. Returns the replicas that cannot start yet, each with what it waits for.
@@ -70,7 +70,7 @@ impl Requirements {
         for (id, replica) in &node_config.replicas {
             let Some(planned) = node_config.unit(id) else { continue };
             let reason = self.missing_reason(id, &planned.unit, &node_config.system);
-            let reason = reason.or_else(|| self.missing_of_gateway(id, node_config));
+            let reason = reason.or_else(|| self.gateway_wait_reason(id, node_config));
             if let Some(reason) = reason.or_else(|| self.preparations.missing_reason(&replica.revision)) {
                 waiting.insert(id.clone(), reason);
             }
@@ -79,7 +79,7 @@ impl Requirements {
     }
 
     /// Returns what a gateway's routes are waiting for. A running replica keeps its old routes until then, so that none lacks an upstream.
-    fn missing_of_gateway(&self, id: &ReplicaId, node_config: &NodeConfig) -> Option<String> {
+    fn gateway_wait_reason(&self, id: &ReplicaId, node_config: &NodeConfig) -> Option<String> {
         let planned = node_config.gateways.get(&id.service)?;
         if let Err(error) = self.secrets.values_for_gateway(planned) {
             return Some(error.to_string());
@@ -146,14 +146,14 @@ impl AgentLoop {
         let Some(node_config) = self.generation.node_config() else { return };
         let mut desired = planned_closures(node_config);
         let planned = desired.len();
-        let lacks_space = self.requirements.lacks_space();
-        if !lacks_space {
+        let has_disk_pressure = self.requirements.has_disk_pressure();
+        if !has_disk_pressure {
             desired.extend(self.generation.past_closures().cloned());
         }
-        self.requirements.next_collection = (desired.len() > planned).then(|| self.now() + GC_INTERVAL);
-        let released = self.requirements.closures.release_others(&desired, self.runs.programs());
+        self.requirements.next_gc = (desired.len() > planned).then(|| self.now() + GC_INTERVAL);
+        let released = self.requirements.closures.release_unused(&desired, self.runs.programs());
         // Under `icefield dev`, the store is the developer's.
-        if released.closures && lacks_space && self.config.security.keyring().is_some() {
+        if released.closures && has_disk_pressure && self.config.security.keyring().is_some() {
             let nix = self.config.nix.clone();
             // Not on the runtime's threads, which would keep the agent from exiting.
             std::thread::spawn(move || {

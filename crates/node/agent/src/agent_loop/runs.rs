@@ -15,13 +15,13 @@ use icefield_runtime::time::{Uptime, unix_time};
 use icefield_spec::{Health, Millis, NixosContainer, Probe, Revision};
 use tokio::task::spawn_blocking;
 
-use super::{AgentEvent, CheckedRun, Tasks};
+use super::{AgentEvent, HealthCheckEvent, Tasks};
 use crate::core::{CheckKind, CheckResult, NodeState};
 use crate::probe::{CheckedReplica, run_check};
 use crate::replica::{
-    NumberedRunEvent, Run, RunEvent, RunParameters, RunWatch, Teams, await_ready, launch, wait_for_exit,
+    TaggedRunEvent, Run, RunEvent, RunParameters, RunWatch, Teams, await_ready, launch, wait_for_exit,
 };
-use crate::volumes::{Mounter, change_owner_of_directories};
+use crate::volumes::{Mounter, chown_directories};
 use crate::{AgentConfig, systemd};
 
 /// The current or last run of each replica.
@@ -54,7 +54,7 @@ impl Runs {
     }
 
     /// Returns the replica's run if its ID is `number`.
-    pub(super) fn get_numbered(&mut self, id: &ReplicaId, number: u64) -> Option<&mut Run> {
+    pub(super) fn get_by_run_id(&mut self, id: &ReplicaId, number: u64) -> Option<&mut Run> {
         self.runs.get_mut(id).filter(|run| run.spec.run == number)
     }
 
@@ -71,7 +71,7 @@ impl Runs {
     }
 
     /// True if a running replica has `port`.
-    pub(super) fn use_port(&self, port: u16) -> bool {
+    pub(super) fn is_port_in_use(&self, port: u16) -> bool {
         self.ports().any(|used| used == port)
     }
 
@@ -142,7 +142,7 @@ impl Runs {
         tasks.spawn(async move {
             let (outcome, exit) = wait_for_exit(&dirs, &spec, &process, &mut watch).await;
             release(&mounter, &spec, dirs).await;
-            event(&spec, RunEvent::Ended(outcome, exit))
+            event(&spec, RunEvent::Exited(outcome, exit))
         });
     }
 
@@ -194,7 +194,7 @@ impl Runs {
         let id = spec.replica.clone();
         let started = async move {
             mounter.mount(&spec.mounts).await.map_err(StartError::retryable)?;
-            change_owner_of_directories(&spec).await.map_err(StartError::retryable)?;
+            chown_directories(&spec).await.map_err(StartError::retryable)?;
             let directory = dirs.clone();
             let has_tmp = spec.exec_context.private_tmp;
             let renewed = spawn_blocking(move || renew_private_tmp(&directory, has_tmp)).await;
@@ -225,7 +225,7 @@ impl Runs {
                     // Sending fails only if the agent has exited.
                     let _ = events.send(event(&spec, RunEvent::Started(process.clone())));
                     let (outcome, exit) = wait_for_exit(&dirs, &spec, &process, &mut watch).await;
-                    RunEvent::Ended(outcome, exit)
+                    RunEvent::Exited(outcome, exit)
                 }
                 Err(error) => RunEvent::NotStarted(error),
             };
@@ -279,7 +279,7 @@ impl Runs {
                 let is_default = checks_units && health == *NixosContainer::unit_check();
                 result = if is_default { check_ports(&replica).await } else { run_check(&health, &replica).await };
             }
-            AgentEvent::HealthChecked(CheckedRun { id, run: replica.spec.run, kind, result, health })
+            AgentEvent::HealthChecked(HealthCheckEvent { id, run: replica.spec.run, kind, result, health })
         });
     }
 
@@ -311,7 +311,7 @@ pub(super) fn authorities(config: &AgentConfig) -> &Path {
 }
 
 fn event(spec: &LaunchSpec, event: RunEvent) -> AgentEvent {
-    AgentEvent::Run(NumberedRunEvent { id: spec.replica.clone(), run: spec.run, event })
+    AgentEvent::Run(TaggedRunEvent { id: spec.replica.clone(), run: spec.run, event })
 }
 
 /// Has the driver clean up after a run, and unmounts its volumes. A failure is only logged: the replica has exited anyway, and its next run

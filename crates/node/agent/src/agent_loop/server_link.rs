@@ -93,9 +93,9 @@ impl ServerLink {
     }
 
     /// Tells a server that the agent is restarting. Returns the fencing deadline of singletons.
-    pub(super) async fn send_returning(&self) -> Option<Uptime> {
+    pub(super) async fn send_restarting(&self) -> Option<Uptime> {
         let report = self.report.borrow().clone();
-        self.final_heartbeat.send_returning(&report).await
+        self.final_heartbeat.send_restarting(&report).await
     }
 
     /// Spawns the tasks that renew the agent's certificate and refresh the server list.
@@ -114,7 +114,7 @@ impl ServerLink {
         self.spawn(task.run_after(async move {
             // A certificate must be renewed in time even if heartbeats do not get through.
             let _ = tokio::time::timeout(std::time::Duration::from_secs(60), servers.connected()).await;
-            tokio::time::sleep(icefield_client::HeartbeatBackoff::certificate_delay(servers.every())).await;
+            tokio::time::sleep(icefield_client::HeartbeatBackoff::certificate_delay(servers.interval())).await;
         }));
     }
 }
@@ -174,9 +174,9 @@ impl AgentLoop {
         link.spawn(self.mesh_cert_manager(&servers).run(events.clone()));
         self.manage_host(&servers, &mut link);
         link.spawn(self.closure_fetcher(exchange).run(events));
-        link.spawn(send_samples(Arc::clone(&self.meter), servers.clone()));
+        link.spawn(send_samples(Arc::clone(&self.collector), servers.clone()));
         if let Some(listener) = metrics {
-            link.spawn(serve_metrics(listener, Arc::clone(&self.meter)));
+            link.spawn(serve_metrics(listener, Arc::clone(&self.collector)));
         }
         if let Some(discovery) = self.discovery.take() {
             link.spawn(discovery.run(servers, self.mesh.published.subscribe(), link.used.subscribe()));
@@ -189,7 +189,7 @@ impl AgentLoop {
         let sends = volumes::routes::for_nodes(self.holds.clone());
         let router = api::router(dirs, self.config.system.clone()).merge(sessions).merge(usage);
         let router = router.merge(volumes::routes::for_servers(self.holds.clone()));
-        let router = router.merge(crate::metrics::router(Arc::clone(&self.meter)));
+        let router = router.merge(crate::metrics::router(Arc::clone(&self.collector)));
         link.spawn(serve(listener, security, self.config.servers.clone(), self.config.node.clone(), (router, sends)));
         link
     }
@@ -239,7 +239,7 @@ impl AgentLoop {
             drivers,
             timings: self.config.timings.clone(),
             data: self.launcher.dirs.root().to_owned(),
-            beginning: self.beginning,
+            monotonic_epoch: self.monotonic_epoch,
             started: self.started,
             boot: boot_id().ok().map(Line::from),
             directory: self.launcher.dirs.root().metadata().ok().map(|directory| [directory.dev(), directory.ino()]),

@@ -35,7 +35,7 @@ impl AgentLoop {
         self.generation.shut_down();
         link.disconnect().await;
         self.publish_state(link);
-        if let Some(until) = link.send_returning().await {
+        if let Some(until) = link.send_restarting().await {
             self.extend_deadline(until);
         }
     }

@@ -34,7 +34,7 @@ impl Tasks {
     }
 
     /// Waits for any task to finish; forever if none is running.
-    pub(super) async fn ended(&mut self) {
+    pub(super) async fn wait_any(&mut self) {
         if self.running.join_next().await.is_none() {
             pending().await
         }

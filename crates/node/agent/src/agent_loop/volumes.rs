@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 
 use super::{AgentEvent, AgentLoop};
 use crate::volumes::{
-    DesiredVolume, NodeVolumes, Oversized, ReplicaVolumes, Scan, SentVolume, VolumeLimit, VolumeStore,
+    DesiredVolume, NodeVolumes, Oversized, ReplicaVolumes, Scan, OutgoingVolume, VolumeLimit, VolumeStore,
 };
 
 /// The interval between scans of a node with volumes. A replica whose disk is mounted late starts after at most this.
@@ -111,7 +111,7 @@ impl AgentLoop {
             return self.holds.set_volumes(NodeVolumes::default());
         };
         let sends = node_config.sends.iter().map(|(id, send)| {
-            (*id, SentVolume { send: send.clone(), is_quiesced: self.state.is_quiesced(&send.replica) })
+            (*id, OutgoingVolume { send: send.clone(), is_quiesced: self.state.is_quiesced(&send.replica) })
         });
         let is_service = |id: &ReplicaId| node_config.unit(id).is_some_and(|planned| !planned.unit.once);
         let with_volumes =

@@ -13,15 +13,15 @@ pub(super) struct KnownServers {
     /// The configured server URLs.
     configured: Vec<String>,
     /// The time and result of the last membership lookup that an unknown server triggered.
-    surveyed: Mutex<Option<(Instant, Vec<KnownServer>)>>,
+    last_lookup: Mutex<Option<(Instant, Vec<KnownServer>)>>,
 }
 
 impl KnownServers {
     /// The rate limit for membership lookups, so that clients cannot make agents flood the servers.
-    const MIN_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+    const MIN_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 
     pub(super) fn new(keyring: Keyring, configured: Vec<String>) -> Self {
-        Self { keyring, configured, surveyed: Mutex::default() }
+        Self { keyring, configured, last_lookup: Mutex::default() }
     }
 
     /// Returns true if the certificate names a server, and was not revoked.
@@ -39,9 +39,9 @@ impl KnownServers {
             return true;
         }
         // The server may have joined a moment ago, or may have been restored with a new key.
-        let mut surveyed = self.surveyed.lock().await;
-        let (_, current) = match &mut *surveyed {
-            Some(last) if last.0.elapsed() < Self::MIN_SURVEY_INTERVAL => last,
+        let mut last_lookup = self.last_lookup.lock().await;
+        let (_, current) = match &mut *last_lookup {
+            Some(last) if last.0.elapsed() < Self::MIN_LOOKUP_INTERVAL => last,
             outdated => {
                 let result = DiscoveryResult::of_all(&self.keyring, &known, &self.configured).await;
                 outdated.insert((Instant::now(), result.map(|result| result.servers).unwrap_or_default()))

@@ -25,21 +25,21 @@ pub(super) struct LineFilter {
 pub(super) struct LogLines {
     reader: LogReader,
     /// The logs that remain to be read.
-    later: VecDeque<PathBuf>,
+    remaining_logs: VecDeque<PathBuf>,
     filter: LineFilter,
     times: TimestampReader,
     /// The inode and end offset of the last chunk.
     inode: u64,
     end: u64,
     /// A buffered partial line.
-    unfinished: Option<PartialLine>,
+    partial_line: Option<PartialLine>,
     /// The time at which the reader last reached EOF.
     caught_up: Option<Timestamp>,
 }
 
 /// A batch of matching lines.
 #[derive(Debug, Default)]
-pub(super) struct FoundLines {
+pub(super) struct LineBatch {
     /// The formatted lines. May be empty before EOF.
     pub(super) text: Vec<u8>,
     /// True at EOF.
@@ -57,7 +57,7 @@ struct PartialLine {
 struct LineStart {
     at: Option<Timestamp>,
     /// The number of logs that come after the one with this line.
-    later: usize,
+    remaining_logs: usize,
     inode: u64,
     position: u64,
     /// The file's mtime.
@@ -119,9 +119,9 @@ impl LogLines {
 
     /// Reads the logs at `paths`, beginning with the oldest lines.
     pub(super) fn open(paths: impl IntoIterator<Item = PathBuf>, filter: LineFilter) -> io::Result<Self> {
-        let mut later: VecDeque<PathBuf> = paths.into_iter().collect();
-        let first = later.pop_front().unwrap_or_default();
-        Ok(Self::begin(LogReader::open(first, None)?, later, filter))
+        let mut remaining_logs: VecDeque<PathBuf> = paths.into_iter().collect();
+        let first = remaining_logs.pop_front().unwrap_or_default();
+        Ok(Self::begin(LogReader::open(first, None)?, remaining_logs, filter))
     }
 
     /// Starts reading at the last `lines` lines that match `filter`.
@@ -143,25 +143,25 @@ impl LogLines {
         };
         // A program may write faster than its log can be searched.
         while scan.step(&mut note)? && scan.times.latest().is_none_or(|at| at <= begun) {}
-        if let Some(PartialLine { begin, bytes }) = &scan.unfinished
+        if let Some(PartialLine { begin, bytes }) = &scan.partial_line
             && filter.is_match(begin, bytes)
         {
             note(begin, bytes);
         }
         let Some(first) = last.front() else { return Ok(scan) };
-        let mut paths = paths.into_iter().rev().take(first.later + 1).rev();
+        let mut paths = paths.into_iter().rev().take(first.remaining_logs + 1).rev();
         let path = paths.next().unwrap_or_default();
         Ok(Self::begin(LogReader::open_at(path, first.inode, first.position)?, paths.collect(), filter))
     }
 
-    fn begin(reader: LogReader, later: VecDeque<PathBuf>, filter: LineFilter) -> Self {
+    fn begin(reader: LogReader, remaining_logs: VecDeque<PathBuf>, filter: LineFilter) -> Self {
         let times = TimestampReader::default();
-        Self { reader, later, filter, times, inode: 0, end: 0, unfinished: None, caught_up: None }
+        Self { reader, remaining_logs, filter, times, inode: 0, end: 0, partial_line: None, caught_up: None }
     }
 
     /// Returns the next lines, prefixed with timestamps if `timed` is true.
-    pub(super) fn next(&mut self, timed: bool) -> io::Result<FoundLines> {
-        let mut batch = FoundLines::default();
+    pub(super) fn next(&mut self, timed: bool) -> io::Result<LineBatch> {
+        let mut batch = LineBatch::default();
         for _ in 0..Self::MAX_CHUNKS_PER_STEP {
             if !self.step(|begin, line| write(&mut batch.text, begin, line, timed))? {
                 batch.is_end = true;
@@ -182,7 +182,7 @@ impl LogLines {
     }
 
     fn end_line(&mut self, mut found: impl FnMut(&LineStart, &[u8])) {
-        if let Some(PartialLine { begin, bytes }) = self.unfinished.take()
+        if let Some(PartialLine { begin, bytes }) = self.partial_line.take()
             && self.filter.is_match(&begin, &bytes)
         {
             found(&begin, &bytes);
@@ -193,7 +193,7 @@ impl LogLines {
     fn step(&mut self, mut found: impl FnMut(&LineStart, &[u8])) -> io::Result<bool> {
         let chunk = self.reader.next()?;
         if chunk.bytes.is_empty() {
-            let Some(next) = self.later.pop_front() else {
+            let Some(next) = self.remaining_logs.pop_front() else {
                 self.caught_up = Some(unix_time());
                 return Ok(false);
             };
@@ -207,22 +207,22 @@ impl LogLines {
             let begin = LineStart {
                 // Output that came after everything had been read is newer than that, also if its log has no exact times.
                 at: self.times.at(position).max(self.caught_up),
-                later: self.later.len(),
+                remaining_logs: self.remaining_logs.len(),
                 inode: chunk.inode,
                 position,
                 changed: chunk.changed,
             };
             position += part.len() as u64;
-            match (part.strip_suffix(b"\n"), &mut self.unfinished) {
+            match (part.strip_suffix(b"\n"), &mut self.partial_line) {
                 (Some(line), None) => {
                     if self.filter.is_match(&begin, line) {
                         found(&begin, line);
                     }
                 }
-                (None, None) => self.unfinished = Some(PartialLine { begin, bytes: part.to_vec() }),
-                (end, Some(unfinished)) => {
-                    unfinished.bytes.extend_from_slice(end.unwrap_or(part));
-                    if end.is_some() || unfinished.bytes.len() >= LogEntry::MAX_BYTES {
+                (None, None) => self.partial_line = Some(PartialLine { begin, bytes: part.to_vec() }),
+                (end, Some(partial_line)) => {
+                    partial_line.bytes.extend_from_slice(end.unwrap_or(part));
+                    if end.is_some() || partial_line.bytes.len() >= LogEntry::MAX_BYTES {
                         self.end_line(&mut found);
                     }
                 }

@@ -18,7 +18,7 @@ use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
-use super::log_lines::{FoundLines, LineFilter, LogLines};
+use super::log_lines::{LineBatch, LineFilter, LogLines};
 use super::logs::LogReader;
 use super::routes::error_response;
 use crate::replica::archived_logs;
@@ -153,7 +153,7 @@ impl LineStream {
     async fn next(mut self, mut lines: LogLines) -> io::Result<Option<(Bytes, Option<(LogLines, Self)>)>> {
         let timed = self.timed;
         loop {
-            let FoundLines { mut text, is_end } = {
+            let LineBatch { mut text, is_end } = {
                 let read = move || {
                     let batch = lines.next(timed)?;
                     Ok((batch, lines))

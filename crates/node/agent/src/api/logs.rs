@@ -115,7 +115,7 @@ impl LogReader {
 
     /// Returns the file in which the last `lines` lines begin, positioned at their start; `None` if all lines are wanted.
     fn find_tail(&self, lines: u64) -> io::Result<Option<File>> {
-        let mut wanted = lines;
+        let mut remaining_lines = lines;
         let mut at_end = true;
         for mut file in self.files()? {
             let mut end = file.metadata()?.len();
@@ -135,8 +135,8 @@ impl LogReader {
                         at_end = false;
                         continue;
                     }
-                    wanted -= 1;
-                    if wanted == 0 {
+                    remaining_lines -= 1;
+                    if remaining_lines == 0 {
                         file.seek(SeekFrom::Start(after))?;
                         return Ok(Some(file));
                     }

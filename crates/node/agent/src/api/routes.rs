@@ -19,7 +19,7 @@ pub(crate) fn router(dirs: DataDir, system: Option<SystemConfig>) -> Router {
     let source = Arc::new((dirs.generations(), system));
     Router::new()
         .route("/healthz", get(async || "ok\n"))
-        .route("/v1/reach", get(try_handshake))
+        .route("/v1/reach", get(probe_tcp))
         .route("/v1/replicas/{service}/{index}/logs", get(logs))
         .route(
             "/v1/generations/{number}",
@@ -39,7 +39,7 @@ pub(crate) fn router(dirs: DataDir, system: Option<SystemConfig>) -> Router {
 
 /// The query parameters of a TCP probe request.
 #[derive(serde::Deserialize)]
-struct Handshake {
+struct TcpProbeQuery {
     /// The host and the port.
     address: String,
     /// The timeout in milliseconds.
@@ -47,8 +47,8 @@ struct Handshake {
 }
 
 /// Probes a node with a TCP handshake, after its watcher has reported it as unreachable.
-async fn try_handshake(
-    axum::extract::Query(handshake): axum::extract::Query<Handshake>,
+async fn probe_tcp(
+    axum::extract::Query(handshake): axum::extract::Query<TcpProbeQuery>,
 ) -> axum::Json<icefield_api::Reach> {
     axum::Json(
         icefield_client::reach(&handshake.address, std::time::Duration::from_millis(handshake.wait.min(2_000))).await,

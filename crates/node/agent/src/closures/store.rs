@@ -88,7 +88,7 @@ impl Closures {
 
     /// Releases all closures and packages except the `desired` ones and those that contain one of `programs`, which are still
     /// running.
-    pub(crate) fn release_others<'a>(
+    pub(crate) fn release_unused<'a>(
         &mut self,
         desired: &BTreeSet<StorePath>,
         programs: impl Iterator<Item = &'a Path> + Clone,
@@ -165,7 +165,7 @@ mod tests {
             closures.record(FetchedClosure { path: path(name), result: Ok(()), peer_problems: Vec::new() });
         }
         let program = format!("{}/bin/b", path("b"));
-        closures.release_others(&BTreeSet::from([path("a")]), [Path::new(&program)].into_iter());
+        closures.release_unused(&BTreeSet::from([path("a")]), [Path::new(&program)].into_iter());
         let mut left: Vec<_> = fs::read_dir(directory.path()).unwrap().map(|link| link.unwrap().file_name()).collect();
         left.sort();
         assert_eq!(left, [path("a").base_name(), path("b").base_name()]);

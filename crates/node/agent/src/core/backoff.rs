@@ -56,22 +56,22 @@ impl Default for Timings {
 pub(super) struct Backoff {
     failures: u32,
     /// True if the replica worked before the first of these failures.
-    worked: bool,
+    had_started: bool,
 }
 
 impl Backoff {
     /// Restores the state from a persisted count of consecutive `failures`.
     pub(super) const fn after(failures: u32) -> Self {
-        Self { failures, worked: false }
+        Self { failures, had_started: false }
     }
 
-    /// Counts a failure and returns the delay before the next start. `worked` is true if the replica had started successfully.
-    pub(super) fn fail(&mut self, worked: bool, policy: &RestartPolicy) -> Duration {
+    /// Counts a failure and returns the delay before the next start. `had_started` is true if the replica had started successfully.
+    pub(super) fn fail(&mut self, had_started: bool, policy: &RestartPolicy) -> Duration {
         if self.failures == 0 {
-            self.worked = worked;
+            self.had_started = had_started;
         }
         self.failures = self.failures.saturating_add(1);
-        policy.backoff_after(self.failures, self.worked).duration()
+        policy.backoff_after(self.failures, self.had_started).duration()
     }
 
     /// Returns the number of consecutive failures.
@@ -92,9 +92,9 @@ mod tests {
     fn only_work_before_the_first_failure_counts_until_a_reset() {
         let policy = RestartPolicy::default();
         let mut backoff = Backoff::default();
-        let pauses = [true, true, false].map(|worked| backoff.fail(worked, &policy).as_millis());
+        let pauses = [true, true, false].map(|had_started| backoff.fail(had_started, &policy).as_millis());
         assert_eq!((pauses, backoff.failures()), ([0, 100, 200], 3));
         backoff.reset();
-        assert_eq!([false, true].map(|worked| backoff.fail(worked, &policy).as_millis()), [100, 200]);
+        assert_eq!([false, true].map(|had_started| backoff.fail(had_started, &policy).as_millis()), [100, 200]);
     }
 }

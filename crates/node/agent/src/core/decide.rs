@@ -11,7 +11,7 @@ use super::{CheckKind, NodeState, Timings};
 pub(crate) enum Action {
     /// Start a process; [`super::Event::Started`] or `NotStarted` must follow.
     Start { id: ReplicaId, incarnation: Incarnation },
-    /// Stop a process gracefully, or cancel a start in progress. [`super::Event::Ended`], `Started` or `NotStarted` must eventually follow.
+    /// Stop a process gracefully, or cancel a start in progress. [`super::Event::Exited`], `Started` or `NotStarted` must eventually follow.
     Stop { id: ReplicaId },
     /// Kill a process.
     Kill { id: ReplicaId },
@@ -125,14 +125,14 @@ fn step(
         replica.apply_restart_policy(unit);
     }
     match (&mut replica.phase, target) {
-        (Phase::Starting { again }, _) => {
+        (Phase::Starting { retry_cancel_at }, _) => {
             // A cancelled start stays cancelled, whatever the node config says now. Only `Started` or `NotStarted` shows whether the
             // cancellation was too late.
-            let due = again.map_or(other, |again| again <= now);
+            let due = retry_cancel_at.map_or(other, |retry_cancel_at| retry_cancel_at <= now);
             if !due {
                 return None;
             }
-            *again = Some(now + timings.kill_retry_interval);
+            *retry_cancel_at = Some(now + timings.kill_retry_interval);
             Some(Action::Stop { id: id.clone() })
         }
         (Phase::Stopping { kill_at, .. }, _) => {
@@ -188,7 +188,7 @@ fn step(
 /// Returns when a replica needs the next step if no event comes before.
 fn due(replica: &Replica, unit: Option<&Unit>, desired: NodeTarget<'_>, timings: &Timings) -> Option<Moment> {
     match &replica.phase {
-        Phase::Starting { again } => *again,
+        Phase::Starting { retry_cancel_at } => *retry_cancel_at,
         Phase::Stopping { kill_at, .. } => Some(*kill_at),
         Phase::Up { .. } if replica.drained_at().is_some() => replica.drained_at(),
         Phase::Up { checks, .. } => checks.due(unit?, timings),

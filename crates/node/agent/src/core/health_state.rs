@@ -31,10 +31,10 @@ pub(super) struct Checks {
 }
 
 impl Checks {
-    /// Creates the checks of a process that has run for `ran_before` under earlier agents.
-    pub(super) fn new(now: Moment, ran_before: Duration, was_healthy: bool) -> Self {
+    /// Creates the checks of a process that has run for `prior_uptime` under earlier agents.
+    pub(super) fn new(now: Moment, prior_uptime: Duration, was_healthy: bool) -> Self {
         Self {
-            readiness: HealthState::new(now, ran_before, was_healthy),
+            readiness: HealthState::new(now, prior_uptime, was_healthy),
             // With its grace used up, a single failure would kill an adopted process that is alive but not ready.
             liveness: HealthState::new(now, Duration::ZERO, was_healthy),
         }
@@ -82,7 +82,7 @@ pub(super) struct HealthState {
     /// The time at which this agent started or adopted the process.
     up_since: Moment,
     /// The process's uptime when it was adopted.
-    ran_before: Duration,
+    prior_uptime: Duration,
     /// The time at which it became healthy; `None` while unhealthy.
     healthy_since: Option<Moment>,
     /// True if it was ever healthy.
@@ -103,10 +103,10 @@ impl HealthState {
     /// costs few probes, and a fast one is detected quickly.
     const STARTUP_PROBE_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
-    fn new(now: Moment, ran_before: Duration, was_healthy: bool) -> Self {
+    fn new(now: Moment, prior_uptime: Duration, was_healthy: bool) -> Self {
         Self {
             up_since: now,
-            ran_before,
+            prior_uptime,
             healthy_since: was_healthy.then_some(now),
             was_healthy,
             failures: 0,
@@ -119,7 +119,7 @@ impl HealthState {
 
     /// Returns the process's uptime.
     pub(super) fn age(&self, now: Moment) -> Duration {
-        now.saturating_sub(self.up_since) + self.ran_before
+        now.saturating_sub(self.up_since) + self.prior_uptime
     }
 
     pub(super) const fn state(&self) -> ReplicaState {
@@ -148,7 +148,7 @@ impl HealthState {
         match health {
             Some(_) => self.next_check,
             None if self.healthy_since.is_some() => None,
-            None => Some((self.up_since + timings.healthy_after).saturating_sub(self.ran_before)),
+            None => Some((self.up_since + timings.healthy_after).saturating_sub(self.prior_uptime)),
         }
     }
 

@@ -27,7 +27,7 @@ pub(crate) enum InitialState {
     /// The replica is being started.
     Starting { incarnation: Incarnation, grace: Millis, drain: Millis, restarts: u32, failures: u32 },
     /// Its process exited while the agent was down. `once` is true for a job, which must not be restarted.
-    Ended { incarnation: Incarnation, restarts: u32, failures: u32, how: String, exit: Exit, once: bool },
+    Exited { incarnation: Incarnation, restarts: u32, failures: u32, exit_reason: String, exit: Exit, once: bool },
     /// Only the directory of the replica exists, without usable records.
     NoRecord,
 }
@@ -40,7 +40,7 @@ pub(crate) enum Event {
     /// No process could be started. `retry` is true if a later attempt may work.
     NotStarted { message: String, retry: bool },
     /// Its process and all descendants have exited.
-    Ended { how: String, exit: Exit },
+    Exited { exit_reason: String, exit: Exit },
     /// A health check has completed.
     Checked { kind: CheckKind, result: CheckResult, health: Health },
 }

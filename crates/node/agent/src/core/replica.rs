@@ -68,7 +68,7 @@ pub(super) enum Phase {
     },
     Starting {
         /// The time to retry cancelling this start; `None` unless it is being cancelled.
-        again: Option<Moment>,
+        retry_cancel_at: Option<Moment>,
     },
     Up {
         pid: Option<u32>,
@@ -105,7 +105,7 @@ impl Replica {
 
     pub(super) fn found(found: InitialState, now: Moment) -> Self {
         let crashes = match &found {
-            InitialState::Starting { failures, .. } | InitialState::Ended { failures, .. } => *failures,
+            InitialState::Starting { failures, .. } | InitialState::Exited { failures, .. } => *failures,
             InitialState::Running { .. } | InitialState::NoRecord => 0,
         };
         let new = Self { crash_loop: CrashLoop::after(crashes), ..Self::new(now) };
@@ -128,20 +128,20 @@ impl Replica {
                 Self { incarnation: Some(incarnation), phase, restarts, backoff, grace, drain, job, ..new }
             }
             InitialState::Starting { incarnation, grace, drain, restarts, failures } => {
-                let phase = Phase::Starting { again: None };
+                let phase = Phase::Starting { retry_cancel_at: None };
                 let backoff = Backoff::after(failures);
                 Self { incarnation: Some(incarnation), phase, restarts, backoff, grace, drain, ..new }
             }
-            InitialState::Ended { incarnation, how, exit, once: true, .. } => {
+            InitialState::Exited { incarnation, exit_reason, exit, once: true, .. } => {
                 let job = Some(JobProgress::Done(exit));
-                Self { incarnation: Some(incarnation), last_exit: Some(how), job, ..new }
+                Self { incarnation: Some(incarnation), last_exit: Some(exit_reason), job, ..new }
             }
-            InitialState::Ended { incarnation, restarts, failures, how, .. } => {
+            InitialState::Exited { incarnation, restarts, failures, exit_reason, .. } => {
                 let phase = Phase::Down { due: Some(now), failed: true };
                 let restarts = restarts.saturating_add(1);
                 let mut backoff = Backoff::after(failures);
                 backoff.fail(false, &RestartPolicy::default());
-                Self { incarnation: Some(incarnation), phase, restarts, backoff, last_exit: Some(how), ..new }
+                Self { incarnation: Some(incarnation), phase, restarts, backoff, last_exit: Some(exit_reason), ..new }
             }
         }
     }
@@ -153,8 +153,8 @@ impl Replica {
             }
             Phase::Down { .. } if self.is_done() => ReplicaState::Failed,
             Phase::Down { failed: true, .. } => ReplicaState::Failed,
-            Phase::Down { failed: false, .. } | Phase::Starting { again: None } => ReplicaState::Starting,
-            Phase::Starting { again: Some(_) } => ReplicaState::Stopping,
+            Phase::Down { failed: false, .. } | Phase::Starting { retry_cancel_at: None } => ReplicaState::Starting,
+            Phase::Starting { retry_cancel_at: Some(_) } => ReplicaState::Stopping,
             Phase::Up { .. } if self.drained_at.is_some() => ReplicaState::Stopping,
             Phase::Up { checks, .. } => checks.readiness.state(),
             Phase::Stopping { failed: Some(_), .. } => ReplicaState::Unhealthy,
@@ -236,7 +236,7 @@ impl Replica {
         match &self.phase {
             Phase::Up { checks, .. } => {
                 let failing = checks.readiness.message().or(checks.liveness.message());
-                failing.map(str::to_owned).or_else(|| ended.map(|how| format!("restarted after: {how}")))
+                failing.map(str::to_owned).or_else(|| ended.map(|exit_reason| format!("restarted after: {exit_reason}")))
             }
             _ => ended.map(str::to_owned),
         }
@@ -255,7 +255,7 @@ impl Replica {
                 Some(0) => "restarts are disabled".to_owned(),
                 _ => format!("restart limit reached after {} consecutive failures", self.backoff.failures()),
             };
-            self.last_exit = Some(self.last_exit.take().map_or(why.clone(), |how| format!("{how}; {why}")));
+            self.last_exit = Some(self.last_exit.take().map_or(why.clone(), |exit_reason| format!("{exit_reason}; {why}")));
         }
     }
 
@@ -275,7 +275,7 @@ impl Replica {
         self.job = unit.once.then_some(JobProgress::Started);
         self.waiting_for = None;
         self.must_restart = false;
-        self.phase = Phase::Starting { again: None };
+        self.phase = Phase::Starting { retry_cancel_at: None };
     }
 
     /// Starts draining the process. Returns true if it must be stopped now. A serving process first keeps running for `drain`, so that its
@@ -322,7 +322,7 @@ impl Replica {
             (Event::Started { pid }, Phase::Starting { .. }) => {
                 self.phase = Phase::Up { pid, checks: Checks::new(now, Duration::ZERO, false).into() };
             }
-            (Event::NotStarted { .. }, Phase::Starting { again: Some(_) }) => {
+            (Event::NotStarted { .. }, Phase::Starting { retry_cancel_at: Some(_) }) => {
                 self.phase = Phase::Down { due: Some(now), failed: false };
             }
             (Event::NotStarted { message, retry: false }, Phase::Starting { .. }) => {
@@ -332,23 +332,23 @@ impl Replica {
             (Event::NotStarted { message, retry: true }, Phase::Starting { .. }) => {
                 self.fail(message, false, now);
             }
-            (Event::Ended { how, .. }, Phase::Up { checks, .. }) => {
+            (Event::Exited { exit_reason, .. }, Phase::Up { checks, .. }) => {
                 let health = &checks.readiness;
                 if health.healthy_for(now).is_some_and(|time| time >= timings.reset_backoff_after) {
                     self.backoff.reset();
                 }
                 self.crash_loop.crash(health.age(now));
-                let proven = health.was_healthy() || health.age(now) >= timings.min_uptime;
+                let had_started = health.was_healthy() || health.age(now) >= timings.min_uptime;
                 self.restarts = self.restarts.saturating_add(1);
-                self.fail(how, proven, now);
+                self.fail(exit_reason, had_started, now);
             }
-            (Event::Ended { .. }, Phase::Stopping { failed: Some(proven), .. }) => {
-                let proven = *proven;
+            (Event::Exited { .. }, Phase::Stopping { failed: Some(had_started), .. }) => {
+                let had_started = *had_started;
                 let why = self.last_exit.take().unwrap_or_default();
                 self.restarts = self.restarts.saturating_add(1);
-                self.fail(why, proven, now);
+                self.fail(why, had_started, now);
             }
-            (Event::Ended { .. }, Phase::Stopping { failed: None, .. }) => {
+            (Event::Exited { .. }, Phase::Stopping { failed: None, .. }) => {
                 self.phase = Phase::Down { due: Some(now), failed: false };
             }
             (Event::Checked { kind, result, health }, Phase::Up { checks, .. }) => {
@@ -367,21 +367,21 @@ impl Replica {
     /// Finishes a job if `event` terminates it, and returns true then. Any exit finishes a job. So does a failed start, because the job may
     /// have run briefly.
     fn finish_job(&mut self, event: &Event) -> bool {
-        let (how, exit) = match (event, &self.phase) {
+        let (exit_reason, exit) = match (event, &self.phase) {
             (Event::NotStarted { message, .. }, Phase::Starting { .. }) => {
                 (message, Exit { code: None, took: Millis::default() })
             }
-            (Event::Ended { how, exit }, Phase::Up { .. } | Phase::Stopping { .. }) => (how, *exit),
+            (Event::Exited { exit_reason, exit }, Phase::Up { .. } | Phase::Stopping { .. }) => (exit_reason, *exit),
             _ => return false,
         };
         self.job = Some(JobProgress::Done(exit));
-        self.last_exit = Some(how.clone());
+        self.last_exit = Some(exit_reason.clone());
         self.phase = Phase::Down { due: None, failed: false };
         true
     }
 
-    fn fail(&mut self, why: String, proven: bool, now: Moment) {
-        let pause = self.backoff.fail(proven, &self.policy);
+    fn fail(&mut self, why: String, had_started: bool, now: Moment) {
+        let pause = self.backoff.fail(had_started, &self.policy);
         self.drained_at = None;
         self.phase = Phase::Down { due: Some(now + pause), failed: true };
         self.last_exit = Some(why);

@@ -8,7 +8,7 @@ use icefield_runtime::data::record::{self, RecordError};
 use icefield_runtime::data::{DataDir, access};
 use icefield_spec::{Revision, ServiceName};
 
-use crate::mesh::{MeshTargets, through_mesh};
+use crate::mesh::{MeshTargets, virtual_endpoints};
 
 /// File-based service discovery: the endpoint files that replicas read.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl EndpointFiles {
     }
 
     /// Ensures that each of `files` exists, if only with an empty list, and deletes all others.
-    pub(crate) fn use_only(&mut self, files: BTreeMap<PathBuf, ServiceName>, mesh: Arc<MeshTargets>) {
+    pub(crate) fn sync_files(&mut self, files: BTreeMap<PathBuf, ServiceName>, mesh: Arc<MeshTargets>) {
         for (path, service) in &self.files {
             if !files.contains_key(path)
                 && let Err(error) = record::delete(path)
@@ -125,7 +125,7 @@ impl EndpointFiles {
     fn write(&self, path: &Path, service: &ServiceName, endpoints: &[Endpoint]) -> bool {
         let Some(addresses) = self.mesh.get(service) else { return self.publish(path, service, endpoints) };
         self.publish(&self.dirs.mesh_endpoints_of(service), service, endpoints)
-            && self.publish(path, service, &through_mesh(addresses, endpoints))
+            && self.publish(path, service, &virtual_endpoints(addresses, endpoints))
     }
 
     fn publish(&self, path: &Path, service: &ServiceName, endpoints: &[Endpoint]) -> bool {
@@ -163,7 +163,7 @@ mod tests {
         let used = || BTreeMap::from([(path.clone(), api.clone())]);
 
         let mut files = EndpointFiles::new(dirs.clone());
-        files.use_only(used(), Arc::default());
+        files.sync_files(used(), Arc::default());
         assert_eq!((text().unwrap().as_str(), files.revisions()[&api]), ("[]\n", None));
 
         let node = Name::new("n1").unwrap();
@@ -184,18 +184,18 @@ mod tests {
         assert!(text().unwrap().contains("\"address\": \"10.0.0.1\"") && files.is_known(&path));
 
         let mut next = EndpointFiles::new(dirs.clone());
-        next.use_only(used(), Arc::default());
+        next.sync_files(used(), Arc::default());
         assert_eq!(next.revisions()[&api], Some(revision), "the next agent knows");
 
         // Another namespace calls the same service by its full name.
         let second = dirs.endpoints_of(&service("shop/web"), &api.clone().into());
         let mut both = used();
         both.insert(second.clone(), api.clone());
-        next.use_only(both, Arc::default());
+        next.sync_files(both, Arc::default());
         assert_eq!(next.revisions()[&api], None, "one of the files is still empty");
         next.update(BTreeMap::from([(api.clone(), endpoints)]));
         assert_eq!(std::fs::read_to_string(&second).unwrap(), text().unwrap());
-        next.use_only(BTreeMap::new(), Arc::default());
+        next.sync_files(BTreeMap::new(), Arc::default());
         assert!(text().is_err() && !second.exists(), "not used any more");
     }
 
@@ -208,7 +208,7 @@ mod tests {
         std::fs::create_dir_all(dirs.endpoints()).unwrap();
         std::fs::write(&path, "junk").unwrap();
         let mut files = EndpointFiles::new(dirs);
-        files.use_only(BTreeMap::from([(path.clone(), api.clone())]), Arc::default());
+        files.sync_files(BTreeMap::from([(path.clone(), api.clone())]), Arc::default());
         assert_eq!(files.revisions()[&api], None);
         assert_eq!(std::fs::read_to_string(path).unwrap(), "[]\n");
     }

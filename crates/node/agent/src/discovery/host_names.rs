@@ -23,7 +23,7 @@ struct HostName {
     /// The time of its next lookup; `None` while one is running.
     due: Option<Instant>,
     /// True if its last lookup failed.
-    fails: bool,
+    last_lookup_failed: bool,
 }
 
 impl HostNames {
@@ -37,7 +37,7 @@ impl HostNames {
     /// Replaces the endpoints `before` of a service by `after`. Returns the names that no endpoint has any more.
     pub(super) fn replace(&mut self, before: &[Endpoint], after: &[Endpoint]) -> Vec<String> {
         for name in names(after) {
-            let due = || HostName { ref_count: 0, due: Some(Instant::now()), fails: false };
+            let due = || HostName { ref_count: 0, due: Some(Instant::now()), last_lookup_failed: false };
             self.names.entry(name.to_owned()).or_insert_with(due).ref_count += 1;
         }
         let mut gone = Vec::new();
@@ -104,7 +104,7 @@ impl HostNames {
             false => Ok(addresses),
         });
         host.due = Some(Instant::now() + if found.is_ok() { Self::TTL } else { Self::RETRY_DELAY });
-        let failed = std::mem::replace(&mut host.fails, found.is_err());
+        let failed = std::mem::replace(&mut host.last_lookup_failed, found.is_err());
         match found {
             Ok(mut addresses) => {
                 addresses.sort_unstable();
@@ -165,7 +165,7 @@ mod tests {
         names.replace(&[], &[endpoint("here")]);
         assert_eq!(names.record("here", Ok(vec![[10, 0, 0, 9].into()])), Some(vec![[10, 0, 0, 9].into()]));
         assert_eq!(names.record("here", Ok(Vec::new())), None);
-        assert!(names.names["here"].fails);
+        assert!(names.names["here"].last_lookup_failed);
         assert_eq!(names.record("elsewhere", Ok(vec![[10, 0, 0, 9].into()])), None, "nothing has it any more");
     }
 }

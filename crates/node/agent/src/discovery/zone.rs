@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::host_names::HostNames;
 use super::queried::QueriedServices;
 use crate::Timings;
-use crate::mesh::{MeshTargets, through_mesh};
+use crate::mesh::{MeshTargets, virtual_endpoints};
 use crate::servers::{Servers, retry_delay};
 
 /// Watches service endpoints and updates the DNS zone. In a large cluster, it watches only the services that are queried.
@@ -110,7 +110,7 @@ impl Discovery {
         'request: loop {
             let sent = Instant::now();
             let long =
-                jitter(Self::LONG_POLL_TIMEOUT).max(icefield_client::HeartbeatBackoff::long_poll(servers.every()));
+                jitter(Self::LONG_POLL_TIMEOUT).max(icefield_client::HeartbeatBackoff::long_poll(servers.interval()));
             let wait = if is_written { long } else { Self::MIN_WRITE_INTERVAL };
             let watch = self.watch(&used.borrow_and_update(), wait);
             let followed: BTreeSet<ServiceName> = watch.services.keys().cloned().collect();
@@ -124,7 +124,7 @@ impl Discovery {
                 tokio::select! {
                     answered = &mut answer => break answered,
                     () = &mut skipped => continue 'request,
-                    () = cache_miss.notified() => if !self.wanted(&used.borrow()).is_subset(&followed) {
+                    () = cache_miss.notified() => if !self.services_to_watch(&used.borrow()).is_subset(&followed) {
                         // Batch a burst of queries for different names into one request.
                         sleep((sent + Duration::from_millis(50)).saturating_duration_since(Instant::now())).await;
                         continue 'request;
@@ -168,21 +168,21 @@ impl Discovery {
     }
 
     /// Returns the services that programs on this node need.
-    fn wanted(&mut self, used: &BTreeSet<ServiceName>) -> BTreeSet<ServiceName> {
+    fn services_to_watch(&mut self, used: &BTreeSet<ServiceName>) -> BTreeSet<ServiceName> {
         let queried = self.zone.read().take_queried();
         &self.queried.update(queried, Instant::now()) | used
     }
 
     /// Returns the next request. In a large cluster, it first drops the endpoints that nobody has asked for lately.
     fn watch(&mut self, used: &BTreeSet<ServiceName>, wait: Duration) -> EndpointWatch {
-        let wanted = self.wanted(used);
-        let is_unused = |service: &&ServiceName| self.known.listed.contains(*service) && !wanted.contains(*service);
+        let services_to_watch = self.services_to_watch(used);
+        let is_unused = |service: &&ServiceName| self.known.listed.contains(*service) && !services_to_watch.contains(*service);
         for service in self.known.services.keys().filter(is_unused).cloned().collect::<Vec<_>>() {
             self.set(&service, None);
         }
         let known = self.known.services.keys().cloned();
         let services =
-            wanted.into_iter().chain(known).map(|service| (service.clone(), self.revisions.get(&service).copied()));
+            services_to_watch.into_iter().chain(known).map(|service| (service.clone(), self.revisions.get(&service).copied()));
         EndpointWatch { directory: self.directory, services: services.collect(), wait: wait.into() }
     }
 
@@ -263,7 +263,7 @@ impl Discovery {
 
     fn announce(&self, zone: &mut Zone, service: &ServiceName, endpoints: &[Endpoint]) {
         match self.mesh.get(service) {
-            Some(addresses) => zone.set(service, &through_mesh(addresses, endpoints)),
+            Some(addresses) => zone.set(service, &virtual_endpoints(addresses, endpoints)),
             None => zone.set(service, endpoints),
         }
     }

@@ -20,7 +20,7 @@ pub(crate) struct FileData<'a> {
 }
 
 /// True if any file of a unit contains a secret. Then all of its files are kept in memory.
-pub(crate) fn contain_secrets(unit: &Unit) -> bool {
+pub(crate) fn has_secret_files(unit: &Unit) -> bool {
     matches!(unit.run, Run::Gateway {}) || unit.files.values().any(|file| !file.secrets().is_empty())
 }
 
@@ -101,7 +101,7 @@ impl FileDrafts {
     }
 
     /// True if any file is a template. Rendering it takes time and a separate process.
-    pub(crate) fn have_templates(&self) -> bool {
+    pub(crate) fn has_templates(&self) -> bool {
         !self.templates.is_empty()
     }
 
@@ -144,7 +144,7 @@ fn template_data(
 ) -> Result<TemplateData, FileError> {
     let secret = |(name, value): (&Name, &SecretValue)| match value.text() {
         Some(text) => Ok((name.clone(), text.to_owned())),
-        None => Err(FileError::NoText(name.clone())),
+        None => Err(FileError::NotUtf8(name.clone())),
     };
     let in_templates: Vec<Name> =
         unit.files.values().filter(|file| is_template(&file.content)).flat_map(|file| file.secrets()).collect();
@@ -252,7 +252,7 @@ mod tests {
             ("key", FileContent::Secret { secret: name("key") }),
             ("plain", FileContent::Text { text: "{{ index }}".into() }),
         ]);
-        assert!(contain_secrets(&unit));
+        assert!(has_secret_files(&unit));
         let files = rendered(&unit, directory.path(), b"hunter2").unwrap();
         for file in &files {
             assert!(file.differs());

@@ -11,7 +11,7 @@ pub(crate) enum FileError {
     #[error("cannot render the file {file}: {source}")]
     Template { file: String, source: TemplateError },
     #[error("cannot use the secret {0} in a template: it is not UTF-8 text; put it in a file of its own")]
-    NoText(Name),
+    NotUtf8(Name),
     #[error("cannot render the replica's files; see the agent's log")]
     Aborted,
     #[error(

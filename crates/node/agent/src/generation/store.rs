@@ -176,14 +176,14 @@ mod tests {
         let path = DataDir::new(directory.path()).generation();
         let (mut store, _) = GenerationStore::open(path.clone(), name("n1"));
         assert_eq!(store.offer(generation(1_000, "a")).unwrap(), Offer::Accepted);
-        assert!(refused(store.offer(generation(3, "b")).unwrap()).contains("already applied generation 1000"));
+        assert!(expect_rejected(store.offer(generation(3, "b")).unwrap()).contains("already applied generation 1000"));
         accept_any_generation(directory.path()).unwrap();
         let (mut store, problem) = GenerationStore::open(path, name("n1"));
         assert!(problem.is_none() && store.newest().is_some(), "what runs goes on");
         assert_eq!(store.offer(generation(3, "b")).unwrap(), Offer::Accepted);
     }
 
-    fn refused(offer: Offer) -> String {
+    fn expect_rejected(offer: Offer) -> String {
         match offer {
             Offer::Rejected(rejection) => rejection.to_string(),
             other => panic!("{other:?}"),
@@ -200,9 +200,9 @@ mod tests {
         assert_eq!(store.offer(generation(5, "a")).unwrap(), Offer::Accepted);
         assert_eq!(store.offer(generation(5, "a")).unwrap(), Offer::Known);
         for mut store in [store, open().0] {
-            let older = refused(store.offer(generation(4, "b")).unwrap());
+            let older = expect_rejected(store.offer(generation(4, "b")).unwrap());
             assert_eq!(older, "generation 4 rejected: this node has already applied generation 5");
-            let other = refused(store.offer(generation(5, "b")).unwrap());
+            let other = expect_rejected(store.offer(generation(5, "b")).unwrap());
             assert_eq!(other, "generation 5 rejected: this node has a different generation with that number");
             assert_eq!(store.newest(), Some(&generation(5, "a")));
         }
@@ -219,7 +219,7 @@ mod tests {
         store.quarantine();
         assert_eq!((store.newest(), store.number()), (None, GenerationNumber::new(5)));
         assert_eq!(store.offer(generation(5, "a")).unwrap(), Offer::Known);
-        refused(store.offer(generation(4, "a")).unwrap());
+        expect_rejected(store.offer(generation(4, "a")).unwrap());
         assert!(store.is_quarantined());
         store.offer(generation(6, "a")).unwrap();
         assert_eq!(store.newest(), Some(&generation(6, "a")));
@@ -235,11 +235,11 @@ mod tests {
             Generation::new(GenerationNumber::new(9), node_config)
         };
         assert!(
-            refused(store.offer(changed(&|node_config| node_config.node = name("n2"))).unwrap())
+            expect_rejected(store.offer(changed(&|node_config| node_config.node = name("n2"))).unwrap())
                 .contains("for node n2")
         );
         assert!(
-            refused(store.offer(changed(&|node_config| node_config.schema = 99)).unwrap()).contains("it has schema 99")
+            expect_rejected(store.offer(changed(&|node_config| node_config.schema = 99)).unwrap()).contains("it has schema 99")
         );
         let unknown = changed(&|node_config| {
             let replica = PlannedReplica {
@@ -252,11 +252,11 @@ mod tests {
             };
             node_config.replicas.insert("web/0".parse().unwrap(), replica);
         });
-        assert!(refused(store.offer(unknown).unwrap()).contains("no unit for web/0"));
+        assert!(expect_rejected(store.offer(unknown).unwrap()).contains("no unit for web/0"));
         let forged = Generation { config: generation(9, "b").config, ..generation(9, "a") };
-        assert!(refused(store.offer(forged).unwrap()).contains("hash"));
+        assert!(expect_rejected(store.offer(forged).unwrap()).contains("hash"));
         store.offer(generation(1, "a")).unwrap();
-        let moved = refused(store.offer(changed(&|node_config| node_config.cluster = name("other"))).unwrap());
+        let moved = expect_rejected(store.offer(changed(&|node_config| node_config.cluster = name("other"))).unwrap());
         assert!(moved.contains("give it an empty data directory"), "{moved}");
     }
 

@@ -44,14 +44,14 @@ fn register(path: &Path, own: SocketAddr) -> io::Result<()> {
     }
     // With resolvconf or systemd-resolved, it is a link that must stay one.
     let target = fs::canonicalize(path)?;
-    match with_first(&fs::read_to_string(&target)?, own.ip()) {
+    match with_primary_nameserver(&fs::read_to_string(&target)?, own.ip()) {
         Some(text) => icefield_fs::write_public(&target, text.as_bytes()),
         None => Ok(()),
     }
 }
 
 /// Returns `text` with `own` as the first name server and without the `rotate` option; `None` if nothing needs to change.
-fn with_first(text: &str, own: IpAddr) -> Option<String> {
+fn with_primary_nameserver(text: &str, own: IpAddr) -> Option<String> {
     let own = format!("nameserver {own}");
     let is_server = |line: &&str| line.starts_with("nameserver");
     let ordered: Vec<String> = text.lines().map(without_rotate).collect();

@@ -21,7 +21,7 @@ pub(super) struct LogFile {
     pub(super) size: u64,
     /// The time of the first output, which identifies the content: no file is filled within a millisecond. The name and, in logs that
     /// systemd writes, the inode change with rotations.
-    pub(super) begun: Timestamp,
+    pub(super) first_timestamp: Timestamp,
     changed: SystemTime,
 }
 
@@ -61,8 +61,8 @@ impl LogFile {
         let times = TimestampReader::find(log, data.ino());
         let created = || data.created().or_else(|_| data.modified()).ok()?.duration_since(UNIX_EPOCH).ok();
         // The timestamp index may be missing, for example after a full disk.
-        let begun = times.first().or_else(|| Some(Timestamp::EPOCH + created()?.into())).unwrap_or_default();
-        Ok(Self { file, times, inode: data.ino(), size: data.len(), begun, changed: data.modified()? })
+        let first_timestamp = times.first().or_else(|| Some(Timestamp::EPOCH + created()?.into())).unwrap_or_default();
+        Ok(Self { file, times, inode: data.ino(), size: data.len(), first_timestamp, changed: data.modified()? })
     }
 
     /// Returns the position of the first output that was written at `time` or later.
@@ -74,7 +74,7 @@ impl LogFile {
     pub(super) fn read(&mut self, position: u64, buffer: &mut [u8]) -> usize {
         let length = self.file.read_at(buffer, position).unwrap_or(0);
         // A full log that systemd writes is copied and truncated.
-        if self.times.first().is_some_and(|first| first != self.begun) {
+        if self.times.first().is_some_and(|first| first != self.first_timestamp) {
             return 0;
         }
         self.times.read(position, position + length as u64);

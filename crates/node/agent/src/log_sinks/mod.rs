@@ -44,7 +44,7 @@ pub(crate) struct LogSinks {
     events: mpsc::UnboundedSender<AgentEvent>,
     sinks: BTreeMap<ServiceName, RunningSink>,
     /// False until the first node config.
-    has_plan: bool,
+    has_node_config: bool,
 }
 
 struct RunningSink {
@@ -62,7 +62,7 @@ impl Drop for RunningSink {
 impl LogSinks {
     /// Creates an empty set of workers that report to `events`.
     pub(crate) fn new(dirs: DataDir, context: NodeContext, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
-        Self { dirs, context: Arc::new(context), events, sinks: BTreeMap::new(), has_plan: false }
+        Self { dirs, context: Arc::new(context), events, sinks: BTreeMap::new(), has_node_config: false }
     }
 
     /// Starts, reconfigures and stops workers to match the node config. `is_used` is true for a sink that covers a running replica.
@@ -73,8 +73,8 @@ impl LogSinks {
         teams: &Teams,
         is_used: impl Fn(&LogSink) -> bool,
     ) {
-        if !std::mem::replace(&mut self.has_plan, true) {
-            self.resume_others(node_config);
+        if !std::mem::replace(&mut self.has_node_config, true) {
+            self.resume_draining(node_config);
         }
         for (name, sink) in &node_config.log_sinks {
             let secrets = secrets.values_for_sink(sink);
@@ -110,7 +110,7 @@ impl LogSinks {
 
     /// Resumes draining the sinks of a previous agent that are no longer in the node config. Those with secrets cannot be resumed, because
     /// a node only gets the secrets of its current config.
-    fn resume_others(&mut self, node_config: &NodeConfig) {
+    fn resume_draining(&mut self, node_config: &NodeConfig) {
         for (name, sink) in progress::others(&self.dirs, node_config) {
             if sink.secret_names().is_empty() {
                 let config = WorkerConfig { sink, secrets: Ok(BTreeMap::new()), is_draining: false };

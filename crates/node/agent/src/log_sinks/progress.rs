@@ -26,7 +26,7 @@ pub(super) struct Checkpoint {
 /// A position in a replica's log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Position {
-    /// The file, as [`LogFile::begun`].
+    /// The file, as [`LogFile::first_timestamp`].
     pub(super) file: Timestamp,
     /// The byte offset in the file.
     pub(super) offset: u64,
@@ -67,17 +67,17 @@ impl Checkpoint {
     /// before delivery.
     pub(super) fn locate(&self, id: &ReplicaId, files: &[LogFile]) -> (Option<(usize, u64)>, u64) {
         let Some(known) = self.replicas.get(id) else {
-            let begun_before = files.iter().rposition(|file| file.begun <= self.since);
+            let begun_before = files.iter().rposition(|file| file.first_timestamp <= self.since);
             let first = begun_before.map(|at| (at, files[at].position_since(self.since)));
             return (first.or_else(|| (!files.is_empty()).then_some((0, 0))), 0);
         };
-        let is_there = |begun: Timestamp| files.iter().any(|file| file.begun == begun);
+        let is_there = |first_timestamp: Timestamp| files.iter().any(|file| file.first_timestamp == first_timestamp);
         let lost = known.unsent.iter().filter(|(file, _)| !is_there(*file)).map(|(_, size)| size).sum();
-        if let Some(at) = files.iter().rposition(|file| file.begun == known.file) {
+        if let Some(at) = files.iter().rposition(|file| file.first_timestamp == known.file) {
             return (Some((at, known.offset.min(files[at].size))), lost);
         }
-        let is_unsent = |file: &LogFile| known.unsent.iter().any(|(unsent, _)| *unsent == file.begun);
-        let next = files.iter().position(is_unsent).or_else(|| files.iter().position(|file| file.begun > known.file));
+        let is_unsent = |file: &LogFile| known.unsent.iter().any(|(unsent, _)| *unsent == file.first_timestamp);
+        let next = files.iter().position(is_unsent).or_else(|| files.iter().position(|file| file.first_timestamp > known.file));
         (next.map(|at| (at, 0)), lost)
     }
 }
@@ -87,9 +87,9 @@ impl Position {
     pub(super) fn new(files: &[LogFile], at: usize, offset: u64) -> Self {
         let rest = files[at..].iter().enumerate().map(|(number, file)| {
             let sent = if number == 0 { offset } else { 0 };
-            (file.begun, file.size.saturating_sub(sent))
+            (file.first_timestamp, file.size.saturating_sub(sent))
         });
-        Self { file: files[at].begun, offset, unsent: rest.filter(|(_, size)| *size > 0).collect() }
+        Self { file: files[at].first_timestamp, offset, unsent: rest.filter(|(_, size)| *size > 0).collect() }
     }
 
     /// Returns the backlog in bytes.

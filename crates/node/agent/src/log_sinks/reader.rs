@@ -21,7 +21,7 @@ pub(super) struct Reader {
     /// The checkpoint as last saved.
     saved: Option<Checkpoint>,
     /// The inode and the size of the newest log file of each replica whose output was all sent.
-    settled: BTreeMap<ReplicaId, (u64, u64)>,
+    caught_up: BTreeMap<ReplicaId, (u64, u64)>,
     /// The round-robin cursor: the last replica of the previous batch.
     last: Option<ReplicaId>,
     /// The number of bytes that were deleted before delivery.
@@ -56,7 +56,7 @@ impl Reader {
     const PARTIAL_LINE_TIMEOUT: Duration = Duration::from_secs(5);
 
     pub(super) const fn new(dirs: DataDir, sink: ServiceName, progress: Checkpoint) -> Self {
-        Self { dirs, sink, progress, saved: None, settled: BTreeMap::new(), last: None, lost: 0 }
+        Self { dirs, sink, progress, saved: None, caught_up: BTreeMap::new(), last: None, lost: 0 }
     }
 
     /// Returns the size of the output in bytes that was deleted before it was sent, since the last call.
@@ -74,14 +74,14 @@ impl Reader {
         for (_, position) in progress.extract_if(.., |id, _| !logs.contains_key(id)) {
             self.lost += position.unsent();
         }
-        self.settled.retain(|id, _| logs.contains_key(id));
+        self.caught_up.retain(|id, _| logs.contains_key(id));
         let mut covered: Vec<(&ReplicaId, &PathBuf)> = logs.iter().filter(|(id, _)| sink.covers(&id.service)).collect();
         let first = covered.partition_point(|(id, _)| self.last.as_ref().is_some_and(|last| *id <= last));
         covered.rotate_left(first);
         let mut batch = Batch::default();
         for (id, log) in covered {
             let state = state_of(log);
-            if state.is_some() && self.settled.get(id) == state.as_ref() {
+            if state.is_some() && self.caught_up.get(id) == state.as_ref() {
                 continue;
             }
             if batch.is_full() {
@@ -152,7 +152,7 @@ impl Reader {
             return;
         }
         if is_all {
-            self.settled.insert(id.clone(), (file.inode, file.size));
+            self.caught_up.insert(id.clone(), (file.inode, file.size));
         }
         self.progress.replicas.insert(id.clone(), position);
     }

@@ -86,7 +86,7 @@ fn ports(target: &MeshTarget, first: Ipv4Addr, is_redirected: bool) -> BTreeMap<
 }
 
 /// Rewrites a service's endpoints to its virtual mesh `addresses`.
-pub(crate) fn through_mesh(addresses: &MeshAddresses, endpoints: &[Endpoint]) -> Vec<Endpoint> {
+pub(crate) fn virtual_endpoints(addresses: &MeshAddresses, endpoints: &[Endpoint]) -> Vec<Endpoint> {
     let replace = |endpoint: &Endpoint| {
         let ports = addresses.ports.iter().filter(|(name, _)| endpoint.ports.contains_key(*name));
         let chooses = !addresses.is_balanced;

@@ -48,7 +48,7 @@ pub(crate) struct MeshInput {
     /// The proxy's memory limit.
     pub(crate) memory: Bytes,
     /// True if the firewall blocks direct access to service ports.
-    pub(crate) is_closed: bool,
+    pub(crate) is_enforcing: bool,
 }
 
 /// The observed mesh state of this node.
@@ -73,7 +73,7 @@ pub(crate) struct MeshCertManager {
 
 /// The working state of a [`MeshCertManager`].
 #[derive(Default)]
-struct MeshProgress {
+struct CertManagerState {
     /// The certificate and key of each service, with the [`MeshCertManager::trust`] that the node had when it was issued.
     credentials: BTreeMap<ServiceName, (String, Option<Revision>)>,
     authorities: String,
@@ -81,7 +81,7 @@ struct MeshProgress {
     applied: Option<(MeshInput, Instant)>,
     reported: BTreeSet<DeniedCall>,
     /// The last certificate issuance error, and the time of the next retry.
-    refused: Option<(String, Instant)>,
+    issuance_error: Option<(String, Instant)>,
     state: MeshState,
 }
 
@@ -102,7 +102,7 @@ enum ConfigureError {
 
 impl MeshCertManager {
     pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
-        let mut progress = MeshProgress::resumed(&self.drivers.host.dirs, self.trust());
+        let mut progress = CertManagerState::resumed(&self.drivers.host.dirs, self.trust());
         let mut changed = Instant::now();
         loop {
             let input = self.input.borrow_and_update().clone();
@@ -121,11 +121,11 @@ impl MeshCertManager {
                 let served = input.replicas.iter().filter(|id| progress.credentials.contains_key(&id.service));
                 progress.state.served = Some(served.cloned().collect());
             }
-            let refused = progress.refused.as_ref().map(|(reason, _)| reason.clone());
+            let issuance_error = progress.issuance_error.as_ref().map(|(reason, _)| reason.clone());
             progress.state.problem = configured
                 .err()
                 .map(|error| error.to_string())
-                .or(refused)
+                .or(issuance_error)
                 .or(report.problem.map(|text| Line::from(text).into()));
             if progress.state != before && events.send(AgentEvent::MeshChanged(progress.state.clone())).is_err() {
                 return;
@@ -151,7 +151,7 @@ impl MeshCertManager {
     }
 
     /// Updates the proxy's file and the firewall. Returns the hash that the proxy will report.
-    async fn configure(&self, input: &MeshInput, progress: &mut MeshProgress) -> Result<Revision, ConfigureError> {
+    async fn configure(&self, input: &MeshInput, progress: &mut CertManagerState) -> Result<Revision, ConfigureError> {
         let (_, user) = input.proxy.as_ref().ok_or(ConfigureError::NoProxy)?;
         progress.credentials.retain(|service, _| input.config.local.contains_key(service));
         let mut mesh = MeshConfig { authorities: progress.authorities.clone(), ..input.config.clone() };
@@ -189,8 +189,8 @@ impl MeshCertManager {
     }
 
     /// Requests the certificates that are missing or due for renewal. Returns true if any were issued.
-    async fn renew(&self, input: &MeshInput, progress: &mut MeshProgress) -> bool {
-        if progress.refused.as_ref().is_some_and(|(_, next)| Instant::now() < *next) {
+    async fn renew(&self, input: &MeshInput, progress: &mut CertManagerState) -> bool {
+        if progress.issuance_error.as_ref().is_some_and(|(_, next)| Instant::now() < *next) {
             return false;
         }
         let trust = self.trust();
@@ -198,7 +198,7 @@ impl MeshCertManager {
         let is_fresh = |(pem, issued_with): &(String, _)| {
             *issued_with == trust && ServiceCredential::from_pem(pem).is_ok_and(|own| own.renew_at() > unix_time())
         };
-        progress.refused = None;
+        progress.issuance_error = None;
         // A service that has left the node config keeps its certificate while its last replica terminates, but gets no renewal.
         for service in input.replicas.iter().map(|id| &id.service).collect::<BTreeSet<_>>() {
             if progress.credentials.get(service).is_some_and(is_fresh) {
@@ -212,7 +212,7 @@ impl MeshCertManager {
                     let credential = (pem, trust);
                     // A node whose clock is far ahead would otherwise renew in a tight loop.
                     if !is_fresh(&credential) {
-                        progress.refused = Some((
+                        progress.issuance_error = Some((
                             "the node's clock is hours ahead of the servers'".into(),
                             Instant::now() + REAPPLY_INTERVAL,
                         ));
@@ -223,7 +223,7 @@ impl MeshCertManager {
                 }
                 Err(error) => {
                     let reason = format!("cannot get a mesh certificate for {service}: {error}");
-                    progress.refused = Some((reason, Instant::now() + Duration::from_secs(1)));
+                    progress.issuance_error = Some((reason, Instant::now() + Duration::from_secs(1)));
                     break;
                 }
             }
@@ -240,7 +240,7 @@ impl MeshCertManager {
     }
 
     /// Reports new denied calls to the servers.
-    async fn report(&self, denied: Vec<DeniedCall>, progress: &mut MeshProgress) {
+    async fn report(&self, denied: Vec<DeniedCall>, progress: &mut CertManagerState) {
         progress.reported.retain(|call| denied.contains(call));
         let new = denied.into_iter().filter(|call| !progress.reported.contains(call));
         let request = DeniedCalls { calls: new.take(DeniedCalls::MAX_CALLS).collect() };
@@ -253,7 +253,7 @@ impl MeshCertManager {
     }
 }
 
-impl MeshProgress {
+impl CertManagerState {
     /// Loads the certificates of the previous agent, so that a restart works without a server.
     fn resumed(dirs: &DataDir, trust: Option<Revision>) -> Self {
         let text = fs::read(dirs.mesh().join(ProxyConfig::FILE)).ok().map(zeroize::Zeroizing::new);

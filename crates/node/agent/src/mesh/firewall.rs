@@ -29,7 +29,7 @@ impl Firewall {
         netlink::add_loopback_route(REDIRECTED.first, REDIRECTED.prefix)?;
         self.run(&rules(input, proxy))?;
         let containers = match protected_containers(&input.config) {
-            Some(containers) if input.is_closed => containers,
+            Some(containers) if input.is_enforcing => containers,
             _ => {
                 // The kernel may have no tables for bridges, and then there is none to delete.
                 return self.run(&deletion("bridge")).or(Ok(()));
@@ -66,7 +66,7 @@ fn redirected_range() -> String {
 
 fn rules(input: &MeshInput, proxy: u32) -> String {
     let config = &input.config;
-    let is_closed = input.is_closed;
+    let is_enforcing = input.is_enforcing;
     let owners = owner_chains(input);
     let range = redirected_range();
     let outbound = Mesh::OUTBOUND_PORT;
@@ -75,7 +75,7 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
     let divert =
         users.map(|users| format!("ip daddr {range} meta l4proto tcp dnat ip to meta skuid map {users} : {outbound}"));
     let divert = divert.unwrap_or_default();
-    let closed = if is_closed { config.local.values().collect() } else { Vec::new() };
+    let closed = if is_enforcing { config.local.values().collect() } else { Vec::new() };
     let ports = set(closed.iter().flat_map(|local| local.ports.keys()).chain([&outbound])).unwrap_or_default();
     let mut inside = String::new();
     for local in closed {
@@ -83,7 +83,7 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
         let others = set(&local.users).map(|users| format!("meta skuid != {users}")).unwrap_or_default();
         inside += &format!("tcp dport {ports} {others} fib daddr type local reject with tcp reset\n");
     }
-    let containers = if is_closed { protected_containers(config) } else { None };
+    let containers = if is_enforcing { protected_containers(config) } else { None };
     let containers =
         containers.map(|all| format!("ip daddr {all} {TCP_SYN} reject with tcp reset")).unwrap_or_default();
     // The filters run before NAT, which Podman uses to publish container ports.

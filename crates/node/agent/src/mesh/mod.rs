@@ -8,6 +8,6 @@ mod addresses;
 mod cert_manager;
 mod firewall;
 
-pub(crate) use addresses::{AddressBook, MeshTargets, through_mesh};
+pub(crate) use addresses::{AddressBook, MeshTargets, virtual_endpoints};
 pub(crate) use cert_manager::{MeshCertManager, MeshInput, MeshState, read_from_proxy};
 pub(crate) use firewall::Firewall;

@@ -7,10 +7,10 @@ use icefield_openmetrics::exposition::own_process;
 use procfs::FromRead as _;
 use procfs::net::InterfaceDeviceStatus;
 
-use super::Meter;
+use super::MetricsCollector;
 use crate::usage::ReplicaMeasurement;
 
-impl Meter {
+impl MetricsCollector {
     /// Reads all counters. It blocks.
     pub(super) fn counters(&self) -> NodeCounters {
         let (known, fetches) = {
@@ -28,7 +28,7 @@ impl Meter {
                 image: facts.image.into(),
                 process: measured.as_ref().map(|one| ProcessCounters { cpu_time: one.cpu_time, memory: one.memory }),
                 throttled_time: measured.as_ref().map_or(0, ReplicaMeasurement::throttled_time),
-                network: measured.as_ref().and_then(own_network),
+                network: measured.as_ref().and_then(container_network_counters),
                 oom_kills: facts.oom_kills,
                 last_exit: facts.last_exit,
                 volumes: volumes.take(64).collect(),
@@ -41,7 +41,7 @@ impl Meter {
 }
 
 /// Returns the traffic counters of a container with its own network namespace.
-fn own_network(replica: &ReplicaMeasurement) -> Option<NetworkCounters> {
+fn container_network_counters(replica: &ReplicaMeasurement) -> Option<NetworkCounters> {
     replica.spec.sandbox.as_ref()?;
     let processes = replica.groups.iter().find_map(|group| fs::read_to_string(group.join("cgroup.procs")).ok())?;
     let namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();

@@ -14,7 +14,7 @@ use icefield_openmetrics::exposition::{OPENMETRICS, expose_node, write};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
-use super::Meter;
+use super::MetricsCollector;
 
 /// The connection limits. Clients are unauthenticated, so every connection is closed after a while.
 const LIMITS: Limits = Limits {
@@ -31,14 +31,14 @@ const LIMITS: Limits = Limits {
 const CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// Serves `/metrics` until it is cancelled.
-pub(crate) async fn serve_metrics(listener: TcpListener, meter: Arc<Meter>) {
+pub(crate) async fn serve_metrics(listener: TcpListener, collector: Arc<MetricsCollector>) {
     let last: Arc<Mutex<Option<(Instant, Bytes)>>> = Arc::default();
     let metrics = async move || {
         let mut last = Arc::clone(&last).lock_owned().await;
-        let meter = Arc::clone(&meter);
+        let collector = Arc::clone(&collector);
         let measuring = tokio::task::spawn_blocking(move || {
             if last.as_ref().is_none_or(|(at, _)| at.elapsed() > CACHE_TTL) {
-                *last = text(&meter).map(|text| (Instant::now(), text.into()));
+                *last = text(&collector).map(|text| (Instant::now(), text.into()));
             }
             last.as_ref().map(|(_, text)| text.clone())
         });
@@ -49,11 +49,11 @@ pub(crate) async fn serve_metrics(listener: TcpListener, meter: Arc<Meter>) {
     icefield_listen::serve(listener, Security::Plain, LIMITS, host, std::future::pending()).await;
 }
 
-fn text(meter: &Meter) -> Option<String> {
-    let counters = meter.counters();
-    let node = meter.node.clone();
+fn text(collector: &MetricsCollector) -> Option<String> {
+    let counters = collector.counters();
+    let node = collector.node.clone();
     let mut text = String::new();
-    let cluster = meter.facts().cluster.clone();
+    let cluster = collector.facts().cluster.clone();
     write(&mut text, cluster.as_ref().map(|name| name.as_str()), move |out| expose_node(out, node.as_str(), &counters))
         .ok()?;
     Some(text)

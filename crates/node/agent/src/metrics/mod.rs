@@ -28,22 +28,22 @@ pub(crate) use self::listener::serve_metrics;
 pub(crate) use self::sampler::send_samples;
 use self::volumes::VolumeUsage;
 use crate::api::error_response;
-use crate::usage::{KnownRuns, running};
+use crate::usage::{RunCache, running};
 
 /// Collects this node's metrics. The main loop feeds it replica lifecycle events.
 #[derive(Debug)]
-pub(crate) struct Meter {
+pub(crate) struct MetricsCollector {
     node: Name,
     dirs: DataDir,
     facts: Mutex<MetricsState>,
     dns_queries: Arc<QueryCounts>,
     volumes: Arc<VolumeUsage>,
-    runs: KnownRuns,
+    runs: RunCache,
 }
 
-impl Meter {
+impl MetricsCollector {
     pub(crate) fn new(node: Name, dirs: DataDir, dns_queries: Arc<QueryCounts>) -> Self {
-        Self { node, dirs, facts: Mutex::default(), dns_queries, volumes: Arc::default(), runs: KnownRuns::default() }
+        Self { node, dirs, facts: Mutex::default(), dns_queries, volumes: Arc::default(), runs: RunCache::default() }
     }
 
     /// Locks the metrics state. The main loop takes this lock too, so hold it only briefly.
@@ -53,26 +53,26 @@ impl Meter {
 }
 
 /// Returns the routes from which servers fetch the node's counters and the replicas' application metrics.
-pub(crate) fn router(meter: Arc<Meter>) -> Router {
-    let counters = async |State(meter): State<Arc<Meter>>| {
-        tokio::task::spawn_blocking(move || meter.counters())
+pub(crate) fn router(collector: Arc<MetricsCollector>) -> Router {
+    let counters = async |State(collector): State<Arc<MetricsCollector>>| {
+        tokio::task::spawn_blocking(move || collector.counters())
             .await
             .map(Json)
             .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
     };
     Router::new()
         .route("/v1/counters", get(counters))
-        .route("/v1/replicas/{service}/{index}/metrics", get(own_metrics))
-        .with_state(meter)
+        .route("/v1/replicas/{service}/{index}/metrics", get(application_metrics))
+        .with_state(collector)
 }
 
-async fn own_metrics(
-    State(meter): State<Arc<Meter>>,
+async fn application_metrics(
+    State(collector): State<Arc<MetricsCollector>>,
     Path((service, index)): Path<(String, ReplicaIndex)>,
     Query(endpoint): Query<MetricsEndpoint>,
 ) -> Response {
     let replica = ServiceName::from_file_name(&service).ok().map(|service| ReplicaId::new(service, index));
-    let Some((spec, _)) = replica.and_then(|replica| running(&meter.dirs.replica(&replica))) else {
+    let Some((spec, _)) = replica.and_then(|replica| running(&collector.dirs.replica(&replica))) else {
         return error_response(ErrorCode::NotFound, "the replica is not running");
     };
     let mut text = Vec::new();

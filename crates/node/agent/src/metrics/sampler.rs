@@ -16,7 +16,7 @@ use rustix::fs::statvfs;
 use tokio::task::JoinSet;
 
 use super::scrape::{ScrapeError, scrape};
-use super::{Meter, round_trips};
+use super::{MetricsCollector, round_trips};
 use crate::servers::Servers;
 use crate::usage::ReplicaMeasurement;
 
@@ -60,7 +60,7 @@ struct Scraped {
 }
 
 /// Sends samples until cancelled.
-pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
+pub(crate) async fn send_samples(collector: Arc<MetricsCollector>, servers: Servers) {
     let began = unix_time().millis();
     let mut spec = SampleResponse::default();
     let mut sample = NodeSample::default();
@@ -68,10 +68,10 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
     let mut baselines = BTreeMap::new();
     let mut scrapes = JoinSet::new();
     servers.connected().await;
-    delay += icefield_client::HeartbeatBackoff::sample_delay(servers.every());
+    delay += icefield_client::HeartbeatBackoff::sample_delay(servers.interval());
     loop {
         tokio::time::sleep(delay).await;
-        let own = Arc::clone(&meter);
+        let own = Arc::clone(&collector);
         let peer = spec.peer.take();
         // Reuse a measurement that a scrape has taken since the last sample, unless the two are too close to compute a rate.
         let max_age = delay.min(RETRY_DELAY).saturating_sub(Duration::from_secs(2));
@@ -102,14 +102,14 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
             add_sample(sample.services.entry(id.service).or_default(), own);
         }
         for (id, baseline) in baselines.iter_mut().filter(|(id, _)| spec.gateways.contains(&id.service)) {
-            baseline.add_routed(&meter.dirs.replica(id).work().join(GatewayReport::FILE), &mut sample);
+            baseline.record_gateway_requests(&collector.dirs.replica(id).work().join(GatewayReport::FILE), &mut sample);
         }
-        sample.starts = meter.facts().starts.clone().into_iter().collect();
+        sample.starts = collector.facts().starts.clone().into_iter().collect();
         let proxy = running.keys().find(|id| spec.traffic && id.service == *Mesh::NAME);
-        sample.traffic = proxy.and_then(|proxy| read_traffic(&meter, proxy)).unwrap_or_default();
-        match servers.connected().await.call(SendSample, [&meter.node], &sample).await {
+        sample.traffic = proxy.and_then(|proxy| read_traffic(&collector, proxy)).unwrap_or_default();
+        match servers.connected().await.call(SendSample, [&collector.node], &sample).await {
             Ok(next) => {
-                meter.facts().starts.retain(|id, took| !sample.starts.contains(&(id.clone(), *took)));
+                collector.facts().starts.retain(|id, took| !sample.starts.contains(&(id.clone(), *took)));
                 spec = next;
                 sample = NodeSample { path: sample.path, ..NodeSample::default() };
                 delay = spec.next.duration().clamp(Duration::from_millis(200), Duration::from_secs(600));
@@ -123,8 +123,8 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
 }
 
 /// Returns the flows that the mesh proxy lists; `None` if its file is old, because then the traffic has ended.
-fn read_traffic(meter: &Meter, proxy: &ReplicaId) -> Option<Vec<Flow>> {
-    let path = meter.dirs.replica(proxy).work().join(Flow::FILE);
+fn read_traffic(collector: &MetricsCollector, proxy: &ReplicaId) -> Option<Vec<Flow>> {
+    let path = collector.dirs.replica(proxy).work().join(Flow::FILE);
     let age = path.symlink_metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
     let mut flows: Vec<Flow> = (age < RETRY_DELAY).then(|| crate::mesh::read_from_proxy(&path))??;
     flows.truncate(Flow::MAX_PER_NODE);
@@ -202,7 +202,7 @@ fn sync_baselines(
 
 impl Baseline {
     /// Adds the requests that the gateway with this report has routed since the last time.
-    fn add_routed(&mut self, file: &Path, sample: &mut NodeSample) {
+    fn record_gateway_requests(&mut self, file: &Path, sample: &mut NodeSample) {
         let report: GatewayReport = crate::mesh::read_from_proxy(file).unwrap_or_default();
         // A report from before this run was counted with its own.
         let report = if report.worker >= self.run { report } else { GatewayReport::default() };

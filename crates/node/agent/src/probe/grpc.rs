@@ -23,16 +23,16 @@ pub(super) struct GrpcRequest<'a> {
 }
 
 /// Probes a server's serving status.
-pub(super) async fn probe(target: &Target, asked: &GrpcRequest<'_>, authorities: &Path) -> Result<(), CheckFailure> {
+pub(super) async fn probe(target: &Target, probe_request: &GrpcRequest<'_>, authorities: &Path) -> Result<(), CheckFailure> {
     let address = target.to_string();
-    let host = asked.host.unwrap_or(&address);
+    let host = probe_request.host.unwrap_or(&address);
     let stream = target.connect().await?;
-    match asked.tls {
+    match probe_request.tls {
         Some(tls) => {
-            let stream = tls::secure(stream, tls, host, authorities, "h2").await?;
-            exchange(stream, host, "https", asked.service).await
+            let stream = tls::connect_tls(stream, tls, host, authorities, "h2").await?;
+            exchange(stream, host, "https", probe_request.service).await
         }
-        None => exchange(stream, host, "http", asked.service).await,
+        None => exchange(stream, host, "http", probe_request.service).await,
     }
 }
 
@@ -147,8 +147,8 @@ mod tests {
             });
             let _ = http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), respond).await;
         });
-        let asked = GrpcRequest { service, host: None, tls: None };
-        probe(&target, &asked, Path::new("/nowhere")).await.map_err(|failure| failure.to_string())
+        let probe_request = GrpcRequest { service, host: None, tls: None };
+        probe(&target, &probe_request, Path::new("/nowhere")).await.map_err(|failure| failure.to_string())
     }
 
     #[tokio::test]

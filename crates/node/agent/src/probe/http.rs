@@ -44,27 +44,27 @@ pub(super) async fn probe(
     let mut path = path.to_owned();
     let mut redirects = 0;
     loop {
-        let asked = HttpRequest { check, host, path: &path };
-        let reply = request(target, &asked, authorities).await?;
+        let probe_request = HttpRequest { check, host, path: &path };
+        let reply = request(target, &probe_request, authorities).await?;
         let is_redirect = check.follow && (300..400).contains(&reply.status);
         let next =
-            if is_redirect { reply.location.as_deref().and_then(|location| asked.redirected(location)) } else { None };
+            if is_redirect { reply.location.as_deref().and_then(|location| probe_request.redirected(location)) } else { None };
         match next {
-            Some(_) if redirects == HttpCheck::MAX_REDIRECTS => return Err(CheckFailure::Redirects(asked.describe())),
+            Some(_) if redirects == HttpCheck::MAX_REDIRECTS => return Err(CheckFailure::Redirects(probe_request.describe())),
             Some(next) => path = next,
-            None => return asked.evaluate(&reply),
+            None => return probe_request.evaluate(&reply),
         }
         redirects += 1;
     }
 }
 
-async fn request(target: &Target, asked: &HttpRequest<'_>, authorities: &Path) -> Result<ProbeResponse, CheckFailure> {
+async fn request(target: &Target, probe_request: &HttpRequest<'_>, authorities: &Path) -> Result<ProbeResponse, CheckFailure> {
     let stream = target.connect().await?;
-    if let Some(tls) = asked.check.tls {
-        let stream = tls::secure(stream, tls, asked.host, authorities, "http/1.1").await?;
-        return Ok(exchange(stream, asked).await?.0);
+    if let Some(tls) = probe_request.check.tls {
+        let stream = tls::connect_tls(stream, tls, probe_request.host, authorities, "http/1.1").await?;
+        return Ok(exchange(stream, probe_request).await?.0);
     }
-    let (reply, stream) = exchange(stream, asked).await?;
+    let (reply, stream) = exchange(stream, probe_request).await?;
     if matches!(stream.try_read(&mut [0]), Ok(0)) {
         // The server has closed the connection, so a reset harms nobody. A regular close would cost more than the request
         // did.
@@ -78,19 +78,19 @@ async fn request(target: &Target, asked: &HttpRequest<'_>, authorities: &Path) -
 pub(super) const MAX_RESPONSE_BYTES: u64 = 256 << 10;
 
 /// Sends the request and reads the response. Returns the connection, too.
-async fn exchange<S>(stream: S, asked: &HttpRequest<'_>) -> Result<(ProbeResponse, S), CheckFailure>
+async fn exchange<S>(stream: S, probe_request: &HttpRequest<'_>) -> Result<(ProbeResponse, S), CheckFailure>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let failed = |error: hyper::Error| match error.is_parse() || error.is_incomplete_message() {
-        true => CheckFailure::NotHttp(asked.describe()),
-        false => CheckFailure::Disconnected { request: asked.describe(), source: error },
+        true => CheckFailure::NotHttp(probe_request.describe()),
+        false => CheckFailure::Disconnected { request: probe_request.describe(), source: error },
     };
     let (reader, writer) = tokio::io::split(stream);
     let limited = tokio::io::join(reader.take(MAX_RESPONSE_BYTES), writer);
     let (sender, mut connection) = handshake(TokioIo::new(limited)).await.map_err(failed)?;
     let reply = {
-        let mut reply = pin!(reply(sender, asked.request()?));
+        let mut reply = pin!(reply(sender, probe_request.request()?));
         tokio::select! {
             biased;
             reply = &mut reply => reply,
@@ -203,31 +203,31 @@ mod tests {
         (result.map_err(|failure| failure.to_string()), requests)
     }
 
-    async fn asked(reply: &[u8]) -> Result<(), String> {
+    async fn probe_request(reply: &[u8]) -> Result<(), String> {
         checked("127.0.0.1", &HttpCheck::default(), &[reply]).await.0
     }
 
     #[tokio::test]
     async fn by_default_only_the_status_counts() {
-        assert_eq!(asked(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await, Ok(()));
-        assert_eq!(asked(b"HTTP/1.0 302 Found\r\n\r\n").await, Ok(()));
-        assert_eq!(asked(b"HTTP/1.1 204\r\n\r\n").await, Ok(()));
-        assert_eq!(asked(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nshort").await, Ok(()));
-        assert_eq!(asked(b"HTTP/1.1 500 Oh no\r\n\r\n").await, Err("GET /health returned 500".into()));
-        assert_eq!(asked(b"HTTP/1.1 404 Not Found\r\n\r\n").await, Err("GET /health returned 404".into()));
+        assert_eq!(probe_request(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await, Ok(()));
+        assert_eq!(probe_request(b"HTTP/1.0 302 Found\r\n\r\n").await, Ok(()));
+        assert_eq!(probe_request(b"HTTP/1.1 204\r\n\r\n").await, Ok(()));
+        assert_eq!(probe_request(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nshort").await, Ok(()));
+        assert_eq!(probe_request(b"HTTP/1.1 500 Oh no\r\n\r\n").await, Err("GET /health returned 500".into()));
+        assert_eq!(probe_request(b"HTTP/1.1 404 Not Found\r\n\r\n").await, Err("GET /health returned 404".into()));
     }
 
     #[tokio::test]
     async fn a_non_http_response_fails() {
         for junk in [b"" as &[u8], b"HTTP/1.1", b"\xff\x00\x80\n", b"SSH-2.0-OpenSSH\r\n", b"HTTP/1.1 -1 x\r\n"] {
-            assert_eq!(asked(junk).await, Err("GET /health: the response is not HTTP".into()), "{junk:?}");
+            assert_eq!(probe_request(junk).await, Err("GET /health: the response is not HTTP".into()), "{junk:?}");
         }
     }
 
     #[tokio::test]
     async fn endless_informational_responses_are_cut_off() {
         let endless = b"HTTP/1.1 100 Continue\r\n\r\n".repeat(100_000);
-        assert_eq!(asked(&endless).await, Err("GET /health: the response is not HTTP".into()));
+        assert_eq!(probe_request(&endless).await, Err("GET /health: the response is not HTTP".into()));
     }
 
     #[tokio::test]

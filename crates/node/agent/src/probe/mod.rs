@@ -67,8 +67,8 @@ async fn check(health: &Health, replica: &CheckedReplica) -> Result<(), CheckFai
         }
         Probe::Grpc { port, service, host, tls } => {
             let target = Target::new(&replica.spec, port).await?;
-            let asked = grpc::GrpcRequest { service, host: host.as_deref(), tls: *tls };
-            timeout(limit, grpc::probe(&target, &asked, &replica.authorities)).await.map_err(too_late)?
+            let probe_request = grpc::GrpcRequest { service, host: host.as_deref(), tls: *tls };
+            timeout(limit, grpc::probe(&target, &probe_request, &replica.authorities)).await.map_err(too_late)?
         }
         Probe::Tcp { port } => {
             let target = Target::new(&replica.spec, port).await?;

@@ -22,7 +22,7 @@ static VERIFIED: Mutex<Option<(SystemTime, Arc<ClientConfig>)>> = Mutex::new(Non
 
 /// Performs a TLS handshake with `host`, which may include a port. `authorities` is the node's CA bundle in PEM format, and `protocol` the
 /// only ALPN protocol offered.
-pub(super) async fn secure(
+pub(super) async fn connect_tls(
     stream: TcpStream,
     tls: CheckTls,
     host: &str,

@@ -57,7 +57,7 @@ pub(crate) async fn adopt(id: &ReplicaId, dirs: &ReplicaDir) -> Adopted {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    ended(id, dirs, spec).await
+    exited(id, dirs, spec).await
 }
 
 fn running(id: &ReplicaId, dirs: &ReplicaDir, spec: &LaunchSpec, record: ProcessRecord, shim: u32) -> Option<Adopted> {
@@ -95,7 +95,7 @@ fn running(id: &ReplicaId, dirs: &ReplicaDir, spec: &LaunchSpec, record: Process
     Some(Adopted { found, spec: Some(spec.clone()), running: Some((record.process, watch)) })
 }
 
-async fn ended(id: &ReplicaId, dirs: &ReplicaDir, spec: Option<LaunchSpec>) -> Adopted {
+async fn exited(id: &ReplicaId, dirs: &ReplicaDir, spec: Option<LaunchSpec>) -> Adopted {
     let record = read::<ProcessRecord>(id, &dirs.process());
     if let (Some(spec), None) = (&spec, &record) {
         // The session of its processes is not known, but they may still write to its volumes.
@@ -105,22 +105,22 @@ async fn ended(id: &ReplicaId, dirs: &ReplicaDir, spec: Option<LaunchSpec>) -> A
         (Some(spec), Some(record)) if record.run == spec.run => {
             let (outcome, exit) = outcome(dirs, spec, &record.process);
             kill_orphans(spec, &record.process).await;
-            let how = format!("{outcome}, while the agent was down");
-            ended_as(spec, how, exit)
+            let exit_reason = format!("{outcome}, while the agent was down");
+            exited_with(spec, exit_reason, exit)
         }
         // It is unknown whether the process ever started, and a job must not run twice.
         (Some(spec), _) if spec.once => {
-            let how = "exit status unknown: it exited while the agent was down".to_owned();
-            ended_as(spec, how, Exit { code: None, took: Millis::default() })
+            let exit_reason = "exit status unknown: it exited while the agent was down".to_owned();
+            exited_with(spec, exit_reason, Exit { code: None, took: Millis::default() })
         }
         _ => InitialState::NoRecord,
     };
     Adopted { found, spec, running: None }
 }
 
-fn ended_as(spec: &LaunchSpec, how: String, exit: Exit) -> InitialState {
+fn exited_with(spec: &LaunchSpec, exit_reason: String, exit: Exit) -> InitialState {
     let LaunchSpec { incarnation, restarts, failures, once, .. } = spec.clone();
-    InitialState::Ended { incarnation, restarts, failures, how, exit, once }
+    InitialState::Exited { incarnation, restarts, failures, exit_reason, exit, once }
 }
 
 /// Kills a replica of which only the supervisor is known.

@@ -67,7 +67,7 @@ impl ArchivedLogs {
     }
 
     /// Archives the log of a replica whose directory is about to be deleted.
-    pub(crate) fn keep(&mut self, id: &ReplicaId, dirs: &ReplicaDir, (now, at): (Timestamp, Moment)) {
+    pub(crate) fn archive(&mut self, id: &ReplicaId, dirs: &ReplicaDir, (now, at): (Timestamp, Moment)) {
         let log = dirs.log();
         if fs::metadata(&log).map_or(0, |data| data.len()) == 0 {
             return;
@@ -106,7 +106,7 @@ impl ArchivedLogs {
         let mut left = self.limits.bytes.get();
         logs.retain(|log| {
             let is_kept =
-                now - log.ended <= self.limits.keep_for && shorten(&log.directory, &mut left).unwrap_or(false);
+                now - log.ended <= self.limits.keep_for && trim_to_budget(&log.directory, &mut left).unwrap_or(false);
             if !is_kept && let Err(error) = remove_tree(&log.directory) {
                 tracing::warn!(%error, "cannot delete the archived log {}", log.directory.display());
             }
@@ -151,7 +151,7 @@ fn all(directory: &Path) -> Vec<ArchivedLog> {
 }
 
 /// Deletes the oldest files of a log that are beyond the `left` bytes, and subtracts the others. Returns true if any is left.
-fn shorten(directory: &Path, left: &mut u64) -> io::Result<bool> {
+fn trim_to_budget(directory: &Path, left: &mut u64) -> io::Result<bool> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -209,7 +209,7 @@ mod tests {
                 let name = if number == 0 { "log".into() } else { format!("log.{number}") };
                 fs::write(dirs.root().join(name), vec![b'x'; *size]).unwrap();
             }
-            self.logs.keep(&id, &dirs, at(millis));
+            self.logs.archive(&id, &dirs, at(millis));
             assert!(dirs.run().exists() && !dirs.log().exists());
         }
 
@@ -265,7 +265,7 @@ mod tests {
         let mut node = Node::new(100);
         let id = "web/0".parse().unwrap();
         let dirs = node.dirs.replica(&id);
-        node.logs.keep(&id, &dirs, at(0));
+        node.logs.archive(&id, &dirs, at(0));
         assert!(node.kept().is_empty() && !node.dirs.archived_logs().exists());
     }
 }

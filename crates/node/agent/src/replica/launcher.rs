@@ -30,7 +30,7 @@ use super::{past_attempts, port_hijack};
 use crate::LogLimits;
 use crate::core::drain;
 use crate::files::{self, FileData, FileDrafts, FileError, RenderedFile};
-use crate::secrets::{SecretStore, SecretTexts, secret_variables, write_environment};
+use crate::secrets::{SecretStore, SecretEnv, secret_variables, write_environment};
 use crate::volumes::VolumeDirectories;
 
 /// The stop signal for the monitor of a container or virtual machine.
@@ -192,7 +192,7 @@ impl Launcher {
                 access::open_to_services(&directory).map_err(StartError::retryable)?;
                 exec_context.hidden.push(directory);
             }
-            exec_context.secret_files = files::contain_secrets(launch.unit).then(|| launch.files.to_owned());
+            exec_context.secret_files = files::has_secret_files(launch.unit).then(|| launch.files.to_owned());
         }
         Ok(exec_context)
     }
@@ -218,7 +218,7 @@ impl Launcher {
         &self,
         spec: &LaunchSpec,
         unit: &Unit,
-        (files, secrets): (&[RenderedFile], Option<&SecretTexts>),
+        (files, secrets): (&[RenderedFile], Option<&SecretEnv>),
         access: Access,
     ) -> Result<(), StartError> {
         let id = &spec.replica;
@@ -231,7 +231,7 @@ impl Launcher {
                 .map_err(|error| StartError::retryable(format!("cannot create the log file: {error}")))?;
             record_time(&dirs.log(), unix_time());
         }
-        if spec.secret.is_some() || files::contain_secrets(unit) {
+        if spec.secret.is_some() || files::has_secret_files(unit) {
             private::open(&self.dirs, self.secrets_on_disk).map_err(StartError::retryable)?;
         }
         self.replace_files(id, files, access).map_err(StartError::retryable)?;
@@ -267,7 +267,7 @@ impl Launcher {
         let data = FileData { secrets: &values, endpoints: files::endpoints(&self.dirs, &id.service, unit) };
         let mut drafts =
             files::draft(unit, &paths.context(node_config, started_as, uses, incarnation), &paths.files, &data)?;
-        if id.service.namespace().is_some() && files::contain_secrets(unit) {
+        if id.service.namespace().is_some() && files::has_secret_files(unit) {
             // All tenants share /run, which has a tenth of the node's memory.
             drafts.limit_size(Bytes::new(unit.memory.get() / 16));
         }

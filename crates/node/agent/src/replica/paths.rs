@@ -15,7 +15,7 @@ pub(super) struct ReplicaPaths {
     pub(super) endpoints: PathBuf,
     pub(super) volumes: VolumeDirectories,
     /// The paths of the volumes as the program sees them.
-    seen_volumes: BTreeMap<Name, String>,
+    inner_volumes: BTreeMap<Name, String>,
     pub(super) files: PathBuf,
     package: Option<PathBuf>,
     is_sandboxed: bool,
@@ -25,7 +25,7 @@ pub(super) struct ReplicaPaths {
 
 impl ReplicaPaths {
     pub(super) fn of(dirs: &DataDir, id: &ReplicaId, unit: &Unit, incarnation: &Incarnation) -> Self {
-        let files = match files::contain_secrets(unit) {
+        let files = match files::has_secret_files(unit) {
             true => dirs.private_of(id).join("files"),
             false => dirs.replica(id).files(),
         };
@@ -34,7 +34,7 @@ impl ReplicaPaths {
             _ => None,
         };
         let volumes = VolumeDirectories::of(dirs, id, unit, &incarnation.volumes);
-        let seen_volumes = if unit.run.is_sandboxed() {
+        let inner_volumes = if unit.run.is_sandboxed() {
             unit.volume_paths(sandbox::VOLUMES)
         } else {
             volumes.paths.iter().map(|(key, path)| (key.clone(), path.display().to_string())).collect()
@@ -42,7 +42,7 @@ impl ReplicaPaths {
         Self {
             endpoints: dirs.endpoints_for(&id.service),
             volumes,
-            seen_volumes,
+            inner_volumes,
             files,
             package,
             is_sandboxed: unit.run.is_sandboxed(),
@@ -72,7 +72,7 @@ impl ReplicaPaths {
             ports: self.inner_ports.as_ref().unwrap_or(&incarnation.ports),
             endpoints: seen(&self.endpoints, sandbox::ENDPOINTS),
             package: self.package.as_deref().and_then(Path::to_str),
-            volumes: &self.seen_volumes,
+            volumes: &self.inner_volumes,
             files: seen(&self.files, sandbox::FILES),
             credentials: None,
         }

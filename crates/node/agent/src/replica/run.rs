@@ -22,11 +22,11 @@ pub(crate) struct Run {
     /// The run's process, once it has one.
     pub(crate) process: Option<Process>,
     /// True if the health marker file exists.
-    marked: bool,
+    has_health_marker: bool,
     /// The revision of the templates and data that its files were last rendered from, if this agent rendered them.
     pub(crate) rendered_from: Option<Revision>,
     /// The number of kill attempts.
-    kills: u32,
+    kill_attempts: u32,
     pub(crate) oom_kills: OomKills,
 }
 
@@ -45,12 +45,12 @@ pub(crate) struct OomKills {
 pub(crate) enum RunEvent {
     Started(Process),
     NotStarted(StartError),
-    Ended(Outcome, Exit),
+    Exited(Outcome, Exit),
 }
 
 /// A run event, tagged with its run ID.
 #[derive(Debug)]
-pub(crate) struct NumberedRunEvent {
+pub(crate) struct TaggedRunEvent {
     pub(crate) id: ReplicaId,
     pub(crate) run: u64,
     pub(crate) event: RunEvent,
@@ -59,13 +59,13 @@ pub(crate) struct NumberedRunEvent {
 impl Run {
     pub(crate) const fn new(spec: Arc<LaunchSpec>, dirs: ReplicaDir) -> Self {
         let oom_kills = OomKills { groups: Vec::new(), count: 0, message: None };
-        Self { spec, dirs, process: None, marked: false, rendered_from: None, kills: 0, oom_kills }
+        Self { spec, dirs, process: None, has_health_marker: false, rendered_from: None, kill_attempts: 0, oom_kills }
     }
 
     /// Records that a previous agent has started the process. `healthy` is true if that agent has marked the replica as healthy.
     pub(crate) fn adopt(&mut self, process: Process, healthy: bool) {
         self.process = Some(process);
-        self.marked = healthy;
+        self.has_health_marker = healthy;
     }
 
     /// Stops the process gracefully, through its supervisor.
@@ -105,11 +105,11 @@ impl Run {
         if let Some(process) = &self.process {
             signal_group(process, Signal::KILL);
         }
-        if self.kills > 0 {
+        if self.kill_attempts > 0 {
             OrphanProcesses::new(&self.spec.groups).kill();
             self.signal_supervisor(Signal::KILL);
         }
-        self.kills += 1;
+        self.kill_attempts += 1;
     }
 
     /// Extends a singleton's fencing deadline to `until`.
@@ -123,10 +123,10 @@ impl Run {
 
     /// Creates or deletes the file that tells the next agent that the replica was healthy.
     pub(crate) fn mark_health(&mut self, healthy: bool) {
-        if self.marked == healthy {
+        if self.has_health_marker == healthy {
             return;
         }
-        self.marked = healthy;
+        self.has_health_marker = healthy;
         let path = self.dirs.healthy();
         let done =
             if healthy { record::write(&path, &self.spec.run, Durability::ThisBoot) } else { record::delete(&path) };

@@ -51,7 +51,7 @@ pub(crate) async fn await_ready(
     while is_waiting() {
         // A slow start costs few polls, and a fast one is detected quickly.
         let delay = (started.elapsed() / 32).clamp(Duration::from_millis(5), Duration::from_millis(200));
-        if tokio::time::timeout(delay, watch.ended()).await.is_ok() && is_waiting() {
+        if tokio::time::timeout(delay, watch.exited()).await.is_ok() && is_waiting() {
             return Err(StartError::retryable(wait_for_exit(dirs, spec, &process, &mut watch).await.0));
         }
     }
@@ -112,7 +112,7 @@ pub(crate) async fn wait_for_exit(
     if let Some(units) = &spec.units {
         return systemd::wait_for_exit(dirs, spec, units, watch).await;
     }
-    if let Err(error) = watch.ended().await {
+    if let Err(error) = watch.exited().await {
         tracing::error!(replica = %spec.replica, %error, "cannot watch the replica's supervisor");
     }
     let outcome = outcome(dirs, spec, process);

@@ -23,12 +23,12 @@ impl RunWatch {
     }
 
     /// Waits until the run has exited.
-    pub(crate) async fn ended(&mut self) -> io::Result<()> {
+    pub(crate) async fn exited(&mut self) -> io::Result<()> {
         match self {
             Self::Own(child) => child.wait().await.map(drop),
             Self::Adopted(fd) => fd.readable().await.map(drop),
             Self::Units(units) => {
-                units.ended().await;
+                units.exited().await;
                 Ok(())
             }
         }

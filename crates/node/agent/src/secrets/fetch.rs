@@ -27,8 +27,8 @@ impl SecretFetcher {
             let lacking: Vec<_> = self.missing.borrow().iter().copied().collect();
             match self.servers.connected().await.some_node_secrets(&self.node, &lacking).await {
                 Ok(secrets) => {
-                    let wanted = self.missing.borrow().clone();
-                    let complete = wanted.iter().all(|number| secrets.values.contains_key(number));
+                    let requested = self.missing.borrow().clone();
+                    let complete = requested.iter().all(|number| secrets.values.contains_key(number));
                     if events.send(AgentEvent::SecretsReceived(secrets)).is_err() {
                         return;
                     }

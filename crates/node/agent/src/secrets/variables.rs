@@ -7,7 +7,7 @@ use std::path::Path;
 use icefield_api::SecretValue;
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::DataDir;
-use icefield_runtime::launch::{SecretVariables, environment_text};
+use icefield_runtime::launch::{SecretVariables, render_env_file};
 use icefield_spec::{Bytes, Name, Unit};
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 const MAX_SIZE: u64 = 1 << 20;
 
 /// The values of secret variables, by name.
-pub(crate) type SecretTexts = BTreeMap<String, SecretText>;
+pub(crate) type SecretEnv = BTreeMap<String, SecretEnvValue>;
 
 /// Returns the names of a replica's secret variables and their values, if it has any.
 ///
@@ -26,7 +26,7 @@ pub(crate) fn secret_variables(
     id: &ReplicaId,
     unit: &Unit,
     values: &BTreeMap<Name, SecretValue>,
-) -> Result<Option<(SecretVariables, SecretTexts)>, SecretVariableError> {
+) -> Result<Option<(SecretVariables, SecretEnv)>, SecretVariableError> {
     if unit.secret_env.is_empty() {
         return Ok(None);
     }
@@ -43,7 +43,7 @@ pub(crate) fn secret_variables(
             .get(secret)
             .and_then(SecretValue::text)
             .ok_or_else(|| SecretVariableError::NotText(secret.clone()))?;
-        Ok((variable.clone(), SecretText(Zeroizing::new(value.to_owned()))))
+        Ok((variable.clone(), SecretEnvValue(Zeroizing::new(value.to_owned()))))
     };
     let variables = unit.secret_env.iter().map(value).collect::<Result<BTreeMap<_, _>, SecretVariableError>>()?;
     let file = dirs.private_of(id).join("variables.json");
@@ -60,8 +60,8 @@ pub(crate) enum SecretVariableError {
 }
 
 /// Writes variables to an environment file for systemd, with `prefix` before their names.
-pub(crate) fn write_environment(path: &Path, prefix: &str, variables: &SecretTexts) -> io::Result<()> {
-    let text = environment_text(prefix, variables.iter().map(|(name, value)| (name, value.0.as_str())));
+pub(crate) fn write_environment(path: &Path, prefix: &str, variables: &SecretEnv) -> io::Result<()> {
+    let text = render_env_file(prefix, variables.iter().map(|(name, value)| (name, value.0.as_str())));
     let mut file = fs::OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)?;
     file.write_all(text.as_bytes())
 }
@@ -69,4 +69,4 @@ pub(crate) fn write_environment(path: &Path, prefix: &str, variables: &SecretTex
 /// A secret string. It can be serialised, but not printed.
 #[derive(Serialize)]
 #[serde(transparent)]
-pub(crate) struct SecretText(Zeroizing<String>);
+pub(crate) struct SecretEnvValue(Zeroizing<String>);

@@ -15,7 +15,7 @@ const REFRESH_HEARTBEATS: u32 = 20;
 pub(super) struct ClockReporter {
     measured: watch::Receiver<Option<ClockReport>>,
     rate: RateMonitor,
-    beginning: Instant,
+    monotonic_epoch: Instant,
     /// The last report, and when it was sent.
     reported: (Option<ClockReport>, Option<i32>),
     reported_at: Instant,
@@ -24,22 +24,22 @@ pub(super) struct ClockReporter {
 impl ClockReporter {
     pub(super) fn new(measured: watch::Receiver<Option<ClockReport>>) -> Self {
         let now = Instant::now();
-        Self { measured, rate: RateMonitor::default(), beginning: now, reported: (None, None), reported_at: now }
+        Self { measured, rate: RateMonitor::default(), monotonic_epoch: now, reported: (None, None), reported_at: now }
     }
 
     /// Records the server timestamp from a heartbeat response. `sent` is the request's send time.
     pub(super) fn record_response(&mut self, sent: Instant, time: ServerTime) {
-        self.rate.note(sent - self.beginning, self.beginning.elapsed(), time);
+        self.rate.record(sent - self.monotonic_epoch, self.monotonic_epoch.elapsed(), time);
     }
 
-    /// Returns true if the servers need a new report. `every` is the time between heartbeats.
-    pub(super) fn is_due(&self, every: Duration) -> bool {
+    /// Returns true if the servers need a new report. `interval` is the time between heartbeats.
+    pub(super) fn is_due(&self, interval: Duration) -> bool {
         let measured = self.measured.borrow();
         let (reported, ppm) = &self.reported;
         let has_bound = measured.as_ref().is_some_and(|measured| measured.bound.is_some());
         !ClockReport::are_equivalent(measured.as_ref(), reported.as_ref())
             || self.rate.runaway_ppm() != *ppm
-            || has_bound && self.reported_at.elapsed() >= REFRESH_INTERVAL.max(every * REFRESH_HEARTBEATS)
+            || has_bound && self.reported_at.elapsed() >= REFRESH_INTERVAL.max(interval * REFRESH_HEARTBEATS)
     }
 
     /// Returns the newest measurement, and the drift rate if it is excessive. Marks both as reported.

@@ -20,7 +20,7 @@ pub(crate) struct Servers {
     /// Derived from the node's name; selects its preferred server.
     server_offset: usize,
     /// The heartbeat interval; `None` while heartbeats fail.
-    every: watch::Sender<Option<Duration>>,
+    interval: watch::Sender<Option<Duration>>,
     /// Changed when the next heartbeat needs the leader's response.
     leader_requests: watch::Sender<()>,
     /// True while the agent gets endpoint changes from a watch rather than from heartbeats.
@@ -37,7 +37,7 @@ impl Servers {
         Self {
             current: watch::Sender::new(client),
             server_offset,
-            every: watch::Sender::new(None),
+            interval: watch::Sender::new(None),
             leader_requests: watch::Sender::new(()),
             follows_endpoints: Arc::default(),
             leader: watch::Sender::new(None),
@@ -47,23 +47,23 @@ impl Servers {
     /// Waits until heartbeats succeed, and returns the client. So after an outage only heartbeats reconnect, with their backoff.
     pub(crate) async fn connected(&self) -> Client {
         // The sender is part of `self`, so this cannot fail.
-        let _ = self.every.subscribe().wait_for(Option::is_some).await;
+        let _ = self.interval.subscribe().wait_for(Option::is_some).await;
         self.client()
     }
 
     /// Sets the heartbeat interval, or `None` while heartbeats fail.
-    pub(crate) fn set_interval(&self, every: Option<Duration>) {
-        self.every.send_if_modified(|before| std::mem::replace(before, every) != every);
+    pub(crate) fn set_interval(&self, interval: Option<Duration>) {
+        self.interval.send_if_modified(|before| std::mem::replace(before, interval) != interval);
     }
 
     /// Returns the heartbeat interval; zero while heartbeats fail.
-    pub(crate) fn every(&self) -> Duration {
-        self.every.borrow().unwrap_or_default()
+    pub(crate) fn interval(&self) -> Duration {
+        self.interval.borrow().unwrap_or_default()
     }
 
     /// Scales an interval for a small fleet by the same factor as this fleet's heartbeat interval.
     pub(crate) fn scale_interval(&self, time: Duration) -> Duration {
-        time.mul_f64((self.every().as_secs_f64() * 2.0).clamp(1.0, 40.0))
+        time.mul_f64((self.interval().as_secs_f64() * 2.0).clamp(1.0, 40.0))
     }
 
     /// Triggers an immediate heartbeat that the leader must handle.

@@ -36,7 +36,7 @@ impl GenerationWatcher {
             let sent = Instant::now();
             let own = *self.own.borrow_and_update();
             let known = last.as_ref().map(Generation::known_units).unwrap_or_default();
-            let wait = self.timings.wait.max(icefield_client::HeartbeatBackoff::long_poll(self.servers.every()));
+            let wait = self.timings.wait.max(icefield_client::HeartbeatBackoff::long_poll(self.servers.interval()));
             let answer = tokio::select! {
                 answer = client.traced_plan(&self.node, (own, known), wait) => answer,
                 () = self.servers.failed_over() => continue,

@@ -59,7 +59,7 @@ pub(crate) struct Heartbeats {
     /// The agent's data directory, whose disk is watched.
     pub(crate) data: PathBuf,
     /// The monotonic epoch that [`Moment`] values are relative to.
-    pub(crate) beginning: Instant,
+    pub(crate) monotonic_epoch: Instant,
     /// The agent's wall-clock start time.
     pub(crate) started: Timestamp,
     /// The boot ID of this machine.
@@ -86,9 +86,9 @@ impl Heartbeats {
         mut report: watch::Receiver<Report>,
         events: mpsc::UnboundedSender<AgentEvent>,
     ) {
-        let mut every = self.timings.heartbeat;
+        let mut interval = self.timings.heartbeat;
         let mut backoff = HeartbeatBackoff::default();
-        let mut answered = true;
+        let mut is_acked = true;
         // The number of the newest report, and whether a server has it already.
         let mut number = 1;
         let mut known = false;
@@ -102,22 +102,22 @@ impl Heartbeats {
             let sent = Instant::now();
             let boot = Uptime::now();
             let time_limit = backoff.timeout();
-            if report.has_changed().unwrap_or(false) || disk.has_changed() || clock.is_due(every) {
+            if report.has_changed().unwrap_or(false) || disk.has_changed() || clock.is_due(interval) {
                 number += 1;
                 known = false;
             }
             let is_followed = self.servers.follows_endpoints() || report.borrow().endpoints.is_empty();
-            let quiet = !leader_requests.borrow_and_update().has_changed() && is_followed && answered;
+            let quiet = !leader_requests.borrow_and_update().has_changed() && is_followed && is_acked;
             let alive = known.then_some(Alive { started: self.started, number, quiet });
             let overdue = async {
                 // The response nearly always comes in time. The alarm is then set for the next heartbeat already.
-                alarm.at(self.next_after(sent, every).min(sent + time_limit)).await;
+                alarm.at(self.next_after(sent, interval).min(sent + time_limit)).await;
                 alarm.at(sent + time_limit).await;
             };
             let server = self.servers.client().preferred();
             let sending = async {
                 match alive {
-                    Some(alive) => self.confirm(&mut stream, &alive, every).await,
+                    Some(alive) => self.send_keepalive(&mut stream, &alive, interval).await,
                     None => self.send_report(&mut report, &mut disk, &mut clock, number).await,
                 }
             };
@@ -128,39 +128,39 @@ impl Heartbeats {
             };
             let next = match answer {
                 Ok(reply) => {
-                    if !std::mem::replace(&mut answered, true) {
+                    if !std::mem::replace(&mut is_acked, true) {
                         tracing::info!("reconnected to a server");
                     }
                     known = !reply.unknown;
-                    every = reply.interval.duration().max(Self::MIN_INTERVAL);
+                    interval = reply.interval.duration().max(Self::MIN_INTERVAL);
                     backoff.record_success(&reply);
                     if let Some(time) = reply.time {
                         clock.record_response(sent, time);
                     }
                     self.servers.follow_client(server);
                     self.take(AckedHeartbeat { reply, sent: boot }, &mut announced, &events);
-                    if known { self.next_after(sent, every) } else { sent + Self::MIN_INTERVAL }
+                    if known { self.next_after(sent, interval) } else { sent + Self::MIN_INTERVAL }
                 }
                 Err(error) => {
                     known &= error.as_ref().is_none_or(ClientError::is_transient);
                     if error.is_none() && backoff.should_fail_over() {
                         self.servers.fail_over();
                     }
-                    let is_busy = self.failed(error, std::mem::replace(&mut answered, false));
+                    let is_busy = self.failed(error, std::mem::replace(&mut is_acked, false));
                     let delay = backoff.failed(is_busy);
-                    sent + if is_busy { delay } else { delay.min(every) }
+                    sent + if is_busy { delay } else { delay.min(interval) }
                 }
             };
             tokio::select! {
                 // While no server is reachable, changes do not cause extra heartbeats.
-                changed = report.changed(), if answered => {
+                changed = report.changed(), if is_acked => {
                     if changed.is_err() {
                         return;
                     }
                     report.mark_changed();
                     alarm.at(sent + Self::MIN_INTERVAL).await;
                 }
-                Ok(()) = leader_requests.changed(), if answered => {
+                Ok(()) = leader_requests.changed(), if is_acked => {
                     leader_requests.mark_changed();
                     alarm.at(sent + Self::MIN_INTERVAL).await;
                 }
@@ -205,19 +205,19 @@ impl Heartbeats {
     }
 
     /// Returns the time of the next heartbeat, given that the last one was sent at `sent`.
-    fn next_after(&self, sent: Instant, every: Duration) -> Instant {
-        self.beginning + align_down(sent + every - self.beginning, every)
+    fn next_after(&self, sent: Instant, interval: Duration) -> Instant {
+        self.monotonic_epoch + align_down(sent + interval - self.monotonic_epoch, interval)
     }
 
-    /// Sends a keepalive for a report that the server already has. `every` is the heartbeat interval.
-    async fn confirm(
+    /// Sends a keepalive for a report that the server already has. `interval` is the heartbeat interval.
+    async fn send_keepalive(
         &self,
         stream: &mut HeartbeatStream,
         alive: &Alive,
-        every: Duration,
+        interval: Duration,
     ) -> Result<HeartbeatReply, ClientError> {
         let client = self.servers.client();
-        if HeartbeatBackoff::is_frequent(every) {
+        if HeartbeatBackoff::is_frequent(interval) {
             return stream.send(&client, &self.node, alive).await;
         }
         // The heartbeats of a large fleet are rare, and a stream for each of its agents would cost the servers much memory.
@@ -246,7 +246,7 @@ impl Heartbeats {
     }
 
     /// Sends the final heartbeat before an agent restart. Returns the fencing deadline of singletons.
-    pub(crate) async fn send_returning(&self, report: &Report) -> Option<Uptime> {
+    pub(crate) async fn send_restarting(&self, report: &Report) -> Option<Uptime> {
         let sent = Uptime::now();
         let reply = self.send_last(Heartbeat { returning: true, ..self.heartbeat(report, None, 0) }).await?;
         Some(sent + reply.fence?)
@@ -257,7 +257,7 @@ impl Heartbeats {
     }
 
     fn heartbeat(&self, report: &Report, disk: Option<FullDisk>, number: u64) -> Heartbeat {
-        let now = self.beginning.elapsed();
+        let now = self.monotonic_epoch.elapsed();
         let since = |(since, replica): &(Moment, ReplicaReport)| {
             let millis = u64::try_from(now.saturating_sub(*since).as_millis()).unwrap_or(u64::MAX);
             ReplicaReport { since: Millis::new(millis.min(Millis::MAX.get())), ..replica.clone() }

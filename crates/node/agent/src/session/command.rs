@@ -83,7 +83,7 @@ impl Command {
     }
 
     /// Waits until the command and its descendants have exited.
-    pub(super) async fn ended(&mut self) {
+    pub(super) async fn exited(&mut self) {
         let code = self.shim.wait().await.map_or(1, code);
         let replica_exited = self.replica.pid().is_some() && !self.replica.is_alive();
         self.streams.end.send_replace(Some(SessionEnd { code, replica_exited }));

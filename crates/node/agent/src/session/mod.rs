@@ -184,7 +184,7 @@ async fn serve_command(
     let mut served = std::pin::pin!(exchange(connection, streams::router(command.streams())));
     tokio::select! {
         () = served.as_mut() => command.end().await,
-        () = command.ended() => {
+        () = command.exited() => {
             let _ = tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, served).await;
         }
     }

@@ -52,11 +52,11 @@ pub(super) struct VolumeTransfer {
     id: ReplicaId,
     action: VolumeAction,
     archive: DuplexStream,
-    client: Arc<ClientSide>,
+    client: Arc<TransferState>,
 }
 
 /// The shared state of the session's request handlers.
-struct ClientSide {
+struct TransferState {
     /// The other end of the archive, until a request takes it.
     archive: Mutex<Option<DuplexStream>>,
     /// The result of the transfer, with a summary for the user.
@@ -85,7 +85,7 @@ enum TransferError {
 impl VolumeTransfer {
     pub(super) fn new(dirs: DataDir, holds: VolumeHolds, id: ReplicaId, action: VolumeAction) -> Self {
         let (archive, far) = tokio::io::duplex(BUFFER_SIZE);
-        let client = ClientSide { archive: Mutex::new(Some(far)), outcome: watch::Sender::new(None) };
+        let client = TransferState { archive: Mutex::new(Some(far)), outcome: watch::Sender::new(None) };
         Self { dirs, holds, id, action, archive, client: Arc::new(client) }
     }
 
@@ -236,7 +236,7 @@ impl Drop for StagingDir {
     }
 }
 
-async fn read_archive(State(client): State<Arc<ClientSide>>) -> Response {
+async fn read_archive(State(client): State<Arc<TransferState>>) -> Response {
     match take(&client) {
         Some(archive) => Body::from_stream(ReaderStream::with_capacity(archive, BUFFER_SIZE)).into_response(),
         None => StatusCode::GONE.into_response(),
@@ -244,7 +244,7 @@ async fn read_archive(State(client): State<Arc<ClientSide>>) -> Response {
 }
 
 /// Forwards the body. EOF is not sent if it is aborted, because a truncated archive could look complete.
-async fn write_archive(State(client): State<Arc<ClientSide>>, body: Body) -> StatusCode {
+async fn write_archive(State(client): State<Arc<TransferState>>, body: Body) -> StatusCode {
     let Some(mut archive) = take(&client) else { return StatusCode::GONE };
     let mut body = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
     match tokio::io::copy(&mut body, &mut archive).await {
@@ -255,20 +255,20 @@ async fn write_archive(State(client): State<Arc<ClientSide>>, body: Body) -> Sta
     }
 }
 
-fn take(client: &ClientSide) -> Option<DuplexStream> {
+fn take(client: &TransferState) -> Option<DuplexStream> {
     client.archive.lock().take()
 }
 
-async fn message(State(client): State<Arc<ClientSide>>) -> String {
+async fn message(State(client): State<Arc<TransferState>>) -> String {
     outcome(&client).await.unwrap_or_else(|error| error.to_string())
 }
 
-async fn end(State(client): State<Arc<ClientSide>>) -> Json<SessionEnd> {
+async fn end(State(client): State<Arc<TransferState>>) -> Json<SessionEnd> {
     let code = if outcome(&client).await.is_ok() { 0 } else { 2 };
     Json(SessionEnd { code, replica_exited: false })
 }
 
-async fn outcome(client: &ClientSide) -> Result<String, Arc<TransferError>> {
+async fn outcome(client: &TransferState) -> Result<String, Arc<TransferError>> {
     let mut outcome = client.outcome.subscribe();
     let known = outcome.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
     known.unwrap_or_else(|| Err(Arc::new(TransferError::AgentStopped)))

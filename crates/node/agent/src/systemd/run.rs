@@ -59,7 +59,7 @@ pub(crate) async fn await_start(
     spec: &LaunchSpec,
     units: &SystemdUnits,
 ) -> Result<(Process, RunWatch), StartError> {
-    let started = first_process(spec, units).await.and_then(|(process, invocation)| {
+    let started = await_main_process(spec, units).await.and_then(|(process, invocation)| {
         let record = ProcessRecord { run: spec.run, process: process.clone(), started_at: unix_time() };
         record::write(&dirs.process(), &record, Durability::ThisBoot).map_err(StartError::retryable)?;
         Ok((process, invocation))
@@ -78,11 +78,11 @@ pub(crate) async fn await_start(
 }
 
 /// Waits until the service is active or has failed; systemd limits the time. Returns its main process and its invocation ID.
-async fn first_process(spec: &LaunchSpec, units: &SystemdUnits) -> Result<(Process, Option<String>), StartError> {
+async fn await_main_process(spec: &LaunchSpec, units: &SystemdUnits) -> Result<(Process, Option<String>), StartError> {
     let begun = Instant::now();
     loop {
         let state = show(units).await;
-        if state.has_ended() {
+        if state.has_exited() {
             return match state.outcome(spec.memory) {
                 Outcome::NotStarted { message } => Err(StartError::retryable(message)),
                 // The process has already exited. Report an exit rather than a failed start.
@@ -90,7 +90,7 @@ async fn first_process(spec: &LaunchSpec, units: &SystemdUnits) -> Result<(Proce
                 outcome => Err(StartError::retryable(outcome)),
             };
         }
-        if let Some(process) = up(&state) {
+        if let Some(process) = active_process(&state) {
             return Ok((process, invocation(&state)));
         }
         // A slow start costs few queries, and a fast one is noticed quickly.
@@ -99,7 +99,7 @@ async fn first_process(spec: &LaunchSpec, units: &SystemdUnits) -> Result<(Proce
 }
 
 /// Returns the main process of an active service.
-fn up(state: &UnitState) -> Option<Process> {
+fn active_process(state: &UnitState) -> Option<Process> {
     if state.is_up() { Process::of(state.main_pid).ok() } else { None }
 }
 
@@ -127,11 +127,11 @@ impl UnitWatch {
     }
 
     /// Waits until the service has exited, or until somebody else has restarted it.
-    pub(crate) async fn ended(&mut self) {
+    pub(crate) async fn exited(&mut self) {
         let mut delay = POLL_BACKOFF.0;
         loop {
             let state = show(&self.units).await;
-            if state.has_ended() || self.was_restarted(&state) {
+            if state.has_exited() || self.was_restarted(&state) {
                 return;
             }
             match pidfd(state.main_pid) {
@@ -157,7 +157,7 @@ pub(crate) async fn wait_for_exit(
     units: &SystemdUnits,
     watch: &mut RunWatch,
 ) -> (Outcome, Exit) {
-    if let Err(error) = watch.ended().await {
+    if let Err(error) = watch.exited().await {
         tracing::error!(replica = %spec.replica, %error, "cannot watch the replica's systemd units");
     }
     let outcome = outcome(spec, &show(units).await);
@@ -170,7 +170,7 @@ pub(crate) async fn wait_for_exit(
 
 /// Returns the run's termination reason.
 fn outcome(spec: &LaunchSpec, state: &UnitState) -> Outcome {
-    if !state.has_ended() {
+    if !state.has_exited() {
         Outcome::Unknown { message: "restarted outside of Icefield".into() }
     } else if state.was_tried {
         state.outcome(spec.memory)
@@ -190,7 +190,7 @@ async fn end(spec: &LaunchSpec, units: &SystemdUnits) {
         tracing::warn!(replica = %spec.replica, "{error}; killing the units");
         units.manager.kill(&all);
         // Units that are already gone cannot be stopped, and need not be.
-        let gone = units.manager.show(&all).await.is_ok_and(|states| states.iter().all(UnitState::has_ended));
+        let gone = units.manager.show(&all).await.is_ok_and(|states| states.iter().all(UnitState::has_exited));
         if gone || begun.elapsed() > time_limit {
             break;
         }
@@ -206,11 +206,11 @@ pub(crate) async fn adopt(dirs: &ReplicaDir, spec: &LaunchSpec, units: &SystemdU
     let record = record::read::<ProcessRecord>(&dirs.process()).ok().flatten();
     let record = record.filter(|record| record.run == spec.run);
     let state = timeout(SHOW_TIMEOUT, show(units)).await.ok();
-    if let Some(state) = state.as_ref().filter(|state| state.has_ended()) {
-        return ended(spec, units, record, state).await;
+    if let Some(state) = state.as_ref().filter(|state| state.has_exited()) {
+        return exited(spec, units, record, state).await;
     }
     let process = match (&state, &record) {
-        (Some(state), Some(_)) => up(state),
+        (Some(state), Some(_)) => active_process(state),
         // It is assumed to run. If that is wrong, its watch notices as soon as systemd responds.
         (None, Some(record)) => {
             tracing::warn!(replica = %spec.replica, "assuming that the replica is running until systemd responds");
@@ -246,18 +246,18 @@ pub(crate) async fn adopt(dirs: &ReplicaDir, spec: &LaunchSpec, units: &SystemdU
 }
 
 /// Adopts a replica whose units have exited.
-async fn ended(spec: &LaunchSpec, units: &SystemdUnits, record: Option<ProcessRecord>, state: &UnitState) -> Adopted {
-    let how = match &record {
+async fn exited(spec: &LaunchSpec, units: &SystemdUnits, record: Option<ProcessRecord>, state: &UnitState) -> Adopted {
+    let exit_reason = match &record {
         Some(record) if !record.process.is_from_current_boot() => "the machine rebooted".to_owned(),
         _ => outcome(spec, state).to_string(),
     };
     end(spec, units).await;
     let found = match record {
-        Some(_) => InitialState::Ended {
+        Some(_) => InitialState::Exited {
             incarnation: spec.incarnation.clone(),
             restarts: spec.restarts,
             failures: spec.failures,
-            how: format!("{how}, while the agent was down"),
+            exit_reason: format!("{exit_reason}, while the agent was down"),
             exit: Exit { code: None, took: Millis::default() },
             once: spec.once,
         },

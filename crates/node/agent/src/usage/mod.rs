@@ -66,7 +66,7 @@ impl ReplicaMeasurement {
 }
 
 fn measure(dirs: &DataDir, node: Name) -> NodeUsage {
-    let replicas = KnownRuns::default().measure(dirs, Duration::ZERO).into_iter().map(
+    let replicas = RunCache::default().measure(dirs, Duration::ZERO).into_iter().map(
         |(replica, ReplicaMeasurement { spec, cpu_time, memory, memory_limit, .. })| ReplicaUsage {
             replica,
             run: spec.run,
@@ -81,10 +81,10 @@ fn measure(dirs: &DataDir, node: Name) -> NodeUsage {
 
 /// A cache of run records, each valid while its process is alive.
 #[derive(Debug, Default)]
-pub(crate) struct KnownRuns(Mutex<BTreeMap<ReplicaId, KnownRun>>);
+pub(crate) struct RunCache(Mutex<BTreeMap<ReplicaId, CachedRun>>);
 
 #[derive(Debug)]
-struct KnownRun {
+struct CachedRun {
     spec: Arc<LaunchSpec>,
     process: Process,
     /// The root PID of the replica's process tree.
@@ -92,7 +92,7 @@ struct KnownRun {
     last: Option<ReplicaMeasurement>,
 }
 
-impl KnownRuns {
+impl RunCache {
     /// Measures all running replicas of this node, unless their last measurement is younger than `max_age`. It blocks.
     pub(crate) fn measure(&self, dirs: &DataDir, max_age: Duration) -> BTreeMap<ReplicaId, ReplicaMeasurement> {
         let mut runs = self.0.lock();
@@ -103,7 +103,7 @@ impl KnownRuns {
             let run = known.or_else(|| {
                 let (spec, process) = running(&dirs)?;
                 let root = lock_holder(&dirs.lock()).ok().flatten().or(process.pid());
-                Some(KnownRun { spec: Arc::new(spec), process, root, last: None })
+                Some(CachedRun { spec: Arc::new(spec), process, root, last: None })
             });
             runs.extend(run.map(|run| (replica, run)));
         }
@@ -115,7 +115,7 @@ impl KnownRuns {
     }
 }
 
-impl KnownRun {
+impl CachedRun {
     fn measure(&self, table: &mut Option<processes::ProcessTree>) -> Option<ReplicaMeasurement> {
         let (groups, memory_limit) = measured_cgroups(&self.spec, &self.process);
         let mut used = match &self.last {
@@ -126,7 +126,7 @@ impl KnownRun {
         };
         let is_summed = used.cpu_time.is_none();
         if used.cpu_time.is_none() || used.memory.is_none() {
-            let by_process = processes::sum(&processes::below(self.root?, table), self.root?);
+            let by_process = processes::sum(&processes::subtree(self.root?, table), self.root?);
             used.cpu_time = used.cpu_time.or(by_process.cpu_time);
             used.memory = used.memory.or(by_process.memory);
         }

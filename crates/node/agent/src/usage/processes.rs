@@ -15,7 +15,7 @@ pub(super) type ProcessTree = BTreeMap<i32, Vec<Stat>>;
 
 /// Returns processes that include the descendants of `root`. If the kernel does not list children, it reads all, and keeps them in
 /// `table` for the next call.
-pub(super) fn below(root: u32, table: &mut Option<ProcessTree>) -> Cow<'_, ProcessTree> {
+pub(super) fn subtree(root: u32, table: &mut Option<ProcessTree>) -> Cow<'_, ProcessTree> {
     static LISTS_CHILDREN: LazyLock<bool> = LazyLock::new(|| Path::new("/proc/thread-self/children").exists());
     if !*LISTS_CHILDREN {
         return Cow::Borrowed(table.get_or_insert_with(all));
@@ -87,7 +87,7 @@ mod tests {
         child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         let own = sum(&all(), std::process::id());
         assert!(own.memory.unwrap() > 0, "{own:?}");
-        assert!(sum(&below(std::process::id(), &mut None), std::process::id()).memory.unwrap() > 0);
+        assert!(sum(&subtree(std::process::id(), &mut None), std::process::id()).memory.unwrap() > 0);
         assert_eq!(sum(&all(), u32::MAX), Resources { cpu_time: Some(0), memory: Some(0) });
         child.kill().unwrap();
         child.wait().unwrap();

@@ -22,7 +22,7 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use super::VolumeStore;
 use super::routes::SIZE_HEADER;
-use super::space::{SpaceLimitedReader, free_for_copies};
+use super::space::{SpaceLimitedReader, available_space};
 use crate::Security;
 
 /// The idle timeout for the source node. After it, the move is aborted and the replica resumes there.
@@ -178,7 +178,7 @@ async fn pump(
 }
 
 fn check_space(volumes: &Path, needed: u64) -> Result<(), FailedAttempt> {
-    let free = free_for_copies(volumes);
+    let free = available_space(volumes);
     match free.map_err(|error| FailedAttempt::Failed(CopyFailure::Unwritable, error.to_string()))? {
         free if free > needed => Ok(()),
         free => {

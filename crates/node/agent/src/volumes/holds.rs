@@ -21,7 +21,7 @@ pub(crate) struct NodeVolumes {
     /// The volumes of the replicas that belong here.
     pub(crate) replicas: BTreeMap<ReplicaId, ReplicaVolumes>,
     /// The outgoing volume migrations.
-    pub(crate) sends: BTreeMap<VolumeId, SentVolume>,
+    pub(crate) sends: BTreeMap<VolumeId, OutgoingVolume>,
 }
 
 /// The volumes of a replica.
@@ -35,7 +35,7 @@ pub(crate) struct ReplicaVolumes {
 
 /// A volume that is migrating to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SentVolume {
+pub(crate) struct OutgoingVolume {
     pub(crate) send: VolumeSend,
     /// True if its replica is stopped and will not restart.
     pub(crate) is_quiesced: bool,

@@ -74,7 +74,7 @@ impl VolumeLimit {
 
 impl Oversized {
     /// Measures volumes. `free` is the free space in bytes, if the disk is low.
-    fn among(limits: Vec<VolumeLimit>, free: Option<u64>) -> Self {
+    fn detect(limits: Vec<VolumeLimit>, free: Option<u64>) -> Self {
         let mut found = Self::default();
         for limit in limits {
             let excess = limit.excess();
@@ -109,7 +109,7 @@ pub(crate) async fn watch_limits(
         if start >= due || is_disk_low != was_disk_low || current != measured {
             measured.clone_from(&current);
             was_disk_low = is_disk_low;
-            let found = spawn_blocking(move || Oversized::among(current, free)).await.ok()?;
+            let found = spawn_blocking(move || Oversized::detect(current, free)).await.ok()?;
             // Limit the duty cycle to 1%, or 10% under disk pressure.
             due = start + if is_disk_low { start.elapsed() * 10 } else { MEASURE_INTERVAL.max(start.elapsed() * 100) };
             if found != reported {

@@ -14,10 +14,10 @@ mod store;
 
 pub(crate) use copies::Copies;
 pub(crate) use directories::VolumeDirectories;
-pub(crate) use holds::{HoldError, NodeVolumes, ReplicaVolumes, SentVolume, VolumeHolds};
+pub(crate) use holds::{HoldError, NodeVolumes, ReplicaVolumes, OutgoingVolume, VolumeHolds};
 pub(crate) use limits::{Oversized, VolumeLimit, watch_limits};
 pub(crate) use mounts::Mounter;
-pub(crate) use owner::change_owner_of_directories;
+pub(crate) use owner::chown_directories;
 pub(crate) use space::SpaceLimitedReader;
 pub(crate) use store::{DesiredVolume, Scan, VolumeStore};
 

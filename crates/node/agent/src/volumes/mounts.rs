@@ -30,20 +30,20 @@ pub(crate) struct Mounter {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MountError {
     #[error("cannot mount the volume at {}: {source}", target.display())]
-    Mount { target: PathBuf, source: ProgramError },
+    Mount { target: PathBuf, source: MountHelperError },
     #[error("cannot unmount {}: {source}", target.display())]
-    Unmount { target: PathBuf, source: ProgramError },
+    Unmount { target: PathBuf, source: MountHelperError },
     #[error("cannot unmap {device}, so no other node can use it: {source}")]
-    Unmap { device: String, source: ProgramError },
+    Unmap { device: String, source: MountHelperError },
 }
 
 /// An error from a mount helper.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ProgramError {
+pub(crate) enum MountHelperError {
     #[error("{program} not found on this node; install the package {package}")]
     Missing { program: &'static str, package: &'static str },
     #[error("{command}: {source}")]
-    NotRun { command: String, source: io::Error },
+    Spawn { command: String, source: io::Error },
     /// The command failed with this message.
     #[error("{command}: {message}")]
     Failed { command: String, message: String },
@@ -100,7 +100,7 @@ impl Mounter {
         Ok(())
     }
 
-    async fn unmap(&self, mount: &Mount) -> Result<(), ProgramError> {
+    async fn unmap(&self, mount: &Mount) -> Result<(), MountHelperError> {
         let VolumeSource::Rbd { pool, image, .. } = &mount.source else { return Ok(()) };
         run(&self.find("rbd", "ceph-common")?, &["unmap".into(), format!("{pool}/{image}")]).await
     }
@@ -114,7 +114,7 @@ impl Mounter {
     }
 
     /// Returns the commands that mount a volume, in order.
-    fn commands(&self, mount: &Mount) -> Result<Vec<(PathBuf, Vec<String>)>, ProgramError> {
+    fn commands(&self, mount: &Mount) -> Result<Vec<(PathBuf, Vec<String>)>, MountHelperError> {
         let mut commands = Vec::new();
         match &mount.source {
             VolumeSource::Host => return Ok(commands),
@@ -135,8 +135,8 @@ impl Mounter {
         Ok(commands)
     }
 
-    fn find(&self, program: &'static str, package: &'static str) -> Result<PathBuf, ProgramError> {
-        find_executable(program, &self.path, Path::new("/")).map_err(|_| ProgramError::Missing { program, package })
+    fn find(&self, program: &'static str, package: &'static str) -> Result<PathBuf, MountHelperError> {
+        find_executable(program, &self.path, Path::new("/")).map_err(|_| MountHelperError::Missing { program, package })
     }
 }
 
@@ -163,16 +163,16 @@ fn mounted_within(directory: &Path) -> impl Iterator<Item = String> {
     mounts.lines().filter_map(within).collect::<Vec<_>>().into_iter()
 }
 
-async fn run(program: &Path, arguments: &[String]) -> Result<(), ProgramError> {
+async fn run(program: &Path, arguments: &[String]) -> Result<(), MountHelperError> {
     let command = format!("{} {}", program.display(), arguments.join(" "));
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
     match tokio::time::timeout(MOUNT_TIMEOUT, output).await {
         Ok(Ok(output)) if output.status.success() => Ok(()),
         Ok(Ok(output)) => {
-            Err(ProgramError::Failed { command, message: String::from_utf8_lossy(&output.stderr).trim().to_owned() })
+            Err(MountHelperError::Failed { command, message: String::from_utf8_lossy(&output.stderr).trim().to_owned() })
         }
-        Ok(Err(source)) => Err(ProgramError::NotRun { command, source }),
-        Err(_) => Err(ProgramError::NotRun { command, source: io::ErrorKind::TimedOut.into() }),
+        Ok(Err(source)) => Err(MountHelperError::Spawn { command, source }),
+        Err(_) => Err(MountHelperError::Spawn { command, source: io::ErrorKind::TimedOut.into() }),
     }
 }
 

@@ -19,7 +19,7 @@ use rustix::fs::{XattrFlags, getxattr, getxattr_query, setxattr};
 ///
 /// # Errors
 /// The owner of a path cannot be changed.
-pub(crate) async fn change_owner_of_directories(spec: &LaunchSpec) -> Result<(), OwnerError> {
+pub(crate) async fn chown_directories(spec: &LaunchSpec) -> Result<(), OwnerError> {
     let Some(account) = spec.account.clone() else { return Ok(()) };
     if spec.directories.is_empty() {
         return Ok(());
@@ -41,7 +41,7 @@ pub(crate) async fn change_owner_of_directories(spec: &LaunchSpec) -> Result<(),
             }
             if account.is_root() {
                 if nfs.is_none() {
-                    return_to_root(&directory)?;
+                    chown_to_root(&directory)?;
                 }
                 continue;
             }
@@ -59,7 +59,7 @@ pub(crate) async fn change_owner_of_directories(spec: &LaunchSpec) -> Result<(),
 
 /// Chowns a service user's directory back to root. This is not recursive, because root can access the contents anyway. Files that root adds
 /// are chowned once the service has its own user again. A directory that a root process gave to another user is left unchanged.
-fn return_to_root(directory: &Path) -> Result<(), OwnerError> {
+fn chown_to_root(directory: &Path) -> Result<(), OwnerError> {
     let returned = Handle::open(directory)
         .and_then(|root| if is_service_uid(root.metadata().uid()) { root.set_owner(0, 0) } else { Ok(()) });
     returned.map_err(|source| OwnerError::ToRoot { path: directory.to_owned(), source })
@@ -253,12 +253,12 @@ mod system {
         let volume = root.path().join("volume");
         fs::create_dir(&volume).unwrap();
         change_owner(&volume, &account(70_001)).unwrap();
-        return_to_root(&volume).unwrap();
+        chown_to_root(&volume).unwrap();
         fs::write(volume.join("file"), "x").unwrap();
         change_owner(&volume, &account(70_001)).unwrap();
         assert_eq!((owner(&volume), owner(&volume.join("file"))), (70_001, 70_001));
         chown(&volume, Some(105), None).unwrap();
-        return_to_root(&volume).unwrap();
+        chown_to_root(&volume).unwrap();
         assert_eq!(owner(&volume), 105, "a program of root gave it away");
     }
 

@@ -12,7 +12,7 @@ const RESERVED_BYTES: u64 = 256 << 20;
 const CHECK_EVERY_BYTES: u64 = 32 << 20;
 
 /// Returns the free space for volumes in `directory`, without the reserve. Creates the directory if it does not exist.
-pub(super) fn free_for_copies(directory: &Path) -> io::Result<u64> {
+pub(super) fn available_space(directory: &Path) -> io::Result<u64> {
     fs::create_dir_all(directory)?;
     let disk = statvfs(directory)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(RESERVED_BYTES))
@@ -35,7 +35,7 @@ impl<R: Read> Read for SpaceLimitedReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.unchecked >= CHECK_EVERY_BYTES {
             self.unchecked = 0;
-            if free_for_copies(&self.directory)? < CHECK_EVERY_BYTES {
+            if available_space(&self.directory)? < CHECK_EVERY_BYTES {
                 let message = format!("not enough disk space: {} must stay free", Bytes::new(RESERVED_BYTES));
                 return Err(io::Error::new(io::ErrorKind::StorageFull, message));
             }

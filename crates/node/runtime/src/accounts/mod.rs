@@ -45,14 +45,14 @@ pub struct Accounts {
     /// The agent's data directory.
     dirs: DataDir,
     /// The error that [`Accounts::check_access`] found at the start.
-    closed: Option<InaccessibleDirectory>,
+    access_error: Option<InaccessibleDirectory>,
 }
 
 impl Accounts {
     /// Loads the user IDs that earlier agents have allocated in `dirs`.
     pub fn open(users: ServiceUsers, dirs: &DataDir) -> Self {
-        let mut accounts = Self { users, uids: Mutex::new(UidAllocator::open(dirs)), dirs: dirs.clone(), closed: None };
-        accounts.closed = accounts.check_access().err();
+        let mut accounts = Self { users, uids: Mutex::new(UidAllocator::open(dirs)), dirs: dirs.clone(), access_error: None };
+        accounts.access_error = accounts.check_access().err();
         accounts
     }
 
@@ -70,8 +70,8 @@ impl Accounts {
     }
 
     /// Returns why services cannot reach their directories, if so.
-    pub const fn closed(&self) -> Option<&InaccessibleDirectory> {
-        self.closed.as_ref()
+    pub const fn access_error(&self) -> Option<&InaccessibleDirectory> {
+        self.access_error.as_ref()
     }
 
     /// Returns the account that a replica of `service` runs as; `None` for the agent's user. `work` is

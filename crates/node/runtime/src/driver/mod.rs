@@ -93,13 +93,13 @@ pub trait Driver: Sync {
     }
 
     /// Cleans up a run's resources other than processes, however it exited. It blocks, and must be idempotent.
-    fn clean_up(&self, _order: &LaunchSpec, _home: &ReplicaDir) {}
+    fn clean_up(&self, _spec: &LaunchSpec, _dirs: &ReplicaDir) {}
 
     /// Removes the results of [`Self::prepare`] whose packages are gone. It blocks, and never runs concurrently with `prepare`.
     fn prune(&self, _host: &DriverHost) {}
 
     /// Removes everything that the driver has on the machine, when no replica runs any more. It blocks.
-    fn shut_down(&self, _home: &DataDir) {}
+    fn shut_down(&self, _dirs: &DataDir) {}
 }
 
 /// The properties of a replica that a driver needs.

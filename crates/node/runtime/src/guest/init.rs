@@ -17,18 +17,18 @@ use rustix::time::{ClockId, Timespec, clock_settime};
 
 use super::enter::{ImageUser, signal_all};
 use super::serve::Server;
-use super::setup::{POLL_INTERVAL, create_directory, identity_disk, mount_disk, mount_new, set_up_identity};
+use super::setup::{POLL_INTERVAL, create_directory, identity_disk, mount_disk, mount_pseudo_fs, set_up_identity};
 use super::{GuestMessage, GuestProgram, GuestSpec, GuestTask, IDENTITY, ROOT, enter_command, own_command};
 use crate::console::Console;
 use crate::context::Context as _;
 
 /// Runs as process 1: mounts the kernel's file systems, starts `guest main`, and reaps orphans.
-pub(super) fn first_process() -> io::Result<i32> {
+pub(super) fn run_init() -> io::Result<i32> {
     for (kind, target) in [("proc", "/proc"), ("sysfs", "/sys"), ("devtmpfs", "/dev")] {
         // An initrd may have mounted it.
-        let _ = mount_new(kind, target.as_ref(), c"");
+        let _ = mount_pseudo_fs(kind, target.as_ref(), c"");
     }
-    mount_new("tmpfs", "/run".as_ref(), c"mode=755")?;
+    mount_pseudo_fs("tmpfs", "/run".as_ref(), c"mode=755")?;
     let main = Pid::from_child(&own_command()?.arg("main").spawn()?);
     loop {
         if rustix::process::wait(WaitOptions::empty())?.is_some_and(|(child, _)| child == main) {
@@ -141,8 +141,8 @@ fn mount_root(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     mount("/dev/vda", root, "ext4", MountFlags::NOATIME, c"noinit_itable").context("mount its image")?;
     let _ = fs::remove_dir(root.join("lost+found"));
     // An initrd may have mounted the first.
-    let _ = mount_new("devpts", "/dev/pts".as_ref(), c"mode=620,ptmxmode=666");
-    mount_new("tmpfs", "/dev/shm".as_ref(), c"mode=1777")?;
+    let _ = mount_pseudo_fs("devpts", "/dev/pts".as_ref(), c"mode=620,ptmxmode=666");
+    mount_pseudo_fs("tmpfs", "/dev/shm".as_ref(), c"mode=1777")?;
     for (name, target) in [("fd", ""), ("stdin", "/0"), ("stdout", "/1"), ("stderr", "/2")] {
         let _ = symlink(format!("/proc/self/fd{target}"), Path::new("/dev").join(name));
     }
@@ -167,7 +167,7 @@ fn mount_within(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     for directory in usual.chain(program.tmpfs.iter().map(String::as_str)) {
         // The identity is below /run, and must stay visible.
         if directory != "/run" {
-            mount_new("tmpfs", directory.as_ref(), c"mode=1777")?;
+            mount_pseudo_fs("tmpfs", directory.as_ref(), c"mode=1777")?;
         }
     }
     spec.disks.iter().try_for_each(|disk| mount_disk(disk, Some((user.uid, user.gid))))?;

@@ -149,7 +149,7 @@ pub(crate) fn guest_main(arguments: &[OsString]) -> i32 {
     let words: Vec<&str> = arguments.iter().filter_map(|word| word.to_str()).collect();
     let done = match words[..] {
         // The kernel adds the words of its command line that it does not know.
-        ["init", ..] => init::first_process(),
+        ["init", ..] => init::run_init(),
         ["main"] => init::run_image(),
         ["setup"] => setup::set_up_system().map(|()| 0),
         ["serve"] => read_spec().and_then(|spec| serve::Server::start(spec)?.accept()),

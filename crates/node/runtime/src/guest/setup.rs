@@ -21,7 +21,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) fn set_up_system() -> io::Result<()> {
     create_directory(IDENTITY.as_ref())?;
     // The secrets must not reach the root's disk.
-    mount_new("tmpfs", IDENTITY.as_ref(), c"mode=755")?;
+    mount_pseudo_fs("tmpfs", IDENTITY.as_ref(), c"mode=755")?;
     let spec = set_up_identity()?;
     // A system that has a link there manages the file itself.
     if !Path::new("/etc/resolv.conf").is_symlink() {
@@ -98,7 +98,7 @@ pub(super) fn mount_disk(disk: &GuestDisk, owner: Option<(u32, u32)>) -> io::Res
 }
 
 /// Mounts a pseudo file system, such as tmpfs.
-pub(super) fn mount_new(kind: &str, target: &Path, options: &CStr) -> io::Result<()> {
+pub(super) fn mount_pseudo_fs(kind: &str, target: &Path, options: &CStr) -> io::Result<()> {
     create_directory(target)?;
     mount(kind, target, kind, MountFlags::empty(), options).context(format_args!("mount {}", target.display()))
 }

@@ -1,7 +1,7 @@
 use zeroize::Zeroizing;
 
 /// Returns variables as the text of an environment file, which systemd and shells read alike.
-pub fn environment_text<'a>(prefix: &str, variables: impl Iterator<Item = (&'a String, &'a str)>) -> Zeroizing<String> {
+pub fn render_env_file<'a>(prefix: &str, variables: impl Iterator<Item = (&'a String, &'a str)>) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::new());
     for (name, value) in variables {
         text.push_str(prefix);

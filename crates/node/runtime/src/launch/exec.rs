@@ -78,7 +78,7 @@ pub(super) fn join_cgroups(spec: &LaunchSpec) -> Result<(), ExecError> {
 }
 
 /// Moves this process under the replica's limits, in a way that still allows child cgroups for the container.
-pub(crate) fn join_beside_container(spec: &LaunchSpec) -> Result<(), ExecError> {
+pub(crate) fn join_monitor_cgroups(spec: &LaunchSpec) -> Result<(), ExecError> {
     for group in &spec.groups {
         let own = group_for_monitor(group).map_err(|source| ExecError::JoinCgroup { group: group.clone(), source })?;
         join_cgroup(&own)?;

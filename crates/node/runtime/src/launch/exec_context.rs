@@ -125,7 +125,7 @@ pub(super) fn apply_context(spec: &LaunchSpec, dirs: &ReplicaDir) -> Result<(), 
 /// Checks that an rlimit does not exceed that of this process.
 pub(crate) fn check_limit(resource: LimitedResource, limit: Limit) -> Result<(), ExecError> {
     match getrlimit(of_kernel(resource)).maximum {
-        Some(highest) if number(limit).is_none_or(|wanted| wanted > highest) => {
+        Some(highest) if number(limit).is_none_or(|requested| requested > highest) => {
             Err(ExecError::Limit { resource, limit, highest })
         }
         _ => Ok(()),

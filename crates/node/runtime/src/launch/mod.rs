@@ -14,9 +14,9 @@ mod spec;
 mod too_long;
 
 pub(crate) use copy::{pack, unpack};
-pub use environment_file::environment_text;
+pub use environment_file::render_env_file;
 pub(crate) use exec::{
-    SecretValues, die_with_parent, enter_replica, exec_program, join_beside_container, run_task, secrets_of, variables,
+    SecretValues, die_with_parent, enter_replica, exec_program, join_monitor_cgroups, run_task, secrets_of, variables,
 };
 pub use exec::{Task, read_spec};
 pub use exec_context::ExecContext;

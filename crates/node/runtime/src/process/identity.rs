@@ -42,7 +42,7 @@ impl Process {
 
     /// True if it still runs.
     pub fn is_alive(&self) -> bool {
-        let same = |entry: &Entry| entry.start == self.start && !entry.has_ended();
+        let same = |entry: &Entry| entry.start == self.start && !entry.has_exited();
         self.is_from_current_boot() && Entry::read(self.pid).is_ok_and(|entry| same(&entry))
     }
 
@@ -57,8 +57,8 @@ impl Process {
             return Vec::new();
         }
         let texts = all.split(|byte| *byte == 0).filter_map(|text| std::str::from_utf8(text).ok()?.split_once('='));
-        let mut wanted: BTreeSet<&str> = names.iter().map(String::as_str).collect();
-        let named = texts.filter(|(name, _)| wanted.remove(name));
+        let mut requested: BTreeSet<&str> = names.iter().map(String::as_str).collect();
+        let named = texts.filter(|(name, _)| requested.remove(name));
         named.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
@@ -73,7 +73,7 @@ impl Process {
     }
 
     /// True if the PID has been reused.
-    pub(super) fn is_replaced(&self) -> bool {
+    pub(super) fn is_pid_reused(&self) -> bool {
         Entry::read(self.pid).is_ok_and(|entry| entry.start != self.start)
     }
 }

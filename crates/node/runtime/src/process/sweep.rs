@@ -62,7 +62,7 @@ pub(crate) fn signal_descendants_of(ancestor: Pid, signals: &[Signal]) {
 /// Returns the name of the oldest child of the calling process that still runs.
 pub(crate) fn first_descendant() -> Option<String> {
     let own = std::process::id();
-    let children = table::all().into_iter().filter(|entry| entry.parent == own && !entry.has_ended());
+    let children = table::all().into_iter().filter(|entry| entry.parent == own && !entry.has_exited());
     children.min_by_key(|entry| (entry.start, entry.pid)).map(|entry| entry.name)
 }
 
@@ -93,7 +93,7 @@ fn descendants(ancestor: u32, all: Vec<Entry>) -> Vec<Entry> {
             found.push(entry);
         }
     }
-    found.retain(|entry| !entry.has_ended());
+    found.retain(|entry| !entry.has_exited());
     found
 }
 
@@ -102,10 +102,10 @@ fn descendants(ancestor: u32, all: Vec<Entry>) -> Vec<Entry> {
 /// The kernel does not reuse a session's id while any of its processes exists. So every process with this session id belongs to `leader`,
 /// unless all of them had exited and another process took the id.
 pub fn kill_session(leader: &Process) -> usize {
-    if !leader.is_from_current_boot() || leader.is_replaced() {
+    if !leader.is_from_current_boot() || leader.is_pid_reused() {
         return 0;
     }
-    let of_it = |entry: &Entry| entry.session == leader.pid && leader.is_older_than(entry.start) && !entry.has_ended();
+    let of_it = |entry: &Entry| entry.session == leader.pid && leader.is_older_than(entry.start) && !entry.has_exited();
     kill(table::all().into_iter().filter(of_it))
 }
 

@@ -47,7 +47,7 @@ impl Entry {
     }
 
     /// True if the process has exited. That includes a zombie, whose parent has not reaped it yet.
-    pub(super) const fn has_ended(&self) -> bool {
+    pub(super) const fn has_exited(&self) -> bool {
         matches!(self.state, 'Z' | 'X')
     }
 }

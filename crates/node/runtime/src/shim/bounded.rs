@@ -40,8 +40,8 @@ pub(super) fn run_until(command: &mut Command, deadline: Instant) -> i32 {
         Ok(child) => child,
         Err(error) => return fail(&format!("cannot execute {}: {error}", command.get_program().display())),
     };
-    let ended = wait(&child, deadline);
-    let status = if ended.is_ok() { child.try_wait() } else { Ok(None) };
+    let exited = wait(&child, deadline);
+    let status = if exited.is_ok() { child.try_wait() } else { Ok(None) };
     kill_orphans(&OrphanProcesses::new(&[]));
     match status {
         Ok(Some(status)) => status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(FAILED),

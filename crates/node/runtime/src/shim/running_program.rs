@@ -79,7 +79,7 @@ impl RunningProgram<'_> {
     /// Waits for the main process to exit, and then up to the grace period for its descendants. The caller must kill any that remain.
     ///
     /// If the main process exits by itself, the others get the stop signal.
-    pub(super) async fn ended(&mut self) -> io::Result<ProgramExit> {
+    pub(super) async fn exited(&mut self) -> io::Result<ProgramExit> {
         let stop = self.spec.stop;
         let timer = Timer::new(TimerfdClockId::Boottime)?;
         let mut stage = Stage::Running;
@@ -93,7 +93,7 @@ impl RunningProgram<'_> {
                 end = Some(ProgramExit { status, at: unix_time(), fenced, out_of_memory, left });
                 if stage == Stage::Running && !is_childless && stop.to == StopTarget::All {
                     signal_descendants(&[signal_number(stop.signal), Signal::CONT]);
-                    stage = kill_later(&timer, Uptime::now() + self.spec.stop_grace)?;
+                    stage = schedule_kill(&timer, Uptime::now() + self.spec.stop_grace)?;
                 }
             }
             let is_expired = is_childless || stage == Stage::Killed || stop.to == StopTarget::Main;
@@ -105,7 +105,7 @@ impl RunningProgram<'_> {
                 _ = self.signals.requests.recv() => {
                     if stage == Stage::Running && let Some(request) = self.stop_request() {
                         self.send_stop_signal();
-                        stage = kill_later(&timer, request.kill_at)?;
+                        stage = schedule_kill(&timer, request.kill_at)?;
                     }
                     false
                 }
@@ -171,7 +171,7 @@ impl ProgramOutput {
 }
 
 /// Arms `timer` for the SIGKILL at the end of the grace period.
-fn kill_later(timer: &Timer, at: Uptime) -> io::Result<Stage> {
+fn schedule_kill(timer: &Timer, at: Uptime) -> io::Result<Stage> {
     // Zero would disarm the timer.
     let at = at.max(Uptime::from_millis(1));
     timer.set(TimerfdTimerFlags::ABSTIME, at.timespec())?;
@@ -191,7 +191,7 @@ fn reap(program: Pid) -> (Option<WaitStatus>, bool) {
     let mut status = None;
     loop {
         match rustix::process::wait(WaitOptions::NOHANG) {
-            Ok(Some((pid, ended))) if pid == program => status = Some(ended),
+            Ok(Some((pid, exited))) if pid == program => status = Some(exited),
             Ok(Some(_)) => {}
             Ok(None) => return (status, false),
             Err(_) => return (status, true),

@@ -63,14 +63,14 @@ async fn supervise(dirs: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Re
         join_unit(dirs);
     }
     let mut child = Command::new(&words[0]).args(&words[1..]).spawn()?;
-    let mut ends = std::pin::pin!(ended(watch(Some(child.id()))?));
+    let mut ends = std::pin::pin!(exited(watch(Some(child.id()))?));
     let asked = tokio::select! {
         () = &mut ends => {
             let status = child.wait()?;
             return Ok(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(FAILED));
         }
-        () = ended(replica) => return Ok(KILLED),
-        () = ended(parent) => Signal::TERM,
+        () = exited(replica) => return Ok(KILLED),
+        () = exited(parent) => Signal::TERM,
         _ = terminated.recv() => Signal::TERM,
         _ = hung_up.recv() => Signal::HUP,
     };
@@ -84,7 +84,7 @@ fn watch(pid: Option<u32>) -> io::Result<Option<AsyncFd<OwnedFd>>> {
 }
 
 /// Waits until a process has exited; forever if there is none.
-async fn ended(process: Option<AsyncFd<OwnedFd>>) {
+async fn exited(process: Option<AsyncFd<OwnedFd>>) {
     match process {
         Some(process) => {
             let _ = process.readable().await;

@@ -68,7 +68,7 @@ async fn supervise(dirs: &ReplicaDir, shim: &[OsString]) -> io::Result<()> {
     let output = ProgramOutput { pipe, log: RotatingLog::new(dirs.log(), spec.log), is_open: true };
     let mut program =
         RunningProgram { pid, process: &record.process, spec: &spec, dirs, groups: &groups, fence, output, signals };
-    let end = program.ended().await?;
+    let end = program.exited().await?;
     kill_orphans(&groups);
     program.output.drain_output();
     let at = end.at;

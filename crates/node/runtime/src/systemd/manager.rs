@@ -108,7 +108,7 @@ impl SystemdConfig {
     async fn call_unbounded(&self, arguments: &[&str], units: &[&str]) -> Result<String, SystemctlError> {
         let mut command = Command::from(self.command(arguments, units));
         command.kill_on_drop(true);
-        let output = command.output().await.map_err(SystemctlError::NotRun)?;
+        let output = command.output().await.map_err(SystemctlError::Spawn)?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
@@ -136,7 +136,7 @@ impl SystemdConfig {
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum SystemctlError {
     #[error("cannot run systemctl: {0}")]
-    NotRun(#[source] io::Error),
+    Spawn(#[source] io::Error),
     #[error("systemctl {arguments} timed out after {} s", RESPONSE_TIMEOUT.as_secs())]
     NoResponse { arguments: String },
     #[error("systemctl {arguments}: {message}")]

@@ -59,7 +59,7 @@ impl UnitState {
     }
 
     /// True if it is not running, and not about to.
-    pub fn has_ended(&self) -> bool {
+    pub fn has_exited(&self) -> bool {
         matches!(self.active.as_str(), "inactive" | "failed") && !self.has_job
     }
 
@@ -120,8 +120,8 @@ mod tests {
             "MainPID=7\nActiveState=active\nJob=\n\nActiveState=activating\nJob=12\n\nActiveState=failed\nJob=0\n";
         let states = UnitState::parse(text);
         assert_eq!(states.len(), 3);
-        assert_eq!((states[0].main_pid, states[0].has_ended()), (7, false));
-        assert!(states[1].has_job && !states[1].has_ended() && states[2].has_ended());
+        assert_eq!((states[0].main_pid, states[0].has_exited()), (7, false));
+        assert!(states[1].has_job && !states[1].has_exited() && states[2].has_exited());
     }
 
     #[test]

@@ -126,7 +126,7 @@ fn resolve_link(link: &Path) -> StorePath {
 }
 
 impl Running {
-    fn ask(&self, desired: PlannedSystem) {
+    fn request_activation(&self, desired: PlannedSystem) {
         let replicas = BTreeSet::from(["web/0".parse().unwrap()]);
         self.input.send_replace(ActivationInput {
             generation: GenerationNumber::new(7),
@@ -170,7 +170,7 @@ fn is_final(report: &SystemReport) -> bool {
 async fn a_node_activates_its_system() {
     let host = FakeHost::with(&["v1", "v2"]);
     let mut running = host.start();
-    running.ask(host.desired("v2", 1));
+    running.request_activation(host.desired("v2", 1));
     let report = running.until(true, is_final).await;
     assert_eq!((report.state, report.running), (SystemState::Active, Some(host.system("v2"))), "{}", report.message);
     host.assert_fully_active("v2");
@@ -179,7 +179,7 @@ async fn a_node_activates_its_system() {
     running.end().await;
     // The next agent finds the system active.
     let mut running = host.start();
-    running.ask(host.desired("v2", 1));
+    running.request_activation(host.desired("v2", 1));
     running.until(false, is_final).await;
 }
 
@@ -199,7 +199,7 @@ async fn a_missing_system_is_fetched() {
     assert!(!Path::new(path.as_str()).exists());
     let sources = Sources { substituters: vec![cache], ..Sources::default() };
     let mut running = host.start_with(SystemConfig { sources, ..host.config() });
-    running.ask(desired);
+    running.request_activation(desired);
     let report = running.until(true, is_final).await;
     assert_eq!((report.state, report.running), (SystemState::Active, Some(path)), "{}", report.message);
 }
@@ -218,7 +218,7 @@ async fn any_failure_or_hang_keeps_the_previous_system() {
         let host = FakeHost::with(&["v1", "v2"]);
         host.inject_failure(&format!("{step} v2 {how}\n"));
         let mut running = host.start();
-        running.ask(PlannedSystem { confirm: Millis::new(1_000), ..host.desired("v2", 1) });
+        running.request_activation(PlannedSystem { confirm: Millis::new(1_000), ..host.desired("v2", 1) });
         let report = running.until(true, is_final).await;
         assert_eq!(report.state, end, "{step} {how}: {}", report.message);
         let expected = if how == "hang" { "timed out after" } else { "goes wrong, as it was told to" };
@@ -226,7 +226,7 @@ async fn any_failure_or_hang_keeps_the_previous_system() {
         host.assert_fully_active("v1");
         // A failed system is retried only on request.
         host.inject_failure("");
-        running.ask(host.desired("v2", 2));
+        running.request_activation(host.desired("v2", 2));
         let report =
             running.until(true, |report| report.asked == Timestamp::from_millis(2) && report.state.is_final()).await;
         assert_eq!(report.state, SystemState::Active, "{}", report.message);
@@ -238,11 +238,11 @@ async fn any_failure_or_hang_keeps_the_previous_system() {
 async fn a_node_that_loses_the_servers_rolls_back_even_after_an_agent_restart() {
     let host = FakeHost::with(&["v1", "v2"]);
     let mut running = host.start();
-    running.ask(host.desired("v2", 1));
+    running.request_activation(host.desired("v2", 1));
     running.until(false, |report| report.state == SystemState::Confirming).await;
     running.end().await;
     let mut running = host.start();
-    running.ask(host.desired("v2", 1));
+    running.request_activation(host.desired("v2", 1));
     let report = running.until(false, is_final).await;
     assert_eq!(report.state, SystemState::RolledBack);
     assert_eq!(report.message, "not confirmed within 4s: no server is reachable");
@@ -253,7 +253,7 @@ async fn a_node_that_loses_the_servers_rolls_back_even_after_an_agent_restart() 
 async fn an_unhealthy_node_rolls_back() {
     let host = FakeHost::with(&["v1", "v2"]);
     let mut running = host.start();
-    running.ask(host.desired("v2", 1));
+    running.request_activation(host.desired("v2", 1));
     running.until(true, |report| report.state == SystemState::Confirming).await;
     running.input.send_modify(|input| input.healthy.clear());
     let report = running.until(true, is_final).await;
@@ -267,7 +267,7 @@ async fn an_unhealthy_node_rolls_back() {
         threshold: 1,
         grace: Millis::default(),
     };
-    running.ask(PlannedSystem { health: Some(health), ..host.desired("v2", 2) });
+    running.request_activation(PlannedSystem { health: Some(health), ..host.desired("v2", 2) });
     let report =
         running.until(true, |report| report.asked == Timestamp::from_millis(2) && report.state.is_final()).await;
     assert!(report.message.ends_with("sh failed with exit status: 3: no clock"), "{}", report.message);
@@ -288,11 +288,11 @@ async fn a_restarted_agent_waits_for_a_detached_switch() {
     let turns = || fs::read_to_string(host.path("turns")).unwrap_or_default();
 
     let mut running = start();
-    running.ask(host.desired("v2", 1));
+    running.request_activation(host.desired("v2", 1));
     running.until(true, |_| turns() == "begun\n").await;
     running.end().await;
     let mut running = start();
-    running.ask(host.desired("v2", 1));
+    running.request_activation(host.desired("v2", 1));
     running.until(true, |report| report.state == SystemState::Switching).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(turns(), "begun\n", "it is neither ended nor begun again");
@@ -301,18 +301,18 @@ async fn a_restarted_agent_waits_for_a_detached_switch() {
     assert_eq!(report.state, SystemState::Active, "{}", report.message);
     assert_eq!(turns(), "begun\ndone\nbegun\ndone\n");
     host.assert_fully_active("v2");
-    running.ask(host.desired("v1", 2));
+    running.request_activation(host.desired("v1", 2));
     running.until(true, |report| report.asked == Timestamp::from_millis(2) && report.state.is_final()).await;
 
     // A switch that hangs does not get more time because there is a new agent.
     fs::remove_file(host.path("go")).unwrap();
     fs::remove_file(host.path("turns")).unwrap();
     let desired = PlannedSystem { confirm: Millis::new(1_000), ..host.desired("v2", 3) };
-    running.ask(desired.clone());
+    running.request_activation(desired.clone());
     running.until(true, |_| turns() == "begun\n").await;
     running.end().await;
     let mut running = start();
-    running.ask(desired);
+    running.request_activation(desired);
     let report = running.until(true, is_final).await;
     assert_eq!(report.state, SystemState::RolledBack, "{}", report.message);
     host.assert_fully_active("v1");
@@ -322,15 +322,15 @@ async fn a_restarted_agent_waits_for_a_detached_switch() {
 async fn a_new_kernel_reboots_the_drained_machine() {
     let host = FakeHost::with(&["v1", "v2:other"]);
     let mut running = host.start();
-    running.ask(host.desired("v2", 1));
+    running.request_activation(host.desired("v2", 1));
     let report = running.until(true, |report| report.state == SystemState::NeedsReboot).await;
     assert_eq!(report.running, Some(host.system("v1")));
     let drained = PlannedSystem { drained: true, ..host.desired("v2", 1) };
-    running.ask(drained.clone());
+    running.request_activation(drained.clone());
     running.until(true, |report| report.running == Some(host.system("v2"))).await;
     running.end().await;
     let mut running = host.start();
-    running.ask(drained);
+    running.request_activation(drained);
     let report = running.until(true, is_final).await;
     assert_eq!(report.state, SystemState::Active, "{}", report.message);
     assert_eq!(resolve_link(&host.path("run/booted-system")), host.system("v2"));
@@ -344,7 +344,7 @@ async fn a_corrupt_system_is_not_activated() {
     Command::new("chmod").arg("u+w").arg(&unit).status().unwrap();
     fs::write(&unit, "junk").unwrap();
     let mut running = host.start();
-    running.ask(host.desired("v2", 1));
+    running.request_activation(host.desired("v2", 1));
     let report = running.until(true, is_final).await;
     assert_eq!(report.state, SystemState::Failed);
     assert!(report.message.contains("was modified"), "{}", report.message);
@@ -355,7 +355,7 @@ async fn a_corrupt_system_is_not_activated() {
 async fn drift_is_reported_and_corrected_unless_the_profile_was_changed() {
     let host = FakeHost::with(&["v1", "v2"]);
     let mut running = host.start();
-    running.ask(host.desired("v2", 1));
+    running.request_activation(host.desired("v2", 1));
     running.until(true, is_final).await;
     let switch = |version: &str| {
         let program = format!("{}/bin/switch-to-configuration", host.system(version));

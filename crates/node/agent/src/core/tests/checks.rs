@@ -18,7 +18,7 @@ fn with_liveness(readiness: Option<Health>) -> Unit {
 #[test]
 fn a_replica_that_is_not_ready_keeps_running_and_recovers() {
     let mut world = up(&unit(1, Some(health())));
-    world.act();
+    world.reconcile();
     world.on_event("web/0", good());
     let rounds = [(bad("500"), "healthy"), (bad("500"), "healthy"), (good(), "healthy")].into_iter();
     let rounds = rounds.chain([(bad("500"), "healthy"), (bad("500"), "healthy"), (bad("500"), "unhealthy")]);
@@ -33,15 +33,15 @@ fn a_replica_that_is_not_ready_keeps_running_and_recovers() {
 #[test]
 fn a_replica_that_is_not_ready_after_its_grace_is_unhealthy_and_keeps_running() {
     let mut world = up(&unit(1, Some(health())));
-    world.act();
+    world.reconcile();
     world.now = Duration::from_millis(9_900);
     world.on_event("web/0", bad("refused"));
     assert_eq!(world.report(), "running 0: refused");
-    world.act();
+    world.reconcile();
     world.now = Duration::from_millis(10_000);
     world.on_event("web/0", bad("refused"));
     assert_eq!(world.report(), "unhealthy 0: refused");
-    assert_eq!(world.act(), ["probe web/0"]);
+    assert_eq!(world.reconcile(), ["probe web/0"]);
     world.on_event("web/0", good());
     assert_eq!(world.report(), "healthy 0");
 }
@@ -49,14 +49,14 @@ fn a_replica_that_is_not_ready_after_its_grace_is_unhealthy_and_keeps_running() 
 #[test]
 fn a_replica_is_not_ready_before_it_is_alive_and_is_restarted_if_it_never_is() {
     let mut world = up(&with_liveness(None));
-    assert_eq!(world.act(), ["probe liveness web/0"]);
+    assert_eq!(world.reconcile(), ["probe liveness web/0"]);
     world.now = Duration::from_millis(9_900);
     world.on_event("web/0", dead("refused"));
-    assert_eq!(world.act(), ["probe liveness web/0"]);
+    assert_eq!(world.reconcile(), ["probe liveness web/0"]);
     assert_eq!(world.report(), "running 0: refused");
     world.now = Duration::from_millis(10_000);
     world.on_event("web/0", dead("refused"));
-    assert_eq!(world.act(), ["stop web/0"]);
+    assert_eq!(world.reconcile(), ["stop web/0"]);
     world.on_event("web/0", ended("killed by SIGTERM"));
     assert_eq!(world.report(), "failed 1: liveness check did not pass within 10s: refused");
 }
@@ -66,19 +66,19 @@ fn a_replica_that_hangs_after_a_long_time_is_restarted_at_once_each_time() {
     let restart = RestartPolicy { attempts: Some(1), ..RestartPolicy::default() };
     let mut world = up(&Unit { restart, ..with_liveness(Some(health())) });
     for restarts in 1..=5 {
-        assert_eq!(world.act(), ["probe liveness web/0"]);
+        assert_eq!(world.reconcile(), ["probe liveness web/0"]);
         world.on_event("web/0", alive());
-        assert_eq!(world.act(), ["probe web/0"]);
+        assert_eq!(world.reconcile(), ["probe web/0"]);
         world.on_event("web/0", good());
         for _ in 0..3 {
             world.now = world.decide().1.unwrap();
-            assert_eq!([world.act(), world.act()], [["probe web/0"], ["probe liveness web/0"]]);
+            assert_eq!([world.reconcile(), world.reconcile()], [["probe web/0"], ["probe liveness web/0"]]);
             world.on_event("web/0", good());
             world.on_event("web/0", dead("timeout"));
         }
-        assert_eq!(world.act(), ["stop web/0"]);
+        assert_eq!(world.reconcile(), ["stop web/0"]);
         world.on_event("web/0", ended("killed by SIGTERM"));
-        assert_eq!(world.act(), ["start web/0"]);
+        assert_eq!(world.reconcile(), ["start web/0"]);
         world.on_event("web/0", started());
         let expected = format!("running {restarts}: restarted after: liveness check failed 3 times in a row: timeout");
         assert_eq!(world.report(), expected);

@@ -35,7 +35,7 @@ fn steps() -> impl Strategy<Value = Vec<NodeEvent>> {
 struct RealProcesses {
     starting: BTreeSet<String>,
     running: BTreeSet<String>,
-    asked: BTreeSet<String>,
+    probing: BTreeSet<String>,
 }
 
 const IDS: [&str; 3] = ["web/0", "web/1", "web/2"];
@@ -68,7 +68,7 @@ impl RealProcesses {
                     Action::Kill { id } => assert!(self.running.contains(&id.to_string())),
                     Action::Probe { id, .. } => {
                         assert!(self.running.contains(&id.to_string()));
-                        assert!(self.asked.insert(id.to_string()), "{id} is asked twice at once");
+                        assert!(self.probing.insert(id.to_string()), "{id} is asked twice at once");
                     }
                     Action::Remove { id } => {
                         assert!(!self.running.contains(&id.to_string()) && !self.starting.contains(&id.to_string()));
@@ -92,13 +92,13 @@ impl RealProcesses {
 
     fn end(&mut self, world: &mut World, id: &str) {
         if self.running.remove(id) {
-            self.asked.remove(id);
+            self.probing.remove(id);
             world.on_event(id, ended("exited with status 1"));
         }
     }
 
-    fn answer(&mut self, world: &mut World, id: &str, is_good: bool) {
-        if self.asked.remove(id) {
+    fn complete_check(&mut self, world: &mut World, id: &str, is_good: bool) {
+        if self.probing.remove(id) {
             world.on_event(id, if is_good { good() } else { bad("no") });
         }
     }
@@ -116,7 +116,7 @@ proptest! {
                 NodeEvent::Wait(millis) => world.now += Duration::from_millis(millis),
                 NodeEvent::Launch(which, good) => truth.launch(&mut world, IDS[which], good),
                 NodeEvent::End(which) => truth.end(&mut world, IDS[which]),
-                NodeEvent::CheckDone(which, good) => truth.answer(&mut world, IDS[which], good),
+                NodeEvent::CheckDone(which, good) => truth.complete_check(&mut world, IDS[which], good),
             }
             truth.execute(&mut world);
         }
@@ -126,7 +126,7 @@ proptest! {
             truth.execute(&mut world);
             for id in IDS {
                 truth.launch(&mut world, id, true);
-                truth.answer(&mut world, id, true);
+                truth.complete_check(&mut world, id, true);
                 let ending = world.state.report(world.now).into_iter().find(|(_, report)| report.replica.to_string() == id);
                 if ending.is_some_and(|(_, report)| {
                     matches!(report.state, icefield_api::ReplicaState::Stopping | icefield_api::ReplicaState::Unhealthy)

@@ -106,7 +106,7 @@ impl World {
     }
 
     /// Returns the actions that are decided now, in words.
-    fn act(&mut self) -> Vec<String> {
+    fn reconcile(&mut self) -> Vec<String> {
         self.decide().0.iter().map(words).collect()
     }
 
@@ -117,7 +117,7 @@ impl World {
         assert_eq!(early, [], "before {millis}");
         assert!(due.is_none_or(|due| due >= moment), "due at {due:?}, before {millis}");
         self.now = moment;
-        self.act()
+        self.reconcile()
     }
 
     /// Returns when something is due next, in milliseconds.
@@ -150,8 +150,8 @@ fn started() -> Event {
     Event::Started { pid: Some(7) }
 }
 
-fn ended(how: &str) -> Event {
-    Event::Ended { how: how.into(), exit: Exit { code: None, took: Millis::default() } }
+fn ended(exit_reason: &str) -> Event {
+    Event::Exited { exit_reason: exit_reason.into(), exit: Exit { code: None, took: Millis::default() } }
 }
 
 fn good() -> Event {
@@ -193,9 +193,9 @@ fn only_consecutive_passing_checks_take_the_fast_path() {
     let record_repeat_pass = |world: &mut World| {
         world.state.record_repeat_pass(&id, CheckKind::Readiness, &health(), world.now).map(|next| next.as_millis())
     };
-    world.act();
+    world.reconcile();
     world.on_event("web/0", started());
-    assert_eq!((world.act(), record_repeat_pass(&mut world)), (vec!["probe web/0".into()], None), "it becomes healthy");
+    assert_eq!((world.reconcile(), record_repeat_pass(&mut world)), (vec!["probe web/0".into()], None), "it becomes healthy");
     world.on_event("web/0", good());
     assert_eq!(world.at(1_000), ["probe web/0"]);
     assert_eq!((record_repeat_pass(&mut world), world.due()), (Some(2_000), Some(2_000)));

@@ -7,12 +7,12 @@ fn once() -> Unit {
 }
 
 fn ends_with(code: Option<i32>) -> Event {
-    Event::Ended { how: format!("exit {code:?}"), exit: Exit { code, took: Millis::new(7) } }
+    Event::Exited { exit_reason: format!("exit {code:?}"), exit: Exit { code, took: Millis::new(7) } }
 }
 
 fn running() -> World {
     let mut world = World::new(node_config(&[("job/3", &once())]));
-    assert_eq!(world.act(), ["start job/3"]);
+    assert_eq!(world.reconcile(), ["start job/3"]);
     world.on_event("job/3", Event::Started { pid: Some(7) });
     world
 }
@@ -20,7 +20,7 @@ fn running() -> World {
 /// Returns the state and exit of the job after a long time, in which nothing may be done.
 fn settled(world: &mut World) -> (ReplicaState, Option<Exit>) {
     for _ in 0..10 {
-        assert_eq!((world.act(), world.due()), (vec![], None));
+        assert_eq!((world.reconcile(), world.due()), (vec![], None));
         world.now += Duration::from_secs(60);
     }
     let (_, report) = world.state.report(world.now).pop().unwrap();
@@ -36,14 +36,14 @@ fn a_finished_job_keeps_its_result() {
         world.on_event("job/3", ends_with(code));
         assert_eq!(settled(&mut world), (state, Some(Exit { code, took: Millis::new(7) })));
         world.plan = Some(node_config(&[]));
-        assert_eq!(world.act(), ["remove job/3"]);
+        assert_eq!(world.reconcile(), ["remove job/3"]);
     }
 }
 
 #[test]
 fn a_job_that_cannot_start_has_failed() {
     let mut world = World::new(node_config(&[("job/3", &once())]));
-    assert_eq!(world.act(), ["start job/3"]);
+    assert_eq!(world.reconcile(), ["start job/3"]);
     world.on_event("job/3", Event::NotStarted { message: "no such file".into(), retry: true });
     assert_eq!(settled(&mut world).0, ReplicaState::Failed);
 }
@@ -52,7 +52,7 @@ fn a_job_that_cannot_start_has_failed() {
 fn is_not_replaced_for_another_address() {
     let mut world = running();
     world.plan.as_mut().unwrap().address = "10.9.9.9".into();
-    assert_eq!(world.act(), [""; 0]);
+    assert_eq!(world.reconcile(), [""; 0]);
     world.on_event("job/3", ends_with(Some(0)));
     assert_eq!(settled(&mut world).0, ReplicaState::Completed);
 }
@@ -62,17 +62,17 @@ fn a_job_found_exited_is_reported_and_not_restarted() {
     let mut world = World::new(node_config(&[("job/3", &once()), ("job/4", &once())]));
     let exit = Exit { code: Some(0), took: Millis::new(7) };
     let incarnation = incarnation(&once());
-    let found = InitialState::Ended {
+    let found = InitialState::Exited {
         incarnation,
         restarts: 0,
         failures: 0,
-        how: "exited with status 0".into(),
+        exit_reason: "exited with status 0".into(),
         exit,
         once: true,
     };
     world.state.adopt("job/3".parse().unwrap(), found, world.now);
     world.state.adopt("job/4".parse().unwrap(), InitialState::NoRecord, world.now);
-    assert_eq!(world.act(), [""; 0]);
+    assert_eq!(world.reconcile(), [""; 0]);
     let states: Vec<_> = world.state.report(world.now).into_iter().map(|(_, report)| report.state).collect();
     assert_eq!(states, [ReplicaState::Completed, ReplicaState::Failed], "of the other nobody knows whether it ran");
 }
@@ -81,7 +81,7 @@ fn a_job_found_exited_is_reported_and_not_restarted() {
 fn a_stopped_job_is_finished() {
     let mut world = running();
     world.stopped = true;
-    assert_eq!(world.act(), ["stop job/3"]);
+    assert_eq!(world.reconcile(), ["stop job/3"]);
     world.on_event("job/3", ends_with(None));
     world.stopped = false;
     assert_eq!(settled(&mut world).0, ReplicaState::Failed);

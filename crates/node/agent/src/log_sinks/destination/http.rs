@@ -116,7 +116,7 @@ impl HttpSink {
             // The status has acknowledged the lines, even if the body is truncated.
             return Ok(match self.format {
                 Format::Loki { .. } => Rejections::default(),
-                Format::Otlp => otlp::refusals(&text.unwrap_or_default()),
+                Format::Otlp => otlp::parse_rejections(&text.unwrap_or_default()),
             });
         }
         let text = text.unwrap_or_default();
@@ -124,7 +124,7 @@ impl HttpSink {
         let reason = format!("{status}: {}", text.lines().next().unwrap_or_default().trim());
         match status {
             StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => {
-                Err(SendError::Refused(reason))
+                Err(SendError::Rejected(reason))
             }
             _ => {
                 let seconds = delay.and_then(|delay| delay.to_str().ok()?.parse().ok());

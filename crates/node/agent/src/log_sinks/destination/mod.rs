@@ -58,7 +58,7 @@ enum SendError {
     /// A transient failure: retry the batch later.
     Failed(Failure),
     /// The batch was permanently rejected, for this reason.
-    Refused(String),
+    Rejected(String),
 }
 
 /// Lines that a log sink has permanently rejected.
@@ -91,7 +91,7 @@ impl Destination {
     ) -> Result<Self, Failure> {
         let node = context.node.clone();
         let network = if sink.namespace.is_some() && context.user.is_some() {
-            Network::of_tenants().map_err(|error| Failure::new(format!("cannot drop privileges: {error}")))?
+            Network::for_tenants().map_err(|error| Failure::new(format!("cannot drop privileges: {error}")))?
         } else {
             Network::Agent
         };
@@ -164,7 +164,7 @@ pub(super) async fn deliver(destination: &mut Destination, lines: &[LogLine]) ->
                 rejections.lines += lines;
                 rejections.reason = reason.or(rejections.reason);
             }
-            Err(SendError::Refused(reason)) => {
+            Err(SendError::Rejected(reason)) => {
                 if part.len() > 1 && attempts < BISECT_LIMITS.0 && begun.elapsed() < BISECT_LIMITS.1 {
                     let (first, second) = part.split_at(part.len() / 2);
                     parts.extend([second, first]);

@@ -23,7 +23,7 @@ pub(in crate::log_sinks) enum Network {
 
 impl Network {
     /// Returns [`Self::Tenant`], and starts its thread on first use. The agent must be root.
-    pub(super) fn of_tenants() -> io::Result<Self> {
+    pub(super) fn for_tenants() -> io::Result<Self> {
         static RUNTIME: Mutex<Option<Handle>> = Mutex::new(None);
         let mut shared = RUNTIME.lock();
         let handle = shared.clone().map_or_else(start_unprivileged_runtime, Ok)?;

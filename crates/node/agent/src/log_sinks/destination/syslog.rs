@@ -54,7 +54,7 @@ impl SyslogSink {
                         .run(TcpStream::connect(self.address.clone()))
                         .await
                         .map_err(|error| failed(&error))?;
-                    let stream = self.secure(stream).await?;
+                    let stream = self.connect_tls(stream).await?;
                     self.send_stream(stream, lines).await.map_err(|error| failed(&error))
                 }
             }
@@ -86,7 +86,7 @@ impl SyslogSink {
     }
 
     /// Performs the TLS handshake.
-    async fn secure(&self, stream: TcpStream) -> Result<TlsStream<TcpStream>, Failure> {
+    async fn connect_tls(&self, stream: TcpStream) -> Result<TlsStream<TcpStream>, Failure> {
         let failed = |error: String| Failure::new(format!("{}: {error}", self.address));
         let mut config = ClientConfig::clone(&*verified(&self.authorities).map_err(|error| failed(error.to_string()))?);
         config.alpn_protocols.clear();

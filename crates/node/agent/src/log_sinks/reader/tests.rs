@@ -134,7 +134,7 @@ fn the_last_lines_of_a_removed_replica_are_sent() {
     node.write("web/0", SMALL, &["bbbbbbbbbbbbbbb\n", "ccccccccccccccc\n"]);
     let mut ended = ArchivedLogs::open(&node.dirs(), LogRetention::default());
     let replica = node.dirs().replica(&id("web/0"));
-    ended.keep(&id("web/0"), &replica, (unix_time(), Duration::ZERO));
+    ended.archive(&id("web/0"), &replica, (unix_time(), Duration::ZERO));
     fs::remove_dir_all(replica.root()).unwrap();
     node.write("web/0", SMALL, &["anew\n"]);
     assert_eq!(node.rest(), "bbbbbbbbbbbbbbb ccccccccccccccc anew ");

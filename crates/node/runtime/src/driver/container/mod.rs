@@ -29,7 +29,7 @@ use self::spec::ContainerSpec;
 use super::sandbox::{self, NodeImage, Podman, monitor_main, run_tool};
 use super::{Driver, DriverHost, DriverSpec, Launch, built_closure};
 use crate::data::{DataDir, ReplicaDir, record};
-use crate::launch::{ExecError, LaunchSpec, Task, fail, join_beside_container, secrets_of};
+use crate::launch::{ExecError, LaunchSpec, Task, fail, join_monitor_cgroups, secrets_of};
 use crate::process::Process;
 use crate::{Account, StartError};
 
@@ -85,7 +85,7 @@ impl Driver for ContainerDriver {
         let secrets = secrets_of(spec)?;
         let container = sandbox::settings(spec).map_err(ExecError::Sandbox)?;
         // Podman needs the agent's privileges. But an image decides how much memory it takes, and a container does for its network.
-        let join_cgroups = || join_beside_container(spec);
+        let join_cgroups = || join_monitor_cgroups(spec);
         monitor_main(dirs, supervisor, join_cgroups, async |monitor| {
             run::run(monitor, spec, dirs, container, secrets).await
         })
@@ -94,7 +94,7 @@ impl Driver for ContainerDriver {
     fn exec(&self, spec: &LaunchSpec, dirs: &ReplicaDir, task: &Task) -> i32 {
         // Podman parses the container's /etc/passwd, which can have any size.
         if matches!(task, Task::Command(..))
-            && let Err(error) = join_beside_container(spec)
+            && let Err(error) = join_monitor_cgroups(spec)
         {
             return fail(&error);
         }
@@ -122,7 +122,7 @@ impl Driver for ContainerDriver {
         };
         remove(CREATED, &["rm", "--force", "--ignore", "--time=0"]);
         remove(SECRETS, &["secret", "rm"]);
-        let _ = fs::remove_file(run::variables_file(&podman, &name));
+        let _ = fs::remove_file(run::env_file_path(&podman, &name));
     }
 
     fn prune(&self, host: &DriverHost) {

@@ -27,7 +27,7 @@ use crate::process::{Process, pidfd, signal_descendants_of, signal_number};
 
 /// The PID files of `conmon` and of the container's init process, in the replica's directory.
 const CONMON_PID: &str = "conmon.pid";
-const FIRST_PID: &str = "container.pid";
+const INIT_PID: &str = "container.pid";
 
 /// The maximum length of a value in an env file, in bytes.
 const MAX_LINE_LENGTH: usize = 60_000;
@@ -47,7 +47,7 @@ pub(super) async fn run(
 ) -> io::Result<Outcome> {
     // The paths of sockets must be short.
     std::env::set_current_dir(dirs.root())?;
-    [ADDRESS, CONMON_PID, FIRST_PID, PROCESS].iter().try_for_each(|file| delete(file.as_ref()))?;
+    [ADDRESS, CONMON_PID, INIT_PID, PROCESS].iter().try_for_each(|file| delete(file.as_ref()))?;
     if container.nice > 0 {
         // This can fail if the agent itself runs with a higher nice value.
         let _ = setpriority_process(None, container.nice.into());
@@ -60,7 +60,7 @@ pub(super) async fn run(
     network.iter().for_each(|network| network.add_global_options(&mut command));
     command.args(["run", "--detach", "--rm", "--log-driver=passthrough", "--no-healthcheck", "--http-proxy=false"]);
     command.args(["--systemd=false", "--sdnotify=ignore", "--passwd=false", "--name", &container.name]);
-    command.arg("--conmon-pidfile").arg(dirs.root().join(CONMON_PID)).arg("--pidfile").arg(dirs.root().join(FIRST_PID));
+    command.arg("--conmon-pidfile").arg(dirs.root().join(CONMON_PID)).arg("--pidfile").arg(dirs.root().join(INIT_PID));
     command.args(network.as_ref().map_or_else(|| vec!["--network=host".into()], NetworkSetup::options));
     prepare_for_runtime(&spec.groups);
     command.args(limit_options(spec));
@@ -72,16 +72,16 @@ pub(super) async fn run(
     fs::write(CREATED, &container.name)?;
     let podman = monitor.spawn(&mut command, Stdio::null())?;
     let is_stopped = await_start(monitor, podman, network.as_mut(), &container).await?;
-    delete(&variables_file(&container.podman, &container.name))?;
+    delete(&env_file_path(&container.podman, &container.name))?;
     if network.as_ref().is_some_and(NetworkSetup::is_bridged) {
         pin_bridge_address(&container.podman);
     }
     let conmon = read_pid(CONMON_PID)?;
-    let first = first_process(conmon)?;
+    let first = open_init_process(conmon)?;
     // Podman forgets a container that has exited.
     if network.as_ref().is_some_and(NetworkSetup::is_bridged)
         && let Err(error) = record_address(&container)
-        && first_process(conmon)?.is_some()
+        && open_init_process(conmon)?.is_some()
     {
         return Err(error);
     }
@@ -176,7 +176,7 @@ fn limit_options(spec: &LaunchSpec) -> Vec<String> {
 }
 
 /// Returns the tmpfs file from which Podman reads the variables of the container `name`.
-pub(super) fn variables_file(podman: &Podman, name: &str) -> PathBuf {
+pub(super) fn env_file_path(podman: &Podman, name: &str) -> PathBuf {
     podman.memory.join(format!("{name}.env"))
 }
 
@@ -188,7 +188,7 @@ fn add_variables(
     spec: &LaunchSpec,
     secrets: SecretValues,
 ) -> io::Result<()> {
-    let path = variables_file(&container.podman, &container.name);
+    let path = env_file_path(&container.podman, &container.name);
     let write = |text: &str| {
         let mut file = File::options().create(true).truncate(true).write(true).mode(0o600).open(&path)?;
         file.write_all(text.as_bytes())
@@ -236,8 +236,8 @@ fn read_pid(file: &str) -> io::Result<Pid> {
 }
 
 /// Opens a pidfd for the container's init process, and records it. Returns `None` if it has already exited.
-fn first_process(conmon: Pid) -> io::Result<Option<AsyncFd<OwnedFd>>> {
-    let pid = read_pid(FIRST_PID)?.as_raw_nonzero().get().unsigned_abs();
+fn open_init_process(conmon: Pid) -> io::Result<Option<AsyncFd<OwnedFd>>> {
+    let pid = read_pid(INIT_PID)?.as_raw_nonzero().get().unsigned_abs();
     let (Some(opened), Ok(process)) = (pidfd(pid)?, Process::of(pid)) else { return Ok(None) };
     // The PID may have been reused.
     if crate::process::lineage(pid).get(1) != Some(&conmon.as_raw_nonzero().get().unsigned_abs()) {
@@ -275,7 +275,7 @@ impl RunningContainer {
                     MonitorEvent::Reload(signal) => self.signal(signal),
                     MonitorEvent::Changed => {}
                 },
-                () = ended(self.first.as_ref()) => {
+                () = exited(self.first.as_ref()) => {
                     // In cgroup v1, the count is in the container's own group, which Podman is about to remove.
                     out_of_memory = was_oom_killed();
                     self.first = None;
@@ -318,7 +318,7 @@ impl RunningContainer {
     }
 }
 
-async fn ended(process: Option<&AsyncFd<OwnedFd>>) {
+async fn exited(process: Option<&AsyncFd<OwnedFd>>) {
     match process {
         Some(process) => drop(process.readable().await),
         None => std::future::pending().await,

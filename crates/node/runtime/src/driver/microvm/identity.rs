@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use crate::context::Context as _;
 use crate::guest::{GuestSpec, MAX_IDENTITY_BYTES, SPEC_FILE};
-use crate::launch::environment_text;
+use crate::launch::render_env_file;
 
 /// The guest's config drive: an in-memory tar archive with its identity. Child processes inherit it.
 pub(super) struct IdentityDisk(File);
@@ -26,7 +26,7 @@ impl IdentityDisk {
 
     /// Creates the disk with the guest's spec, an environment file for shells and systemd, and `files`.
     pub(super) fn new(spec: &GuestSpec, files: &BTreeMap<String, PathBuf>) -> io::Result<Self> {
-        let variables = environment_text("", spec.variables.iter().map(|(name, value)| (name, value.as_str())));
+        let variables = render_env_file("", spec.variables.iter().map(|(name, value)| (name, value.as_str())));
         let spec = Zeroizing::new(serde_json::to_vec(spec)?);
         let archive = archive(&[(SPEC_FILE, &spec), ("environment", variables.as_bytes())], files)?;
         let mut disk = Self::blank()?;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::boot::BootFiles;
 use super::disks;
 use crate::StartError;
-use crate::driver::sandbox::{self, FILES, Forward, NodeImage, VOLUMES, forwards, host_name, random, random_text};
+use crate::driver::sandbox::{self, FILES, Forward, NodeImage, VOLUMES, forwards, host_name, random, random_hex};
 use crate::driver::{DriverHost, DriverSpec, Launch};
 use crate::guest::{CHANNEL_PORT, GuestDisk, GuestProgram, GuestSpec};
 use crate::launch::ExecContext;
@@ -180,7 +180,7 @@ impl GuestChannel {
 fn channel() -> io::Result<GuestChannel> {
     let [b, c, d] = random()?;
     let address = TcpListener::bind((Ipv4Addr::new(127, b.clamp(1, 254), c, d), 0))?.local_addr()?;
-    Ok(GuestChannel { address, token: random_text::<32>()? })
+    Ok(GuestChannel { address, token: random_hex::<32>()? })
 }
 
 fn guest_files(launch: &Launch<'_>) -> BTreeMap<String, PathBuf> {

@@ -215,10 +215,10 @@ impl ImageSettings {
 
     /// Returns the image's `STOPSIGNAL`, or SIGTERM if that signal is not supported.
     pub(crate) fn stop_signal(&self) -> StopSignal {
-        let wanted = self.stop_signal.as_deref().unwrap_or_default().to_ascii_uppercase();
+        let requested = self.stop_signal.as_deref().unwrap_or_default().to_ascii_uppercase();
         let is_wanted = |word: &str, signal: StopSignal| {
-            wanted.trim_start_matches("SIG") == word
-                || wanted == crate::process::signal_number(signal).as_raw().to_string()
+            requested.trim_start_matches("SIG") == word
+                || requested == crate::process::signal_number(signal).as_raw().to_string()
         };
         let found = StopSignal::ALL.into_iter().find(|(word, signal)| is_wanted(word, *signal));
         found.map(|(_, signal)| signal).unwrap_or_default()

@@ -114,7 +114,7 @@ pub(super) fn random<const N: usize>() -> io::Result<[u8; N]> {
 }
 
 /// Returns `N` random bytes as hexadecimal digits.
-pub(super) fn random_text<const N: usize>() -> io::Result<String> {
+pub(super) fn random_hex<const N: usize>() -> io::Result<String> {
     Ok(random::<N>()?.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 

@@ -28,11 +28,11 @@ pub(crate) struct Monitor {
     output: Receiver,
     input: PipeWriter,
     /// The children that have exited, by PID.
-    ended: BTreeMap<i32, WaitStatus>,
+    exited: BTreeMap<i32, WaitStatus>,
     children: unix::Signal,
     stop: unix::Signal,
     /// The parent-death signal, delivered when the supervisor exits.
-    abandoned: unix::Signal,
+    parent_death: unix::Signal,
     reloads: Vec<(Signal, unix::Signal)>,
 }
 
@@ -80,7 +80,7 @@ impl Monitor {
         let listen = |signal: Signal| unix::signal(SignalKind::from_raw(signal.as_raw()));
         let reloads =
             RELOAD_SIGNALS.into_iter().map(|signal| Ok((signal, listen(signal)?))).collect::<io::Result<_>>()?;
-        let abandoned = listen(Signal::QUIT)?;
+        let parent_death = listen(Signal::QUIT)?;
         // SIGKILL would leave the children running, and a singleton without its fence.
         set_parent_process_death_signal(Some(Signal::QUIT))?;
         if getppid().is_none_or(|pid| pid.as_raw_nonzero().to_string() != supervisor) {
@@ -95,10 +95,10 @@ impl Monitor {
             progress,
             output: Receiver::from_owned_fd(output.into())?,
             input,
-            ended: BTreeMap::new(),
+            exited: BTreeMap::new(),
             children: listen(Signal::CHILD)?,
             stop: listen(Signal::TERM)?,
-            abandoned,
+            parent_death,
             reloads,
         })
     }
@@ -111,7 +111,7 @@ impl Monitor {
 
     /// Returns the status of a child, if it has exited. All of its output has then reached the console.
     pub(crate) fn status(&self, child: Pid) -> Option<WaitStatus> {
-        self.ended.get(&child.as_raw_nonzero().get()).copied()
+        self.exited.get(&child.as_raw_nonzero().get()).copied()
     }
 
     /// Marks the workload as started.
@@ -132,7 +132,7 @@ impl Monitor {
             received.next().map_or(std::task::Poll::Pending, std::task::Poll::Ready)
         });
         tokio::select! {
-            _ = self.abandoned.recv() => return Err(io::Error::other(ExecError::NoSupervisor)),
+            _ = self.parent_death.recv() => return Err(io::Error::other(ExecError::NoSupervisor)),
             _ = self.stop.recv() => return Ok(MonitorEvent::Stop),
             signal = reload => return Ok(MonitorEvent::Reload(signal)),
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
@@ -140,7 +140,7 @@ impl Monitor {
             }
             _ = self.children.recv() => {
                 while let Ok(Some((child, status))) = rustix::process::wait(WaitOptions::NOHANG) {
-                    self.ended.insert(child.as_raw_nonzero().get(), status);
+                    self.exited.insert(child.as_raw_nonzero().get(), status);
                 }
                 self.drain_output();
             }

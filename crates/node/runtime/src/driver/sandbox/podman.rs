@@ -10,7 +10,7 @@ use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Signal, geteuid};
 use serde::{Deserialize, Serialize};
 
-use super::{delete, random_text, run_tool};
+use super::{delete, random_hex, run_tool};
 use crate::context::Context as _;
 use crate::data::DataDir;
 use crate::data::private::{TMPFS_PATHS, is_in_memory};
@@ -183,7 +183,7 @@ fn memory_directory(dirs: &DataDir) -> io::Result<PathBuf> {
     if let Some(before) = Podman::recorded(dirs) {
         before.remove_memory();
     }
-    let name = format!("icefield-{}", random_text::<6>()?);
+    let name = format!("icefield-{}", random_hex::<6>()?);
     let directories = TMPFS_PATHS.iter().map(Path::new).filter(|directory| is_in_memory(directory));
     let made = directories
         .map(|directory| directory.join(&name))

@@ -11,7 +11,7 @@ async fn a_failed_unit_counts_only_if_the_system_has_changed_it() {
         let script = format!("\"$@\"; echo 'warning: the following units failed: {unit}' >&2; exit 4");
         let switch = ["sh", "-c", &script, "sh"].map(str::to_owned).to_vec();
         let mut running = host.start_with(SystemConfig { switch, ..host.config() });
-        running.ask(host.desired("v2", 1));
+        running.request_activation(host.desired("v2", 1));
         let report = running.until(true, is_final).await;
         assert_eq!(report.state, end, "{}", report.message);
         host.assert_fully_active(version);
@@ -22,7 +22,7 @@ async fn a_failed_unit_counts_only_if_the_system_has_changed_it() {
 async fn a_changed_inhibitor_needs_a_reboot() {
     let host = FakeHost::with(&["v1", "broker"]);
     let mut running = host.start();
-    running.ask(host.desired("broker", 1));
+    running.request_activation(host.desired("broker", 1));
     let report = running.until(true, |report| report.state == SystemState::NeedsReboot).await;
     assert_eq!(report.running, Some(host.system("v1")));
 }
@@ -52,18 +52,18 @@ async fn the_timer_rolls_back_without_an_agent_but_never_a_confirmed_system() {
     let host = FakeHost::with(&["v1", "v2"]);
     let desired = |asked| PlannedSystem { confirm: Millis::new(50_000), ..host.desired("v2", asked) };
     let mut running = host.start();
-    running.ask(desired(1));
+    running.request_activation(desired(1));
     running.until(false, |report| report.state == SystemState::Confirming).await;
     running.end().await;
     expire_timer(&host);
     host.assert_fully_active("v1");
 
     let mut running = host.start();
-    running.ask(desired(1));
+    running.request_activation(desired(1));
     assert_eq!(running.until(true, is_final).await.state, SystemState::RolledBack);
     host.assert_fully_active("v1");
 
-    running.ask(desired(2));
+    running.request_activation(desired(2));
     running.until(true, |report| report.state == SystemState::Active).await;
     running.end().await;
     expire_timer(&host);
