@@ -78,7 +78,7 @@ impl AgentLoop {
             AgentEvent::HeartbeatAcked(heartbeat) => self.on_heartbeat_acked(heartbeat, link),
             AgentEvent::GenerationOffered(offered) => {
                 let (generation, spans) = *offered;
-                self.collector.facts().set_spans(spans);
+                self.collector.state().set_spans(spans);
                 self.on_generation_offered(generation, link);
             }
             AgentEvent::SecretsReceived(secrets) => {
@@ -95,7 +95,7 @@ impl AgentLoop {
                 self.volume_scans.request();
             }
             AgentEvent::ClosureFetched(closure) => {
-                self.collector.facts().record_fetch(closure.result.is_err());
+                self.collector.state().record_fetch(closure.result.is_err());
                 self.requirements.closures.record(closure);
                 self.request_missing();
                 // The node config may have changed while it was fetched.

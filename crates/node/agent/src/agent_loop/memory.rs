@@ -43,7 +43,7 @@ impl AgentLoop {
         for (id, run) in self.runs.iter_mut() {
             let count = oom_kills(&run.oom_kills.groups);
             if count > u64::from(run.oom_kills.count) {
-                self.collector.facts().record_oom_kills(id, count - u64::from(run.oom_kills.count));
+                self.collector.state().record_oom_kills(id, count - u64::from(run.oom_kills.count));
                 run.oom_kills.count = u32::try_from(count).unwrap_or(u32::MAX);
                 self.sizes.record_oom_kill(id, run, now);
                 run.oom_kills.message = Some(describe(run));

@@ -285,7 +285,7 @@ impl AgentLoop {
             self.clock.iter().for_each(|clock| clock.set_receiver(node_config.receiver.as_ref()));
         }
         if let Some(node_config) = self.generation.node_config() {
-            self.collector.facts().sync(node_config, &self.launcher.dirs, &self.state);
+            self.collector.state().sync(node_config, &self.launcher.dirs, &self.state);
         }
         self.sizes.schedule(self.now());
         self.volume_scans.request();

@@ -46,7 +46,7 @@ impl AgentLoop {
             self.check_volumes(&planned.unit, replica)?;
         }
         let parameters =
-            self.runs.next_parameters(self.state.restarts(id), self.state.failures(id), self.collector.facts().span(id));
+            self.runs.next_parameters(self.state.restarts(id), self.state.failures(id), self.collector.state().span(id));
         let spec =
             self.launcher.prepare(node_config, id, incarnation, (&self.requirements.secrets, files), parameters)?;
         self.runs.start(spec, self.launcher.dirs.replica(id), rendered_from, &mut self.tasks);
@@ -108,7 +108,7 @@ impl AgentLoop {
                 }
                 tracing::info!(replica = %id, "{outcome}");
                 run.process = None;
-                self.collector.facts().record_exit(&id, &outcome);
+                self.collector.state().record_exit(&id, &outcome);
                 self.state.on_event(&id, Event::Exited { exit_reason: outcome.to_string(), exit }, now);
                 if matches!(outcome, Outcome::TookPort { .. }) {
                     self.state.delay_restart(&id, now + self.config.timings.port_hijack_delay);

@@ -11,7 +11,7 @@ impl AgentLoop {
     /// Publishes the current state to the servers and the activation controller, and persists replica health.
     pub(super) fn publish_state(&mut self, link: &ServerLink) {
         self.runs.mark_health(&self.state);
-        self.collector.facts().record_starts(&self.state);
+        self.collector.state().record_starts(&self.state);
         if self.system.is_active() {
             self.system.update(self.activation_input());
         }

@@ -13,8 +13,8 @@ use super::{CheckKind, Event, InitialState, Timings};
 /// The state machine of one replica.
 ///
 /// ```text
-/// Down ──start──▶ Starting ──started──▶ Up ──stop──▶ Ending ──ended──▶ Down
-///   ▲                 │ not started,     │ ended
+/// Down ──start──▶ Starting ──started──▶ Up ──stop──▶ Stopping ──exited──▶ Down
+///   ▲                 │ not started,     │ exited
 ///   │                 │ or stopped       │
 ///   └─────────────────┴──────────────────┘
 /// ```

@@ -14,7 +14,7 @@ impl MetricsCollector {
     /// Reads all counters. It blocks.
     pub(super) fn counters(&self) -> NodeCounters {
         let (known, fetches) = {
-            let facts = self.facts();
+            let facts = self.state();
             (facts.replicas.clone(), facts.fetches)
         };
         let used = self.volumes.of(known.values().flat_map(|facts| facts.volumes.values().cloned()).collect());

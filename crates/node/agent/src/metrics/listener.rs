@@ -53,7 +53,7 @@ fn text(collector: &MetricsCollector) -> Option<String> {
     let counters = collector.counters();
     let node = collector.node.clone();
     let mut text = String::new();
-    let cluster = collector.facts().cluster.clone();
+    let cluster = collector.state().cluster.clone();
     write(&mut text, cluster.as_ref().map(|name| name.as_str()), move |out| expose_node(out, node.as_str(), &counters))
         .ok()?;
     Some(text)

@@ -35,7 +35,7 @@ use crate::usage::{RunCache, running};
 pub(crate) struct MetricsCollector {
     node: Name,
     dirs: DataDir,
-    facts: Mutex<MetricsState>,
+    state: Mutex<MetricsState>,
     dns_queries: Arc<QueryCounts>,
     volumes: Arc<VolumeUsage>,
     runs: RunCache,
@@ -43,12 +43,12 @@ pub(crate) struct MetricsCollector {
 
 impl MetricsCollector {
     pub(crate) fn new(node: Name, dirs: DataDir, dns_queries: Arc<QueryCounts>) -> Self {
-        Self { node, dirs, facts: Mutex::default(), dns_queries, volumes: Arc::default(), runs: RunCache::default() }
+        Self { node, dirs, state: Mutex::default(), dns_queries, volumes: Arc::default(), runs: RunCache::default() }
     }
 
     /// Locks the metrics state. The main loop takes this lock too, so hold it only briefly.
-    pub(crate) fn facts(&self) -> MutexGuard<'_, MetricsState> {
-        self.facts.lock()
+    pub(crate) fn state(&self) -> MutexGuard<'_, MetricsState> {
+        self.state.lock()
     }
 }
 

@@ -104,12 +104,12 @@ pub(crate) async fn send_samples(collector: Arc<MetricsCollector>, servers: Serv
         for (id, baseline) in baselines.iter_mut().filter(|(id, _)| spec.gateways.contains(&id.service)) {
             baseline.record_gateway_requests(&collector.dirs.replica(id).work().join(GatewayReport::FILE), &mut sample);
         }
-        sample.starts = collector.facts().starts.clone().into_iter().collect();
+        sample.starts = collector.state().starts.clone().into_iter().collect();
         let proxy = running.keys().find(|id| spec.traffic && id.service == *Mesh::NAME);
         sample.traffic = proxy.and_then(|proxy| read_traffic(&collector, proxy)).unwrap_or_default();
         match servers.connected().await.call(SendSample, [&collector.node], &sample).await {
             Ok(next) => {
-                collector.facts().starts.retain(|id, took| !sample.starts.contains(&(id.clone(), *took)));
+                collector.state().starts.retain(|id, took| !sample.starts.contains(&(id.clone(), *took)));
                 spec = next;
                 sample = NodeSample { path: sample.path, ..NodeSample::default() };
                 delay = spec.next.duration().clamp(Duration::from_millis(200), Duration::from_secs(600));

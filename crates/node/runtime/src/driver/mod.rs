@@ -55,7 +55,7 @@ const DRIVERS: &[&dyn Driver] = &[
 /// | exec | [`exec`](Self::exec), also for health checks and copies | a process of its own |
 /// | usage | the replica's cgroups, else the descendants of the supervisor | the agent |
 /// | adopt | the supervisor's lock and the records in the replica's directory | the next agent |
-/// | clean up | [`clean_up`](Self::clean_up) after a run, [`prune`](Self::tidy), [`shut_down`](Self::shut_down) | the agent |
+/// | clean up | [`clean_up`](Self::clean_up) after a run, [`prune`](Self::prune), [`shut_down`](Self::shut_down) | the agent |
 ///
 /// So stopping, observing, measuring and adopting are the same for all drivers, and a driver keeps no state in the agent's memory.
 /// Where systemd runs a replica, it takes the place of the supervisor.
