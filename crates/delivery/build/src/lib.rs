@@ -9,4 +9,4 @@ pub mod packages;
 mod pipeline;
 pub mod pool_image;
 
-pub use pipeline::{BuildFailure, BuildListener, BuildOptions, Builds, Scope, hint_for, nix_arguments};
+pub use pipeline::{BuildFailure, BuildListener, BuildOptions, BuildOutput, Scope, hint_for, nix_arguments};

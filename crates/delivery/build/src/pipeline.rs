@@ -8,7 +8,7 @@ use icefield_command::CommandError;
 use icefield_command::client::Connector;
 use icefield_command::environment::{user_state_dir, nix_path, own_binary, variable};
 use icefield_nix::{
-    Build, BuildCache, Builder, Built, Event, LockFile, Nix, NixConfig, NixError, Target, Targets, fill_in, is_needed,
+    Build, BuildCache, Builder, Built, Event, LockFile, Nix, NixConfig, NixError, Target, Targets, substitute_outputs, is_needed,
     targets,
 };
 use icefield_spec::{Millis, Spec};
@@ -73,11 +73,11 @@ pub struct Scope<'a> {
 
 /// The result of a successful build.
 #[derive(Debug, Default)]
-pub struct Builds {
+pub struct BuildOutput {
     /// The build results.
     pub built: Vec<Built>,
     /// The number of cached results.
-    pub known: usize,
+    pub cache_hits: usize,
     /// The source files that the results depend on.
     pub watched: Vec<PathBuf>,
 }
@@ -198,7 +198,7 @@ impl BuildOptions {
         spec: &mut Spec,
         scope: &Scope<'_>,
         listener: &dyn BuildListener,
-    ) -> Result<Builds, BuildFailure> {
+    ) -> Result<BuildOutput, BuildFailure> {
         if self.evaluate_only {
             return self.with_nix(scope, listener, |scope, nix| targets(spec, scope, nix));
         }
@@ -214,16 +214,16 @@ impl BuildOptions {
         watched.extend(images::pin(spec, &sources)?);
         packages::delete_old();
         if !is_needed(spec, scope.bases) {
-            return Ok(Builds { watched, ..Builds::default() });
+            return Ok(BuildOutput { watched, ..BuildOutput::default() });
         }
         let mut builds =
             self.with_nix(scope, listener, |scope, nix| targets(spec, scope, nix)).map_err(|mut failure| {
                 failure.watched.extend(watched.iter().cloned());
                 failure
             })?;
-        fill_in(spec, &builds.built);
+        substitute_outputs(spec, &builds.built);
         watched.append(&mut builds.watched);
-        Ok(Builds { watched, ..builds })
+        Ok(BuildOutput { watched, ..builds })
     }
 
     /// Returns the icefield binary to embed in systems and images.
@@ -267,7 +267,7 @@ impl BuildOptions {
         scope: &Scope<'_>,
         listener: &dyn BuildListener,
         choose: impl FnOnce(&icefield_nix::Scope, &Nix) -> Result<Targets, NixError>,
-    ) -> Result<Builds, BuildFailure> {
+    ) -> Result<BuildOutput, BuildFailure> {
         let nix = Nix::find(self.nix.clone())?;
         let settings = self.nix_scope(scope)?;
         let wanted = choose(&settings, &nix)?;
@@ -283,7 +283,7 @@ impl BuildOptions {
             stop: listener.stop(),
         };
         let done = builder.build(&wanted.targets, &|target, event| listener.on_event(target, event))?;
-        let Build { built, cached: known, failed: failures } = done;
+        let Build { built, cached: cache_hits, failed: failures } = done;
         if !failures.is_empty() {
             let count = format!("{} of {} could not be built", failures.len(), wanted.targets.len());
             let error = CommandError::new(format!("{count}; nothing was changed"));
@@ -302,7 +302,7 @@ impl BuildOptions {
         {
             nix.copy_to(&paths, cache)?;
         }
-        Ok(Builds { built, known, watched: wanted.watched.into_iter().collect() })
+        Ok(BuildOutput { built, cache_hits, watched: wanted.watched.into_iter().collect() })
     }
 }
 

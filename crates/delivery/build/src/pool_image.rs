@@ -106,17 +106,17 @@ impl ImageOptions {
             Some(root) => {
                 let time = base.1.time.iter().flat_map(|time| icefield_emit::time_files(&spec.cluster, time));
                 let time: Vec<_> = time.map(|file| (file.path, file.text)).collect();
-                self.of_root(
+                self.build_from_rootfs(
                     &name,
                     RootImage { root: &directory.join(root), program: &program, time: &time, format },
                     listener,
                 )
             }
-            None => self.of_nixos(spec, directory, (&name, format), (base, &machine.system), listener),
+            None => self.build_from_nixos(spec, directory, (&name, format), (base, &machine.system), listener),
         }
     }
 
-    fn of_nixos(
+    fn build_from_nixos(
         &self,
         spec: &Spec,
         directory: &Path,
@@ -138,11 +138,11 @@ impl ImageOptions {
             image_target(spec, &order, scope, nix)
         })?;
         let path = &builds.built.first().expect("a build without failures has a result").path;
-        let origin = if builds.known == 0 { ImageOrigin::Built } else { ImageOrigin::Unchanged };
+        let origin = if builds.cache_hits == 0 { ImageOrigin::Built } else { ImageOrigin::Unchanged };
         Ok(PoolImage { name: path.base_name().to_owned(), directory: path.as_str().into(), origin })
     }
 
-    fn of_root(
+    fn build_from_rootfs(
         &self,
         name: &str,
         image: RootImage<'_>,

@@ -120,7 +120,7 @@ pub(crate) fn is_file_name(text: &str) -> bool {
 }
 
 /// True if a string is a URL within a cache: relative, on one line, and without `..`.
-fn is_within(url: &str) -> bool {
+fn is_cache_relative_url(url: &str) -> bool {
     (1..=1024).contains(&url.len())
         && url.bytes().all(|letter| letter.is_ascii_graphic())
         && !url.starts_with('/')
@@ -225,7 +225,7 @@ impl FromStr for NarInfo {
         let whole = need("StorePath", fields.path)?;
         let (dir, path) = whole.rsplit_once('/').ok_or_else(|| InvalidStorePath(whole.clone()))?;
         let url = need("URL", fields.url)?;
-        if !is_within(&url) {
+        if !is_cache_relative_url(&url) {
             return Err(InvalidNarInfo::Url(url));
         }
         let mut references =

@@ -151,8 +151,8 @@ impl NarVerifier {
         match &mut self.decoder {
             // The file is the NAR itself, so one hash is enough.
             Decoder::Plain(plain) => return plain.write_all(bytes),
-            Decoder::Zstd(decoder) => decoder.write_all(bytes).map_err(of_file)?,
-            Decoder::Xz(decoder) => decoder.write_all(bytes).map_err(of_file)?,
+            Decoder::Zstd(decoder) => decoder.write_all(bytes).map_err(decompression_error)?,
+            Decoder::Xz(decoder) => decoder.write_all(bytes).map_err(decompression_error)?,
         }
         self.hasher.update(bytes);
         Ok(())
@@ -169,10 +169,10 @@ impl NarVerifier {
                 (*plain, hash)
             }
             Decoder::Zstd(mut decoder) => {
-                decoder.flush().map_err(of_file)?;
+                decoder.flush().map_err(decompression_error)?;
                 (decoder.into_inner(), self.hasher.finish())
             }
-            Decoder::Xz(decoder) => (decoder.finish().map_err(of_file)?, self.hasher.finish()),
+            Decoder::Xz(decoder) => (decoder.finish().map_err(decompression_error)?, self.hasher.finish()),
         };
         if !plain.parser.is_complete() {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "NAR is truncated"));
@@ -187,7 +187,7 @@ impl NarVerifier {
 }
 
 /// Marks an error of a decompression library as invalid data, since the library gives it no precise kind.
-fn of_file(error: io::Error) -> io::Error {
+fn decompression_error(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::Other if error.raw_os_error().is_none() => io::Error::new(io::ErrorKind::InvalidData, error),
         _ => error,

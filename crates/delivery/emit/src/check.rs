@@ -54,7 +54,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
             program_name(service, program)
         }
         Run::Gateway {} | Run::Mesh {} => Err(EmitError::Gateway { service: service.clone() }),
-        Run::Package { .. } => Err(EmitError::OwnFiles { service: service.clone() }),
+        Run::Package { .. } => Err(EmitError::PackageRequiresAgent { service: service.clone() }),
         Run::Container(container) => {
             agents_only(service, sandbox::unsupported_container_setting(container))?;
             match sandbox::image(container).chars().find(|c| c.is_control() || c.is_whitespace()) {

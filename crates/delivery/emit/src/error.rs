@@ -31,7 +31,7 @@ pub enum EmitError {
         "service {service} has a package, which only cluster agents can distribute; build it with Nix (run = nix(…)), or install \
          it on the nodes and remove package"
     )]
-    OwnFiles {
+    PackageRequiresAgent {
         /// The name of the affected service.
         service: ServiceName,
     },

@@ -43,11 +43,11 @@ pub(crate) fn declared_capabilities(unit: &Unit) -> impl Iterator<Item = String>
 }
 
 /// Returns all capabilities of a replica in systemd syntax, or `None` if it has root's.
-pub(crate) fn capabilities(unit: &Unit, has_low_ports: bool) -> Option<String> {
+pub(crate) fn capabilities(unit: &Unit, has_privileged_ports: bool) -> Option<String> {
     if unit.user.as_ref().is_none_or(SystemUser::is_root) && unit.process.capabilities.is_empty() {
         return None;
     }
-    let low = has_low_ports.then(|| "CAP_NET_BIND_SERVICE".to_owned());
+    let low = has_privileged_ports.then(|| "CAP_NET_BIND_SERVICE".to_owned());
     let declared = declared_capabilities(unit).filter(|name| Some(name) != low.as_ref());
     Some(low.iter().cloned().chain(declared).collect::<Vec<_>>().join(" "))
 }
@@ -68,8 +68,8 @@ pub(crate) fn podman_options(unit: &Unit) -> Vec<String> {
         options.extend((!private_tmp).then(|| "--read-only-tmpfs=false".to_owned()));
     }
     if !capabilities.is_empty() {
-        let has_low_ports = unit.ports.values().filter_map(|port| port.number()).any(|port| port < 1024);
-        let low = has_low_ports.then_some("NET_BIND_SERVICE");
+        let has_privileged_ports = unit.ports.values().filter_map(|port| port.number()).any(|port| port < 1024);
+        let low = has_privileged_ports.then_some("NET_BIND_SERVICE");
         let declared = capabilities.iter().copied().map(Capability::name).filter(|name| Some(*name) != low);
         options.push("--cap-drop=all".into());
         options.extend(low.into_iter().chain(declared).map(|name| format!("--cap-add={name}")));

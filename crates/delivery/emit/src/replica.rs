@@ -71,7 +71,7 @@ impl<'a> Replica<'a> {
     }
 
     /// True if the replica listens on a privileged port (below 1024).
-    pub(crate) fn has_low_ports(&self) -> bool {
+    pub(crate) fn has_privileged_ports(&self) -> bool {
         self.ports.values().any(|port| *port < 1024)
     }
 

@@ -8,7 +8,7 @@ use icefield_command::CommandError;
 pub enum PushError {
     /// The request or repository was rejected. The message says why, and what to do.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// A `git` command failed.
     #[error("git cannot {what}: {output}")]
     Git {
@@ -35,8 +35,8 @@ pub enum PushError {
 }
 
 impl PushError {
-    pub(crate) fn refused(reason: impl Into<String>) -> Self {
-        Self::Refused(reason.into())
+    pub(crate) fn rejected(reason: impl Into<String>) -> Self {
+        Self::Rejected(reason.into())
     }
 }
 

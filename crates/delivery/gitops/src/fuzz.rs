@@ -11,7 +11,7 @@ pub fn request(mut data: &[u8]) {
     let Ok(request) = UpdateRequest::read(&mut data) else { return };
     let statuses = request.updates.iter().map(|update| match update.branch() {
         Ok(_) => RefStatus::DryRun,
-        Err(error) => RefStatus::Refused(error.to_string()),
+        Err(error) => RefStatus::Rejected(error.to_string()),
     });
     let report = request.report(&statuses.collect::<Vec<_>>());
     let mut rest = report.as_slice();

@@ -45,14 +45,14 @@ pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<
     let setup = Setup::of(repository, files);
     let has = |path: &str| matches!(files.kind(path), ProjectEntry::File | ProjectEntry::Program);
     let read = |path: &str| {
-        files.read(path).ok_or_else(|| PushError::refused(format!("{path} must be a text file of at most 1 MiB")))
+        files.read(path).ok_or_else(|| PushError::rejected(format!("{path} must be a text file of at most 1 MiB")))
     };
     let application = |found, services: String| {
         Ok(Proposal::Application { found, starlark: format!("cluster({})\n\n{services}", quote(name.as_str())) })
     };
     if let Some(found) = COMPOSE.into_iter().find(|file| has(file)) {
         let converted = icefield_compose::compose::convert(&read(found)?, name.as_str(), Some(name.as_str()), files);
-        let converted = converted.map_err(|error| PushError::refused(format!("cannot read {found}: {error}")))?;
+        let converted = converted.map_err(|error| PushError::rejected(format!("cannot read {found}: {error}")))?;
         return Ok(Proposal::Application { found, starlark: converted.starlark });
     }
     if let Some(found) = ["Containerfile", "Dockerfile"].into_iter().find(|file| has(file)) {
@@ -77,7 +77,7 @@ pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<
     }
     match SITES.into_iter().find(|(file, _)| has(file)) {
         Some((found, directory)) => application(found, site(&setup.name("web"), directory)),
-        None => Err(PushError::refused(
+        None => Err(PushError::rejected(
             "cannot detect how to run this repository\nadd icefield.star, compose.yaml, a Dockerfile, a Procfile, a flake.nix with \
              nixosConfigurations, a package.json with a start script, app.py or index.html",
         )),
@@ -179,7 +179,7 @@ fn procfile(text: &str, setup: &Setup<'_>) -> Result<String, PushError> {
         let (name, command) = line.split_once(':')?;
         Some((Name::new(&name.trim().to_ascii_lowercase().replace('_', "-")).ok()?, command.trim().to_owned()))
     };
-    let unreadable = || PushError::refused("invalid Procfile: expected lines like `web: python3 app.py`");
+    let unreadable = || PushError::rejected("invalid Procfile: expected lines like `web: python3 app.py`");
     let processes: Vec<(Name, String)> = lines.map(process).collect::<Option<_>>().ok_or_else(unreadable)?;
     let has_release = processes.iter().any(|(name, _)| *name == "release");
     let release = setup.name("release");

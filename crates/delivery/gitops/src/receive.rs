@@ -43,7 +43,7 @@ impl PushOptions {
                 ["no-wait"] => options.no_wait = true,
                 ["confirm"] => options.confirm = true,
                 ["set", name @ ("environment" | "namespace"), _] => {
-                    return Err(PushError::refused(format!(
+                    return Err(PushError::rejected(format!(
                         "cannot set variable {name}: it is derived from the branch"
                     )));
                 }
@@ -51,7 +51,7 @@ impl PushOptions {
                 ["unset", name] => drop(options.variables.insert(name.into(), None)),
                 _ => {
                     let known = "dry-run, no-wait, confirm, set=NAME=VALUE and unset=NAME";
-                    return Err(PushError::refused(format!("unknown push option {text:?}; valid options are {known}")));
+                    return Err(PushError::rejected(format!("unknown push option {text:?}; valid options are {known}")));
                 }
             }
         }
@@ -126,11 +126,11 @@ fn upload(session: &Session, request: &GitRequest, name: &RepositoryName) -> Res
     const MAX_FETCH_REQUEST_SIZE: u64 = 16 << 20;
     let record = read_record(session, name)?;
     if record.branches.is_empty() {
-        return Err(PushError::refused(format!("repository not found: {name}; the first push creates it")));
+        return Err(PushError::rejected(format!("repository not found: {name}; the first push creates it")));
     }
     let Objects { git, available, .. } = Objects::fetch(session, name, &record)?;
     if available.branches.is_empty() {
-        return Err(PushError::refused(format!(
+        return Err(PushError::rejected(format!(
             "no server has the objects of {name} (expected after a restore); push it again"
         )));
     }
@@ -207,9 +207,9 @@ fn stage(session: &Session, input: &mut dyn BufRead, deployer: &dyn Deployer) ->
 fn reject(progress: &Progress, error: &PushError) -> RefStatus {
     let text = error.to_string();
     for (number, line) in text.lines().enumerate() {
-        progress.say(&format!("{} {}", if number == 0 { "error:" } else { " " }, Line::from(line.to_owned()).as_str()));
+        progress.notify(&format!("{} {}", if number == 0 { "error:" } else { " " }, Line::from(line.to_owned()).as_str()));
     }
-    RefStatus::Refused(text)
+    RefStatus::Rejected(text)
 }
 
 /// A push whose pack has arrived.
@@ -224,7 +224,7 @@ struct Push<'a> {
 impl Push<'_> {
     /// Returns the status of each ref update. An error fails all of them.
     fn run(&self, request: &UpdateRequest, staged: Option<&Path>) -> Result<Vec<RefStatus>, PushError> {
-        let waiting = |ahead| self.progress.say(&format!("… waiting for other pushes to {}: {ahead} ahead", self.name));
+        let waiting = |ahead| self.progress.notify(&format!("… waiting for other pushes to {}: {ahead} ahead", self.name));
         let mut locked = LockedRepository::enter(self.session, self.name, waiting)?;
         let objects = match locked.open() {
             // Deleting needs no objects.
@@ -244,7 +244,7 @@ impl Push<'_> {
         let verdict = |(update, checked): (&RefUpdate, Result<BranchName, PushError>)| {
             let to = update.to.as_ref().map_or("deleted", CommitId::short);
             let name = Line::from(update.name.trim_start_matches("refs/heads/").to_owned());
-            self.progress.say(&format!("── {}: {to}", name.as_str()));
+            self.progress.notify(&format!("── {}: {to}", name.as_str()));
             let done = checked.and_then(|branch| self.deploy(&mut locked, &objects.git, &branch, update.to.as_ref()));
             done.unwrap_or_else(|error| reject(self.progress, &error))
         };
@@ -262,14 +262,14 @@ impl Push<'_> {
         let current = locked.record.branches.get(&branch);
         let is_lost = objects.lost_branches.contains(&branch);
         if !is_lost && current != update.from.as_ref() {
-            return Err(PushError::refused("the branch was updated by another push; fetch first"));
+            return Err(PushError::rejected("the branch was updated by another push; fetch first"));
         }
         let Some(commit) = &update.to else {
             // Otherwise deleting a branch that never existed could remove a stack.
-            return if current.is_some() { Ok(branch) } else { Err(PushError::refused("branch not found")) };
+            return if current.is_some() { Ok(branch) } else { Err(PushError::rejected("branch not found")) };
         };
         if objects.intact_commits([commit])?.is_empty() {
-            return Err(PushError::refused("a branch must point to a commit"));
+            return Err(PushError::rejected("a branch must point to a commit"));
         }
         // Git rejects a non-fast-forward push only if the branch was advertised to it.
         if let Some(current) = current
@@ -277,7 +277,7 @@ impl Push<'_> {
             && !self.options.confirm
             && !objects.git.is_ancestor(current, commit)?
         {
-            return Err(PushError::refused(format!(
+            return Err(PushError::rejected(format!(
                 "this push does not contain the running commit {}; push from a clone that has it, or add `-o confirm`",
                 current.short()
             )));
@@ -299,16 +299,16 @@ impl Push<'_> {
             locked.record.branches.keys().find(|other| is_below(other, branch) || is_below(branch, other));
         let same = locked.branch_of(&stack).map(|(other, _)| other).filter(|other| *other != branch);
         if let Some(other) = same.or(directory_of) {
-            return Err(PushError::refused(format!("the branch name is too similar to the existing branch {other}")));
+            return Err(PushError::rejected(format!("the branch name is too similar to the existing branch {other}")));
         }
         if self.session.stop.load(Ordering::Relaxed) {
             return Err(PushError::Cancelled);
         }
         if to.is_some() && stack.branch.as_ref().is_some_and(|branch| *branch == "production") {
-            return Err(PushError::refused("production deploys from branch main; push to main"));
+            return Err(PushError::rejected("production deploys from branch main; push to main"));
         }
         if !self.options.dry_run {
-            locked.begin_trial(branch, to)?;
+            locked.begin_deploy(branch, to)?;
         }
         let directory = self.session.new_path("source");
         to.map_or(Ok(()), |commit| git.write_files(commit, &directory))?;
@@ -322,7 +322,7 @@ impl Push<'_> {
             return Ok(RefStatus::DryRun);
         }
         let failed = |error| {
-            PushError::refused(format!(
+            PushError::rejected(format!(
                 "cannot update the branch, so the deploy is being rolled back; push again\n{error}"
             ))
         };

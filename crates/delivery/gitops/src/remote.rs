@@ -151,7 +151,7 @@ impl<'a> Remote<'a> {
         let mut commits = commit.to_string();
         if let Some(applied) = applied {
             if !self.git.is_ancestor(applied, commit)? {
-                return Err(PushError::refused(format!(
+                return Err(PushError::rejected(format!(
                     "{} is not a descendant of the applied commit {}\nif the history was rewritten on purpose, run `icefield \
                      gitops` again",
                     commit.short(),
@@ -166,7 +166,7 @@ impl<'a> Remote<'a> {
             )?;
         }
         if commits.lines().count() > MAX_VERIFIED_COMMITS {
-            return Err(PushError::refused(format!(
+            return Err(PushError::rejected(format!(
                 "there are more than {MAX_VERIFIED_COMMITS} new commits; run `icefield gitops` again"
             )));
         }
@@ -181,7 +181,7 @@ impl<'a> Remote<'a> {
         let keys: String = self.source.signers.iter().map(entry).collect();
         match self.run_sandboxed(VERIFY, &commits, keys.as_bytes(), "verify the signatures")?.trim() {
             "signed" => Ok(()),
-            commit => Err(PushError::refused(format!("commit {commit:.8} is not signed by an allowed signer"))),
+            commit => Err(PushError::rejected(format!("commit {commit:.8} is not signed by an allowed signer"))),
         }
     }
 

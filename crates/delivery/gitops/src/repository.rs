@@ -35,7 +35,7 @@ pub fn stack_of(repository: &RepositoryName, branch: &BranchName) -> Result<Stac
     let branch = (branch.as_str() != "main").then(|| Name::new(plain.trim_end_matches('-'))).transpose();
     let name = branch.map(|branch| StackName { repository: repository.clone(), branch });
     let name = name.and_then(|name| name.namespace().map(|_| name));
-    name.map_err(|error| PushError::refused(format!("the branch's name is too long for a namespace: {error}")))
+    name.map_err(|error| PushError::rejected(format!("the branch's name is too long for a namespace: {error}")))
 }
 
 /// A hosted repository that this session has locked. Dropping it passes the lock to the next session in the queue.
@@ -60,7 +60,7 @@ impl<'a> LockedRepository<'a> {
         let record = session.wait(session.client.call(ChangeRepository, [name], &change))?;
         let client = session.client.clone();
         let own = name.clone();
-        let lease = session.keep_lease(move || {
+        let lease = session.spawn_lease_renewal(move || {
             let client = client.clone();
             let name = own.clone();
             let change = RepositoryChange { turn, step: RepositoryStep::Renew };
@@ -99,7 +99,7 @@ impl<'a> LockedRepository<'a> {
     ///
     /// # Errors
     /// The lock was lost, or the cluster is unreachable.
-    pub fn begin_trial(&mut self, branch: &BranchName, to: Option<&CommitId>) -> Result<(), PushError> {
+    pub fn begin_deploy(&mut self, branch: &BranchName, to: Option<&CommitId>) -> Result<(), PushError> {
         let environment = stack_of(&self.name, branch)?.branch;
         Ok(self.change(RepositoryStep::Try { branch: branch.clone(), environment, to: to.cloned() })?)
     }

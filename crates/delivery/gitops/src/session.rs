@@ -39,7 +39,7 @@ pub enum Task {
     /// Any other SSH command, split into arguments.
     Command(Vec<String>),
     /// A GitOps sync that the endpoint has claimed.
-    Round {
+    Sync {
         /// The stack; `None` for the fleet's.
         stack: Option<StackName>,
         /// The ID of the claim.
@@ -99,7 +99,7 @@ impl GitService {
 
 impl Task {
     /// Parses the command of an SSH client. No shell ever sees it.
-    pub(crate) fn of_command(line: &str, version_2: bool) -> Self {
+    pub(crate) fn from_ssh_command(line: &str, version_2: bool) -> Self {
         let words = shlex::split(line).unwrap_or_else(|| vec![line.to_owned()]);
         match (words.first().and_then(|first| GitService::named(first)), &words[..]) {
             (Some(service), [_, path]) => {
@@ -116,7 +116,7 @@ impl GitRequest {
         let path = self.path.trim_matches('/');
         let name = path.strip_suffix(".git").unwrap_or(path).parse();
         name.map_err(|error| {
-            PushError::refused(format!("invalid repository name: expected NAMESPACE or NAMESPACE/NAME; {error}"))
+            PushError::rejected(format!("invalid repository name: expected NAMESPACE or NAMESPACE/NAME; {error}"))
         })
     }
 }
@@ -145,7 +145,7 @@ impl Connections {
 #[derive(Debug)]
 pub struct Session {
     /// The request and its user.
-    pub ticket: SessionRequest,
+    pub request: SessionRequest,
     /// The connections to the cluster.
     pub connections: Connections,
     /// A client with the user's permissions.
@@ -171,14 +171,14 @@ impl Session {
         connections: Connections,
         search_path: OsString,
     ) -> io::Result<Self> {
-        let ticket: SessionRequest = serde_json::from_slice(&std::fs::read(directory.join(SessionRequest::FILE))?)?;
+        let request: SessionRequest = serde_json::from_slice(&std::fs::read(directory.join(SessionRequest::FILE))?)?;
         // Builds run as other users, who must read the files. The directories above keep everybody else out.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-        let client = connections.client(ticket.user.as_ref().map(|user| &user.name));
+        let client = connections.client(request.user.as_ref().map(|user| &user.name));
         // The thread renews leases while this one waits for git or for a build.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         Ok(Self {
-            ticket,
+            request,
             connections,
             client,
             directories,
@@ -210,8 +210,8 @@ impl Session {
     }
 
     /// Returns true if the user has access to `team`.
-    pub fn is_of(&self, team: &str) -> bool {
-        self.ticket.user.as_ref().is_none_or(|user| user.namespaces.is_empty() || user.namespaces.contains(team))
+    pub fn can_access(&self, team: &str) -> bool {
+        self.request.user.as_ref().is_none_or(|user| user.namespaces.is_empty() || user.namespaces.contains(team))
     }
 
     /// Calls `then` on another thread once the reader of stdout hangs up.
@@ -224,7 +224,7 @@ impl Session {
     }
 
     /// Renews a lease in the background by calling `renew`, until the returned value is dropped.
-    pub fn keep_lease<F>(&self, renew: impl Fn() -> F + Send + 'static) -> Lease
+    pub fn spawn_lease_renewal<F>(&self, renew: impl Fn() -> F + Send + 'static) -> Lease
     where
         F: Future<Output = Result<(), ClientError>> + Send,
     {

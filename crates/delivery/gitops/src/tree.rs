@@ -37,28 +37,28 @@ pub(crate) fn check(git: &Git, commit: &CommitId) -> Result<(), PushError> {
     for (facts, path) in listing.split('\0').filter_map(|line| line.split_once('\t')) {
         let [mode, _, id, size] = facts.split_whitespace().collect::<Vec<_>>()[..] else { return Err(corrupt()) };
         if mode == "160000" {
-            return Err(PushError::refused(format!(
+            return Err(PushError::rejected(format!(
                 "{path} is a submodule; commit its files, or download them with fetch()"
             )));
         }
         let size: u64 = size.parse().map_err(|_| corrupt())?;
         bytes += size;
         if bytes > MAX_TOTAL_SIZE {
-            return Err(PushError::refused(format!("the commit's files exceed {} MiB in total", MAX_TOTAL_SIZE >> 20)));
+            return Err(PushError::rejected(format!("the commit's files exceed {} MiB in total", MAX_TOTAL_SIZE >> 20)));
         }
         if mode == "120000" {
             // Names that are not UTF-8 could look equal here, and differ on the disk.
             let target = String::from_utf8(objects.read(id, MAX_TARGET_LEN)?);
             let target = if path.contains('\u{fffd}') { None } else { target.ok() };
-            links.insert(path, target.ok_or_else(|| PushError::refused(format!("symlink {path} is not UTF-8")))?);
+            links.insert(path, target.ok_or_else(|| PushError::rejected(format!("symlink {path} is not UTF-8")))?);
         }
         if links.len() > MAX_SYMLINKS {
-            return Err(PushError::refused(format!("the commit has more than {MAX_SYMLINKS} symlinks")));
+            return Err(PushError::rejected(format!("the commit has more than {MAX_SYMLINKS} symlinks")));
         }
     }
     match links.iter().find(|(path, _)| escapes_root(path, &links)) {
         Some((path, target)) => {
-            Err(PushError::refused(format!("symlink {path} → {target} points outside the repository")))
+            Err(PushError::rejected(format!("symlink {path} → {target} points outside the repository")))
         }
         None => Ok(()),
     }
@@ -80,7 +80,7 @@ fn count(
     above: usize,
     known: &mut HashMap<String, TreeStats>,
 ) -> Result<TreeStats, PushError> {
-    let too_deep = || PushError::refused(format!("directories are nested more than {MAX_DEPTH} levels deep"));
+    let too_deep = || PushError::rejected(format!("directories are nested more than {MAX_DEPTH} levels deep"));
     if let Some(extent) = known.get(id) {
         return if above + extent.depth > MAX_DEPTH { Err(too_deep()) } else { Ok(*extent) };
     }
@@ -97,7 +97,7 @@ fn count(
         let hash = rest.get(end + 1..end + 21).ok_or_else(corrupt)?;
         let (mode, name) = head.split_once(' ').ok_or_else(corrupt)?;
         if matches!(name, "" | "." | "..") || name.eq_ignore_ascii_case(".git") || name.contains('/') {
-            return Err(PushError::refused(format!("invalid file name {name:?}")));
+            return Err(PushError::rejected(format!("invalid file name {name:?}")));
         }
         let is_directory = u32::from_str_radix(mode, 8).map_err(|_| corrupt())? & 0o170_000 == 0o040_000;
         let inner =
@@ -107,7 +107,7 @@ fn count(
         extent.depth = extent.depth.max(inner.depth + usize::from(is_directory));
         if extent.entries > MAX_ENTRIES || extent.paths > MAX_PATH_BYTES {
             let max = MAX_PATH_BYTES >> 20;
-            return Err(PushError::refused(format!(
+            return Err(PushError::rejected(format!(
                 "the tree is too large: more than {MAX_ENTRIES} files or {max} MiB of paths"
             )));
         }
@@ -147,7 +147,7 @@ fn escapes_root(path: &str, links: &BTreeMap<&str, String>) -> bool {
 }
 
 fn corrupt() -> PushError {
-    PushError::refused("an object of the commit is missing or corrupt")
+    PushError::rejected("an object of the commit is missing or corrupt")
 }
 
 /// A long-running `git cat-file --batch` process.
@@ -174,7 +174,7 @@ impl ObjectReader {
         self.responses.read_line(&mut size)?;
         let size: u64 = size.trim().parse().map_err(|_| corrupt())?;
         if size > max_size {
-            return Err(PushError::refused("a tree object or symlink target is too large"));
+            return Err(PushError::rejected("a tree object or symlink target is too large"));
         }
         self.bytes += size;
         // A line end follows the content.

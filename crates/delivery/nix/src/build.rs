@@ -162,7 +162,7 @@ impl Builder<'_> {
         }
         let response = run(command, None)?;
         built.path = output(&response)
-            .ok_or_else(|| NixError::Unreadable { what, response: response.chars().take(200).collect() })?;
+            .ok_or_else(|| NixError::InvalidOutput { what, response: response.chars().take(200).collect() })?;
         built.closure = self.nix.closure(&built.path)?;
         if target.uncacheable.is_none() {
             self.cache.store(target, &built)?;

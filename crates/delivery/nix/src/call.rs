@@ -101,19 +101,19 @@ impl<'a> Call<'a> {
             None => command.spawn().map(supervise),
         };
         let end = started.map_err(|source| match source.kind() {
-            ErrorKind::NotFound => NixError::Absent { program: program.clone() },
-            _ => NixError::NotRun { program: program.clone(), source },
+            ErrorKind::NotFound => NixError::NotInstalled { program: program.clone() },
+            _ => NixError::Spawn { program: program.clone(), source },
         })?;
         let what = self.what;
         let log = self.log;
         let output = transcript.last_lines();
-        match end.map_err(|source| NixError::NotRun { program, source })? {
+        match end.map_err(|source| NixError::Spawn { program, source })? {
             Outcome::Finished(status, response) if status.success() => Ok(response),
             Outcome::Finished(status, _) if output.is_empty() => {
                 Err(NixError::Failed { what, output: status.to_string(), log })
             }
             Outcome::Finished(..) => Err(NixError::Failed { what, output, log }),
-            Outcome::Stopped => Err(NixError::Stopped { what }),
+            Outcome::Cancelled => Err(NixError::Cancelled { what }),
             Outcome::TimedOut => Err(NixError::TimedOut { what, after: self.timeout, output, log }),
             Outcome::OutputTooLarge => Err(NixError::OutputTooLarge { what, limit: Bytes::new(MAX_STDOUT) }),
             Outcome::OutOfMemory(limit) => Err(NixError::OutOfMemory { what, limit }),
@@ -144,7 +144,7 @@ impl<'a> Call<'a> {
                 },
             }
             if self.stop.is_some_and(|stop| stop.load(Ordering::Relaxed)) {
-                return Ok(Outcome::Stopped);
+                return Ok(Outcome::Cancelled);
             }
             if start.elapsed() > self.timeout {
                 return Ok(Outcome::TimedOut);
@@ -168,7 +168,7 @@ enum Outcome {
     /// The process exited with this status and stdout.
     Finished(ExitStatus, String),
     /// The caller cancelled the call.
-    Stopped,
+    Cancelled,
     /// The process timed out.
     TimedOut,
     /// Stdout exceeded [`MAX_STDOUT`].
@@ -315,7 +315,7 @@ mod tests {
         assert!(matches!(&error, NixError::TimedOut { output, .. } if output == "before"), "{error}");
         let stop = AtomicBool::new(true);
         let error = sh("exec sleep 100").stop(&stop).run().unwrap_err();
-        assert!(matches!(error, NixError::Stopped { .. }), "{error}");
+        assert!(matches!(error, NixError::Cancelled { .. }), "{error}");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use crate::call::Call;
 use crate::confinement::with_repositories;
 use crate::evaluation::check_inputs;
-use crate::scope::searched;
+use crate::scope::search_path_directories;
 use crate::source::flake_url;
 use crate::{Nix, NixError};
 
@@ -69,7 +69,7 @@ impl Nix {
     /// It cannot be evaluated, or it uses files of this machine outside of its directory without `impure`.
     pub fn configuration_names(&self, source: &str, impure: bool) -> Result<Vec<String>, NixError> {
         if !impure && !Path::new(source).is_file() {
-            let own = own_directory(source);
+            let own = local_flake_directory(source);
             let what = format!("checking the inputs of {source}");
             check_inputs(self, Path::new("/"), source, &own, self.confinement(Some(&with_repositories(&own)))?, &what)?;
         }
@@ -99,11 +99,11 @@ impl Nix {
     ) -> Result<T, NixError> {
         let hive = include_str!("../../../../nix/hive.nix");
         let mut command = self.command(["eval", "--json", "--no-write-lock-file"]);
-        let mut own = own_directory(source);
+        let mut own = local_flake_directory(source);
         let wrapper = tempfile::tempdir().map_err(NixError::file("create a directory in", std::env::temp_dir()))?;
         if let Some(file) = own.pop_if(|path| path.is_file()) {
             own.extend(file.parent().map(Path::to_owned));
-            own.extend(searched(&std::env::var("NIX_PATH").unwrap_or_default()));
+            own.extend(search_path_directories(&std::env::var("NIX_PATH").unwrap_or_default()));
             let all = format!("({hive}) {{ colmena = import (/. + {}); }}", nix_string(source));
             command.args(["--impure", "--expr", &all]);
         } else {
@@ -123,12 +123,12 @@ impl Nix {
         let confinement = if impure { None } else { self.confinement(Some(&readable))? };
         let response = Call::new(command, &*what).confined(confinement).run()?;
         serde_json::from_str(&response)
-            .map_err(|_| NixError::Unreadable { what, response: response.chars().take(200).collect() })
+            .map_err(|_| NixError::InvalidOutput { what, response: response.chars().take(200).collect() })
     }
 }
 
 /// Returns the directory of a flake, if it is on this machine.
-fn own_directory(flake: &str) -> Vec<PathBuf> {
+fn local_flake_directory(flake: &str) -> Vec<PathBuf> {
     let path = flake.strip_prefix("path:").unwrap_or(flake);
     path.starts_with('/').then(|| path.into()).into_iter().collect()
 }

@@ -27,15 +27,15 @@ use crate::settings;
 use crate::{NixConfig, NixError};
 
 /// The files that Nix, git and ssh read to start and to reach networks. `/etc` and `/proc` have secrets, so they are not listed whole.
-const SYSTEM: &str = "/bin /sbin /lib /lib32 /lib64 /usr /dev/random /dev/urandom /proc/cpuinfo /proc/meminfo /proc/stat \
+const SYSTEM_PATHS: &str = "/bin /sbin /lib /lib32 /lib64 /usr /dev/random /dev/urandom /proc/cpuinfo /proc/meminfo /proc/stat \
     /etc/ld.so.cache /etc/localtime /etc/passwd /etc/group /etc/nsswitch.conf /etc/hosts /etc/host.conf /etc/resolv.conf /etc/gai.conf \
     /etc/services /etc/protocols /etc/ssl/certs /etc/ssl/openssl.cnf /etc/pki/tls/certs /etc/pki/ca-trust /etc/ca-certificates \
     /etc/crypto-policies /etc/gitconfig /etc/ssh/ssh_config /etc/ssh/ssh_config.d /etc/ssh/ssh_known_hosts /etc/nix/nix.conf \
     /etc/nix/nix.custom.conf /etc/nix/registry.json";
 /// Environment variables that point to additional config files.
-const SETTINGS: [&str; 5] = ["NIX_CONF_DIR", "NIX_SSL_CERT_FILE", "SSL_CERT_FILE", "GIT_SSL_CAINFO", "CURL_CA_BUNDLE"];
+const CONFIG_ENV_VARS: [&str; 5] = ["NIX_CONF_DIR", "NIX_SSL_CERT_FILE", "SSL_CERT_FILE", "GIT_SSL_CAINFO", "CURL_CA_BUNDLE"];
 /// Environment variables that relocate the store.
-const STORE: [&str; 3] = ["NIX_STORE_DIR", "NIX_STATE_DIR", "NIX_LOG_DIR"];
+const STORE_ENV_VARS: [&str; 3] = ["NIX_STORE_DIR", "NIX_STATE_DIR", "NIX_LOG_DIR"];
 /// Prefixes of the environment variables passed to Nix, in addition to proxy settings.
 const ENV_ALLOWLIST: &str = "PATH TMPDIR HOME USER LOGNAME LANG LC_ TZ TERM LD_LIBRARY_PATH NIX_ XDG_ SSL_CERT_ \
     GIT_SSL_CAINFO CURL_CA_BUNDLE SSH_AUTH_SOCK SUDO_UID";
@@ -70,10 +70,10 @@ impl Confinement {
         let home = env::home_dir().unwrap_or_default();
         let own = xdg_directory(XDG_CONFIG).join("nix");
         let cache = xdg_directory(XDG_CACHE).join("nix");
-        let mut readable: Vec<PathBuf> = SYSTEM.split_whitespace().map(PathBuf::from).collect();
+        let mut readable: Vec<PathBuf> = SYSTEM_PATHS.split_whitespace().map(PathBuf::from).collect();
         readable.push(own.join("registry.json"));
         readable.extend([".ssh/config", ".ssh/known_hosts"].map(|name| home.join(name)));
-        readable.extend(SETTINGS.into_iter().flat_map(paths_in));
+        readable.extend(CONFIG_ENV_VARS.into_iter().flat_map(paths_in));
         readable.extend(installation(&config.program));
         readable.extend_from_slice(sources);
 
@@ -88,14 +88,14 @@ impl Confinement {
             .map_err(NixError::file("create", &link))?;
         let mut writable = vec!["/nix".into(), "/dev/null".into(), cache, temporary.path().to_owned()];
         writable.push(xdg_directory(XDG_DATA).join("nix"));
-        writable.extend(STORE.into_iter().flat_map(paths_in));
+        writable.extend(STORE_ENV_VARS.into_iter().flat_map(paths_in));
         writable.extend(config.directories());
 
         let files = match env::var_os("NIX_USER_CONF_FILES") {
             Some(_) => paths_in("NIX_USER_CONF_FILES").collect(),
             None => vec![own.join("nix.conf")],
         };
-        let settings = settings::joined(&files) + &env::var("NIX_CONFIG").unwrap_or_default();
+        let settings = settings::inline_config(&files) + &env::var("NIX_CONFIG").unwrap_or_default();
         let memory = Meminfo::current().map_or(MAX_MEMORY, |machine| MAX_MEMORY.min(machine.mem_total / 4 * 3));
         Ok(Self { readable, writable, temporary, settings, memory: Bytes::new(memory) })
     }

@@ -19,7 +19,7 @@ pub enum NixError {
     #[error(
         "executable {program:?} not found; install Nix (nixos.org/download, or the Debian 13 package nix-bin), or set ICEFIELD_NIX"
     )]
-    Absent {
+    NotInstalled {
         /// The executable's name.
         program: String,
     },
@@ -33,7 +33,7 @@ pub enum NixError {
     },
     /// `nix` could not be started.
     #[error("cannot run {program}: {source}")]
-    NotRun {
+    Spawn {
         /// The executable.
         program: String,
         /// The underlying error.
@@ -79,13 +79,13 @@ pub enum NixError {
     },
     /// The call was cancelled by the user or by another failure.
     #[error("{what}: cancelled because of another failure")]
-    Stopped {
+    Cancelled {
         /// The operation that failed.
         what: String,
     },
     /// The output of `nix` could not be parsed.
     #[error("{what}: cannot parse nix output: {response}")]
-    Unreadable {
+    InvalidOutput {
         /// The operation that failed.
         what: String,
         /// The start of the output.
@@ -111,7 +111,7 @@ pub enum NixError {
     },
     /// Part of the spec cannot be converted to a Nix expression.
     #[error("{what}: {reason}")]
-    Declared {
+    InvalidSpec {
         /// The affected part of the spec.
         what: String,
         /// The underlying error.

@@ -31,7 +31,7 @@ enum EvaluationMode {
 }
 
 /// The URLs that expressions may fetch in restricted mode. SSH is excluded, because it would use the user's keys.
-const NETWORKS: &str = "http:// https:// git://";
+const ALLOWED_URIS: &str = "http:// https:// git://";
 
 impl Evaluation {
     pub(crate) fn new(scope: &Scope, has_flakes: bool) -> Self {
@@ -59,11 +59,11 @@ impl Evaluation {
             check_inputs(nix, directory, "path:.", &self.readable, nix.confinement(sources.as_deref())?, what)?;
         }
         let mut evaluate = self.in_sandbox(nix, &["eval", "--raw"]);
-        self.name_expression(&mut evaluate, directory);
+        self.add_installable_args(&mut evaluate, directory);
         let response = run(evaluate, nix.confinement(sources.as_deref())?)?;
         response
             .parse()
-            .map_err(|_| NixError::Unreadable { what: what.into(), response: response.chars().take(200).collect() })
+            .map_err(|_| NixError::InvalidOutput { what: what.into(), response: response.chars().take(200).collect() })
     }
 
     /// Returns the command that builds a derivation. It is a separate step because a confined Nix cannot set up the build sandbox.
@@ -76,7 +76,7 @@ impl Evaluation {
     }
 
     /// Adds the arguments for the derivation of the expression in `directory`.
-    fn name_expression(&self, command: &mut Command, directory: &Path) {
+    fn add_installable_args(&self, command: &mut Command, directory: &Path) {
         command.arg("--no-write-lock-file");
         if self.mode == EvaluationMode::Pure {
             command.current_dir(directory).arg("path:.#build.drvPath");
@@ -84,8 +84,8 @@ impl Evaluation {
         }
         if self.mode == EvaluationMode::Restricted {
             command.args(["--option", "experimental-features", "nix-command"]);
-            command.args(["--option", "restrict-eval", "true", "--option", "allowed-uris", NETWORKS]);
-            for (at, path) in with_targets(self.readable.iter().map(PathBuf::as_path).chain([directory])).enumerate() {
+            command.args(["--option", "restrict-eval", "true", "--option", "allowed-uris", ALLOWED_URIS]);
+            for (at, path) in with_symlink_targets(self.readable.iter().map(PathBuf::as_path).chain([directory])).enumerate() {
                 // Files on the search path may be read. The prefix prevents `<nixpkgs>` from being searched for there.
                 let mut entry = std::ffi::OsString::from(format!("icefield-{at}="));
                 entry.push(path);
@@ -122,8 +122,8 @@ pub(crate) fn check_inputs(
     command.current_dir(directory);
     let response = Call::new(command, what).confined(confinement).run()?;
     let response: Value = serde_json::from_str(&response)
-        .map_err(|_| NixError::Unreadable { what: what.into(), response: response.chars().take(200).collect() })?;
-    let allowed: Vec<PathBuf> = with_targets(allowed.iter().map(PathBuf::as_path)).collect();
+        .map_err(|_| NixError::InvalidOutput { what: what.into(), response: response.chars().take(200).collect() })?;
+    let allowed: Vec<PathBuf> = with_symlink_targets(allowed.iter().map(PathBuf::as_path)).collect();
     for (_, node) in response["locks"]["nodes"].as_object().into_iter().flatten() {
         let forbidden = |path| NixError::Forbidden { what: what.into(), path };
         for source in local_sources(&node["locked"]).map_err(forbidden)? {
@@ -165,7 +165,7 @@ fn local_sources(locked: &Value) -> Result<Vec<PathBuf>, PathBuf> {
 }
 
 /// Returns the paths, and for each symlink also its target, because Nix checks both.
-fn with_targets<'a>(paths: impl Iterator<Item = &'a Path>) -> impl Iterator<Item = PathBuf> {
+fn with_symlink_targets<'a>(paths: impl Iterator<Item = &'a Path>) -> impl Iterator<Item = PathBuf> {
     paths.flat_map(|path| {
         let target = std::fs::canonicalize(path).ok().filter(|target| target != path);
         std::iter::once(path.to_path_buf()).chain(target)

@@ -19,12 +19,12 @@ const REPOSITORIES: [&str; 4] = ["git", "github", "gitlab", "sourcehut"];
 pub(crate) fn unpinned(root: &SyntaxNode) -> Option<String> {
     let tokens = root.descendants_with_tokens().filter_map(NodeOrToken::into_token);
     let mut fetchers = tokens.filter(|token| token.kind() == TOKEN_IDENT && FETCHERS.contains(&token.text()));
-    let found = fetchers.find(|token| !is_only_named(token) && !is_pinned(token))?;
+    let found = fetchers.find(|token| !is_binding_or_attr_test(token) && !is_pinned(token))?;
     Some(found.text().to_owned())
 }
 
 /// True if the token is only a binding name or an attribute test, not a use.
-fn is_only_named(token: &SyntaxToken) -> bool {
+fn is_binding_or_attr_test(token: &SyntaxToken) -> bool {
     let Some(ident) = token.parent().filter(|node| node.kind() == NODE_IDENT) else { return false };
     let Some(parent) = ident.parent() else { return false };
     match parent.kind() {

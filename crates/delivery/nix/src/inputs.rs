@@ -67,7 +67,7 @@ impl Inputs {
                 Literal::Path(path) if path.starts_with('~') => {
                     self.mark_uncacheable(format!("{path} depends on the user's home directory"))
                 }
-                Literal::Path(path) => self.path(&normal(&directory.join(path)), search_path),
+                Literal::Path(path) => self.path(&normalize(&directory.join(path)), search_path),
             }
         }
     }
@@ -94,7 +94,7 @@ impl Inputs {
                 let before = self.hashes.insert(shown, format!("link {}", target.display()));
                 if before.is_none() && !is_in_store(&target) {
                     let directory = path.parent().unwrap_or(Path::new("/"));
-                    self.path(&normal(&directory.join(target)), search_path);
+                    self.path(&normalize(&directory.join(target)), search_path);
                 }
             }
             Ok(_) if path.extension().is_some_and(|extension| extension == "nix") => self.nix_file(path, search_path),
@@ -191,7 +191,7 @@ fn is_small(path: &Path) -> bool {
 }
 
 /// Normalizes a path lexically, without following symlinks.
-fn normal(path: &Path) -> PathBuf {
+fn normalize(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for part in path.components() {
         match part {

@@ -52,12 +52,12 @@ impl Scope {
         } else if has_flakes {
             return Some(with_repositories(&self.readable()));
         }
-        Some(self.readable().into_iter().chain(searched(self.search_path.as_deref().unwrap_or_default())).collect())
+        Some(self.readable().into_iter().chain(search_path_directories(self.search_path.as_deref().unwrap_or_default())).collect())
     }
 }
 
 /// Returns the directories in a value of `NIX_PATH`.
-pub(crate) fn searched(search_path: &str) -> impl Iterator<Item = PathBuf> {
+pub(crate) fn search_path_directories(search_path: &str) -> impl Iterator<Item = PathBuf> {
     let paths = search_path.split(':').map(|entry| entry.split_once('=').map_or(entry, |(_, path)| path));
     // What is left of a URL begins with two slashes.
     paths.filter(|path| !path.is_empty() && !path.starts_with("//")).map(PathBuf::from)

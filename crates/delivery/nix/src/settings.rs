@@ -8,7 +8,7 @@ const MAX_FILES: usize = 32;
 
 /// Returns the settings in `files` and in those that they include, as the value of `NIX_CONFIG`. As in `NIX_USER_CONF_FILES`, the first
 /// file takes precedence. Files that cannot be read are omitted.
-pub(crate) fn joined(files: &[PathBuf]) -> String {
+pub(crate) fn inline_config(files: &[PathBuf]) -> String {
     let mut text = String::new();
     let mut files_left = MAX_FILES;
     for file in files.iter().rev() {
@@ -42,8 +42,8 @@ mod tests {
         fs::write(at("second"), format!("include {}\ncores = 4\n", at("tokens").display())).unwrap();
         fs::write(at("tokens"), b"access-tokens = a=b\n# not UTF-8: \xfc\n").unwrap();
         let expected = "access-tokens = a=b\ncores = 4\ncores = 1\naccess-tokens = a=b\nmax-jobs = 2\n";
-        assert_eq!(joined(&[at("first"), at("second")]), expected);
+        assert_eq!(inline_config(&[at("first"), at("second")]), expected);
         fs::write(at("loop"), "include loop\ninclude loop\n").unwrap();
-        assert_eq!(joined(&[at("loop")]), "");
+        assert_eq!(inline_config(&[at("loop")]), "");
     }
 }

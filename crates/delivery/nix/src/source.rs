@@ -51,7 +51,7 @@ pub fn referenced_files(directory: &Path, modules: &[NixModule], destination: &s
     }
     if inputs.is_full() {
         let reason = "its modules refer to too many files; put them into a flake".into();
-        return Err(NixError::Declared { what: directory.display().to_string(), reason });
+        return Err(NixError::InvalidSpec { what: directory.display().to_string(), reason });
     }
     let is_module = |path: &Path| modules.iter().any(|module| module.path.as_deref().map(Path::new) == Some(path));
     let reached = inputs.watched.iter().filter_map(|path| path.strip_prefix(&directory).ok());

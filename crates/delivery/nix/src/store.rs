@@ -122,7 +122,7 @@ impl Nix {
     fn path_info<'a>(&self, arguments: impl IntoIterator<Item = &'a str>, what: &str) -> Result<Closure, NixError> {
         let response = Call::new(self.command(arguments), what).run()?;
         Closure::parse(&response)
-            .ok_or_else(|| NixError::Unreadable { what: what.into(), response: response.chars().take(200).collect() })
+            .ok_or_else(|| NixError::InvalidOutput { what: what.into(), response: response.chars().take(200).collect() })
     }
 
     /// Returns the metadata of a flake, without evaluating it. With `sources`, Nix is confined to them.
@@ -132,7 +132,7 @@ impl Nix {
         command.current_dir("/");
         let response = Call::new(command, &*what).confined(self.confinement(sources)?).run()?;
         serde_json::from_str(&response)
-            .map_err(|_| NixError::Unreadable { what, response: response.chars().take(200).collect() })
+            .map_err(|_| NixError::InvalidOutput { what, response: response.chars().take(200).collect() })
     }
 
     /// Copies a file into the store, and returns its path there.

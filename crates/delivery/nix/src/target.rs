@@ -161,7 +161,7 @@ fn collect(
 }
 
 /// Writes the store paths of built services, jobs and bases into `spec`.
-pub fn fill_in(spec: &mut Spec, built: &[Built]) {
+pub fn substitute_outputs(spec: &mut Spec, built: &[Built]) {
     for result in built {
         let unit = match result.kind {
             Kind::Base => {
@@ -213,7 +213,7 @@ impl Collector<'_, '_> {
             [system] => system,
             _ => {
                 let reason = format!("its nodes are {}; declare a base for each", systems.join(" and "));
-                return Err(NixError::Declared { what: format!("base {name}"), reason });
+                return Err(NixError::InvalidSpec { what: format!("base {name}"), reason });
             }
         };
         let what = title(Kind::Base, name.as_str(), system);
@@ -280,7 +280,7 @@ impl Collector<'_, '_> {
             let reason = format!(
                 "{path} is relative, but an inline expression has no base directory; use a file, or an absolute path"
             );
-            return Err(NixError::Declared { what: what.to_owned(), reason });
+            return Err(NixError::InvalidSpec { what: what.to_owned(), reason });
         }
         inputs.text(text, self.writer.scope.search_path.as_deref());
         Ok(())

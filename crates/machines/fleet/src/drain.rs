@@ -45,19 +45,19 @@ pub fn outcome(node: &Name, row: &DrainedReplica) -> String {
             format!("will be down until `icefield node uncordon {node}`: its volumes are on {node}")
         }
         DrainOutcome::Stops { reason: PinReason::Daemon } => "stops: it is this node's daemon replica".to_owned(),
-        DrainOutcome::Stays { obstacles } if obstacles.is_empty() => {
+        DrainOutcome::Stays { blockers } if blockers.is_empty() => {
             "cannot be evicted: there is no other node".to_owned()
         }
-        DrainOutcome::Stays { obstacles } => {
-            let obstacles: Vec<String> = obstacles.iter().map(obstacle).collect();
-            format!("cannot be evicted: {}", obstacles.join("; "))
+        DrainOutcome::Stays { blockers } => {
+            let blockers: Vec<String> = blockers.iter().map(blocker).collect();
+            format!("cannot be evicted: {}", blockers.join("; "))
         }
         DrainOutcome::Completes => "runs to completion first".to_owned(),
     }
 }
 
-fn obstacle(obstacle: &Exclusion) -> String {
-    let Exclusion { rule, nodes, examples, fix } = obstacle;
+fn blocker(blocker: &Exclusion) -> String {
+    let Exclusion { rule, nodes, examples, fix } = blocker;
     let which = match examples.as_slice() {
         [only] if *nodes == 1 => only.to_string(),
         _ => count(*nodes, "node"),

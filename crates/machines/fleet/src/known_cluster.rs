@@ -25,12 +25,12 @@ impl KnownCluster {
     }
 
     /// Returns true if `directory` has a cluster record.
-    pub(super) fn is_in(directory: &Path) -> bool {
+    pub(super) fn exists_in(directory: &Path) -> bool {
         Self::path(directory).exists()
     }
 
     /// Identifies the cluster. Fails if `directory` records a different one.
-    pub(super) async fn recognise(client: &Client, directory: &Path) -> Result<Self, CommandError> {
+    pub(super) async fn identify(client: &Client, directory: &Path) -> Result<Self, CommandError> {
         let now = Self { servers: server_urls(client).await?, authority: client.trust().await?.signer };
         let path = Self::path(directory);
         let Some(known) = std::fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Self>(&json).ok()) else {
@@ -44,10 +44,10 @@ impl KnownCluster {
             ))
             .hint(format!("log in to that cluster; if it no longer exists, delete {}", path.display())));
         }
-        now.remember(directory).map(|()| now)
+        now.save(directory).map(|()| now)
     }
 
-    pub(super) fn remember(&self, directory: &Path) -> Result<(), CommandError> {
+    pub(super) fn save(&self, directory: &Path) -> Result<(), CommandError> {
         Ok(write_private(&Self::path(directory), &serde_json::to_vec(self).map_err(std::io::Error::other)?)?)
     }
 }

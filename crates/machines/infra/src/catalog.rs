@@ -110,11 +110,11 @@ impl MachineSize {
         icefield_spec::Machine::usable_memory(Bytes::new(self.memory_mib << 20))
     }
 
-    pub(crate) fn of_hetzner(name: &str) -> Result<Self, UnknownMachineType> {
+    pub(crate) fn from_hetzner(name: &str) -> Result<Self, UnknownMachineType> {
         Self::listed(include_str!("../catalog/hetzner-machines.txt"), name)
     }
 
-    pub(crate) fn of_aws(name: &str) -> Result<Self, UnknownMachineType> {
+    pub(crate) fn from_aws(name: &str) -> Result<Self, UnknownMachineType> {
         Self::listed(include_str!("../catalog/aws-machines.txt"), name)
     }
 
@@ -125,7 +125,7 @@ impl MachineSize {
     }
 
     /// Derives the size from the name of a general-purpose GCP machine type.
-    pub(crate) fn of_gcp(name: &str) -> Result<Self, UnknownMachineType> {
+    pub(crate) fn from_gcp(name: &str) -> Result<Self, UnknownMachineType> {
         const SMALL: [u32; 5] = [2, 4, 8, 16, 32];
         const LARGE: [u32; 8] = [2, 4, 8, 16, 32, 48, 64, 80];
         // The MiB for each core of the classes standard, highmem and highcpu; 0 if the family lacks the class.
@@ -154,7 +154,7 @@ impl MachineSize {
     }
 
     /// Derives the size from the name of an Azure B, D, E or F series machine type.
-    pub(crate) fn of_azure(name: &str) -> Result<Self, UnknownMachineType> {
+    pub(crate) fn from_azure(name: &str) -> Result<Self, UnknownMachineType> {
         const D: &str = "s_v3 s_v4 ds_v4 as_v4 s_v5 ds_v5 as_v5 ads_v5 ps_v5 s_v6 ds_v6 as_v6 ads_v6 ps_v6";
         let series: [(&str, &str, &[u32], u64); 5] = [
             ("D", D, &[2, 4, 8, 16, 32, 48, 64], 4096),
@@ -190,12 +190,12 @@ mod tests {
     #[test]
     fn types_have_their_sizes() {
         let size = |cores, gib: u64, is_arm| Ok(MachineSize { cores, memory_mib: gib << 10, is_arm });
-        assert_eq!(MachineSize::of_hetzner("cx32"), size(4, 8, false));
-        assert_eq!(MachineSize::of_aws("m7g.large"), size(2, 8, true));
-        assert_eq!(MachineSize::of_gcp("n2-highmem-4"), size(4, 32, false));
-        assert_eq!(MachineSize::of_azure("Standard_D4pls_v5"), size(4, 8, true));
-        assert_eq!(MachineSize::of_aws("m7g.larg").unwrap_err().near.as_deref(), Some("m7g.large"));
-        assert!(MachineSize::of_gcp("n2-standard-3").is_err());
+        assert_eq!(MachineSize::from_hetzner("cx32"), size(4, 8, false));
+        assert_eq!(MachineSize::from_aws("m7g.large"), size(2, 8, true));
+        assert_eq!(MachineSize::from_gcp("n2-highmem-4"), size(4, 32, false));
+        assert_eq!(MachineSize::from_azure("Standard_D4pls_v5"), size(4, 8, true));
+        assert_eq!(MachineSize::from_aws("m7g.larg").unwrap_err().near.as_deref(), Some("m7g.large"));
+        assert!(MachineSize::from_gcp("n2-standard-3").is_err());
     }
 
     #[test]

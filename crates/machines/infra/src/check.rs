@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::catalog::{BUILT_IN, KnownProvider, TypeSchema};
 use crate::graph::{Block, Graph};
-use crate::reference::{has_damaged_reference, references, references_in, texts};
+use crate::reference::{has_malformed_reference, references, references_in, texts};
 use crate::terraform::{EACH, GROUP_SIZE, STATE_SIZE, fixed_port};
 use crate::{Address, Backend, Cloud, Infrastructure, Reference, Role, Settings, Target};
 
@@ -108,7 +108,7 @@ impl Checker<'_> {
             self.errors.push(error(format!("{key} is not allowed in settings")).at(Some(key)).help(help));
         }
         self.credentials(&block.subject, &block.settings);
-        for (key, _) in block.settings.iter().filter(|(_, value)| texts(value).into_iter().any(has_damaged_reference)) {
+        for (key, _) in block.settings.iter().filter(|(_, value)| texts(value).into_iter().any(has_malformed_reference)) {
             self.errors.push(malformed_reference(&block.subject).at(Some(key)));
         }
         for (key, reference) in block.references() {
@@ -224,7 +224,7 @@ impl Checker<'_> {
                 let message = format!("output {} is already defined with a different value", output.name);
                 self.errors.push(InfraError::new(subject.clone(), message));
             }
-            self.errors.extend(has_damaged_reference(&output.value).then(|| malformed_reference(&subject)));
+            self.errors.extend(has_malformed_reference(&output.value).then(|| malformed_reference(&subject)));
             for reference in references_in(&output.value) {
                 let found = match self.graph.pool_of(&reference).is_some() || reference.is_user_data() {
                     true => {

@@ -117,10 +117,10 @@ impl CloudMachine {
     /// Returns the hardware; `None` for a resource that Icefield does not know.
     pub fn size(&self) -> Option<Result<MachineSize, UnknownMachineType>> {
         Some(match &self.cloud {
-            Cloud::Hetzner { kind, .. } => MachineSize::of_hetzner(kind),
-            Cloud::Aws { kind, .. } => MachineSize::of_aws(kind),
-            Cloud::Gcp { kind, .. } => MachineSize::of_gcp(kind),
-            Cloud::Azure { kind, .. } => MachineSize::of_azure(kind),
+            Cloud::Hetzner { kind, .. } => MachineSize::from_hetzner(kind),
+            Cloud::Aws { kind, .. } => MachineSize::from_aws(kind),
+            Cloud::Gcp { kind, .. } => MachineSize::from_gcp(kind),
+            Cloud::Azure { kind, .. } => MachineSize::from_azure(kind),
             Cloud::Proxmox { cores, memory_mib, .. } => {
                 Ok(MachineSize { cores: *cores, memory_mib: *memory_mib, is_arm: false })
             }

@@ -106,13 +106,13 @@ impl Graph {
     }
 
     fn cycle(&self, members: &[&Address]) -> InfraError {
-        const SHOWN: usize = 8;
+        const MAX_SHOWN: usize = 8;
         let name = |address: &&Address| match &self.blocks[*address].subject {
             Subject::Pool(pool) => format!("pool {pool}"),
             _ => address.to_string(),
         };
-        let mut names: Vec<String> = members.iter().take(SHOWN).map(name).collect();
-        names.extend((members.len() > SHOWN).then(|| "…".to_owned()));
+        let mut names: Vec<String> = members.iter().take(MAX_SHOWN).map(name).collect();
+        names.extend((members.len() > MAX_SHOWN).then(|| "…".to_owned()));
         names.push(name(&members[0]));
         let first = &self.blocks[members[0]];
         let second = members[1 % members.len()];

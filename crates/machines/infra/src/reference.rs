@@ -207,7 +207,7 @@ pub(crate) fn references_in(text: &str) -> impl Iterator<Item = Reference> {
 }
 
 /// Returns true if a string contains a truncated or mangled reference.
-pub(crate) fn has_damaged_reference(text: &str) -> bool {
+pub(crate) fn has_malformed_reference(text: &str) -> bool {
     segments(text).iter().any(|piece| matches!(piece, Segment::Text(plain) if plain.contains([OPEN, CLOSE])))
 }
 
@@ -234,11 +234,11 @@ pub(crate) fn references(value: &Value) -> Vec<Reference> {
 }
 
 /// Applies `change` to every string and object key in a value.
-pub(crate) fn map_texts(value: &Value, change: &mut impl FnMut(&str) -> String) -> Value {
+pub(crate) fn map_strings(value: &Value, change: &mut impl FnMut(&str) -> String) -> Value {
     match value {
         Value::String(text) => change(text).into(),
-        Value::Array(items) => items.iter().map(|item| map_texts(item, change)).collect(),
-        Value::Object(entries) => entries.iter().map(|(key, value)| (change(key), map_texts(value, change))).collect(),
+        Value::Array(items) => items.iter().map(|item| map_strings(item, change)).collect(),
+        Value::Object(entries) => entries.iter().map(|(key, value)| (change(key), map_strings(value, change))).collect(),
         other => other.clone(),
     }
 }

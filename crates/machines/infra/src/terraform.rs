@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::catalog::{BUILT_IN, KnownProvider};
 use crate::graph::{Block, Graph};
-use crate::reference::{Segment, map_texts, segments};
+use crate::reference::{Segment, map_strings, segments};
 use crate::{Address, Backend, Infrastructure, NamedFile, Reference, Role, Target};
 
 /// The maximum number of instances of one resource.
@@ -185,7 +185,7 @@ impl<'a> Layout<'a> {
         self.providers(&mut file, &mut writer);
         if let Some(Backend { kind, settings }) = &self.infrastructure.backend {
             file["terraform"]["backend"][kind] =
-                map_texts(&settings.clone().into(), &mut |text| text.replace(Backend::STATE, &state.name));
+                map_strings(&settings.clone().into(), &mut |text| text.replace(Backend::STATE, &state.name));
         }
         file["variable"]["seeds"] =
             json!({"description": "The directory with the seeds of new machines.", "default": "../seeds"});
@@ -275,7 +275,7 @@ impl<'a> StateWriter<'a> {
         let mut settings = json!({});
         for (key, value) in &block.settings {
             settings[key] = match key.as_str() {
-                "depends_on" => crate::reference::references(value).iter().flat_map(|one| self.whole(one)).collect(),
+                "depends_on" => crate::reference::references(value).iter().flat_map(|one| self.depends_on_targets(one)).collect(),
                 _ => self.value(value),
             };
         }
@@ -283,7 +283,7 @@ impl<'a> StateWriter<'a> {
     }
 
     fn value(&mut self, value: &Value) -> Value {
-        map_texts(value, &mut |text| self.text(text))
+        map_strings(value, &mut |text| self.text(text))
     }
 
     /// Converts a string to a Terraform string template.
@@ -361,7 +361,7 @@ impl<'a> StateWriter<'a> {
     }
 
     /// Returns the `depends_on` entries for a reference. Resources of the main state exist before any other state is applied.
-    fn whole(&self, reference: &Reference) -> Vec<String> {
+    fn depends_on_targets(&self, reference: &Reference) -> Vec<String> {
         let graph = &self.layout.graph;
         let own = |address| vec![self.layout.in_group(address, self.group).to_string()];
         match &reference.target {

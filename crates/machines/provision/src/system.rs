@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use icefield_spec::Timestamp;
 
 /// The maximum captured output of a subprocess, in bytes.
-const OUTPUT: u64 = 16 << 10;
+const MAX_OUTPUT: u64 = 16 << 10;
 
 /// Adds the failed action to an error.
 pub(crate) trait Context<T> {
@@ -71,8 +71,8 @@ pub(crate) fn run(command: &mut Command) -> io::Result<String> {
 /// Reads a stream to EOF, and returns its tail.
 fn last_bytes(mut from: impl io::Read) -> String {
     let mut kept = Vec::new();
-    while from.by_ref().take(OUTPUT).read_to_end(&mut kept).is_ok_and(|read| read > 0) {
-        kept.drain(..kept.len().saturating_sub(OUTPUT as usize));
+    while from.by_ref().take(MAX_OUTPUT).read_to_end(&mut kept).is_ok_and(|read| read > 0) {
+        kept.drain(..kept.len().saturating_sub(MAX_OUTPUT as usize));
     }
     String::from_utf8_lossy(&kept).trim().to_owned()
 }
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn only_the_end_of_long_output_is_kept() {
         let error = run(Command::new("sh").args(["-c", "seq 100000; seq 200000 >&2; false"])).unwrap_err().to_string();
-        assert!(error.ends_with("\n200000") && error.len() <= OUTPUT as usize);
+        assert!(error.ends_with("\n200000") && error.len() <= MAX_OUTPUT as usize);
         assert_eq!(run(Command::new("echo").arg("a")).unwrap(), "a");
     }
 }

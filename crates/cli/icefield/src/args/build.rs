@@ -7,7 +7,7 @@ use icefield_build::pool_image::ImageOptions;
 use icefield_build::{BuildOptions, Scope};
 use icefield_cache::PublicKey;
 use icefield_command::CommandError;
-use icefield_nix::{NixConfig, fill_in, is_needed, targets};
+use icefield_nix::{NixConfig, substitute_outputs, is_needed, targets};
 use icefield_spec::{Millis, Spec};
 
 use super::builders::BuildersArgs;
@@ -112,7 +112,7 @@ pub(crate) fn build_closures(spec: &mut Spec, directory: &Path, build: &BuildOpt
     if is_needed(spec, false) {
         let scope = Scope { directory, bases: false };
         let builds = build.with_nix(&scope, &BuildView::new(build.logs), |scope, nix| targets(spec, scope, nix))?;
-        fill_in(spec, &builds.built);
+        substitute_outputs(spec, &builds.built);
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use icefield_build::{Builds, Scope};
+use icefield_build::{BuildOutput, Scope};
 use icefield_command::CommandError;
 use icefield_command::paint::style;
 use icefield_nix::Built;
@@ -48,7 +48,7 @@ struct BuildJson<'a> {
     /// The number of results that were evaluated and built now.
     evaluated: usize,
     /// The number of cached results.
-    known: usize,
+    cache_hits: usize,
     built: &'a [Built],
     spec: &'a Spec,
 }
@@ -60,15 +60,15 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BuildCommandArgs) -> Result
     let view = BuildView::new(arguments.build.logs);
     let mut build = arguments.build.on(&arguments.builders, cluster)?;
     build.evaluate_only = arguments.dry_run;
-    let Builds { built, known, .. } = build.build(&mut spec, &scope, &view)?;
+    let BuildOutput { built, cache_hits, .. } = build.build(&mut spec, &scope, &view)?;
     if let Some(path) = &arguments.out {
         let text = format!("{}\n", serde_json::to_string_pretty(&spec).expect("a spec can be written as JSON"));
         std::fs::write(path, text)
             .map_err(|error| CommandError::caused_by(format!("cannot write {}", path.display()), &error))?;
     }
-    let evaluated = built.len() - known;
+    let evaluated = built.len() - cache_hits;
     if arguments.json.json {
-        output::json(&BuildJson { schema: 1, evaluated, known, built: &built, spec: &spec })?;
+        output::json(&BuildJson { schema: 1, evaluated, cache_hits, built: &built, spec: &spec })?;
         return Ok(0);
     }
     for one in &built {
@@ -84,7 +84,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BuildCommandArgs) -> Result
     output::line(&match built.len() {
         0 => "nothing to build".to_owned(),
         _ if arguments.dry_run => format!("{done} {evaluated} evaluated"),
-        _ => format!("{done} {evaluated} built, {known} cached"),
+        _ => format!("{done} {evaluated} built, {cache_hits} cached"),
     })?;
     Ok(0)
 }

@@ -174,7 +174,7 @@ impl InstallArgs {
             Step::StartAgent if self.new_cluster => first_node_token(shell, installation)?,
             // A token for any new node cannot push out another machine that has the same host name.
             Step::StartAgent => self.join_token(cluster, TokenHolder::Node(None))?,
-            Step::RetireServer | Step::CopyProgram | Step::CreateUser | Step::WriteUnit(_) | Step::StartGit => {
+            Step::RetireServer | Step::CopyBinary | Step::CreateUser | Step::WriteUnit(_) | Step::StartGit => {
                 return Ok(None);
             }
         };

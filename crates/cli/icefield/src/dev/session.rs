@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use console::Term;
 use icefield_api::{NodeState, Status};
-use icefield_build::{BuildFailure, BuildListener, BuildOptions, Builds, Scope};
+use icefield_build::{BuildFailure, BuildListener, BuildOptions, BuildOutput, Scope};
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::paint::style;
@@ -62,7 +62,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
     }
     let view = BuildView::new(options.build.logs);
     let scope = Scope { directory: options.source.directory(), bases: false };
-    let Builds { watched, .. } = options.build.build(&mut evaluated.spec, &scope, &view)?;
+    let BuildOutput { watched, .. } = options.build.build(&mut evaluated.spec, &scope, &view)?;
     evaluated.files.extend(watched);
     let nodes = nodes_to_start(&evaluated.spec, options.sample)?;
     reject_second_cluster(options)?;
@@ -260,7 +260,7 @@ impl Session<'_> {
                     build.build(&mut evaluated.spec, &scope, &listener)
                 });
             match built {
-                Ok(Builds { watched, .. }) => evaluated.files.extend(watched),
+                Ok(BuildOutput { watched, .. }) => evaluated.files.extend(watched),
                 Err(BuildFailure { error, watched }) => {
                     let files = [evaluated.files, watched].concat();
                     return Ok(Err(SourceErrors { text: error.text(), count: 1, files }));

@@ -176,7 +176,7 @@ impl PackageReplicator {
 
     async fn collect_garbage(&self, needed: Vec<StorePath>) {
         let packages = self.packages.clone();
-        match blocking(move || packages.remove_others(needed, Self::GRACE)).await {
+        match blocking(move || packages.remove_unreferenced(needed, Self::GRACE)).await {
             Ok(Ok(0)) => {}
             Ok(Ok(removed)) => tracing::info!(removed, "removed unreferenced packages"),
             Ok(Err(error)) => tracing::warn!(%error, "cannot remove unreferenced packages"),

@@ -51,11 +51,11 @@ pub(super) fn read_archive(store: &ImageStore<'_>, archive: &Path) -> Result<Sto
 /// Imports the image from an OCI layout directory, which must not contain symlinks.
 pub(super) fn read_layout(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
     let image = store_image(store, &mut LayoutDirectory(directory), &read_document(&directory.join("index.json"))?)?;
-    Ok(named_by_content(image))
+    Ok(with_content_digest(image))
 }
 
 /// Gives an image a digest derived only from its files. The index digest would also cover names and timestamps.
-fn named_by_content(image: StoredImage) -> StoredImage {
+fn with_content_digest(image: StoredImage) -> StoredImage {
     let files = serde_json::to_vec(&image.systems).unwrap_or_default();
     StoredImage { digest: digest_of(Hash::of(&files)), ..image }
 }
@@ -79,7 +79,7 @@ fn read_docker(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredIma
             systems.insert(system.clone(), ImageFiles { config: pack(&image.config)?, layers });
         }
     }
-    store.whole(String::new(), systems).map(named_by_content)
+    store.assemble(String::new(), systems).map(with_content_digest)
 }
 
 /// Reads a manifest or a configuration.

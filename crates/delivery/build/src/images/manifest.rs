@@ -47,7 +47,7 @@ enum Document {
 
 impl ImagePlatform {
     /// True if the platform matches this Nix system type.
-    pub(super) fn suits(&self, system: &str) -> bool {
+    pub(super) fn matches_system(&self, system: &str) -> bool {
         self.os == "linux" && self.architecture == architecture(system)
     }
 }
@@ -76,7 +76,7 @@ pub(super) fn store_image(store: &ImageStore<'_>, blobs: &mut dyn Blobs, top: &[
             systems.insert(system.clone(), files);
         }
     }
-    store.whole(digest_of(Hash::of(top)), systems)
+    store.assemble(digest_of(Hash::of(top)), systems)
 }
 
 fn store_for(
@@ -92,8 +92,8 @@ fn store_for(
             Err(io::Error::other("image indexes are nested too deeply"))
         }
         Document::Index { manifests } => {
-            let suits = |one: &&Descriptor| one.platform.as_ref().is_none_or(|platform| platform.suits(system));
-            let Some(chosen) = manifests.iter().find(suits) else { return Ok(None) };
+            let matches_system = |one: &&Descriptor| one.platform.as_ref().is_none_or(|platform| platform.matches_system(system));
+            let Some(chosen) = manifests.iter().find(matches_system) else { return Ok(None) };
             check(chosen, MAX_DOCUMENT_SIZE)?;
             let inner = blobs.manifest(&chosen.digest)?;
             verify(&chosen.digest, Hash::of(&inner))?;
@@ -108,7 +108,7 @@ fn store_for(
             let file = store.scratch()?;
             let text = file.path().join("config");
             blobs.copy(&config, &text)?;
-            if !suits(&text, system)? {
+            if !matches_system(&text, system)? {
                 return Ok(None);
             }
             let config = store.blob(Some(&config.digest), |to| std::fs::rename(&text, to))?;
@@ -119,24 +119,24 @@ fn store_for(
 }
 
 /// True if the image config file targets `system`.
-pub(super) fn suits(config: &Path, system: &str) -> io::Result<bool> {
+pub(super) fn matches_system(config: &Path, system: &str) -> io::Result<bool> {
     let text = super::layout::read_document(config)?;
     let platform = serde_json::from_slice::<ImagePlatform>(&text);
-    Ok(platform.map_err(|_| io::Error::other("not a container image"))?.suits(system))
+    Ok(platform.map_err(|_| io::Error::other("not a container image"))?.matches_system(system))
 }
 
-/// Checks that the digest is safe to use in a path, and that the size is at most `largest`.
-fn check(descriptor: &Descriptor, largest: u64) -> io::Result<()> {
+/// Checks that the digest is safe to use in a path, and that the size is at most `max_bytes`.
+fn check(descriptor: &Descriptor, max_bytes: u64) -> io::Result<()> {
     if !ImageReference::is_digest(&descriptor.digest) {
         return Err(io::Error::other("the manifest has a digest that is not SHA-256"));
     }
-    match descriptor.size <= largest {
+    match descriptor.size <= max_bytes {
         true => Ok(()),
         false => Err(io::Error::other(format!(
             "blob {} is {} MiB, which exceeds the limit of {} MiB",
             descriptor.digest,
             descriptor.size >> 20,
-            largest >> 20
+            max_bytes >> 20
         ))),
     }
 }

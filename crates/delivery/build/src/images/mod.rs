@@ -78,7 +78,7 @@ fn get(
         Image::Registry(name) => {
             let reference: ImageReference = name.parse().map_err(|error| CommandError::new(format!("{error}")))?;
             if reference.registry == "localhost" {
-                return podman::take_local(&store, name, sources);
+                return podman::import_local(&store, name, sources);
             }
             let secret = container.credentials.as_ref().map(|secret| (secret, namespace));
             registry::pull(&store, &reference, secret, sources)

@@ -52,13 +52,13 @@ pub(super) fn build(
     sources.listener.note(&format!("building the image of {} …", dockerfile.context));
     let built = store.systems.iter().map(build_for).collect::<io::Result<Vec<_>>>().and_then(|images| {
         let digest = images.first().map(|image| image.digest.clone()).unwrap_or_default();
-        store.whole(digest, images.into_iter().flat_map(|image| image.systems).collect::<BTreeMap<_, _>>())
+        store.assemble(digest, images.into_iter().flat_map(|image| image.systems).collect::<BTreeMap<_, _>>())
     });
     built.map_err(|error| failure(format!("cannot build the image of {}", dockerfile.context), &error))
 }
 
 /// Imports an image from the user's Podman storage.
-pub(super) fn take_local(
+pub(super) fn import_local(
     store: &ImageStore<'_>,
     name: &str,
     sources: &ImageSources<'_>,

@@ -105,7 +105,7 @@ impl<'a> ImageStore<'a> {
     }
 
     /// Assembles a multi-platform image. Fails if no node can run it.
-    pub(super) fn whole(&self, digest: String, systems: BTreeMap<String, ImageFiles>) -> io::Result<StoredImage> {
+    pub(super) fn assemble(&self, digest: String, systems: BTreeMap<String, ImageFiles>) -> io::Result<StoredImage> {
         if systems.is_empty() && !self.systems.is_empty() {
             let wanted: Vec<&str> = self.systems.iter().map(String::as_str).collect();
             return Err(io::Error::other(format!(

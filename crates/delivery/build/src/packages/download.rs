@@ -57,7 +57,7 @@ pub(super) fn pack(packages: &Packages, url: &str, sha256: Option<&str>) -> Resu
         fs::rename(&file, &program)?;
         fs::set_permissions(&program, Permissions::from_mode(0o755))?;
     }
-    let path = packages.pack(only_directory(&files)?.as_deref().unwrap_or(&files), &mut |_| true);
+    let path = packages.pack(single_top_level_directory(&files)?.as_deref().unwrap_or(&files), &mut |_| true);
     let path = path.map_err(|error| failed(&error))?;
     // The record only saves a download.
     let _ = fs::write(record(hash), path.as_str());
@@ -111,7 +111,7 @@ fn program_name(url: &str) -> String {
 
 /// Returns the archive's single top-level directory, if any, so that it can be stripped. `bin` is kept, because executables are looked up
 /// there.
-fn only_directory(files: &Path) -> io::Result<Option<std::path::PathBuf>> {
+fn single_top_level_directory(files: &Path) -> io::Result<Option<std::path::PathBuf>> {
     let entries: Vec<_> = fs::read_dir(files)?.collect::<Result<_, _>>()?;
     match &entries[..] {
         [entry] if entry.file_type()?.is_dir() && entry.file_name() != "bin" => Ok(Some(entry.path())),

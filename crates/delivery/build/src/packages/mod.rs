@@ -33,7 +33,7 @@ pub fn pack(spec: &mut Spec, directory: &Path) -> Result<Vec<PathBuf>, BuildFail
     let services = spec.services.iter_mut().map(|(name, service)| (name, &mut service.unit));
     let units = services.chain(spec.jobs.iter_mut().map(|(name, job)| (name, &mut job.unit)));
     let mut unpacked: Vec<_> =
-        units.flat_map(|(name, unit)| unsent(unit).map(move |package| (name, package))).collect();
+        units.flat_map(|(name, unit)| sources_to_pack(unit).map(move |package| (name, package))).collect();
     if unpacked.is_empty() {
         return Ok(Vec::new());
     }
@@ -89,11 +89,11 @@ pub fn delete_old() {
     if user_state_dir().is_ok_and(|home| home.join("packages").exists())
         && let Ok(packages) = open()
     {
-        let _ = packages.remove_others(crate::images::recently_used(), RETENTION);
+        let _ = packages.remove_unreferenced(crate::images::recently_used(), RETENTION);
     }
 }
 
 /// Returns the files of a unit that are not packed yet.
-fn unsent(unit: &mut Unit) -> impl Iterator<Item = &mut Package> {
+fn sources_to_pack(unit: &mut Unit) -> impl Iterator<Item = &mut Package> {
     unit.run.packages_mut().into_iter().filter(|package| package.stored().is_none())
 }

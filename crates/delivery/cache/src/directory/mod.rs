@@ -105,14 +105,14 @@ pub enum DirectoryError {
         source: io::Error,
     },
     /// The cache belongs to a different store directory.
-    #[error("{path} is a cache for store {is}, not {wanted}; use another directory, or specify that store")]
-    OtherStore {
+    #[error("{path} is a cache for store {actual}, not {expected}; use another directory, or specify that store")]
+    StoreDirMismatch {
         /// The directory.
         path: PathBuf,
         /// The cache's actual store directory.
-        is: StoreDir,
+        actual: StoreDir,
         /// The expected store directory.
-        wanted: StoreDir,
+        expected: StoreDir,
     },
     /// Its `nix-cache-info` cannot be read.
     #[error("cannot read {path}: {source}")]
@@ -151,8 +151,8 @@ impl Directory {
         let new = found.is_none();
         let info = found
             .unwrap_or_else(|| CacheInfo { store_dir: store.cloned().unwrap_or_default(), ..CacheInfo::default() });
-        if let Some(wanted) = store.filter(|wanted| **wanted != info.store_dir) {
-            return Err(DirectoryError::OtherStore { path, is: info.store_dir, wanted: wanted.clone() });
+        if let Some(expected) = store.filter(|expected| **expected != info.store_dir) {
+            return Err(DirectoryError::StoreDirMismatch { path, actual: info.store_dir, expected: expected.clone() });
         }
         let directory = Self {
             path,
@@ -336,7 +336,7 @@ impl Directory {
 
     /// True if `name` is an existing realisation and `bytes` maps the same build to a different output. Realisations must not be
     /// overwritten, because clients that trust the cache do not verify them.
-    pub(crate) fn conflicts_with_record(&self, name: &str, bytes: &[u8]) -> io::Result<bool> {
+    pub(crate) fn conflicts_with_realisation(&self, name: &str, bytes: &[u8]) -> io::Result<bool> {
         if !name.starts_with("realisations/") && !name.starts_with("build-trace-v2/") {
             return Ok(false);
         }

@@ -52,7 +52,7 @@ struct Partial {
     received: u64,
     unpack: bool,
     /// True if several sources have sent parts of it.
-    mixed: bool,
+    has_mixed_sources: bool,
 }
 
 impl Partial {
@@ -62,7 +62,7 @@ impl Partial {
         if unpack {
             verifier = verifier.unpacking(temp_file.reader()?);
         }
-        Ok(Self { info, temp_file, verifier, received: 0, unpack, mixed: false })
+        Ok(Self { info, temp_file, verifier, received: 0, unpack, has_mixed_sources: false })
     }
 
     fn take(mut self, chunk: &Bytes) -> io::Result<Self> {
@@ -186,9 +186,9 @@ impl Download {
         };
         // A partial download can only continue with the same file. If it turns out to be bad, either source may be the
         // cause.
-        progress.partial = progress.partial.take().filter(|partial| file_of(&partial.info) == file_of(&info));
+        progress.partial = progress.partial.take().filter(|partial| file_identity(&partial.info) == file_identity(&info));
         if let Some(partial) = &mut progress.partial {
-            partial.mixed = true;
+            partial.has_mixed_sources = true;
         }
         for _ in 0..MAX_ATTEMPTS {
             let partial = match progress.partial.take() {
@@ -199,7 +199,7 @@ impl Download {
                     Partial::begin(&fetcher.directory, info.clone(), self.unpack)?
                 }
             };
-            let mixed = partial.mixed;
+            let has_mixed_sources = partial.has_mixed_sources;
             let round = progress.round;
             let downloaded = self.download_from(source, &info.url, via, partial, round).await;
             let stored = match downloaded {
@@ -220,7 +220,7 @@ impl Download {
                 Err(Interrupted::LocalFailure(error)) => return Err(error),
             };
             progress.problem = format!("{}: {error}", source.url());
-            if progress.partial.is_none() && !mixed {
+            if progress.partial.is_none() && !has_mixed_sources {
                 // All data came from this source and is bad, so it is not retried.
                 fetcher.report_bad_source(source, self.info.path.as_str(), &error);
                 return Ok(SourceOutcome::BadData);
@@ -233,7 +233,7 @@ impl Download {
     /// signature is not checked again. So the size must match as well, because it limits the amount that is downloaded.
     fn has_same_content(&self, info: &NarInfo) -> bool {
         let nar = |info: &NarInfo| (info.nar_hash, info.nar_size);
-        nar(info) == nar(&self.info) && (self.unpack || file_of(info) == file_of(&self.info))
+        nar(info) == nar(&self.info) && (self.unpack || file_identity(info) == file_identity(&self.info))
     }
 
     fn fail(&self, problem: String) {
@@ -350,7 +350,7 @@ fn publish(
 }
 
 /// Returns the properties that identify a NAR file.
-fn file_of(info: &NarInfo) -> (Hash, Option<Hash>, &Compression) {
+fn file_identity(info: &NarInfo) -> (Hash, Option<Hash>, &Compression) {
     (info.nar_hash, info.file_hash, &info.compression)
 }
 

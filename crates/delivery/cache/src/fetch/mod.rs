@@ -75,14 +75,14 @@ pub struct FetchOptions {
     /// True if the paths are packages, which are content-addressed and need no signature.
     pub packages: bool,
     /// The maximum number of concurrent downloads. The rest are queued.
-    pub at_once: usize,
+    pub max_concurrent: usize,
     /// The free space in bytes that downloads must leave on the disk.
     pub reserve: u64,
 }
 
 impl Default for FetchOptions {
     fn default() -> Self {
-        Self { unpack: false, packages: false, at_once: 1 << 10, reserve: 0 }
+        Self { unpack: false, packages: false, max_concurrent: 1 << 10, reserve: 0 }
     }
 }
 
@@ -146,7 +146,7 @@ impl Fetcher {
         Arc::new(Self {
             unpack: options.unpack,
             packages: options.packages,
-            download_permits: Semaphore::new(options.at_once.max(1)),
+            download_permits: Semaphore::new(options.max_concurrent.max(1)),
             reserve: options.reserve,
             source_errors: Mutex::default(),
             directory,

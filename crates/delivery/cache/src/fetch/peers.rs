@@ -45,17 +45,17 @@ enum PeerSources {
 }
 
 impl Peers {
-    /// Creates the peers of the node `name` in `zone`. `reach` returns the HTTP client for a peer.
+    /// Creates the peers of the node `name` in `zone`. `client_factory` returns the HTTP client for a peer.
     pub fn new(
         name: impl Into<String>,
         zone: impl Into<String>,
         peers: impl IntoIterator<Item = Peer>,
-        reach: impl Fn(&Peer) -> Http + Send + Sync + 'static,
+        client_factory: impl Fn(&Peer) -> Http + Send + Sync + 'static,
     ) -> Self {
         let name = name.into();
         let zone = zone.into();
         let peers = peers.into_iter().filter(|peer| peer.name != name).map(|peer| (peer, OnceLock::new()));
-        let sources = PeerSources::Tree(peers.collect(), Box::new(reach));
+        let sources = PeerSources::Tree(peers.collect(), Box::new(client_factory));
         Self { own: (name, zone), sources }
     }
 
@@ -71,17 +71,17 @@ impl Peers {
 
     /// Returns the peers to try for a path: this node's parent in the tree, then its further ancestors as fallbacks.
     pub(super) fn sources(&self, hash: PathHash) -> Vec<Arc<Source>> {
-        let (peers, reach) = match &self.sources {
-            PeerSources::Tree(peers, reach) => (peers, reach),
+        let (peers, client_factory) = match &self.sources {
+            PeerSources::Tree(peers, client_factory) => (peers, client_factory),
             PeerSources::Fixed(sources) => return sources.clone(),
         };
         let all = peers.iter().map(|(peer, _)| (peer.name.as_str(), peer.zone.as_str()));
-        let above = above((&self.own.0, &self.own.1), all, hash);
+        let tree_ancestors = tree_ancestors((&self.own.0, &self.own.1), all, hash);
         let source = |name| {
             let (peer, source) = peers.iter().find(|(peer, _)| peer.name == name)?;
-            Some(Arc::clone(source.get_or_init(|| Arc::new(Source::new(&peer.url, reach(peer))))))
+            Some(Arc::clone(source.get_or_init(|| Arc::new(Source::new(&peer.url, client_factory(peer))))))
         };
-        above.into_iter().filter_map(source).collect()
+        tree_ancestors.into_iter().filter_map(source).collect()
     }
 }
 
@@ -96,7 +96,7 @@ impl fmt::Debug for Peers {
 }
 
 /// Returns the ancestors of a node in the tree of a path, nearest first. Each node is given by its name and its zone.
-fn above<'a>(own: (&'a str, &'a str), peers: impl Iterator<Item = (&'a str, &'a str)>, hash: PathHash) -> Vec<&'a str> {
+fn tree_ancestors<'a>(own: (&'a str, &'a str), peers: impl Iterator<Item = (&'a str, &'a str)>, hash: PathHash) -> Vec<&'a str> {
     let place = |name: &str| Hash::of(format!("{hash} {name}").as_bytes());
     let mut nodes: Vec<(Hash, &str, &str)> = peers.chain([own]).map(|(name, zone)| (place(name), name, zone)).collect();
     nodes.sort_unstable();
@@ -109,21 +109,21 @@ fn above<'a>(own: (&'a str, &'a str), peers: impl Iterator<Item = (&'a str, &'a 
             roots.push(name);
         }
     }
-    let mut above = ancestors(&zone, own.0);
+    let mut tree_ancestors = ancestors(&zone, own.0);
     let root = zone.first().copied().unwrap_or(own.0);
-    above.extend(ancestors(&roots, root));
-    above
+    tree_ancestors.extend(ancestors(&roots, root));
+    tree_ancestors
 }
 
 /// Returns the ancestors of a node in a tree that is stored like a heap.
 fn ancestors<'a>(nodes: &[&'a str], of: &str) -> Vec<&'a str> {
-    let mut above = Vec::new();
+    let mut tree_ancestors = Vec::new();
     let mut at = nodes.iter().position(|name| *name == of).unwrap_or_default();
     while at > 0 {
         at = (at - 1) / FAN_OUT;
-        above.extend(nodes.get(at));
+        tree_ancestors.extend(nodes.get(at));
     }
-    above
+    tree_ancestors
 }
 
 #[cfg(test)]
@@ -143,22 +143,22 @@ mod tests {
             let hash: PathHash = hash.parse().unwrap();
             let all: HashMap<&str, Vec<&str>> = nodes
                 .iter()
-                .map(|own| (own.0, above(*own, nodes.iter().copied().filter(|node| node != own), hash)))
+                .map(|own| (own.0, tree_ancestors(*own, nodes.iter().copied().filter(|node| node != own), hash)))
                 .collect();
             let mut children: HashMap<&str, usize> = HashMap::new();
             let mut roots = 0;
             let mut across = 0;
-            for (name, above) in &all {
-                match above.first() {
+            for (name, tree_ancestors) in &all {
+                match tree_ancestors.first() {
                     None => roots += 1,
                     Some(parent) => {
                         // The rest of the list must be the one that the parent computes for itself.
-                        assert_eq!(above[1..], all[parent][..], "{name}");
+                        assert_eq!(tree_ancestors[1..], all[parent][..], "{name}");
                         *children.entry(parent).or_default() += 1;
                         across += usize::from(zone_of[parent] != zone_of[name]);
                     }
                 }
-                assert!(above.len() <= 5, "{above:?}");
+                assert!(tree_ancestors.len() <= 5, "{tree_ancestors:?}");
             }
             assert_eq!((roots, across), (1, 2));
             assert!(children.values().all(|children| *children <= FAN_OUT + 2));
@@ -170,7 +170,7 @@ mod tests {
         let root = |hash: &str| {
             let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
             let hash: PathHash = hash.parse().unwrap();
-            *above(("z", ""), names.iter().map(|name| (*name, "")), hash).last().unwrap_or(&"z")
+            *tree_ancestors(("z", ""), names.iter().map(|name| (*name, "")), hash).last().unwrap_or(&"z")
         };
         let hashes = (0..20).map(|n| format!("{n:0>32}"));
         let roots: std::collections::BTreeSet<&str> = hashes.map(|hash| root(&hash)).collect();

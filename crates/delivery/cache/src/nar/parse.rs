@@ -89,9 +89,9 @@ enum NextToken {
 #[derive(Debug, Clone, Copy)]
 enum TokenPart {
     Length,
-    Text { left: u64, padding: u64 },
-    Contents { left: u64, padding: u64 },
-    Padding { left: u64 },
+    Text { remaining: u64, padding: u64 },
+    Contents { remaining: u64, padding: u64 },
+    Padding { remaining: u64 },
 }
 
 impl Default for Parser {
@@ -124,7 +124,7 @@ impl Parser {
             }
             let wanted = match self.part {
                 TokenPart::Length => 8 - self.text.len() as u64,
-                TokenPart::Text { left, .. } | TokenPart::Contents { left, .. } | TokenPart::Padding { left } => left,
+                TokenPart::Text { remaining, .. } | TokenPart::Contents { remaining, .. } | TokenPart::Padding { remaining } => remaining,
             };
             let taken = usize::try_from(wanted).unwrap_or(usize::MAX).min(bytes.len());
             let (now, rest) = bytes.split_at(taken);
@@ -145,30 +145,30 @@ impl Parser {
                     self.begin(u64::from_le_bytes(length), taken, on_event)?;
                 }
             }
-            TokenPart::Text { left, padding } => {
+            TokenPart::Text { remaining, padding } => {
                 self.text.extend_from_slice(now);
-                *left -= taken;
-                if *left == 0 {
+                *remaining -= taken;
+                if *remaining == 0 {
                     let padding = *padding;
                     self.end_text(padding, on_event)?;
                 }
             }
-            TokenPart::Contents { left, padding } => {
-                *left -= taken;
-                let left = *left;
+            TokenPart::Contents { remaining, padding } => {
+                *remaining -= taken;
+                let remaining = *remaining;
                 let padding = *padding;
                 on_event(Event::Contents(now))?;
-                if left == 0 {
+                if remaining == 0 {
                     self.pad(padding);
                 }
             }
-            TokenPart::Padding { left } => {
-                *left -= taken;
-                let left = *left;
+            TokenPart::Padding { remaining } => {
+                *remaining -= taken;
+                let remaining = *remaining;
                 if now.iter().any(|byte| *byte != 0) {
                     return Err(self.invalid("non-zero padding"));
                 }
-                if left == 0 {
+                if remaining == 0 {
                     self.part = TokenPart::Length;
                 }
             }
@@ -189,7 +189,7 @@ impl Parser {
             let offset = self.offset + taken;
             on_event(Event::Regular { executable: self.executable, size: length, offset })?;
             if length > 0 {
-                self.part = TokenPart::Contents { left: length, padding };
+                self.part = TokenPart::Contents { remaining: length, padding };
             }
             return Ok(());
         }
@@ -201,7 +201,7 @@ impl Parser {
         if length > longest {
             return Err(self.invalid("string is too long"));
         }
-        self.part = TokenPart::Text { left: length, padding };
+        self.part = TokenPart::Text { remaining: length, padding };
         if length == 0 { self.end_text(0, on_event) } else { Ok(()) }
     }
 
@@ -215,7 +215,7 @@ impl Parser {
     }
 
     fn pad(&mut self, padding: u64) {
-        self.part = if padding > 0 { TokenPart::Padding { left: padding } } else { TokenPart::Length };
+        self.part = if padding > 0 { TokenPart::Padding { remaining: padding } } else { TokenPart::Length };
     }
 
     /// Handles a complete token, and returns the next expected one.

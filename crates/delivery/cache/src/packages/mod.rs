@@ -101,7 +101,7 @@ impl Packages {
     /// # Errors
     /// It cannot be fetched or stored.
     pub async fn fetch(&self, hash: PathHash, sources: Vec<Source>) -> Result<bool, FetchError> {
-        let options = FetchOptions { unpack: true, packages: true, at_once: 1, reserve: RESERVE };
+        let options = FetchOptions { unpack: true, packages: true, max_concurrent: 1, reserve: RESERVE };
         let fetcher = Fetcher::with(options, Arc::clone(&self.directory), None, sources, Vec::new());
         Ok(fetcher.fetch(hash).await?.is_some())
     }
@@ -111,7 +111,7 @@ impl Packages {
         self.directory.has(hash)
     }
 
-    /// Resets the age of a package, to protect it from [`Self::remove_others`]. Returns false if it is not in the store.
+    /// Resets the age of a package, to protect it from [`Self::remove_unreferenced`]. Returns false if it is not in the store.
     ///
     /// # Errors
     /// The directory cannot be written.
@@ -149,7 +149,7 @@ impl Packages {
     ///
     /// # Errors
     /// The directory cannot be read or written.
-    pub fn remove_others(&self, needed: impl IntoIterator<Item = StorePath>, grace: Duration) -> io::Result<usize> {
+    pub fn remove_unreferenced(&self, needed: impl IntoIterator<Item = StorePath>, grace: Duration) -> io::Result<usize> {
         let roots = Some(needed.into_iter().map(|path| path.hash()).collect());
         let removed = self.directory.collect(&GcOptions { roots, older_than: grace, dry_run: false })?.removed;
         self.remove_unfinished(|file| file.modified().is_ok_and(|at| is_older(at, receive::PARTIAL_UPLOAD_TTL)))?;

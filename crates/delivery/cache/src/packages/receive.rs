@@ -23,7 +23,7 @@ pub enum ReceiveError {
     TooLarge(u64),
     /// The content hash does not match the package name. The upload is discarded.
     #[error("uploaded package is corrupt ({0}); upload it again")]
-    Damaged(String),
+    HashMismatch(String),
     /// There is not enough disk space.
     #[error(
         "not enough disk space for a package of {size} bytes: {free} bytes are free, of which {RESERVE} are reserved"
@@ -105,11 +105,11 @@ impl Packages {
         let hashes = check_file(file, &Compression::None, MAX_PACKAGE_SIZE);
         let hashes = hashes.map_err(|error| match error.raw_os_error() {
             Some(_) => ReceiveError::Io(error),
-            None => ReceiveError::Damaged(error.to_string()),
+            None => ReceiveError::HashMismatch(error.to_string()),
         })?;
         let info = info(&hashes);
         if info.path != *path {
-            return Err(ReceiveError::Damaged(format!("content hashes to {}", info.path)));
+            return Err(ReceiveError::HashMismatch(format!("content hashes to {}", info.path)));
         }
         if self.renew(path.hash())? {
             return Ok(fs::remove_file(name)?);

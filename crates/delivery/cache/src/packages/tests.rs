@@ -66,7 +66,7 @@ fn duplicate_and_corrupt_chunks_are_harmless() {
     assert!(matches!(to.receive(&path, size, 1000, &nar), Err(ReceiveError::TooLarge(_))));
     let mut corrupt = nar[1000..].to_vec();
     corrupt[5000] ^= 1;
-    assert!(matches!(to.receive(&path, size, 1000, &corrupt), Err(ReceiveError::Damaged(_))));
+    assert!(matches!(to.receive(&path, size, 1000, &corrupt), Err(ReceiveError::HashMismatch(_))));
     assert!(!to.has(path.hash()) && to.receive(&path, size, 0, &[]).unwrap() == 0, "it begins anew");
     assert!(matches!(to.receive(&path, MAX_PACKAGE_SIZE + 1, 0, &nar), Err(ReceiveError::TooLarge(_))));
     for at in (0..nar.len()).step_by(100_000) {
@@ -88,10 +88,10 @@ fn gc_keeps_referenced_and_recent_packages() {
         packages.pack(&directory, &mut all).unwrap()
     };
     let [one, two] = ["one", "two"].map(add);
-    packages.remove_others([], Duration::from_secs(600)).unwrap();
+    packages.remove_unreferenced([], Duration::from_secs(600)).unwrap();
     assert!(packages.has(one.hash()) && packages.has(two.hash()));
     std::thread::sleep(Duration::from_millis(20));
-    assert_eq!(packages.remove_others([one.clone()], Duration::ZERO).unwrap(), 1);
+    assert_eq!(packages.remove_unreferenced([one.clone()], Duration::ZERO).unwrap(), 1);
     assert!(packages.has(one.hash()) && !packages.has(two.hash()));
     assert_eq!(fs::read_dir(temp_dir.path().join("packed/nar")).unwrap().count(), 1);
 }

@@ -49,7 +49,7 @@ struct OpenFile {
     file: File,
     mode: u32,
     /// The number of bytes remaining.
-    left: u64,
+    remaining: u64,
 }
 
 impl Unpacker {
@@ -81,13 +81,13 @@ impl Unpacker {
             }
             Event::Regular { executable, size, .. } => {
                 let mode = if executable { EXECUTABLE } else { READABLE };
-                self.file = Some(OpenFile { file: File::create_new(&self.at)?, mode, left: size });
+                self.file = Some(OpenFile { file: File::create_new(&self.at)?, mode, remaining: size });
                 self.end_file()?;
             }
             Event::Contents(bytes) => {
                 if let Some(file) = &mut self.file {
                     file.file.write_all(bytes)?;
-                    file.left -= bytes.len() as u64;
+                    file.remaining -= bytes.len() as u64;
                 }
                 self.end_file()?;
             }
@@ -97,7 +97,7 @@ impl Unpacker {
 
     /// Closes the open file if it is complete.
     fn end_file(&mut self) -> io::Result<()> {
-        if let Some(OpenFile { file, mode, .. }) = self.file.take_if(|file| file.left == 0) {
+        if let Some(OpenFile { file, mode, .. }) = self.file.take_if(|file| file.remaining == 0) {
             file.set_permissions(Permissions::from_mode(mode))?;
             self.at.pop();
         }

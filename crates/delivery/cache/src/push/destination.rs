@@ -45,7 +45,7 @@ impl Destination {
                     (status, _) if status.is_success() => Ok(true),
                     (StatusCode::NOT_FOUND | StatusCode::FORBIDDEN, _) => Ok(false),
                     (status, _) => {
-                        Err(PushError::Refused { path: name, problem: format!("unexpected status {status}") })
+                        Err(PushError::Rejected { path: name, problem: format!("unexpected status {status}") })
                     }
                 }
             }
@@ -97,7 +97,7 @@ impl Destination {
             Self::Url { .. } => self.put(&name, |request| request.body(info.to_string())).await,
             Self::Directory(directory) => match directory.publish(info, None, None, &|_| false) {
                 Ok(Ok(())) => Ok(()),
-                Ok(Err(missing)) => Err(PushError::Refused { path: name, problem: missing.to_string() }),
+                Ok(Err(missing)) => Err(PushError::Rejected { path: name, problem: missing.to_string() }),
                 Err(source) => Err(PushError::Pack { path: info.path.clone(), source }),
             },
         }
@@ -108,7 +108,7 @@ impl Destination {
         if status.is_success() {
             return Ok(());
         }
-        Err(PushError::Refused { path: name.to_owned(), problem: format!("{status}: {}", reply.trim()) })
+        Err(PushError::Rejected { path: name.to_owned(), problem: format!("{status}: {}", reply.trim()) })
     }
 
     async fn send(
@@ -122,7 +122,7 @@ impl Destination {
         if let Some(token) = token {
             request = request.bearer_auth(token);
         }
-        let problem = |error: reqwest::Error| PushError::Refused {
+        let problem = |error: reqwest::Error| PushError::Rejected {
             path: name.to_owned(),
             problem: crate::fetch::with_causes(&error),
         };

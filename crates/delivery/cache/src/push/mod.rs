@@ -61,7 +61,7 @@ pub enum PushError {
     },
     /// The cache rejects a file.
     #[error("the cache rejected {path}: {problem}")]
-    Refused {
+    Rejected {
         /// The rejected file.
         path: String,
         /// The cache's response.

@@ -35,7 +35,7 @@ pub(crate) enum Body {
 pub(crate) struct StoreNar {
     parts: mpsc::Receiver<io::Result<Part>>,
     /// The number of bytes that are left.
-    left: u64,
+    remaining: u64,
     progress: ReadProgress,
     /// The file that is being sent.
     file: Option<FilePart>,
@@ -57,7 +57,7 @@ impl Body {
     }
 
     pub(super) fn store(parts: mpsc::Receiver<io::Result<Part>>, length: u64, progress: ReadProgress) -> Self {
-        Self::Store(StoreNar { parts, left: length, progress, file: None, buffers: Buffers::default() })
+        Self::Store(StoreNar { parts, remaining: length, progress, file: None, buffers: Buffers::default() })
     }
 }
 
@@ -74,7 +74,7 @@ impl StoreNar {
                 }
                 Some(Ok(Part::Bytes(bytes))) => return Poll::Ready(Some(self.counted(Ok(bytes)))),
                 Some(Err(error)) => return Poll::Ready(Some(Err(error))),
-                None if self.left > 0 => return Poll::Ready(Some(Err(io::ErrorKind::UnexpectedEof.into()))),
+                None if self.remaining > 0 => return Poll::Ready(Some(Err(io::ErrorKind::UnexpectedEof.into()))),
                 None => return Poll::Ready(None),
             }
         }
@@ -82,7 +82,7 @@ impl StoreNar {
 
     fn counted(&mut self, chunk: io::Result<Bytes>) -> io::Result<Bytes> {
         if let Ok(chunk) = &chunk {
-            self.left = self.left.saturating_sub(chunk.len() as u64);
+            self.remaining = self.remaining.saturating_sub(chunk.len() as u64);
             self.progress.note();
         }
         chunk
@@ -96,8 +96,8 @@ impl FilePart {
 
     /// Returns the next chunk: immediately if it is in the page cache, otherwise via a blocking thread.
     fn next(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
-        let left = self.end - self.at;
-        let wanted = usize::try_from(left).unwrap_or(CHUNK_SIZE).min(CHUNK_SIZE);
+        let remaining = self.end - self.at;
+        let wanted = usize::try_from(remaining).unwrap_or(CHUNK_SIZE).min(CHUNK_SIZE);
         if self.reading.is_none() {
             let mut chunk = self.buffers.take();
             let read =
@@ -143,15 +143,15 @@ impl hyper::body::Body for Body {
                 Some(chunk) => chunk,
                 None => return Poll::Ready(None),
             },
-            Self::Chunks(chunks, left) => match ready!(chunks.poll_recv(context)) {
+            Self::Chunks(chunks, remaining) => match ready!(chunks.poll_recv(context)) {
                 Some(chunk) => {
-                    if let (Some(left), Ok(chunk)) = (left, &chunk) {
-                        *left = left.saturating_sub(chunk.len() as u64);
+                    if let (Some(remaining), Ok(chunk)) = (remaining, &chunk) {
+                        *remaining = remaining.saturating_sub(chunk.len() as u64);
                     }
                     chunk
                 }
                 // The sender stopped early. The client must not mistake this for the end of the body.
-                None if left.is_some_and(|left| left > 0) => Err(io::ErrorKind::UnexpectedEof.into()),
+                None if remaining.is_some_and(|remaining| remaining > 0) => Err(io::ErrorKind::UnexpectedEof.into()),
                 None => return Poll::Ready(None),
             },
         };
@@ -162,8 +162,8 @@ impl hyper::body::Body for Body {
         match self {
             Self::Whole(bytes) => bytes.is_empty(),
             Self::File(part) => part.at >= part.end,
-            Self::Store(nar) => nar.left == 0,
-            Self::Chunks(_, left) => *left == Some(0),
+            Self::Store(nar) => nar.remaining == 0,
+            Self::Chunks(_, remaining) => *remaining == Some(0),
             Self::Counted { body, .. } => body.is_end_stream(),
         }
     }
@@ -172,8 +172,8 @@ impl hyper::body::Body for Body {
         match self {
             Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::File(part) => SizeHint::with_exact(part.end - part.at),
-            Self::Store(nar) => SizeHint::with_exact(nar.left),
-            Self::Chunks(_, Some(left)) => SizeHint::with_exact(*left),
+            Self::Store(nar) => SizeHint::with_exact(nar.remaining),
+            Self::Chunks(_, Some(remaining)) => SizeHint::with_exact(*remaining),
             Self::Chunks(_, None) => SizeHint::default(),
             Self::Counted { body, .. } => body.size_hint(),
         }

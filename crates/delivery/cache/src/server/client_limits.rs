@@ -20,26 +20,26 @@ pub(super) struct ClientLimits {
 pub(super) struct ClientLimitTable {
     sending: usize,
     reading: usize,
-    known: Mutex<HashMap<String, Weak<ClientLimits>>>,
+    by_client: Mutex<HashMap<String, Weak<ClientLimits>>>,
 }
 
 impl ClientLimitTable {
     /// Gives each client one of `parts` equal parts of `limits`, but at least one permit of each kind.
     pub(super) fn new(limits: &Limits, parts: usize) -> Self {
         let part = |places: usize| (places / parts).clamp(1, Semaphore::MAX_PERMITS);
-        Self { sending: part(limits.sending), reading: part(limits.reading), known: Mutex::default() }
+        Self { sending: part(limits.sending), reading: part(limits.reading), by_client: Mutex::default() }
     }
 
     /// Returns the limits that this client's connections share.
     pub(super) fn find(&self, name: &str) -> Arc<ClientLimits> {
-        let mut known = self.known.lock();
-        if let Some(client) = known.get(name).and_then(Weak::upgrade) {
+        let mut by_client = self.by_client.lock();
+        if let Some(client) = by_client.get(name).and_then(Weak::upgrade) {
             return client;
         }
-        known.retain(|_, client| client.strong_count() > 0);
+        by_client.retain(|_, client| client.strong_count() > 0);
         let semaphore = |places| Arc::new(Semaphore::new(places));
         let client = Arc::new(ClientLimits { sending: semaphore(self.sending), reading: semaphore(self.reading) });
-        known.insert(name.to_owned(), Arc::downgrade(&client));
+        by_client.insert(name.to_owned(), Arc::downgrade(&client));
         client
     }
 }
@@ -61,6 +61,6 @@ mod tests {
         drop(held);
         drop((first, second, other));
         clients.find("n3");
-        assert_eq!(clients.known.lock().len(), 1, "those who are gone are forgotten");
+        assert_eq!(clients.by_client.lock().len(), 1, "those who are gone are forgotten");
     }
 }

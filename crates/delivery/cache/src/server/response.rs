@@ -40,7 +40,7 @@ impl Rejection {
     }
 
     /// Converts an error of an upload. Errors in the data are the client's fault.
-    pub(super) fn of_upload(error: io::Error) -> Self {
+    pub(super) fn from_upload_error(error: io::Error) -> Self {
         use io::ErrorKind::{FileTooLarge, InvalidData, InvalidInput, UnexpectedEof, Unsupported};
         let status = match error.kind() {
             FileTooLarge => StatusCode::PAYLOAD_TOO_LARGE,

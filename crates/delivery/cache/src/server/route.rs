@@ -27,7 +27,7 @@ pub(super) struct Service {
     /// The limits of each client.
     pub(super) clients: ClientLimitTable,
     /// If more permits of `sending` than this are free, fewer NARs are being sent than there are CPUs.
-    pub(super) idle_above: usize,
+    pub(super) read_ahead_threshold: usize,
     pub(super) counts: RequestCounts,
 }
 
@@ -88,14 +88,14 @@ impl Service {
         let uploads = Semaphore::new(cache.limits.uploads.max(1));
         let reading = Arc::new(Semaphore::new(cache.limits.reading.max(1)));
         let max = cache.limits.sending.clamp(1, Semaphore::MAX_PERMITS);
-        let idle_above = max.saturating_sub(std::thread::available_parallelism().map_or(1, usize::from));
+        let read_ahead_threshold = max.saturating_sub(std::thread::available_parallelism().map_or(1, usize::from));
         Self {
             cache,
             uploads,
             sending: Arc::new(Semaphore::new(max)),
             reading,
             clients,
-            idle_above,
+            read_ahead_threshold,
             counts: RequestCounts::default(),
         }
     }

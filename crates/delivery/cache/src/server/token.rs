@@ -22,7 +22,7 @@ impl Tokens {
 
     /// True if a request carries one of the tokens: as a bearer token, or as a password with any user name, which is
     /// how Nix sends a password from `netrc`.
-    pub(super) fn admits(&self, headers: &HeaderMap) -> bool {
+    pub(super) fn authorizes(&self, headers: &HeaderMap) -> bool {
         let Some(text) = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()) else { return false };
         let Some((scheme, rest)) = text.split_once(' ') else { return false };
         let token = if scheme.eq_ignore_ascii_case("bearer") {
@@ -46,16 +46,16 @@ mod tests {
     #[test]
     fn bearer_and_basic_auth_are_accepted() {
         let tokens = Tokens::read("# of the builders\nsecret\n\n");
-        let admits = |text: &str| {
+        let authorizes = |text: &str| {
             let headers = [(AUTHORIZATION, text.parse().unwrap())].into_iter().collect();
-            tokens.admits(&headers)
+            tokens.authorizes(&headers)
         };
-        assert!(admits("Bearer secret"));
-        assert!(admits(&format!("Basic {}", BASE64.encode(b"anyone:secret"))));
+        assert!(authorizes("Bearer secret"));
+        assert!(authorizes(&format!("Basic {}", BASE64.encode(b"anyone:secret"))));
         for wrong in ["Bearer secre", "Bearer", "Bearer # of the builders", "Basic secret", "Basic !", "Digest secret"]
         {
-            assert!(!admits(wrong), "{wrong}");
+            assert!(!authorizes(wrong), "{wrong}");
         }
-        assert!(!Tokens::default().admits(&HeaderMap::new()));
+        assert!(!Tokens::default().authorizes(&HeaderMap::new()));
     }
 }

@@ -59,7 +59,7 @@ impl Service {
                 return Err(Rejection::new(StatusCode::FORBIDDEN, "this cache is read-only"));
             }
         };
-        if !cache.tokens.admits(headers) {
+        if !cache.tokens.authorizes(headers) {
             let hint =
                 "uploads need a token: send it as a bearer token, or as this host's password in Nix's netrc-file";
             return Err(Rejection::new(StatusCode::UNAUTHORIZED, hint));
@@ -92,7 +92,7 @@ impl Service {
                 let body = self.read_limited(body, MAX_EXTRA_FILE_SIZE).await?;
                 let name = name.to_owned();
                 let write = move || {
-                    if directory.conflicts_with_record(&name, &body)? {
+                    if directory.conflicts_with_realisation(&name, &body)? {
                         return Ok(Err(Rejection::new(
                             StatusCode::CONFLICT,
                             format!("{name} already exists with a different output path"),
@@ -111,7 +111,7 @@ impl Service {
 
     /// True if a NAR is fully uploaded and only its narinfo is pending. Only clients authorized to upload can see this.
     pub(super) fn is_pending_upload(&self, name: &str, headers: &HeaderMap) -> bool {
-        let directory = if self.cache.tokens.admits(headers) { self.cache.directory.as_ref() } else { None };
+        let directory = if self.cache.tokens.authorizes(headers) { self.cache.directory.as_ref() } else { None };
         directory.is_some_and(|directory| directory.incoming(name).exists())
     }
 
@@ -159,7 +159,7 @@ impl Service {
         drop(chunks);
         let received = receiving.await.unwrap_or_else(|_| Err(cancelled()));
         came?;
-        received.map_err(Rejection::of_upload)
+        received.map_err(Rejection::from_upload_error)
     }
 
     /// Receives a narinfo. If it matches the uploaded NAR, its path becomes visible.
@@ -231,7 +231,7 @@ impl Service {
             Ok(published.map_err(|missing| invalid(missing.to_string())))
         })
         .await
-        .map_err(Rejection::of_upload)?
+        .map_err(Rejection::from_upload_error)?
     }
 
     async fn read_limited(&self, body: &mut Incoming, max: usize) -> Result<Bytes, Rejection> {

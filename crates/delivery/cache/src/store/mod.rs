@@ -166,14 +166,14 @@ impl NixStore {
 
     /// Returns the list of a path's files in the format of `HASH.ls`.
     pub(crate) fn listing(&self, info: &NarInfo) -> io::Result<Vec<u8>> {
-        struct Checking(NarVerifier);
-        impl Sink for Checking {
+        struct VerifyingSink(NarVerifier);
+        impl Sink for VerifyingSink {
             fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
                 self.0.update(bytes)
             }
         }
         let out = Shared::default();
-        let mut checking = Checking(NarVerifier::new(&Compression::None, info.nar_size)?.listing(out.clone())?);
+        let mut checking = VerifyingSink(NarVerifier::new(&Compression::None, info.nar_size)?.listing(out.clone())?);
         pack(&self.real_path(info), &mut checking)?;
         checking.0.finish()?;
         Ok(std::mem::take(&mut out.0.lock()))
@@ -266,7 +266,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Returns the requested part of the next `length` bytes, relative to the current position.
-    fn wanted(&self, length: u64) -> Range<u64> {
+    fn requested_range(&self, length: u64) -> Range<u64> {
         let within = |at: u64| at.clamp(self.at, self.at + length) - self.at;
         within(self.range.start)..within(self.range.end.max(self.range.start))
     }
@@ -296,24 +296,24 @@ impl Sink for Sender<'_> {
         if let Some(hasher) = &mut self.hasher {
             hasher.update(bytes);
         }
-        let wanted = self.wanted(bytes.len() as u64);
+        let requested_range = self.requested_range(bytes.len() as u64);
         self.at += bytes.len() as u64;
         let place = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
-        let mut wanted = &bytes[place(wanted.start)..place(wanted.end)];
-        while !wanted.is_empty() {
+        let mut requested_range = &bytes[place(requested_range.start)..place(requested_range.end)];
+        while !requested_range.is_empty() {
             // A full chunk is sent only when more data follows, so the last one waits until the whole NAR is verified.
             if self.chunk.len() == CHUNK_SIZE {
                 self.send_chunk()?;
             }
-            let (now, rest) = wanted.split_at(wanted.len().min(CHUNK_SIZE - self.chunk.len()));
+            let (now, rest) = requested_range.split_at(requested_range.len().min(CHUNK_SIZE - self.chunk.len()));
             self.chunk.extend_from_slice(now);
-            wanted = rest;
+            requested_range = rest;
         }
         Ok(())
     }
 
     fn skip(&mut self, length: u64) -> bool {
-        let unwanted = self.hasher.is_none() && self.wanted(length).is_empty();
+        let unwanted = self.hasher.is_none() && self.requested_range(length).is_empty();
         if unwanted {
             self.at += length;
         }
@@ -327,9 +327,9 @@ impl Sink for Sender<'_> {
         if !self.chunk.is_empty() {
             self.send_chunk()?;
         }
-        let wanted = self.wanted(length);
+        let requested_range = self.requested_range(length);
         self.at += length;
-        self.send_part(Part::File(file, wanted))?;
+        self.send_part(Part::File(file, requested_range))?;
         Ok(None)
     }
 }

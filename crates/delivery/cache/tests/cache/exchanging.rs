@@ -40,7 +40,7 @@ fn fetcher(
 ) -> Arc<Fetcher> {
     let peers = Peers::given(name, peers.iter().map(|url| Source::peer(*url, http(), closure())));
     let upstreams = upstreams.iter().map(|url| Source::new(*url, http())).collect();
-    let options = FetchOptions { unpack: true, at_once: 4, ..FetchOptions::default() };
+    let options = FetchOptions { unpack: true, max_concurrent: 4, ..FetchOptions::default() };
     Fetcher::with(options, directory, Some(peers), upstreams, trusted.to_vec())
 }
 

@@ -52,7 +52,7 @@ impl ServiceReader<'_> {
         }
         for section in ["secrets", "configs"] {
             for item in self.list(section) {
-                self.granted_file(section, item, &mut table)?;
+                self.secret_or_config(section, item, &mut table)?;
             }
         }
         for text in self.texts("tmpfs") {
@@ -190,7 +190,7 @@ impl ServiceReader<'_> {
     ) -> Result<(), ComposeError> {
         match project_path(source).and_then(|path| Some((self.files.read(&path)?, path))) {
             Some((text, path)) => {
-                self.variables.spend(text.len())?;
+                self.variables.charge_budget(text.len())?;
                 self.draft.texts.push(text);
                 table.add_file(target, &format!("text_file({})", quote(&path)), mode);
             }
@@ -200,7 +200,7 @@ impl ServiceReader<'_> {
     }
 
     /// Reads an item of `secrets` or `configs`, which refers to the top-level section of the same name.
-    fn granted_file(&mut self, section: &str, mut item: Yaml, table: &mut MountTable) -> Result<(), ComposeError> {
+    fn secret_or_config(&mut self, section: &str, mut item: Yaml, table: &mut MountTable) -> Result<(), ComposeError> {
         let source = if matches!(item, Yaml::Map(_)) { item.take("source") } else { std::mem::take(&mut item) };
         let source = self.text(source, section).unwrap_or_default();
         let target = self.text(item.take("target"), section).unwrap_or_else(|| source.clone());
@@ -218,8 +218,8 @@ impl ServiceReader<'_> {
             Yaml::Text(text) => Some(text),
             _ => None,
         };
-        let file = field("file").map(|file| self.variables.fix(file));
-        self.variables.spend(file.as_ref().map_or(0, String::len))?;
+        let file = field("file").map(|file| self.variables.inline_values(file));
+        self.variables.charge_budget(file.as_ref().map_or(0, String::len))?;
         if section == "secrets" {
             let name = valid_name(&source);
             // Compose lets every user of the container read a secret.
@@ -230,7 +230,7 @@ impl ServiceReader<'_> {
             self.project_file(&file, &target, mode.as_deref(), table)?;
         } else if let Some(content) = field("content") {
             let text = self.variables.current(content);
-            self.variables.spend(text.len() + content.len())?;
+            self.variables.charge_budget(text.len() + content.len())?;
             self.draft.texts.push(text);
             table.add_file(&target, &self.variables.expression(content, "$"), mode.as_deref());
         } else {

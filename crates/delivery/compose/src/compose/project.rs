@@ -27,7 +27,7 @@ pub fn convert(
     let mut root = Yaml::parse(text).map_err(|error| ComposeError::Syntax(error.0))?;
     let mut variables = ComposeVariables::default();
     variables.load(&files.read(".env").unwrap_or_default())?;
-    variables.mark_tree(&mut root)?;
+    variables.insert_tree_placeholders(&mut root)?;
     let Yaml::Map(mut services) = root.take("services") else { return Err(ComposeError::NoServices) };
     if services.len() > MAX_SERVICES {
         return Err(ComposeError::TooLarge);
@@ -35,7 +35,7 @@ pub fn convert(
     share_builds(&mut services, &mut variables)?;
     let cluster = match (cluster, root.take("name")) {
         (Some(name), _) => name.to_owned(),
-        (None, Yaml::Text(name)) => valid_name(&variables.fix(&name)),
+        (None, Yaml::Text(name)) => valid_name(&variables.inline_values(&name)),
         _ => valid_name(project),
     };
     let mut notes = Vec::new();
@@ -92,7 +92,7 @@ fn share_builds(services: &mut [(String, Yaml)], variables: &mut ComposeVariable
         if let Some(build) = others.find_map(|(_, other)| other.get("build")).cloned()
             && let Yaml::Map(keys) = &mut services[at].1
         {
-            variables.spend(format!("{build:?}").len())?;
+            variables.charge_budget(format!("{build:?}").len())?;
             keys.push(("build".to_owned(), build));
         }
     }

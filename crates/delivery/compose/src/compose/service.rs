@@ -98,7 +98,7 @@ impl ServiceReader<'_> {
 
     /// Returns a scalar with its variables interpolated.
     pub(crate) fn text(&mut self, value: Yaml, key: &str) -> Option<String> {
-        self.marked(value, key).map(|marked| self.variables.fix(&marked))
+        self.marked(value, key).map(|marked| self.variables.inline_values(&marked))
     }
 
     /// Takes a scalar key of the service and parses it. A value that `parse` rejects gets a note.
@@ -141,8 +141,8 @@ impl ServiceReader<'_> {
                 pairs.extend(entries);
             } else if let Some(text) = self.marked(item, key) {
                 pairs.push(match text.split_once('=') {
-                    Some((name, value)) => (self.variables.fix(name), Yaml::Text(value.to_owned())),
-                    None => (self.variables.fix(&text), Yaml::Null),
+                    Some((name, value)) => (self.variables.inline_values(name), Yaml::Text(value.to_owned())),
+                    None => (self.variables.inline_values(&text), Yaml::Null),
                 });
             }
         }
@@ -154,7 +154,7 @@ impl ServiceReader<'_> {
         let mut found = Vec::new();
         for (name, value) in self.pairs(key) {
             let inherited = match value {
-                Yaml::Null => self.variables.mark(&format!("${{{name}}}"), 0).ok(),
+                Yaml::Null => self.variables.insert_placeholders(&format!("${{{name}}}"), 0).ok(),
                 value => {
                     found.extend(self.marked(value, key).map(|value| (name, value)));
                     continue;
@@ -225,8 +225,8 @@ impl ServiceReader<'_> {
         for key in ["entrypoint", "command"] {
             let words = match self.keys.take(key) {
                 Yaml::Null => continue,
-                Yaml::Text(line) if self.variables.are_words(&line) => shlex::split(&line),
-                Yaml::Text(line) => shlex::split(&self.variables.fix(&line)),
+                Yaml::Text(line) if self.variables.expands_to_single_words(&line) => shlex::split(&line),
+                Yaml::Text(line) => shlex::split(&self.variables.inline_values(&line)),
                 list => list.items().into_iter().map(|word| self.marked(word, key)).collect(),
             };
             let Some(words) = words else {
@@ -249,10 +249,10 @@ impl ServiceReader<'_> {
                 self.note(format!("env_file {path} is skipped: cannot read it in the Compose file's directory"));
                 continue;
             };
-            self.variables.spend(text.len())?;
+            self.variables.charge_budget(text.len())?;
             self.note(format!("the values of {path} are copied into env; use secret() for those that are secret"));
             for (name, value) in self.limited(assignments(&text), &path) {
-                pairs.push((name, self.variables.mark(&value, 0)?));
+                pairs.push((name, self.variables.insert_placeholders(&value, 0)?));
             }
         }
         pairs = self.limited(pairs, "env_file");
@@ -263,7 +263,7 @@ impl ServiceReader<'_> {
             let port = pairs.iter().rfind(|(other, _)| Some(other) == port_name.as_ref());
             let text = port.map_or_else(|| value.clone(), |(_, port)| format!("{value}:{port}"));
             let text = self.variables.current(&text);
-            self.variables.spend(text.len())?;
+            self.variables.charge_budget(text.len())?;
             self.draft.texts.push(text);
         }
         let entries = self.dictionary(&pairs, "$$");

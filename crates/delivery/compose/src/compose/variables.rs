@@ -36,7 +36,7 @@ impl ComposeVariables {
     /// Loads a `.env` file. Values may refer to earlier ones.
     pub(crate) fn load(&mut self, dotenv: &str) -> Result<(), ComposeError> {
         for (name, value) in assignments(dotenv) {
-            let marked = self.mark(&value, 0)?;
+            let marked = self.insert_placeholders(&value, 0)?;
             let value = self.current(&marked);
             self.all.clear();
             self.dotenv.insert(name, value);
@@ -45,31 +45,31 @@ impl ComposeVariables {
     }
 
     /// Charges `bytes` against the expansion budget.
-    pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), ComposeError> {
+    pub(crate) fn charge_budget(&mut self, bytes: usize) -> Result<(), ComposeError> {
         self.spent_bytes = self.spent_bytes.saturating_add(bytes);
         if self.spent_bytes > MAX_BYTES { Err(ComposeError::TooLarge) } else { Ok(()) }
     }
 
     /// Replaces variable references with placeholders throughout a YAML tree.
-    pub(crate) fn mark_tree(&mut self, tree: &mut Yaml) -> Result<(), ComposeError> {
+    pub(crate) fn insert_tree_placeholders(&mut self, tree: &mut Yaml) -> Result<(), ComposeError> {
         match tree {
             Yaml::Null => Ok(()),
-            Yaml::Text(text) => self.mark(text, 0).map(|marked| *text = marked),
-            Yaml::List(items) => items.iter_mut().try_for_each(|item| self.mark_tree(item)),
+            Yaml::Text(text) => self.insert_placeholders(text, 0).map(|marked| *text = marked),
+            Yaml::List(items) => items.iter_mut().try_for_each(|item| self.insert_tree_placeholders(item)),
             Yaml::Map(entries) => entries.iter_mut().try_for_each(|(key, value)| {
                 *key = key.replace('\0', " ");
-                self.mark_tree(value)
+                self.insert_tree_placeholders(value)
             }),
         }
     }
 
     /// Replaces variable references with placeholders. `depth` is the nesting depth of default values.
-    pub(crate) fn mark(&mut self, text: &str, depth: usize) -> Result<String, ComposeError> {
+    pub(crate) fn insert_placeholders(&mut self, text: &str, depth: usize) -> Result<String, ComposeError> {
         let malformed = || ComposeError::Interpolation(one_line(text));
         if text.contains('\0') || depth > MAX_DEFAULT_DEPTH {
             return Err(malformed());
         }
-        self.spend(text.len())?;
+        self.charge_budget(text.len())?;
         let mut marked = String::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('$') {
@@ -100,13 +100,13 @@ impl ComposeVariables {
         let value = match modifier.trim_start_matches(':').split_at_checked(1) {
             None if modifier.is_empty() => Some(given.unwrap_or_default()),
             Some(("-" | "?", _)) if given.is_some() => given,
-            Some(("-", default)) => Some(self.mark(default, depth + 1).map(|marked| self.current(&marked))?),
+            Some(("-", default)) => Some(self.insert_placeholders(default, depth + 1).map(|marked| self.current(&marked))?),
             Some(("?", _)) => None,
-            Some(("+", other)) if given.is_some() => return self.mark(other, depth + 1),
+            Some(("+", other)) if given.is_some() => return self.insert_placeholders(other, depth + 1),
             Some(("+", _)) => return Ok(String::new()),
             _ => return Err(ComposeError::Interpolation(one_line(reference))),
         };
-        self.spend(name.len() + value.as_ref().map_or(0, String::len))?;
+        self.charge_budget(name.len() + value.as_ref().map_or(0, String::len))?;
         let known = self.all.iter().position(|variable| variable.name == name && variable.value == value);
         let index = known.unwrap_or(self.all.len());
         if index == MAX_VARIABLES {
@@ -130,7 +130,7 @@ impl ComposeVariables {
     }
 
     /// Like [`Self::current`], and records that `-D` has no effect on this text.
-    pub(crate) fn fix(&mut self, marked: &str) -> String {
+    pub(crate) fn inline_values(&mut self, marked: &str) -> String {
         for index in pieces(marked).filter_map(|(_, index)| index) {
             self.all.get_mut(index).into_iter().for_each(|variable| variable.is_fixed = true);
         }
@@ -138,7 +138,7 @@ impl ComposeVariables {
     }
 
     /// True if every placeholder expands to a single shell word.
-    pub(crate) fn are_words(&self, marked: &str) -> bool {
+    pub(crate) fn expands_to_single_words(&self, marked: &str) -> bool {
         let is_word = |value: &String| !value.is_empty() && !value.contains([' ', '\t', '\n', '"', '\'', '\\']);
         pieces(marked).filter_map(|(_, index)| self.all.get(index?)).all(|one| one.value.as_ref().is_none_or(is_word))
     }
@@ -220,9 +220,9 @@ pub(crate) fn assignments(text: &str) -> Vec<(String, String)> {
         }
         // A quoted value may go on for several lines.
         let tail = start[name.len() + 1..].trim_start_matches([' ', '\t']);
-        let quoted = tail.chars().next().filter(|first| "\"'".contains(*first)).and_then(|mark| {
-            let is_end = |(at, _): &(usize, &str)| mark == '\'' || !tail[..*at].ends_with('\\');
-            Some((mark, tail.match_indices(mark).skip(1).find(is_end)?.0))
+        let quoted = tail.chars().next().filter(|first| "\"'".contains(*first)).and_then(|insert_placeholders| {
+            let is_end = |(at, _): &(usize, &str)| insert_placeholders == '\'' || !tail[..*at].ends_with('\\');
+            Some((insert_placeholders, tail.match_indices(insert_placeholders).skip(1).find(is_end)?.0))
         });
         let value = match quoted {
             Some(('\'', end)) => tail[1..end].replace('$', "$$"),

@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 
 use super::clusters::cluster_name;
 use super::routes::content_type;
-use super::{Delivery, EnvoyGateway, client_rules, seconds, socket, typed, xds_source};
+use super::{Delivery, EnvoyGateway, rbac_rules, seconds, socket, typed, xds_source};
 
 /// Headers that upstreams trust, and that clients therefore must not be able to spoof.
 const SPOOFABLE_HEADERS: [&str; 12] = [
@@ -32,7 +32,7 @@ impl EnvoyGateway<'_> {
                 }
                 Some(route) => {
                     let clusters = self.weighted(&route.to, false);
-                    let clients = json!({"stat_prefix": name, "rules": client_rules(&route.clients)});
+                    let clients = json!({"stat_prefix": name, "rules": rbac_rules(&route.clients)});
                     let proxy = json!({"stat_prefix": name, "max_connect_attempts": 3, "weighted_clusters": clusters});
                     let filters = [
                         filter("clients", "filters.network.rbac.v3.RBAC", clients),
@@ -102,7 +102,7 @@ impl EnvoyGateway<'_> {
         let compression = json!({"compressor_library": gzip, "response_direction_config": {"common_config": {"min_content_length": 1_024}}});
         let login = json!({"users": {"inline_string": "# Users are configured per route."}, "forward_username_header": "x-forwarded-user"});
         let mut filters = vec![
-            filter("forgeries", "filters.http.header_mutation.v3.HeaderMutation", removal(SPOOFABLE_HEADERS)),
+            filter("forgeries", "filters.http.header_mutation.v3.HeaderMutation", remove_headers(SPOOFABLE_HEADERS)),
             optional("clients", "rbac.v3.RBAC", json!({})),
             optional("rate", "local_ratelimit.v3.LocalRateLimit", json!({"stat_prefix": "rate"})),
             optional("basic", "basic_auth.v3.BasicAuth", login),
@@ -133,7 +133,7 @@ impl EnvoyGateway<'_> {
 }
 
 /// Returns the settings of a filter that removes headers from requests.
-pub(super) fn removal<'a>(names: impl IntoIterator<Item = &'a str>) -> Value {
+pub(super) fn remove_headers<'a>(names: impl IntoIterator<Item = &'a str>) -> Value {
     json!({"mutations": {"request_mutations": Vec::from_iter(names.into_iter().map(|name| json!({"remove": name})))}})
 }
 

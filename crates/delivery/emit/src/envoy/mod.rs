@@ -150,7 +150,7 @@ fn seconds(time: Millis) -> String {
 }
 
 /// Converts IP allow and deny lists to RBAC rules.
-fn client_rules(rules: &IpRules) -> Value {
+fn rbac_rules(rules: &IpRules) -> Value {
     let among = |ranges: &[IpRange]| {
         let one = |range: &IpRange| json!({"direct_remote_ip": {"address_prefix": range.network(), "prefix_len": range.prefix_len()}});
         // A list must not be empty.

@@ -3,8 +3,8 @@ use std::collections::BTreeMap;
 use icefield_spec::{Backend, Gateway, Millis, Page, Route, RouteAction, RouteAuth};
 use serde_json::{Map, Value, json};
 
-use super::listeners::removal;
-use super::{EnvoyGateway, client_rules, seconds, secret_file, typed};
+use super::listeners::remove_headers;
+use super::{EnvoyGateway, rbac_rules, seconds, secret_file, typed};
 
 /// Paths that servers normalize differently. Icefield's proxy rejects them only if the route is ambiguous; Envoy cannot tell, so it rejects
 /// them all. The regexes are short because Envoy limits their size.
@@ -161,7 +161,7 @@ fn filter_settings(route: &Route) -> Map<String, Value> {
         all.insert(name.into(), typed(&format!("filters.http.{extension}"), settings))
     };
     if !route.clients.is_open() {
-        add("clients", "rbac.v3.RBACPerRoute", json!({"rbac": {"rules": client_rules(&route.clients)}}));
+        add("clients", "rbac.v3.RBACPerRoute", json!({"rbac": {"rules": rbac_rules(&route.clients)}}));
     }
     if let Some(limit) = route.rate_limit {
         let interval = seconds(limit.per.max(Millis::new(50)));
@@ -195,7 +195,7 @@ fn filter_settings(route: &Route) -> Map<String, Value> {
             add("basic", "basic_auth.v3.BasicAuthPerRoute", json!({"users": {"filename": secret_file(secret)}}))
         }
         Some(RouteAuth::Forward { headers, .. }) => {
-            add("forgeries", "header_mutation.v3.HeaderMutationPerRoute", removal(headers.iter().map(String::as_str)));
+            add("forgeries", "header_mutation.v3.HeaderMutationPerRoute", remove_headers(headers.iter().map(String::as_str)));
             add(&format!("auth {}", route.pattern()), "ext_authz.v3.ExtAuthzPerRoute", json!({"check_settings": {}}))
         }
         None => None,

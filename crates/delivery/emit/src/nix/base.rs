@@ -4,7 +4,7 @@ use icefield_spec::{AttributePath, Base, Name};
 use serde_json::Value;
 
 use super::value::{TooLarge, spaces, value};
-use super::{mark, modules, text};
+use super::{header_comment, modules, text};
 use crate::EmitError;
 
 /// Names with a special meaning in a NixOS module. An option whose path started with one would change the module itself.
@@ -33,7 +33,7 @@ pub(super) fn text(cluster: &Name, name: &Name, base: &Base) -> Result<String, E
     }
     groups.push(together);
 
-    let mut out = mark(cluster);
+    let mut out = header_comment(cluster);
     out.push_str(if base.packages.is_empty() { "{ ... }:\n{\n" } else { "{ pkgs, ... }:\n{\n" });
     let files = modules::file_names(&base.modules);
     let mut sections = Vec::new();

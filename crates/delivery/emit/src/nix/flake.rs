@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use icefield_spec::{Name, Revision, Run};
 
-use super::{mark, text};
+use super::{header_comment, text};
 use crate::EmitError;
 use crate::fleet::Fleet;
 use crate::package::Package;
@@ -100,7 +100,7 @@ fn input_name(url: &str) -> String {
 }
 
 pub(super) fn text(cluster: &Name, inputs: &Inputs<'_>) -> String {
-    let mut out = mark(cluster);
+    let mut out = header_comment(cluster);
     out.push_str("#\n# To build a node:   nix build .#nixosConfigurations.<node>.config.system.build.toplevel\n");
     out.push_str("# To switch it over: nixos-rebuild switch --flake .#<node> --target-host root@<address>\n");
     let _ = write!(out, "{{\n  description = \"The nodes of the cluster {cluster}\";\n\n  inputs = {{\n");

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use icefield_plan::NodeConfig;
 
-use super::{mark, text};
+use super::{header_comment, text};
 use crate::EmitError;
 use crate::files;
 use crate::fleet::Fleet;
@@ -12,7 +12,7 @@ use crate::replica::Replica;
 
 pub(super) fn text(fleet: &Fleet<'_>, plan: &NodeConfig, has_flows: bool) -> Result<String, EmitError> {
     let groups = fleet.groups(plan)?;
-    let mut out = mark(&plan.cluster);
+    let mut out = header_comment(&plan.cluster);
     let _ = writeln!(out, "#\n# The node {}: {}.", plan.node, replicas(plan.replicas.len()));
     out.push_str("{\n  imports = [\n    ../icefield.nix\n");
     if let Some(base) = &plan.base {

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use icefield_spec::{InvalidReference, Job, Name, Port, Probe, RestartPolicy, Run, ServiceName, Unit};
 
 use super::flake::Inputs;
-use super::{mark, modules, text};
+use super::{header_comment, modules, text};
 use crate::EmitError;
 use crate::calendar::calendar;
 use crate::fleet::{ServiceRevision, endpoint_file};
@@ -19,7 +19,7 @@ pub(super) fn text(cluster: &Name, service: &ServiceRevision<'_>, inputs: &Input
         Run::Nix { package, closures, .. } => Some(Package::of(service.service, package, closures)?),
         _ => None,
     };
-    let mut out = mark(cluster);
+    let mut out = header_comment(cluster);
     head(&mut out, service, package.as_ref());
     out.push_str("  icefield.services.");
     text::attribute(&mut out, &service.key);

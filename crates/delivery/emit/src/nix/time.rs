@@ -5,12 +5,12 @@ use std::fmt::Write as _;
 use icefield_spec::{Name, TimeSync};
 use icefield_tsn::NodeSetup;
 
-use super::mark;
+use super::header_comment;
 use crate::time::{WAIT_FOR_SYNC, chrony_config, daemons, udp_ports};
 
 /// Returns the time synchronization module of a base. No escaping is needed, because the spec allows no character that Nix would interpret.
 pub(super) fn time(cluster: &Name, time: &TimeSync) -> String {
-    let mut out = mark(cluster);
+    let mut out = header_comment(cluster);
     out.push_str("{ pkgs, ... }:\n{\n  services.chrony.enable = true;\n  services.chrony.servers = [ ];\n");
     out.push_str("  services.chrony.extraConfig = ''\n");
     for line in chrony_config(time).lines() {
@@ -46,7 +46,7 @@ pub(super) fn time(cluster: &Name, time: &TimeSync) -> String {
 
 /// Returns the module that sets up the flows of a node.
 pub(super) fn flows(cluster: &Name, setup: &NodeSetup) -> String {
-    let mut out = mark(cluster);
+    let mut out = header_comment(cluster);
     out.push_str(
         "{ pkgs, ... }:\n{\n  systemd.services.icefield-flows = {\n    \
          description = \"Gates and VLANs of time-sensitive flows\";\n    wantedBy = [ \"multi-user.target\" ];\n    \

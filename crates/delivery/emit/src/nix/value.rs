@@ -7,7 +7,7 @@ use serde_json::{Number, Value};
 use super::text;
 
 /// The maximum width of a single-line list.
-const LINE: usize = 80;
+const MAX_LINE_WIDTH: usize = 80;
 
 /// An integer that is too large for Nix.
 pub(super) struct TooLarge(pub(super) u64);
@@ -52,7 +52,7 @@ fn list(out: &mut String, items: &[Value], indent: usize) -> Result<(), TooLarge
             self::item(out, item, indent)?;
         }
         out.push_str(" ]");
-        if out.len() - start + indent <= LINE {
+        if out.len() - start + indent <= MAX_LINE_WIDTH {
             return Ok(());
         }
         out.truncate(start);

@@ -18,13 +18,13 @@ pub(super) fn limit(out: &mut String, policy: &RestartPolicy) {
 }
 
 /// Writes the restart delay, for the `[Service]` section. systemd 240 has no exponential backoff.
-pub(super) fn pause(out: &mut String, policy: &RestartPolicy) {
+pub(super) fn restart_delay(out: &mut String, policy: &RestartPolicy) {
     /// With a constant delay of 100 ms, a crash-looping process would spin.
     const MIN_RESTART_DELAY: Millis = Millis::new(1_000);
     if policy.attempts == Some(0) {
         out.push_str("Restart=no\n");
         return;
     }
-    let pause = if policy.backoff == RestartPolicy::default_backoff() { MIN_RESTART_DELAY } else { policy.backoff };
-    let _ = writeln!(out, "Restart=always\nRestartSec={pause}");
+    let restart_delay = if policy.backoff == RestartPolicy::default_backoff() { MIN_RESTART_DELAY } else { policy.backoff };
+    let _ = writeln!(out, "Restart=always\nRestartSec={restart_delay}");
 }

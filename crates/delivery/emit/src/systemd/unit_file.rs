@@ -86,9 +86,9 @@ pub(super) fn text(
     }
     match service.job {
         Some(job) => job_unit::restart(&mut out, name, revision, job),
-        None => restart::pause(&mut out, &unit.restart),
+        None => restart::restart_delay(&mut out, &unit.restart),
     }
-    end(&mut out, unit, is_container);
+    stop_settings(&mut out, unit, is_container);
     let _ = writeln!(out, "CPUWeight={}", cpu_weight(unit.cpu));
     let _ = writeln!(out, "MemoryMax={}", unit.memory.get());
     if service.job.is_none_or(|job| job.schedule.is_none()) {
@@ -146,7 +146,7 @@ fn process(
 ) -> Result<(), EmitError> {
     let unit = service.unit;
     let is_container = matches!(unit.run, Run::Container { .. });
-    if let Some(kept) = exec_context::capabilities(unit, replica.has_low_ports())
+    if let Some(kept) = exec_context::capabilities(unit, replica.has_privileged_ports())
         && !is_container
     {
         let _ = writeln!(out, "CapabilityBoundingSet={kept}\nAmbientCapabilities={kept}");
@@ -170,7 +170,7 @@ fn process(
 }
 
 /// Writes the stop settings.
-fn end(out: &mut String, unit: &Unit, is_container: bool) {
+fn stop_settings(out: &mut String, unit: &Unit, is_container: bool) {
     if let Some(stop) = unit.stop {
         let _ = writeln!(out, "KillSignal={}", stop.signal.name());
         // A container has its own mode.

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::process::{Child, Command};
 
 pub use self::https::serve_https;
-pub use self::rounds::serve_rounds;
+pub use self::rounds::run_sync_loop;
 pub use self::socket::{call_socket, serve_socket};
 pub use self::ssh::{HostKey, serve_ssh};
 use crate::directories::remove_tree;
@@ -151,7 +151,7 @@ fn session_span(id: &str, principal: &Principal, task: &Task) -> tracing::Span {
     let (kind, repository) = match task {
         Task::Git(request) => (request.service.name(), request.repository().ok()),
         Task::Command(_) => ("command", None),
-        Task::Round { .. } => ("sync", None),
+        Task::Sync { .. } => ("sync", None),
     };
     let user = principal.name().map(tracing::field::display);
     tracing::info_span!("git_session", id, kind, user, repository = repository.map(tracing::field::display))

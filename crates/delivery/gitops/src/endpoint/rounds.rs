@@ -18,7 +18,7 @@ const MAX_CONCURRENT_SYNCS: (usize, usize) = (12, 4);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Runs GitOps syncs until the future is dropped.
-pub async fn serve_rounds(endpoint: Arc<Endpoint>) {
+pub async fn run_sync_loop(endpoint: Arc<Endpoint>) {
     let rounds: ConcurrencyLimit<Option<Name>> = ConcurrencyLimit::new(MAX_CONCURRENT_SYNCS.0, MAX_CONCURRENT_SYNCS.1);
     let mut cleaned: Option<Instant> = None;
     loop {
@@ -51,7 +51,7 @@ async fn start_due(
         }
         match endpoint.start(
             &Principal(None),
-            Task::Round { stack, turn },
+            Task::Sync { stack, turn },
             [Stdio::null(), Stdio::null(), Stdio::inherit()],
         ) {
             Ok(session) => drop(tokio::spawn(async move {

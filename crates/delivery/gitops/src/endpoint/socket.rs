@@ -77,7 +77,7 @@ async fn handle_request(endpoint: &Endpoint, stream: &mut UnixStream) -> io::Res
         return Ok(1);
     };
     let Some((line, protocol)) = command else { return Ok(0) };
-    let task = Task::of_command(&line, protocol.contains("version=2"));
+    let task = Task::from_ssh_command(&line, protocol.contains("version=2"));
     Ok(endpoint.start(&principal, task, files.map(Stdio::from))?.wait().await)
 }
 

@@ -122,19 +122,19 @@ async fn serve_connection(config: Arc<Config>, stream: TcpStream, connection: Co
 #[derive(Default)]
 struct Activity {
     running: Mutex<usize>,
-    has_ended_one: AtomicBool,
+    recently_finished: AtomicBool,
 }
 
 impl Activity {
     fn change(&self, by: isize) {
         let mut running = self.running.lock();
         *running = running.saturating_add_signed(by);
-        self.has_ended_one.store(true, Ordering::Relaxed);
+        self.recently_finished.store(true, Ordering::Relaxed);
     }
 
     /// Returns true if no command has run since the last call.
     fn is_idle(&self) -> bool {
-        !self.has_ended_one.swap(false, Ordering::Relaxed) && *self.running.lock() == 0
+        !self.recently_finished.swap(false, Ordering::Relaxed) && *self.running.lock() == 0
     }
 }
 
@@ -243,7 +243,7 @@ async fn handle_channel(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<M
     // Authenticate again: the key or the user's permissions may have been revoked since the connection opened.
     let started = match endpoint.identify(GitCredential::SshKey(key)).await {
         Ok(Some(principal)) => {
-            endpoint.start(&principal, Task::of_command(&line, version_2), [(); 3].map(|()| Stdio::piped()))
+            endpoint.start(&principal, Task::from_ssh_command(&line, version_2), [(); 3].map(|()| Stdio::piped()))
         }
         Ok(None) => Err(std::io::Error::other("this key is no longer valid")),
         Err(error) => Err(std::io::Error::other(error)),

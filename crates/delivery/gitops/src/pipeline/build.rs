@@ -35,7 +35,7 @@ pub(super) struct Commit<'a> {
 
 impl Pipeline<'_> {
     /// Builds the spec of a commit. Stores its packages in the session directory, and publishes its closures for nodes.
-    pub(super) fn build(&self, commit: &Commit<'_>, is_tried: bool) -> Result<Spec, CommandError> {
+    pub(super) fn build(&self, commit: &Commit<'_>, is_dry_run: bool) -> Result<Spec, CommandError> {
         let session = self.session;
         let applied_spec = session.wait(applied_spec(self.client));
         let (policy, team) = match commit.stack {
@@ -55,7 +55,7 @@ impl Pipeline<'_> {
             });
             job.step = BuildStep::Build { logins: logins.collect::<Result<_, _>>()?, spec: Box::new(response.spec) };
             let team = commit.stack.map(StackName::team);
-            let waiting = || (self.say)("… waiting for other builds on this server");
+            let waiting = || (self.notify)("… waiting for other builds on this server");
             // A team's builds are serialized, because they share a directory. That also keeps one team from taking all builders.
             let lock = format!("team.{}", team.map_or("", |team| team.as_str()));
             let _team = session.directories.lock(&lock, 1, &session.stop, waiting)?;
@@ -72,8 +72,8 @@ impl Pipeline<'_> {
         if let Some(foreign) = packages_of(&spec).into_iter().find(|path| !received.contains(path)) {
             return Err(CommandError::new(format!("package {} was not built from this commit", foreign.short())));
         }
-        if !is_tried {
-            self.take_closures(&spec, &scratch.join(CLOSURES))?;
+        if !is_dry_run {
+            self.import_closures(&spec, &scratch.join(CLOSURES))?;
         }
         Ok(spec)
     }
@@ -104,7 +104,7 @@ impl Pipeline<'_> {
         let packages = open_packages(&self.session.packages())?;
         let input = serde_json::to_vec(job).map_err(io::Error::other)?;
         match sandbox
-            .run(&command, &input, self.say, |output| receive(output, &packages, job.policy.build_disk.get()))?
+            .run(&command, &input, self.notify, |output| receive(output, &packages, job.policy.build_disk.get()))?
         {
             (Ok(response), true) => Ok(response),
             // The worker also exits with an error if its response is not fully read.
@@ -117,7 +117,7 @@ impl Pipeline<'_> {
     }
 
     /// Verifies the closures that a sandbox exported to `from`, and publishes them for nodes.
-    fn take_closures(&self, spec: &Spec, from: &Path) -> Result<(), CommandError> {
+    fn import_closures(&self, spec: &Spec, from: &Path) -> Result<(), CommandError> {
         let closures = spec.units().filter_map(|(_, unit)| unit.run.closures());
         let services: Vec<StorePath> = closures.flat_map(|closures| closures.values().cloned()).collect();
         let was_built = |path: &StorePath| from.join(format!("{}.narinfo", &path.base_name()[..32])).exists();
@@ -155,7 +155,7 @@ impl Pipeline<'_> {
                 self.client,
                 (&nix, &open_packages(&self.session.packages())?),
                 spec,
-                self.say,
+                self.notify,
             )),
         }
     }

@@ -10,54 +10,54 @@ use icefield_command::paint::safe_for_terminal;
 use icefield_spec::{Bytes, Spec, StackName, StorePath};
 
 use super::build::Commit;
-use super::rollout::{Waiting, withdrawal};
+use super::rollout::{Waiting, rollback_request};
 use super::{Pipeline, open_packages};
 use crate::{BuildSettings, Deploy, Deployer, GitRequest, LockedRepository, PushError, Session, serve_git};
 
 /// Serves a git request, deploying the branches that it pushes. Returns the exit code.
 pub fn push(session: &Session, build_settings: &BuildSettings, request: &GitRequest) -> u8 {
-    serve_git(session, request, &Deploys { session, build_settings })
+    serve_git(session, request, &PushDeployer { session, build_settings })
 }
 
-/// Applies the previous release of a stack, and moves its branch back. `say` receives progress messages.
+/// Applies the previous release of a stack, and moves its branch back. `notify` receives progress messages.
 pub fn rollback(
     session: &Session,
     build_settings: &BuildSettings,
     name: &StackName,
-    say: &(dyn Fn(&str) + Sync),
+    notify: &(dyn Fn(&str) + Sync),
 ) -> Result<(), CommandError> {
     let mut kept = LockedRepository::enter(session, &name.repository, |ahead| {
-        say(&format!("… waiting for pushes: {ahead} ahead"))
+        notify(&format!("… waiting for pushes: {ahead} ahead"))
     })?;
     let releases = session.wait(session.client.call(GetReleases, [name], &()))?;
     let previous = releases
         .previous()
         .ok_or_else(|| CommandError::new(format!("{name} has no earlier release to roll back to")))?;
     let commit = previous.commit.as_ref().map_or_else(String::new, |commit| format!(", commit {}", commit.short()));
-    say(&format!("rolling back to the release of {}{commit}", time(previous.entry.at, "%Y-%m-%d %H:%M:%S")));
-    let request = withdrawal(&Stack::new(name.clone()), Some(previous), &previous.spec);
+    notify(&format!("rolling back to the release of {}{commit}", time(previous.entry.at, "%Y-%m-%d %H:%M:%S")));
+    let request = rollback_request(&Stack::new(name.clone()), Some(previous), &previous.spec);
     let mut moving = kept.branch_of(name).map(|(branch, _)| branch.clone()).zip(previous.commit.as_ref());
     match &moving {
-        Some((branch, commit)) if kept.can_move(branch, commit)? => kept.begin_trial(branch, Some(commit))?,
+        Some((branch, commit)) if kept.can_move(branch, commit)? => kept.begin_deploy(branch, Some(commit))?,
         _ => moving = None,
     }
-    let pipeline = Pipeline { session, build_settings, client: &session.client, lease: kept.lease(), say };
+    let pipeline = Pipeline { session, build_settings, client: &session.client, lease: kept.lease(), notify };
     pipeline.plan(&request)?;
-    pipeline.roll_out(request, releases.releases.first(), Waiting { skips: false, promotes: true })?;
+    pipeline.roll_out(request, releases.releases.first(), Waiting { no_wait: false, auto_promote: true })?;
     if let Some((branch, commit)) = moving {
         kept.move_branch(&branch, Some(commit))?;
-        say(&format!("reset branch {branch} to {}", commit.short()));
+        notify(&format!("reset branch {branch} to {}", commit.short()));
     }
     Ok(())
 }
 
 /// Deploys the branches of a push.
-struct Deploys<'a> {
+struct PushDeployer<'a> {
     session: &'a Session,
     build_settings: &'a BuildSettings,
 }
 
-impl Deployer for Deploys<'_> {
+impl Deployer for PushDeployer<'_> {
     fn storage(&self) -> Result<Bytes, PushError> {
         Ok(self.session.wait(self.session.client.spec())?.map(|spec| spec.push_policy()).unwrap_or_default().storage)
     }
@@ -70,23 +70,23 @@ impl Deployer for Deploys<'_> {
     }
 
     fn deploy(&self, deploy: &Deploy<'_>) -> Result<(), PushError> {
-        let say = |text: &str| deploy.progress.say(&safe_for_terminal(text));
+        let notify = |text: &str| deploy.progress.notify(&safe_for_terminal(text));
         let Self { session, build_settings } = *self;
-        let pipeline = Pipeline { session, build_settings, client: &session.client, lease: deploy.lease, say: &say };
+        let pipeline = Pipeline { session, build_settings, client: &session.client, lease: deploy.lease, notify: &notify };
         pipeline.deploy(deploy).map_err(|error| without_hints(&error))
     }
 }
 
 /// Returns an error with its causes, but without the hints, which are for the command line.
 fn without_hints(error: &CommandError) -> PushError {
-    PushError::Refused(error.lines().collect::<Vec<_>>().join("\n"))
+    PushError::Rejected(error.lines().collect::<Vec<_>>().join("\n"))
 }
 
 impl Pipeline<'_> {
     fn deploy(&self, Deploy { branch, stack: name, source, options, .. }: &Deploy<'_>) -> Result<(), CommandError> {
         let releases = self.session.wait(self.client.call(GetReleases, [name], &()))?.releases;
         if branch.as_str() == "master" && releases.is_empty() {
-            (self.say)(
+            (self.notify)(
                 "! this creates a separate environment; production is the branch main: `git push REMOTE master:main`",
             );
         }
@@ -110,25 +110,25 @@ impl Pipeline<'_> {
         let plan = self.plan(&request)?;
         let leaves_data = plan.changes.iter().any(|change| change.kind == "volume" && change.action == "orphan");
         let ends = !releases.is_empty() && request.spec.workloads().is_empty();
-        let danger = if options.confirm { None } else { needs_promotion(name, ends, leaves_data) };
+        let danger = if options.confirm { None } else { confirmation_reason(name, ends, leaves_data) };
         match (danger, options.dry_run) {
             (Some(danger), false) => {
                 Err(CommandError::new(format!("this {danger}; use `git push -o confirm` to proceed")))
             }
             (danger, true) => {
                 let more = danger.map_or_else(String::new, |danger| format!("; it {danger}, so it needs -o confirm"));
-                (self.say)(&format!("✓ dry run: nothing was changed{more}"));
+                (self.notify)(&format!("✓ dry run: nothing was changed{more}"));
                 Ok(())
             }
             (None, false) => self
-                .roll_out(request, releases.first(), Waiting { skips: options.no_wait, promotes: options.confirm })
+                .roll_out(request, releases.first(), Waiting { no_wait: options.no_wait, auto_promote: options.confirm })
                 .map(drop),
         }
     }
 }
 
 /// Returns the destructive effect for which a push needs `-o confirm`. Branch environments are disposable, and never need it.
-fn needs_promotion(stack: &StackName, stops_all: bool, orphans_volumes: bool) -> Option<&'static str> {
+fn confirmation_reason(stack: &StackName, stops_all: bool, orphans_volumes: bool) -> Option<&'static str> {
     if stack.branch.is_some() {
         None
     } else if stops_all {
@@ -145,9 +145,9 @@ mod tests {
     #[test]
     fn only_destructive_pushes_to_production_need_confirmation() {
         let production = "shop".parse().unwrap();
-        assert_eq!(needs_promotion(&production, false, false), None);
-        assert!(needs_promotion(&production, true, false).unwrap().contains("stops"));
-        assert!(needs_promotion(&production, false, true).unwrap().contains("volumes"));
-        assert_eq!(needs_promotion(&"shop@staging".parse().unwrap(), true, true), None);
+        assert_eq!(confirmation_reason(&production, false, false), None);
+        assert!(confirmation_reason(&production, true, false).unwrap().contains("stops"));
+        assert!(confirmation_reason(&production, false, true).unwrap().contains("volumes"));
+        assert_eq!(confirmation_reason(&"shop@staging".parse().unwrap(), true, true), None);
     }
 }

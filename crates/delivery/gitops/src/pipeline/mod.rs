@@ -44,7 +44,7 @@ struct Pipeline<'a> {
     /// The lease that prevents concurrent changes to the stack.
     lease: &'a Lease,
     /// Prints a progress message to the deploying user.
-    say: &'a (dyn Fn(&str) + Sync),
+    notify: &'a (dyn Fn(&str) + Sync),
 }
 
 /// Returns the evaluation context for the stack `name`.

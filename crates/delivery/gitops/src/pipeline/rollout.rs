@@ -29,13 +29,13 @@ const MAX_LOGS_SHOWN: usize = 3;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Waiting {
     /// True to return immediately.
-    pub(super) skips: bool,
+    pub(super) no_wait: bool,
     /// True to promote canaries automatically.
-    pub(super) promotes: bool,
+    pub(super) auto_promote: bool,
 }
 
 /// Returns the request that reapplies an earlier release, or removes the stack if there is none.
-pub(super) fn withdrawal(stack: &Stack, to: Option<&Release>, cluster: &Spec) -> ApplyRequest {
+pub(super) fn rollback_request(stack: &Stack, to: Option<&Release>, cluster: &Spec) -> ApplyRequest {
     let (commit, variables) = to.map(|release| (release.commit.clone(), release.variables.clone())).unwrap_or_default();
     let spec = to.map_or_else(|| Spec::empty(cluster.cluster.clone()), |release| Spec::clone(&release.spec));
     let stack = Stack { name: stack.name.clone(), commit, variables, withdraws: true };
@@ -47,7 +47,7 @@ impl Pipeline<'_> {
     pub(super) fn plan(&self, request: &ApplyRequest) -> Result<PlanReport, CommandError> {
         let report = self.session.wait(self.client.plan(request))?;
         let is_same = report.changes.is_empty() && report.unplaced.is_empty();
-        (self.say)(&if is_same { "no changes".into() } else { (self.build_settings.render_plan)(&report) });
+        (self.notify)(&if is_same { "no changes".into() } else { (self.build_settings.render_plan)(&report) });
         match report.unplaced.is_empty() {
             true => Ok(report),
             false => Err(CommandError::new("some replicas are unschedulable")),
@@ -69,8 +69,8 @@ impl Pipeline<'_> {
         // From here on, finish even if the client disconnects, so that the branch matches what runs.
         let request = ApplyRequest { allow_unplaced: false, ..request };
         let applied = self.session.wait(self.client.apply(&request))?;
-        if waiting.skips {
-            (self.say)("applied; the rollout continues in the background");
+        if waiting.no_wait {
+            (self.notify)("applied; the rollout continues in the background");
             return Ok(applied.version);
         }
         let Some(failure) = self.session.wait(self.follow(&request, &applied.report, applied.revision, waiting))?
@@ -80,19 +80,19 @@ impl Pipeline<'_> {
         if let Some(stack) = request.stack.as_ref()
             && !self.lease.is_lost()
         {
-            (self.say)(if before.is_some() {
+            (self.notify)(if before.is_some() {
                 "rolling back to the previous release"
             } else {
                 "removing the failed release"
             });
-            let back = withdrawal(stack, before, &request.spec);
+            let back = rollback_request(stack, before, &request.spec);
             let not_back = |error: CommandError| {
                 CommandError::new("the rollout failed, and so did the rollback")
                     .code(FAILED)
                     .cause(error.lines().collect::<Vec<_>>().join("\n"))
             };
             let undone = self.session.wait(self.client.apply(&back)).map_err(|error| not_back(error.into()))?;
-            let promoting = Waiting { promotes: true, ..waiting };
+            let promoting = Waiting { auto_promote: true, ..waiting };
             if let Some(error) = self.session.wait(self.follow(&back, &undone.report, undone.revision, promoting))? {
                 return Err(not_back(error));
             }
@@ -126,14 +126,14 @@ impl Pipeline<'_> {
                 }
                 _ => {}
             }
-            news.into_iter().filter(|line| told.insert(line.clone())).for_each(|line| (self.say)(&line));
+            news.into_iter().filter(|line| told.insert(line.clone())).for_each(|line| (self.notify)(&line));
             self.show_logs(&status, matches!(progress, Progress::Failed(_)), &mut shown).await;
             match progress {
                 Progress::Done { .. } => break,
                 Progress::Waiting(_) if start.elapsed() < ROLLOUT_TIMEOUT => {}
-                Progress::NeedsApproval(_) if waiting.promotes && self.promote(&status).await => {}
+                Progress::NeedsApproval(_) if waiting.auto_promote && self.promote(&status).await => {}
                 Progress::Waiting(lines) | Progress::NeedsApproval(lines) => {
-                    (self.say)(&format!(
+                    (self.notify)(&format!(
                         "! applied, but the rollout is still pending:\n{}",
                         shortened(lines).join("\n")
                     ));
@@ -147,7 +147,7 @@ impl Pipeline<'_> {
                     ));
                 }
                 Progress::Superseded => {
-                    (self.say)(
+                    (self.notify)(
                         "! applied, then superseded by another change, such as a new secret; check progress with `status`",
                     );
                     return Ok(None);
@@ -162,8 +162,8 @@ impl Pipeline<'_> {
             Some(stack) if stack.withdraws => "is rolled back",
             _ => "is deployed",
         };
-        (self.say)(&format!("✓ {name} {state}, after {:.1} s", start.elapsed().as_secs_f64()));
-        addresses(&request.spec, &status).iter().for_each(|address| (self.say)(&format!("  {address}")));
+        (self.notify)(&format!("✓ {name} {state}, after {:.1} s", start.elapsed().as_secs_f64()));
+        addresses(&request.spec, &status).iter().for_each(|address| (self.notify)(&format!("  {address}")));
         Ok(None)
     }
 
@@ -173,7 +173,7 @@ impl Pipeline<'_> {
         for service in &status.services {
             // Services without a waiting canary reject the request.
             if self.client.rollout(&service.name, RolloutAction::Promote).await.is_ok() {
-                (self.say)(&format!("promoted the canary of {}", service.name));
+                (self.notify)(&format!("promoted the canary of {}", service.name));
                 has_promoted = true;
             }
         }
@@ -207,7 +207,7 @@ impl Pipeline<'_> {
                 let mut log = self.client.logs(name, index, &request).await.ok()?;
                 while let Some(piece) = log.next().await.ok()? {
                     piece.lines.iter().for_each(|line| {
-                        (self.say)(&format!("{name}/{index}> {}", String::from_utf8_lossy(&line.text)))
+                        (self.notify)(&format!("{name}/{index}> {}", String::from_utf8_lossy(&line.text)))
                     });
                 }
                 Some(())

@@ -24,7 +24,7 @@ use super::worker::units;
 use crate::{BuildSettings, Remote, Session};
 
 /// The value of [`SyncReport::failures`] for a commit whose rollout has failed. Trying it again would harm the service again.
-const FOR_GOOD: u32 = u32::MAX;
+const PERMANENT_FAILURE: u32 = u32::MAX;
 
 /// Runs the sync that the endpoint has claimed, and reports the result.
 pub fn sync(
@@ -37,20 +37,20 @@ pub fn sync(
     let claim = SyncStep::Claim { stack: stack.cloned(), turn };
     let claimed = session.wait(server.call(StepSync, [], &claim))?;
     let Some(status) = claimed.status else { return Ok(()) };
-    let lease = session.keep_lease(move || {
+    let lease = session.spawn_lease_renewal(move || {
         let server = server.clone();
         let claim = claim.clone();
         async move { server.call(StepSync, [], &claim).await.map(drop) }
     });
     let output = Mutex::new(Vec::new());
-    let say = |text: &str| {
+    let notify = |text: &str| {
         let mut output = output.lock();
         output.extend(text.lines().map(str::to_owned));
         let surplus = output.len().saturating_sub(SyncReport::MAX_DETAILS - 10);
         output.drain(..surplus);
     };
     let client = session.connections.client(status.user.as_ref());
-    let pipeline = Pipeline { session, build_settings, client: &client, lease: &lease, say: &say };
+    let pipeline = Pipeline { session, build_settings, client: &client, lease: &lease, notify: &notify };
     let at = now();
     let outcome = SyncOutcome::Unreachable;
     let details = Vec::new();
@@ -64,7 +64,7 @@ pub fn sync(
         details,
         failures: 0,
     });
-    let mut round = Round { pipeline, stack, source: &status.source, report };
+    let mut round = SyncRun { pipeline, stack, source: &status.source, report };
     if let Err(error) = round.run(claimed.credentials.as_ref()) {
         let output = output.lock();
         let lines = error.lines().take(10).chain(output.iter().map(String::as_str));
@@ -75,7 +75,7 @@ pub fn sync(
     Ok(())
 }
 
-struct Round<'a> {
+struct SyncRun<'a> {
     pipeline: Pipeline<'a>,
     stack: Option<&'a StackName>,
     source: &'a GitopsSource,
@@ -83,7 +83,7 @@ struct Round<'a> {
     report: SyncReport,
 }
 
-impl Round<'_> {
+impl SyncRun<'_> {
     /// Runs the sync and updates the report. After an error, its outcome shows which phase failed.
     fn run(&mut self, credentials: Option<&icefield_api::SecretValue>) -> Result<(), CommandError> {
         let Pipeline { session, build_settings, client, .. } = self.pipeline;
@@ -182,7 +182,7 @@ impl Round<'_> {
         if is_new || outcome == SyncOutcome::Healed {
             let version = pipeline.roll_out(request, before, Waiting::default()).inspect_err(|error| {
                 if error.exit_code() == icefield_command::exit_code::FAILED {
-                    self.report.failures = FOR_GOOD;
+                    self.report.failures = PERMANENT_FAILURE;
                 }
             })?;
             self.report.compared = self.report.compared.max(Some(version));
@@ -261,7 +261,7 @@ fn begin_attempt(
     report.outcome = SyncOutcome::Failed;
     report.failures = report.failures.saturating_add(1);
     // A build failure may be transient, so retry with exponential backoff.
-    if !report.failures.is_power_of_two() && (before == SyncOutcome::Failed || report.failures == FOR_GOOD) {
+    if !report.failures.is_power_of_two() && (before == SyncOutcome::Failed || report.failures == PERMANENT_FAILURE) {
         return false;
     }
     true
@@ -384,7 +384,7 @@ mod tests {
     fn a_failed_rollout_waits_for_a_new_commit_even_after_an_outage() {
         let mut report = SyncReport {
             fetched: Some(commit("b")),
-            failures: FOR_GOOD,
+            failures: PERMANENT_FAILURE,
             outcome: SyncOutcome::Unreachable,
             ..in_sync()
         };

@@ -11,7 +11,7 @@ pub(super) struct BuildCgroup(Vec<PathBuf>);
 
 impl BuildCgroup {
     /// Applies a memory limit to a sandbox before its command starts. `first` is the PID of its init process.
-    pub(super) fn around(first: i32, memory: Bytes) -> io::Result<Self> {
+    pub(super) fn attach(first: i32, memory: Bytes) -> io::Result<Self> {
         // The margin lets the watchdog act before the OOM killer in most cases, and kill all processes at once.
         let limit = Bytes::new(memory.get().saturating_add(memory.get() / 8));
         let group = Self(Cgroups::detect("git").create(&format!("build-{first}"), Cpu::from_millis(100), limit)?);

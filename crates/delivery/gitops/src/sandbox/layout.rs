@@ -11,10 +11,10 @@ use super::entry::FIRST_UID;
 use super::{Network, Sandbox};
 
 /// The host's binary and library directories. Some are symlinks.
-const PROGRAMS: [&str; 7] = ["/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"];
+const SYSTEM_DIRS: [&str; 7] = ["/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"];
 
 /// The parts of `/etc` that programs need. The rest may have secrets.
-const SETTINGS: [&str; 13] = [
+const ETC_ALLOWLIST: [&str; 13] = [
     "alternatives",
     "ca-certificates",
     "containers/policy.json",
@@ -65,7 +65,7 @@ pub(super) fn command(sandbox: &Sandbox<'_>, network: Network) -> io::Result<Com
     layout.bind("--ro-bind", &sandbox.settings.program, Sandbox::PROGRAM);
     layout.programs(&sandbox.settings.search_path)?;
     for path in
-        SETTINGS.iter().map(|name| Path::new("/etc").join(name)).chain(sandbox.settings.readable.iter().cloned())
+        ETC_ALLOWLIST.iter().map(|name| Path::new("/etc").join(name)).chain(sandbox.settings.readable.iter().cloned())
     {
         layout.bind("--ro-bind-try", &path, &path);
     }
@@ -109,7 +109,7 @@ impl Layout {
 
     /// Bind-mounts the host's binary directories, and restricts `PATH` to the entries of `search_path` inside them.
     fn programs(&mut self, search_path: &OsStr) -> io::Result<()> {
-        for directory in PROGRAMS {
+        for directory in SYSTEM_DIRS {
             match fs::read_link(directory) {
                 Ok(target) => drop(self.0.arg("--symlink").arg(target).arg(directory)),
                 Err(_) => self.add(["--ro-bind-try", directory, directory]),
@@ -117,7 +117,7 @@ impl Layout {
         }
         let directories =
             std::env::split_paths(search_path).chain(["/usr/sbin", "/usr/bin", "/sbin", "/bin"].map(PathBuf::from));
-        let is_inside = |directory: &PathBuf| PROGRAMS.iter().chain([&NIX_STORE]).any(|top| directory.starts_with(top));
+        let is_inside = |directory: &PathBuf| SYSTEM_DIRS.iter().chain([&NIX_STORE]).any(|top| directory.starts_with(top));
         let directories: Vec<PathBuf> =
             directories.filter_map(|directory| fs::canonicalize(directory).ok()).filter(is_inside).collect();
         if directories.iter().any(|directory| directory.starts_with(NIX_STORE)) {

@@ -116,7 +116,7 @@ impl Sandbox<'_> {
         let _network =
             (network == Network::Outside).then(|| connect(first.id, &self.settings.search_path)).transpose()?;
         // Only builds run programs of the repository. Evaluations have the limits of their own worker.
-        let group = self.is_online.then(|| BuildCgroup::around(first.id, self.policy.build_memory)).transpose()?;
+        let group = self.is_online.then(|| BuildCgroup::attach(first.id, self.policy.build_memory)).transpose()?;
         let watchdog = Watchdog::new(self, first.id, group.as_ref());
         let (result, watched) = std::thread::scope(|scope| {
             // If the process exits without reading, its exit status says so.

@@ -99,7 +99,7 @@ impl<'a> Watchdog<'a> {
     /// Measures the sandbox's disk usage, stopping early once `is_cancelled` returns true.
     fn measure_disk(&self, is_cancelled: impl Fn() -> bool) {
         /// The minimum size charged per entry, which also bounds the number of files.
-        const ENTRY: u64 = 4 << 10;
+        const MIN_ENTRY_SIZE: u64 = 4 << 10;
         let mut directories: Vec<PathBuf> = [self.sandbox.work, self.sandbox.scratch].map(Path::to_owned).into();
         let mut bytes = self.deleted_bytes();
         let exceeded = || self.is_disk_exceeded.store(true, Ordering::Relaxed);
@@ -114,7 +114,7 @@ impl<'a> Watchdog<'a> {
             };
             for entry in entries.into_iter().flatten().flatten() {
                 let Ok(found) = entry.metadata() else { continue };
-                bytes += (found.blocks() * 512).max(ENTRY);
+                bytes += (found.blocks() * 512).max(MIN_ENTRY_SIZE);
                 if found.is_dir() {
                     directories.push(entry.path());
                 }

@@ -43,7 +43,7 @@ pub(crate) fn copy_pack(input: &mut dyn BufRead, output: &mut dyn Write, max_siz
     }
     let objects = u32::from_be_bytes(reader.bytes()?);
     if objects > MAX_OBJECTS {
-        return Err(PushError::refused(format!("the push has {objects} objects; the limit is {MAX_OBJECTS}")));
+        return Err(PushError::rejected(format!("the push has {objects} objects; the limit is {MAX_OBJECTS}")));
     }
     for _ in 0..objects {
         reader.entry()?;
@@ -68,7 +68,7 @@ impl PackReader<'_> {
     fn entry(&mut self) -> Result<(), PushError> {
         const BLOB: u8 = 3;
         const OFFSET_DELTA: u8 = 6;
-        const NAMED_DELTA: u8 = 7;
+        const REF_DELTA: u8 = 7;
         let [first] = self.bytes()?;
         let kind = first >> 4 & 7;
         let rest = if first & 0x80 == 0 { 0 } else { number(|| Ok(self.bytes::<1>()?[0]))? };
@@ -78,7 +78,7 @@ impl PackReader<'_> {
             OFFSET_DELTA => {
                 number(|| Ok(self.bytes::<1>()?[0])).and_then(|_| check_size("a delta", size, MAX_DELTA_SIZE))?
             }
-            NAMED_DELTA => self.bytes::<20>().and_then(|_| check_size("a delta", size, MAX_DELTA_SIZE))?,
+            REF_DELTA => self.bytes::<20>().and_then(|_| check_size("a delta", size, MAX_DELTA_SIZE))?,
             _ => check_size("a commit or tree", size, MAX_METADATA_SIZE)?,
         }
         let start = self.inflate(size)?;
@@ -100,7 +100,7 @@ impl PackReader<'_> {
     /// Inflates an entry, which must expand to `size` bytes. Returns its leading bytes.
     fn inflate(&mut self, size: u64) -> Result<Vec<u8>, PushError> {
         /// The maximum length of the two size varints in a delta header.
-        const START: usize = 16;
+        const MAX_DELTA_HEADER_LEN: usize = 16;
         let mut start = Vec::new();
         self.inflater.reset(true);
         loop {
@@ -114,7 +114,7 @@ impl PackReader<'_> {
             self.output.write_all(&available[..read as usize])?;
             self.input.consume(read as usize);
             self.count(read)?;
-            start.extend(&self.buffer[..(written as usize).min(START - start.len())]);
+            start.extend(&self.buffer[..(written as usize).min(MAX_DELTA_HEADER_LEN - start.len())]);
             self.inflated += written;
             if !INFLATED.allows(self.inflated, self.received) {
                 return Err(expansion_error("files", self.inflated, self.received));
@@ -141,7 +141,7 @@ impl PackReader<'_> {
         self.received += bytes;
         match self.received <= self.max_size.get() {
             true => Ok(()),
-            false => Err(PushError::refused(format!("the push exceeds your quota of {}", self.max_size))),
+            false => Err(PushError::rejected(format!("the push exceeds your quota of {}", self.max_size))),
         }
     }
 }
@@ -162,7 +162,7 @@ fn number(mut next: impl FnMut() -> Result<u8, PushError>) -> Result<u64, PushEr
 fn check_size(what: &str, size: u64, limit: u64) -> Result<(), PushError> {
     match size <= limit {
         true => Ok(()),
-        false => Err(PushError::refused(format!(
+        false => Err(PushError::rejected(format!(
             "{what} is {} MiB; the limit is {} MiB",
             size.div_ceil(1 << 20),
             limit >> 20
@@ -171,7 +171,7 @@ fn check_size(what: &str, size: u64, limit: u64) -> Result<(), PushError> {
 }
 
 fn expansion_error(what: &str, expanded: u64, received: u64) -> PushError {
-    PushError::refused(format!(
+    PushError::rejected(format!(
         "possible pack bomb: its {what} expand from {} KiB to more than {} MiB",
         received.div_ceil(1 << 10),
         expanded >> 20
@@ -179,7 +179,7 @@ fn expansion_error(what: &str, expanded: u64, received: u64) -> PushError {
 }
 
 fn corrupt() -> PushError {
-    PushError::refused("the pack is corrupt or truncated")
+    PushError::rejected("the pack is corrupt or truncated")
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ pub(super) fn read_line(input: &mut dyn Read) -> Result<Option<String>, PushErro
     let mut data = match length {
         Some(0) => return Ok(None),
         Some(length @ 4..) => vec![0; length - 4],
-        _ => return Err(PushError::refused("git protocol error: invalid pkt-line")),
+        _ => return Err(PushError::rejected("git protocol error: invalid pkt-line")),
     };
     input.read_exact(&mut data)?;
     Ok(Some(String::from_utf8_lossy(data.strip_suffix(b"\n").unwrap_or(&data)).into_owned()))

@@ -39,16 +39,16 @@ impl Progress {
     }
 
     /// Shows a message to the pusher. Control characters must already be stripped from untrusted text.
-    pub fn say(&self, text: &str) {
+    pub fn notify(&self, text: &str) {
         if self.has_sideband {
-            self.write(&in_band(MESSAGES, format!("{}\n", text.trim_end()).as_bytes()), false);
+            self.write(&sideband(MESSAGES, format!("{}\n", text.trim_end()).as_bytes()), false);
         }
     }
 
     /// Sends the status report, which completes the response.
     pub(crate) fn finish(&self, report: &[u8]) {
         match self.has_sideband {
-            true => self.write(&[&in_band(REPORT, report), FLUSH].concat(), true),
+            true => self.write(&[&sideband(REPORT, report), FLUSH].concat(), true),
             false => self.write(report, true),
         }
     }
@@ -63,6 +63,6 @@ impl Progress {
     }
 }
 
-fn in_band(band: u8, data: &[u8]) -> Vec<u8> {
+fn sideband(band: u8, data: &[u8]) -> Vec<u8> {
     data.chunks(MAX_PAYLOAD - 1).flat_map(|part| packet([&[band], part].concat())).collect()
 }

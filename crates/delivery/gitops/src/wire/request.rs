@@ -43,8 +43,8 @@ impl RefUpdate {
     /// Returns the branch, or rejects another kind of reference.
     pub(crate) fn branch(&self) -> Result<BranchName, PushError> {
         let name =
-            self.name.strip_prefix("refs/heads/").ok_or_else(|| PushError::refused("only branches can be pushed"))?;
-        name.parse().map_err(|error| PushError::refused(format!("{error}")))
+            self.name.strip_prefix("refs/heads/").ok_or_else(|| PushError::rejected("only branches can be pushed"))?;
+        name.parse().map_err(|error| PushError::rejected(format!("{error}")))
     }
 }
 
@@ -54,7 +54,7 @@ pub(crate) enum RefStatus {
     Moved,
     /// A dry run that would have succeeded.
     DryRun,
-    Refused(String),
+    Rejected(String),
 }
 
 /// The ref update request that precedes the pack.
@@ -71,8 +71,8 @@ pub(crate) struct UpdateRequest {
 impl UpdateRequest {
     /// Reads a request. It has no updates if the client has nothing to push.
     pub(crate) fn read(input: &mut dyn Read) -> Result<Self, PushError> {
-        let unreadable = || PushError::refused("invalid push request; only SHA-1 repositories are supported");
-        let too_many = |what| PushError::refused(format!("a push is limited to {MAX_ITEMS} {what}"));
+        let unreadable = || PushError::rejected("invalid push request; only SHA-1 repositories are supported");
+        let too_many = |what| PushError::rejected(format!("a push is limited to {MAX_ITEMS} {what}"));
         let commit = |id: &str| if id == ZERO_ID { Ok(None) } else { id.parse().map(Some).map_err(|_| unreadable()) };
         let mut request = Self::default();
         let mut shallow = 0;
@@ -128,7 +128,7 @@ impl UpdateRequest {
                     lines.extend([format!("ok {name}"), format!("option refname {tried}")]);
                 }
                 RefStatus::DryRun => lines.push(format!("ng {name} it was a dry run")),
-                RefStatus::Refused(reason) => {
+                RefStatus::Rejected(reason) => {
                     let reason = Line::from(reason.lines().next().unwrap_or_default().to_owned());
                     lines.push(format!("ng {name} {}", reason.as_str()));
                 }

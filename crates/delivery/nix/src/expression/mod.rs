@@ -229,7 +229,7 @@ fn names(what: &str, attribute: &str) -> Result<String, NixError> {
     }
     let path: AttributePath = attribute.parse().map_err(|error| {
         let reason = format!("{attribute:?} is not an attribute path: {error}");
-        NixError::Declared { what: what.to_owned(), reason }
+        NixError::InvalidSpec { what: what.to_owned(), reason }
     })?;
     let names: Vec<String> = path.names().iter().map(|name| nix_string(name)).collect();
     Ok(format!("[ {} ]", names.join(" ")))
@@ -242,5 +242,5 @@ fn absolute(path: &Path) -> Result<String, NixError> {
 
 fn text(path: &Path) -> Result<String, NixError> {
     let text = path.to_str().map(str::to_owned);
-    text.ok_or_else(|| NixError::Declared { what: path.display().to_string(), reason: "the path is not UTF-8".into() })
+    text.ok_or_else(|| NixError::InvalidSpec { what: path.display().to_string(), reason: "the path is not UTF-8".into() })
 }

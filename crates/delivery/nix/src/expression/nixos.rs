@@ -16,7 +16,7 @@ macro_rules! shipped {
 }
 
 /// The NixOS modules embedded from the repository's `nix` directory.
-const SHIPPED: [(&str, &str); 10] = shipped![
+const EMBEDDED_MODULES: [(&str, &str); 10] = shipped![
     "base.nix",
     "container-init.sh",
     "container.nix",
@@ -42,7 +42,7 @@ impl Writer<'_> {
     ) -> Result<Files, NixError> {
         let nixos = self.plain(container.nixpkgs.as_deref())?;
         let (files, modules) = service_modules(&container.modules);
-        Ok(self.with_shipped(files, what, system, &format!("icefield.container ({nixos}) {modules}")))
+        Ok(self.with_embedded_modules(files, what, system, &format!("icefield.container ({nixos}) {modules}")))
     }
 
     /// Returns the files for a virtual machine with NixOS. The result has `kernel`, `initrd` and `cmdline`, and `root` if the store
@@ -55,7 +55,7 @@ impl Writer<'_> {
         let (files, modules) = service_modules(&machine.modules);
         let has_store_disk = machine.vm.vmm == Vmm::Firecracker;
         let body = format!("icefield.guest ({nixos}) {modules} {{ hasStoreDisk = {has_store_disk}; }}");
-        Ok(self.with_shipped(files, what, system, &body))
+        Ok(self.with_embedded_modules(files, what, system, &body))
     }
 
     /// Returns the files for the NixOS system of a base.
@@ -67,7 +67,7 @@ impl Writer<'_> {
         base: (&Name, &Base),
     ) -> Result<Files, NixError> {
         let (files, arguments) = self.base_arguments(spec, what, base, base.1.image.as_deref())?;
-        Ok(self.with_shipped(files, what, system, &format!("icefield.system {arguments}")))
+        Ok(self.with_embedded_modules(files, what, system, &format!("icefield.system {arguments}")))
     }
 
     /// Returns the files for the image of a pool.
@@ -75,7 +75,7 @@ impl Writer<'_> {
         let (files, arguments) = self.base_arguments(spec, what, request.base, Some(request.format))?;
         let name = nix_string(&format!("image-{}", request.name));
         let body = format!("icefield.image {arguments} {{ name = {name}; disk = {}; }}", or_null(request.disk));
-        Ok(self.with_shipped(files, what, request.system, &body))
+        Ok(self.with_embedded_modules(files, what, request.system, &body))
     }
 
     fn base_arguments(
@@ -86,7 +86,7 @@ impl Writer<'_> {
         format: Option<&str>,
     ) -> Result<(Files, String), NixError> {
         let emitted = base_files(&spec.cluster, name, base)
-            .map_err(|error| NixError::Declared { what: what.to_owned(), reason: error.to_string() })?;
+            .map_err(|error| NixError::InvalidSpec { what: what.to_owned(), reason: error.to_string() })?;
         let nixos = match base.configuration() {
             None => self.plain(base.nixpkgs.as_deref())?,
             Some(configuration) => self.configured(what, configuration, &[])?,
@@ -155,7 +155,7 @@ impl Writer<'_> {
                 (Reference::Nixpkgs { .. }, _) => {
                     let reason =
                         format!("{source} is not a flake; use a reference like \".#web\" or \"github:o/r#web\"");
-                    return Err(NixError::Declared { what: what.to_owned(), reason });
+                    return Err(NixError::InvalidSpec { what: what.to_owned(), reason });
                 }
                 (_, Some(node)) => (format!("import ./icefield/hive.nix {}", self.flake(source)?), node),
                 (_, None) => (format!("{}.nixosConfigurations or {{ }}", self.flake(source)?), name),
@@ -179,8 +179,8 @@ impl Writer<'_> {
         Ok(self.outputs(&url))
     }
 
-    fn with_shipped(&mut self, mut files: Files, what: &str, system: &str, body: &str) -> Files {
-        files.extend(SHIPPED.map(|(name, text)| (format!("icefield/{name}"), text.to_owned())));
+    fn with_embedded_modules(&mut self, mut files: Files, what: &str, system: &str, body: &str) -> Files {
+        files.extend(EMBEDDED_MODULES.map(|(name, text)| (format!("icefield/{name}"), text.to_owned())));
         self.finished(files, format!("{}{body}\n", head(what, system)))
     }
 }

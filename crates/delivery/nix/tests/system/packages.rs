@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use icefield_nix::{Builder, Scope, fill_in, targets};
+use icefield_nix::{Builder, Scope, substitute_outputs, targets};
 use icefield_spec::Run;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -119,7 +119,7 @@ fn build_output_is_streamed() {
         }
     };
     let build = builder.build(&all, &on_event).unwrap();
-    fill_in(&mut wanted, &build.built);
+    substitute_outputs(&mut wanted, &build.built);
     let lines = lines.into_inner();
     assert!(lines.iter().any(|line| line.contains("compiling")), "{lines:?}");
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use icefield_lab::{require, write_script};
-use icefield_nix::{Build, BuildCache, Builder, Nix, NixConfig, Scope, fill_in, targets};
+use icefield_nix::{Build, BuildCache, Builder, Nix, NixConfig, Scope, substitute_outputs, targets};
 use icefield_spec::Spec;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -95,7 +95,7 @@ impl Project {
             stop: &stop,
         };
         let build = builder.build(&wanted.targets, &|_, _| {}).map_err(|error| error.to_string())?;
-        fill_in(spec, &build.built);
+        substitute_outputs(spec, &build.built);
         Ok(build)
     }
 

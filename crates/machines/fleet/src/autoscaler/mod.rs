@@ -90,7 +90,7 @@ impl<'a> Autoscaler<'a> {
         }
 
         let directory = private_directory(&user_state_dir()?.join("autoscaler").join(spec.cluster.as_str()))?;
-        KnownCluster::recognise(&client, &directory).await?.remember(&directory)?;
+        KnownCluster::identify(&client, &directory).await?.save(&directory)?;
         let state_file = directory.join(format!("pool-{pool}.json"));
         let lock = File::create(state_file.with_extension("lock"))?;
         lock.try_lock().map_err(|error| {

@@ -69,7 +69,7 @@ impl<'a> Clusters<'a> {
             CommandError::new("there is no cluster for the machines to join")
                 .hint("create one with `icefield install --on ssh://root@HOST --new-cluster`, or log in with `icefield login URL`")
         })?;
-        self.runtime.block_on(KnownCluster::recognise(&client, &self.project.directory))?;
+        self.runtime.block_on(KnownCluster::identify(&client, &self.project.directory))?;
         let own = &self.project.spec.cluster;
         match self.runtime.block_on(client.spec())? {
             Some(spec) if spec.cluster != *own => Err(CommandError::new(format!(
@@ -243,8 +243,8 @@ impl<'a> Clusters<'a> {
                 continue;
             }
             let client = self.client()?;
-            let known = self.runtime.block_on(KnownCluster::recognise(&client, &self.project.directory))?;
-            known.remember(&self.project.directory)?;
+            let known = self.runtime.block_on(KnownCluster::identify(&client, &self.project.directory))?;
+            known.save(&self.project.directory)?;
             let spec = self.runtime.block_on(client.spec())?;
             let (declared, others): (Vec<Name>, Vec<Name>) =
                 nodes.partition(|node| spec.as_ref().is_some_and(|spec| spec.fleet_node(node.as_str()).is_some()));

@@ -1,6 +1,6 @@
 //! Cloud machines and other resources, through OpenTofu or Terraform.
 //!
-//! A [`Survey`] holds the plans of all states, for the user to review. [`Steps`] applies them, and [`Clusters`] drains, seeds and awaits
+//! A [`PlanSet`] holds the plans of all states, for the user to review. [`Applier`] applies them, and [`Clusters`] drains, seeds and awaits
 //! the machines in between. Each step is re-planned, and rejected if it exceeds the reviewed plan.
 
 mod clusters;
@@ -18,8 +18,8 @@ use icefield_provision::terraform::Terraform;
 use icefield_spec::{Name, Spec};
 
 pub use self::clusters::{Clusters, MemberState, MemberStates};
-pub use self::steps::{ApplyOptions, Steps};
-pub use self::survey::{Survey, machine_names};
+pub use self::steps::{ApplyOptions, Applier};
+pub use self::survey::{PlanSet, machine_names};
 use crate::kubernetes::infrastructure_directory;
 
 /// An evaluated file, and the Terraform that provisions its resources.

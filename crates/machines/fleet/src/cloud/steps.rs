@@ -21,7 +21,7 @@ use icefield_provision::terraform::{Action, Completed, Plan};
 use icefield_spec::{Millis, Name};
 
 use super::survey::PlannedState;
-use super::{Clusters, MemberState, MemberStates, Project, Survey, names};
+use super::{Clusters, MemberState, MemberStates, Project, PlanSet, names};
 use crate::known_cluster::KnownCluster;
 
 /// The settings of an apply.
@@ -40,13 +40,13 @@ pub struct ApplyOptions {
 }
 
 /// Applies the plans that were shown to the user.
-pub struct Steps<'a> {
+pub struct Applier<'a> {
     /// The Terraform project.
     pub project: &'a Project<'a>,
     /// The machines' clusters.
     pub clusters: &'a Clusters<'a>,
     /// The approved plans.
-    pub survey: &'a Survey,
+    pub survey: &'a PlanSet,
     /// The membership of the machines when the plans were shown.
     pub member_states: &'a MemberStates,
     /// The apply options.
@@ -55,40 +55,40 @@ pub struct Steps<'a> {
 
 /// The apply phase in which a machine changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum Phase {
     /// It is destroyed in the first apply.
-    Leaves,
+    Destroy,
     /// It is created in the first apply, possibly replacing one that is not serving.
-    Comes,
+    Create,
     /// It is replaced in a later batch.
-    Waits,
+    RollingReplace,
 }
 
-impl<'a> Steps<'a> {
+impl<'a> Applier<'a> {
     fn member_state(&self, machine: &MachineAddress) -> MemberState {
         self.member_states.get(&machine.node).copied().unwrap_or(MemberState::Unknown)
     }
 
-    fn machines(&self, states: &'a [PlannedState], turn: Turn) -> Vec<&'a MachineAddress> {
-        let turn_of = |machine: &MachineAddress, action| match action {
+    fn machines(&self, states: &'a [PlannedState], phase: Phase) -> Vec<&'a MachineAddress> {
+        let phase_of = |machine: &MachineAddress, action| match action {
             Action::Keep | Action::Update => None,
-            Action::Destroy => Some(Turn::Leaves),
+            Action::Destroy => Some(Phase::Destroy),
             Action::Replace if matches!(self.member_state(machine), MemberState::Serving | MemberState::Unknown) => {
-                Some(Turn::Waits)
+                Some(Phase::RollingReplace)
             }
-            Action::Create | Action::Replace => Some(Turn::Comes),
+            Action::Create | Action::Replace => Some(Phase::Create),
         };
         let all = states.iter().flat_map(|one| one.plan.machines());
-        all.filter(|(machine, change)| turn_of(machine, change.action) == Some(turn))
+        all.filter(|(machine, change)| phase_of(machine, change.action) == Some(phase))
             .map(|(machine, _)| machine)
             .collect()
     }
 
     /// Preflight check: rejects plans that would lose data or machines.
     pub fn check(&self) -> Result<(), CommandError> {
-        let coming = self.machines(&self.survey.states, Turn::Comes);
+        let to_create = self.machines(&self.survey.states, Phase::Create);
         let doubled: Vec<_> =
-            coming.iter().filter(|machine| self.member_state(machine) == MemberState::Serving).collect();
+            to_create.iter().filter(|machine| self.member_state(machine) == MemberState::Serving).collect();
         if !doubled.is_empty() {
             let which = names(doubled.iter().map(|machine| &machine.node));
             return Err(CommandError::new(format!("already in the cluster, but not in the Terraform state: {which}"))
@@ -98,39 +98,39 @@ impl<'a> Steps<'a> {
                 ))
                 .hint("to replace them, drain and remove them first"));
         }
-        self.clusters.check_seeds(&coming)?;
+        self.clusters.check_seeds(&to_create)?;
         if self.options.force {
             return Ok(());
         }
         let is_gone = |machine: &MachineAddress, action: Action| {
             action.destroys() || action == Action::Create && self.member_state(machine) == MemberState::Lost
         };
-        let going = self.survey.machines().filter(|(machine, change)| is_gone(machine, change.action));
-        let going: Vec<&MachineAddress> = going.map(|(machine, _)| machine).collect();
-        let unknown = going.iter().filter(|machine| self.member_state(machine) == MemberState::Unknown);
+        let to_destroy = self.survey.machines().filter(|(machine, change)| is_gone(machine, change.action));
+        let to_destroy: Vec<&MachineAddress> = to_destroy.map(|(machine, _)| machine).collect();
+        let unknown = to_destroy.iter().filter(|machine| self.member_state(machine) == MemberState::Unknown);
         let unknown: Vec<&Name> =
             unknown.filter(|machine| machine.role == Role::Worker).map(|machine| &machine.node).collect();
         if !unknown.is_empty() {
             return Err(CommandError::new(format!("cannot reach Kubernetes to drain {}; nothing was changed", names(unknown)))
                 .hint("draining needs kubectl, and --kubeconfig FILE unless the file declares the control plane; --force skips the drain"));
         }
-        self.check_cluster(&going)?;
-        self.clusters.check_data(&going)
+        self.check_cluster(&to_destroy)?;
+        self.clusters.check_data(&to_destroy)
     }
 
     /// Refuses to destroy machines that are in no cluster, unless it is certain that the right cluster was asked.
-    fn check_cluster(&self, going: &[&MachineAddress]) -> Result<(), CommandError> {
+    fn check_cluster(&self, to_destroy: &[&MachineAddress]) -> Result<(), CommandError> {
         let is_member =
             |machine: &&MachineAddress| matches!(self.member_state(machine), MemberState::Serving | MemberState::Lost);
         let with_members = self.survey.machines().map(|(machine, _)| machine).filter(is_member);
         let mut certain: BTreeSet<Role> = with_members.map(|machine| machine.role).collect();
-        certain.extend(KnownCluster::is_in(&self.project.directory).then_some(Role::Node));
+        certain.extend(KnownCluster::exists_in(&self.project.directory).then_some(Role::Node));
         if certain.contains(&Role::ControlPlane) {
             certain.insert(Role::Worker);
         }
         let is_doubtful =
             |machine: &&&MachineAddress| machine.role != Role::ControlPlane && !certain.contains(&machine.role);
-        match names(going.iter().filter(is_doubtful).map(|machine| &machine.node)) {
+        match names(to_destroy.iter().filter(is_doubtful).map(|machine| &machine.node)) {
             none if none.is_empty() => Ok(()),
             which => Err(CommandError::new(format!(
                 "{which} may belong to another cluster: this one has none of the machines"
@@ -142,16 +142,16 @@ impl<'a> Steps<'a> {
     /// Applies the plans. Call [`Self::check`] first.
     pub fn run(&self) -> Result<(), CommandError> {
         let states = &self.survey.states[..];
-        self.retire(&[self.machines(states, Turn::Leaves), self.machines(states, Turn::Comes)].concat())?;
+        self.retire(&[self.machines(states, Phase::Destroy), self.machines(states, Phase::Create)].concat())?;
         let mut made = Vec::new();
         let outcome = states.iter().try_for_each(|one| {
             let alone = std::slice::from_ref(one);
             let treatment =
-                if self.machines(alone, Turn::Waits).is_empty() { Machines::Declared } else { Machines::Held };
-            self.apply(one, treatment, &self.machines(alone, Turn::Comes), &mut made)
+                if self.machines(alone, Phase::RollingReplace).is_empty() { Machines::Declared } else { Machines::Held };
+            self.apply(one, treatment, &self.machines(alone, Phase::Create), &mut made)
         });
         if let Err(error) = outcome {
-            let wanted = self.machines(states, Turn::Comes);
+            let wanted = self.machines(states, Phase::Create);
             let missing: Vec<&Name> =
                 wanted.iter().filter(|machine| !made.contains(**machine)).map(|machine| &machine.node).collect();
             let told = format!(
@@ -167,7 +167,7 @@ impl<'a> Steps<'a> {
             self.clusters.store_outputs(&self.project.terraform.output("secrets")?)?;
         }
         // Do not replace more machines while one is still missing.
-        if !self.options.no_wait || !self.machines(states, Turn::Waits).is_empty() {
+        if !self.options.no_wait || !self.machines(states, Phase::RollingReplace).is_empty() {
             let staying =
                 self.survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
             let late =
@@ -178,7 +178,7 @@ impl<'a> Steps<'a> {
     }
 
     fn replace_in_batches(&self, one: &'a PlannedState) -> Result<(), CommandError> {
-        let waiting = self.machines(std::slice::from_ref(one), Turn::Waits);
+        let waiting = self.machines(std::slice::from_ref(one), Phase::RollingReplace);
         for batch in waiting.chunks(self.options.parallel.into()) {
             self.retire(batch)?;
             let replaced = self.apply(one, Machines::Held, batch, &mut Vec::new());
@@ -225,7 +225,7 @@ impl<'a> Steps<'a> {
         let outcome = self.write_seeds(new).and_then(|()| {
             terraform.configure(name, &layout.configuration(&one.state, treatment), one.shared.as_ref())?;
             verify(&one.plan, &terraform.plan(name, &replace)?, new)?;
-            Ok(terraform.apply(name, &mut |completed| announce(completed, made, self.clusters.reporter))?)
+            Ok(terraform.apply(name, &mut |completed| report_completed(completed, made, self.clusters.reporter))?)
         });
         let _ = fs::remove_dir_all(&seeds);
         outcome
@@ -252,7 +252,7 @@ impl<'a> Steps<'a> {
 }
 
 /// Reports a resource that Terraform has finished.
-fn announce(completed: Completed, made: &mut Vec<MachineAddress>, reporter: &dyn Reporter) {
+fn report_completed(completed: Completed, made: &mut Vec<MachineAddress>, reporter: &dyn Reporter) {
     let word = match completed.action {
         Action::Keep => return,
         Action::Create | Action::Replace => "created",

@@ -18,14 +18,14 @@ pub(super) struct PlannedState {
 }
 
 /// The planned changes across all Terraform states.
-pub struct Survey {
+pub struct PlanSet {
     /// The states in apply order. Those being destroyed come before the main one, whose networks they may use.
     pub(super) states: Vec<PlannedState>,
     /// The states that cannot be planned before the main one is applied.
     pub deferred: Vec<State>,
 }
 
-impl Survey {
+impl PlanSet {
     /// Plans all states. The machines and pools in `replace` are recreated.
     pub fn take(project: &Project<'_>, replace: &[Name]) -> Result<Self, CommandError> {
         let mut further = project.layout.states();
@@ -38,7 +38,7 @@ impl Survey {
         }
         let main = plan_all(project, vec![(further.remove(0), None)], replace)?.remove(0);
         let is_abandoned = |name: &&Name| further.iter().all(|state| state.name != name.as_str());
-        let abandoned = main.plan.former_states.iter().filter(is_abandoned);
+        let abandoned = main.plan.previous_states.iter().filter(is_abandoned);
         let mut wanted: Vec<_> =
             abandoned.map(|name| (State { name: name.to_string(), machines: Vec::new() }, None)).collect();
         let main_at = wanted.len();
@@ -51,7 +51,7 @@ impl Survey {
     }
 
     /// Plans the deferred states, now that the main one is applied.
-    pub fn take_deferred(self, project: &Project<'_>, replace: &[Name]) -> Result<Self, CommandError> {
+    pub fn plan_deferred(self, project: &Project<'_>, replace: &[Name]) -> Result<Self, CommandError> {
         let shared: Value = project.terraform.output("shared")?;
         let wanted = self.deferred.into_iter().map(|state| (state, Some(shared.clone()))).collect();
         Ok(Self { states: plan_all(project, wanted, replace)?, deferred: Vec::new() })
@@ -60,7 +60,7 @@ impl Survey {
     /// Deletes the saved plans, which can contain secrets.
     pub fn discard(&self, project: &Project<'_>) {
         for planned in &self.states {
-            project.terraform.forget_plan(&planned.state.name);
+            project.terraform.delete_plan(&planned.state.name);
         }
     }
 

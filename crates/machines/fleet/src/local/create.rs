@@ -71,7 +71,7 @@ impl VmTemplate {
             );
         }
         let bridge = site.bridge();
-        let image = site.keep(image)?;
+        let image = site.pin_image(image)?;
         for (((_, name), slot), form) in names.into_iter().zip(slots).zip(self.seed.iter().cycle()) {
             let interface = "eth1".parse().expect("the name is valid");
             let seed = Seed {

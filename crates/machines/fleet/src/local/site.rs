@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 /// The seed server's port.
 const SEED_PORT: u16 = 7780;
 /// The startup timeout of the local server.
-const SERVER_START: Duration = Duration::from_secs(60);
+const SERVER_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The local VM environment, stored under `machines` in the user's state directory.
 ///
@@ -119,7 +119,7 @@ impl Site {
         let runtime = runtime()?;
         // A new server writes the token a moment before it accepts it.
         while !connect(self).is_ok_and(|client| runtime.block_on(client.members()).is_ok()) {
-            if server.pid().is_none() || began.elapsed() > SERVER_START {
+            if server.pid().is_none() || began.elapsed() > SERVER_START_TIMEOUT {
                 return Err(CommandError::new("the machines' server failed to start").cause(server.log_tail()));
             }
             std::thread::sleep(Duration::from_millis(50));
@@ -149,7 +149,7 @@ impl Site {
     }
 
     /// Pins an image's files for as long as a VM uses them, and returns their directory.
-    pub fn keep(&self, image: &PoolImage) -> Result<PathBuf, CommandError> {
+    pub fn pin_image(&self, image: &PoolImage) -> Result<PathBuf, CommandError> {
         let directory = self.directory.join("images").join(&image.name);
         fs::create_dir_all(&directory)?;
         for name in

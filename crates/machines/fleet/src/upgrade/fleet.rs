@@ -6,14 +6,14 @@ use icefield_api::{NodeState, NodeStatus, ServerEntry};
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::client::NO_WAIT;
-use icefield_provision::install::{HostFacts, PROGRAM, Program, Replacement, Shell, SshTarget, Unit};
+use icefield_provision::install::{HostFacts, PROGRAM, Program, BinaryUpgrade, Shell, SshTarget, Unit};
 use icefield_spec::Name;
 use tokio::runtime::Runtime;
 
 use super::UpgradeOptions;
 
 /// The maximum number of machines inspected concurrently.
-const MAX_PARALLEL_SURVEYS: usize = 32;
+const MAX_PARALLEL_INSPECTIONS: usize = 32;
 
 /// A machine with a server, a node, or both.
 #[derive(Debug, Clone)]
@@ -22,7 +22,7 @@ pub struct Candidate {
     pub(super) name: String,
     pub(super) server: Option<String>,
     pub(super) node: Option<Name>,
-    pub(super) replacement: Replacement,
+    pub(super) replacement: BinaryUpgrade,
     pub(super) is_leader: bool,
 }
 
@@ -41,7 +41,7 @@ impl Candidate {
 #[derive(Debug, Default)]
 pub struct Fleet {
     /// The machines that need the upgrade, in upgrade order.
-    pub due: Vec<Candidate>,
+    pub outdated: Vec<Candidate>,
     /// The number of machines that are already up to date.
     pub current: usize,
     /// The names of the machines that cannot be upgraded, with the reasons.
@@ -62,7 +62,7 @@ impl Fleet {
             Ok::<_, CommandError>((client.members().await?.servers, client.status(None, NO_WAIT).await?))
         })?;
         let machines = fleet.list(&servers, &status.nodes, options)?;
-        for batch in machines.chunks(MAX_PARALLEL_SURVEYS) {
+        for batch in machines.chunks(MAX_PARALLEL_INSPECTIONS) {
             for (machine, survey) in
                 batch.iter().zip(in_parallel(batch, |machine| HostFacts::of(&machine.replacement.shell)))
             {
@@ -80,8 +80,8 @@ impl Fleet {
                     }
                     Ok(survey) => {
                         // Both units of a machine run the same file, also if the cluster knows them by different addresses.
-                        let replacement = Replacement { units: survey.units, ..machine.replacement.clone() };
-                        fleet.due.push(Candidate { replacement, ..machine.clone() });
+                        let replacement = BinaryUpgrade { units: survey.units, ..machine.replacement.clone() };
+                        fleet.outdated.push(Candidate { replacement, ..machine.clone() });
                         continue;
                     }
                 };
@@ -129,7 +129,7 @@ impl Fleet {
                 name: name.to_owned(),
                 server: None,
                 node: None,
-                replacement: Replacement { shell, units: Vec::new() },
+                replacement: BinaryUpgrade { shell, units: Vec::new() },
                 is_leader: false,
             }
         };

@@ -11,7 +11,7 @@ use icefield_spec::{Millis, Name};
 use tokio::runtime::Runtime;
 
 pub use self::fleet::{Candidate, Fleet};
-use self::trial::Trial;
+use self::trial::Upgrader;
 
 /// The settings of an upgrade.
 #[derive(Debug)]
@@ -38,14 +38,14 @@ pub fn run(
     client: &Client,
     runtime: &Runtime,
     program: &Program,
-    due: &[Candidate],
+    outdated: &[Candidate],
     options: &UpgradeOptions,
     reporter: &dyn Reporter,
 ) -> Result<(), CommandError> {
-    let trial = Trial::new(client, runtime, program, options, reporter);
+    let trial = Upgrader::new(client, runtime, program, options, reporter);
     let mut done: Vec<&Candidate> = Vec::new();
     let mut attempted = 0;
-    for wave in waves(due, options.parallel.into()) {
+    for wave in waves(outdated, options.parallel.into()) {
         attempted += wave.len();
         let names = wave.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", ");
         reporter.report(MessageKind::Progress, &format!("copying the binary to {names}, and restarting",));
@@ -59,7 +59,7 @@ pub fn run(
         if !failures.is_empty() {
             let error =
                 failures.into_iter().fold(CommandError::new("the upgrade failed").code(FAILED), CommandError::cause);
-            let has_old_server = can_roll_back_servers(due, attempted);
+            let has_old_server = can_roll_back_servers(outdated, attempted);
             return Err(roll_back(&trial, &done, has_old_server, options.parallel.into())
                 .into_iter()
                 .fold(error, CommandError::hint));
@@ -77,13 +77,13 @@ pub fn waves(machines: &[Candidate], parallel: usize) -> Vec<&[Candidate]> {
 
 /// Returns true if a server has not run the new version yet. Once all have, the old version may be unable to read their data.
 ///
-/// `attempted` counts machines from the start of `due`, including failed ones, which have run the new version too.
-fn can_roll_back_servers(due: &[Candidate], attempted: usize) -> bool {
-    due[attempted..].iter().any(|machine| machine.server.is_some())
+/// `attempted` counts machines from the start of `outdated`, including failed ones, which have run the new version too.
+fn can_roll_back_servers(outdated: &[Candidate], attempted: usize) -> bool {
+    outdated[attempted..].iter().any(|machine| machine.server.is_some())
 }
 
 /// Rolls upgraded machines back in reverse order. Returns hints about those that keep the new version.
-fn roll_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, parallel: usize) -> Vec<String> {
+fn roll_back(trial: &Upgrader<'_>, done: &[&Candidate], has_old_server: bool, parallel: usize) -> Vec<String> {
     let (servers, nodes): (Vec<Candidate>, Vec<Candidate>) =
         done.iter().rev().map(|machine| (*machine).clone()).partition(|machine| machine.server.is_some());
     let mut hints = Vec::new();
@@ -110,7 +110,7 @@ fn roll_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, paral
 
 #[cfg(test)]
 mod tests {
-    use icefield_provision::install::{Replacement, Shell};
+    use icefield_provision::install::{BinaryUpgrade, Shell};
 
     use super::*;
 
@@ -119,7 +119,7 @@ mod tests {
             name: index.to_string(),
             server: (index < servers).then(|| index.to_string()),
             node: None,
-            replacement: Replacement { shell: Shell::Local, units: Vec::new() },
+            replacement: BinaryUpgrade { shell: Shell::Local, units: Vec::new() },
             is_leader: false,
         };
         (0..servers + nodes).map(machine).collect()

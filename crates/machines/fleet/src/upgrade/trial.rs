@@ -24,29 +24,29 @@ const ROLLBACK_MARGIN: Duration = Duration::from_secs(120);
 
 /// The reason why a machine's upgrade failed.
 #[derive(Debug)]
-pub(super) enum TrialFailure {
+pub(super) enum UpgradeFailure {
     /// A command failed on the machine.
     Shell(io::Error),
     /// The cluster reports the machine as unhealthy.
     Unhealthy(&'static str),
     /// Both the upgrade and the rollback failed.
-    Stuck(Box<[Self; 2]>),
+    RollbackFailed(Box<[Self; 2]>),
 }
 
-impl std::fmt::Display for TrialFailure {
+impl std::fmt::Display for UpgradeFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Shell(error) => error.fmt(f),
             Self::Unhealthy(reason) => f.write_str(reason),
-            Self::Stuck(reasons) => write!(f, "{}; the rollback also failed: {}", reasons[0], reasons[1]),
+            Self::RollbackFailed(reasons) => write!(f, "{}; the rollback also failed: {}", reasons[0], reasons[1]),
         }
     }
 }
 
-type Verdict = Result<(), TrialFailure>;
+type UpgradeResult = Result<(), UpgradeFailure>;
 
 /// Upgrades batches of machines, with health checks and rollback.
-pub(super) struct Trial<'a> {
+pub(super) struct Upgrader<'a> {
     client: Client,
     program: &'a Program,
     healthy_for: Millis,
@@ -70,7 +70,7 @@ struct NodeBaseline {
     healthy: BTreeSet<(ServiceName, ReplicaIndex)>,
 }
 
-impl<'a> Trial<'a> {
+impl<'a> Upgrader<'a> {
     pub(super) fn new(
         client: &Client,
         runtime: &'a Runtime,
@@ -106,18 +106,18 @@ impl<'a> Trial<'a> {
     }
 
     /// Upgrades machines concurrently, and rolls back each one that fails.
-    pub(super) fn upgrade(&self, machines: &[Candidate]) -> Vec<Verdict> {
+    pub(super) fn upgrade(&self, machines: &[Candidate]) -> Vec<UpgradeResult> {
         let limit =
             self.deadline.duration().saturating_add(self.healthy_for.duration()).saturating_add(ROLLBACK_MARGIN);
         let verdicts = in_parallel(machines, |machine| {
             let replacement = &machine.replacement;
-            replacement.stage(self.program).map_err(TrialFailure::Shell)?;
-            let confirm = |()| replacement.confirm().map_err(TrialFailure::Shell);
+            replacement.stage(self.program).map_err(UpgradeFailure::Shell)?;
+            let confirm = |()| replacement.confirm().map_err(UpgradeFailure::Shell);
             match self.restart(machine, true, || replacement.switch(limit)).and_then(confirm) {
                 Ok(()) => Ok(()),
                 Err(failure) => Err(match self.roll_back_one(machine) {
                     Ok(()) => failure,
-                    Err(second) => TrialFailure::Stuck(Box::new([failure, second])),
+                    Err(second) => UpgradeFailure::RollbackFailed(Box::new([failure, second])),
                 }),
             }
         });
@@ -128,11 +128,11 @@ impl<'a> Trial<'a> {
     }
 
     /// Rolls upgraded machines back concurrently.
-    pub(super) fn roll_back(&self, machines: &[Candidate]) -> Vec<Verdict> {
+    pub(super) fn roll_back(&self, machines: &[Candidate]) -> Vec<UpgradeResult> {
         in_parallel(machines, |machine| self.roll_back_one(machine))
     }
 
-    fn roll_back_one(&self, machine: &Candidate) -> Verdict {
+    fn roll_back_one(&self, machine: &Candidate) -> UpgradeResult {
         self.restart(machine, false, || machine.replacement.roll_back())?;
         self.reporter.report(MessageKind::RolledBack, &format!("{} is rolled back", machine.name));
         Ok(())
@@ -140,7 +140,7 @@ impl<'a> Trial<'a> {
 
     /// Restarts a machine's units with `change`, and waits until they have been healthy for long enough. With `is_strict`, the node's
     /// replicas must stay healthy too.
-    fn restart(&self, machine: &Candidate, is_strict: bool, change: impl FnOnce() -> io::Result<()>) -> Verdict {
+    fn restart(&self, machine: &Candidate, is_strict: bool, change: impl FnOnce() -> io::Result<()>) -> UpgradeResult {
         let mut before = self
             .poll(Instant::now())
             .zip(machine.node.as_ref())
@@ -149,13 +149,13 @@ impl<'a> Trial<'a> {
         if !is_strict {
             before.healthy.clear();
         }
-        change().map_err(TrialFailure::Shell)?;
-        let processes = || machine.replacement.processes().map_err(TrialFailure::Shell);
+        change().map_err(UpgradeFailure::Shell)?;
+        let processes = || machine.replacement.processes().map_err(UpgradeFailure::Shell);
         let first = processes()?;
         // The cluster does not notice a process that crashes and restarts within a second.
         let check = || match first.is_some() && processes()? == first {
             true => Ok(()),
-            false => Err(TrialFailure::Unhealthy(
+            false => Err(UpgradeFailure::Unhealthy(
                 "its icefield process exited; see `journalctl -u 'icefield-*'` on that machine",
             )),
         };
@@ -169,7 +169,7 @@ impl<'a> Trial<'a> {
                 .map_or(Some("the cluster is unreachable"), |view| view.health_problem(machine, &before))
             {
                 Some(reason) if began.elapsed() > self.deadline.duration() => {
-                    return Err(TrialFailure::Unhealthy(reason));
+                    return Err(UpgradeFailure::Unhealthy(reason));
                 }
                 // Fail fast on a broken binary, so that the old one is restored before the node is marked lost.
                 Some(_) if round % 3 == 0 => check().map(|()| healthy_since = None)?,

@@ -14,21 +14,21 @@ use crate::system::{Context as _, read_small};
 const INSTANCE_DATA: &str = "/run/cloud-init/instance-data.json";
 
 /// Gathers the machine's facts. `data` is the agent's data directory.
-pub(super) fn measure(data: &Path, seed: &Seed) -> io::Result<MachineFacts> {
+pub(super) fn gather(data: &Path, seed: &Seed) -> io::Result<MachineFacts> {
     let memory = Meminfo::current().map_err(io::Error::other).context("measure the memory")?.mem_total;
     let disk = rustix::fs::statvfs(data).context("measure the disk")?;
     let number = |wide: u64| u32::try_from(wide).unwrap_or(u32::MAX);
     let metadata = read_small(Path::new(INSTANCE_DATA), 4 << 20).ok().flatten();
     Ok(MachineFacts {
         cores: number(std::thread::available_parallelism().map_or(1, usize::from) as u64),
-        memory_mib: number(installed(memory >> 20)),
+        memory_mib: number(nominal_memory(memory >> 20)),
         disk_gib: number(disk.f_blocks.saturating_mul(disk.f_frsize).div_ceil(1 << 30)),
         zone: metadata.and_then(|json| zone(&json)).or_else(|| seed.zone.clone()),
     })
 }
 
 /// Rounds usable memory up to the nominal size. The kernel and firmware reserve a few percent.
-fn installed(usable: u64) -> u64 {
+fn nominal_memory(usable: u64) -> u64 {
     usable.next_multiple_of((usable.next_power_of_two() / 8).max(1))
 }
 
@@ -55,7 +55,7 @@ mod tests {
     #[test]
     fn memory_is_labelled_as_it_was_bought() {
         assert_eq!(
-            [470, 961, 5_921, 7_751, 8_192, 64_213, 0].map(installed),
+            [470, 961, 5_921, 7_751, 8_192, 64_213, 0].map(nominal_memory),
             [512, 1_024, 6_144, 8_192, 8_192, 65_536, 0]
         );
     }

@@ -36,7 +36,7 @@ pub(super) struct KubeadmRun<'a> {
 
 impl KubeadmRun<'_> {
     /// Runs `kubeadm init` or `join`, unless that is already done. Returns true if it ran. `data` is its state directory.
-    pub(super) fn once(&self, data: &Path) -> io::Result<bool> {
+    pub(super) fn run_once(&self, data: &Path) -> io::Result<bool> {
         let done = data.join("kubeadm.done");
         let file = data.join("kubeadm.yaml");
         // A second `join` would be rejected, because the node exists. A second `init` only does what is left.

@@ -124,11 +124,11 @@ impl Boot {
             return self.become_node(&sources, seed).await.map(JoinedCluster::Icefield);
         };
         if self.configures_host {
-            setup::before_joining(&seed)?;
+            setup::configure_host(&seed)?;
         }
         let address = self.address.or(seed.network.as_ref().map(|network| network.address.addr()));
-        if (KubeadmRun { seed: &seed, kubernetes, node, address }).once(&self.data)? {
-            sources.spend(&seed).await?;
+        if (KubeadmRun { seed: &seed, kubernetes, node, address }).run_once(&self.data)? {
+            sources.consume(&seed).await?;
         }
         Ok(JoinedCluster::Kubernetes(node.clone()))
     }
@@ -139,7 +139,7 @@ impl Boot {
         let before = self.record();
         let mut record = BootRecord { seed: seed.instance_id(), hardware: facts::hardware(&self.dmi), address: None };
         if self.configures_host {
-            setup::before_joining(&seed)?;
+            setup::configure_host(&seed)?;
         }
         let address = self.address.or_else(|| address::find(&seed, before.address)).ok_or(BootError::NoNetwork)?;
         record.address = Some(address);
@@ -163,7 +163,7 @@ impl Boot {
         let chain = identity.ok_or_else(|| io::Error::other("node identity not found"))?.chain().clone();
         let node = chain.identity().name().clone();
         if is_new || before.seed != record.seed {
-            sources.spend(&seed).await?;
+            sources.consume(&seed).await?;
         }
         if is_new || record != before {
             let json = serde_json::to_vec(&record).map_err(io::Error::other)?;
@@ -187,9 +187,9 @@ impl Boot {
     /// Executes a boot step. Returns true if the machine has a new identity.
     async fn execute(&self, step: BootStep, seed: &Seed, token: &JoinToken) -> Result<bool, BootError> {
         let outcome = match step {
-            BootStep::Stay => return Ok(false),
+            BootStep::KeepIdentity => return Ok(false),
             BootStep::Join | BootStep::Rejoin => self.join(&self.data, seed, token).await,
-            BootStep::Replace | BootStep::ReplaceIfAdmitted => self.join(&self.beside("joining"), seed, token).await,
+            BootStep::Replace | BootStep::ReplaceIfAdmitted => self.join(&self.sibling_path("joining"), seed, token).await,
         };
         match (outcome, step) {
             (Ok(()), _) => self.finish_replacing().map(|()| true).map_err(Into::into),
@@ -215,7 +215,7 @@ impl Boot {
             IdentityDirectory::new(directory).forget_request()?;
             write_private(&mark, hardware.as_bytes()).context("record the join attempt")?;
         }
-        let facts = Some(facts::measure(directory, seed)?);
+        let facts = Some(facts::gather(directory, seed)?);
         let applicant = JoiningMachine { identity: seed.node.clone().map(Identity::Node), facts };
         icefield_client::join(&IdentityDirectory::new(directory), &seed.servers, token, applicant).await?;
         Ok(())
@@ -223,12 +223,12 @@ impl Boot {
 
     /// Puts a new identity in place of the old one, if there is one. The old directory is kept, because it may have volumes.
     fn finish_replacing(&self) -> io::Result<()> {
-        let new = self.beside("joining");
+        let new = self.sibling_path("joining");
         if !IdentityDirectory::new(&new).identity().exists() {
             return Ok(());
         }
         if self.data.exists() {
-            let old = self.beside(&format!("before-{}", now().millis() / 1_000));
+            let old = self.sibling_path(&format!("before-{}", now().millis() / 1_000));
             fs::rename(&self.data, &old).context(format_args!("move {} aside", self.data.display()))?;
             tracing::warn!(
                 "this machine joined as a different node; the previous data directory was moved to {}",
@@ -238,7 +238,7 @@ impl Boot {
         fs::rename(&new, &self.data).context(format_args!("create {}", self.data.display()))
     }
 
-    fn beside(&self, ending: &str) -> PathBuf {
+    fn sibling_path(&self, ending: &str) -> PathBuf {
         self.data.with_added_extension(ending)
     }
 

@@ -21,14 +21,14 @@ const KEYS_MARKER_FILE: &str = "/etc/icefield/keys-of";
 const CONSOLE_FILE: &str = "/run/icefield-console";
 
 /// Applies the settings that need no cluster. Keys are written once per seed, so that later manual changes persist.
-pub(super) fn before_joining(seed: &Seed) -> io::Result<()> {
+pub(super) fn configure_host(seed: &Seed) -> io::Result<()> {
     if let Some(node) = &seed.node {
         set_host_name(node)?;
     }
     if !fs::read_to_string(KEYS_MARKER_FILE).is_ok_and(|known| known == seed.instance_id()) {
         seed.host_key.as_ref().map_or(Ok(()), write_host_key).context("write the host key")?;
         authorize(&seed.authorized_keys).context("authorize the seed's SSH keys")?;
-        put(KEYS_MARKER_FILE, &seed.instance_id()).context("record that the SSH keys are installed")?;
+        write_if_changed(KEYS_MARKER_FILE, &seed.instance_id()).context("record that the SSH keys are installed")?;
     }
     if seed.console_shell {
         open_console().context("enable the console shell")?;
@@ -66,7 +66,7 @@ fn authorize(keys: &[String]) -> io::Result<()> {
 }
 
 fn open_console() -> io::Result<()> {
-    if put(CONSOLE_FILE, "ICEFIELD_LOGIN=--autologin root\n")? {
+    if write_if_changed(CONSOLE_FILE, "ICEFIELD_LOGIN=--autologin root\n")? {
         run(Command::new("systemctl").args(["--no-block", "try-restart", "serial-getty@*.service"]))?;
     }
     Ok(())
@@ -74,7 +74,7 @@ fn open_console() -> io::Result<()> {
 
 fn configure(network: &Network) -> io::Result<()> {
     let has_address = UdpSocket::bind((network.address.addr(), 0)).is_ok();
-    if !has_address && put(NETWORK_FILE, &network.for_networkd())? {
+    if !has_address && write_if_changed(NETWORK_FILE, &network.for_networkd())? {
         // The next attempt begins again if this one fails.
         run(Command::new("systemctl").args(["restart", "systemd-networkd"]))
             .inspect_err(|_| drop(fs::remove_file(NETWORK_FILE)))?;
@@ -83,7 +83,7 @@ fn configure(network: &Network) -> io::Result<()> {
 }
 
 /// Writes a file, creating parent directories. Returns false if the content is unchanged.
-fn put(path: &str, text: &str) -> io::Result<bool> {
+fn write_if_changed(path: &str, text: &str) -> io::Result<bool> {
     if fs::read_to_string(path).is_ok_and(|known| known == text) {
         return Ok(false);
     }

@@ -60,7 +60,7 @@ impl SeedSources {
 
     /// Saves a copy of the seed after joining, then tells the seed server to stop serving it. That server may be gone, so a failure to
     /// reach it is only logged.
-    pub(super) async fn spend(&self, seed: &Seed) -> io::Result<()> {
+    pub(super) async fn consume(&self, seed: &Seed) -> io::Result<()> {
         write_private(&self.copy, seed.to_json().as_bytes()).context("save the seed")?;
         let Some((url, _)) = &self.url else { return Ok(()) };
         if let Err(error) = Http::new(HttpOptions::default(), None).client().delete(url).timeout(TIMEOUT).send().await {

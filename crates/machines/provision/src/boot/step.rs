@@ -16,7 +16,7 @@ pub(super) struct Membership {
     /// True if the identity was issued for this token.
     has_used_token: bool,
     /// True if the token names a CA that the machine trusts.
-    knows_cluster: bool,
+    trusts_ca: bool,
 }
 
 impl Membership {
@@ -27,7 +27,7 @@ impl Membership {
             Some(Self {
                 node: content.credential?.identity().name().clone(),
                 has_used_token: directory.is_of(token.id()),
-                knows_cluster: content.bundle.contains(token.authority()),
+                trusts_ca: content.bundle.contains(token.authority()),
             })
         }))
     }
@@ -37,7 +37,7 @@ impl Membership {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BootStep {
     /// Keep the current identity, without contacting a server.
-    Stay,
+    KeepIdentity,
     /// Join for the first time.
     Join,
     /// Rejoin under the same name with a new token, for example after removal. Keep the identity if that fails.
@@ -56,11 +56,11 @@ impl BootStep {
         let has_new_token = before.seed != now.seed && !member.has_used_token;
         let has_moved = before.hardware.is_some() && now.hardware.is_some() && before.hardware != now.hardware;
         match &seed.node {
-            _ if has_new_token && !member.knows_cluster => Self::Replace,
+            _ if has_new_token && !member.trusts_ca => Self::Replace,
             Some(node) if *node != member.node => Self::Replace,
             None if has_moved => Self::ReplaceIfAdmitted,
             _ if has_new_token => Self::Rejoin,
-            Some(_) | None => Self::Stay,
+            Some(_) | None => Self::KeepIdentity,
         }
     }
 }
@@ -77,22 +77,22 @@ mod tests {
             hardware: hardware.map(Into::into),
             address: None,
         };
-        let step = |node, now: BootRecord, has_used_token, knows_cluster| {
-            let member = Membership { node: Name::new("web-1").unwrap(), has_used_token, knows_cluster };
+        let step = |node, now: BootRecord, has_used_token, trusts_ca| {
+            let member = Membership { node: Name::new("web-1").unwrap(), has_used_token, trusts_ca };
             BootStep::of(&sample(node, b"a"), Some(&member), (&record("first", Some("a")), &now))
         };
         let same = record("first", Some("a"));
         let moved = record("first", Some("b"));
         let reseeded = record("second", Some("a"));
         assert_eq!(BootStep::of(&sample(None, b"a"), None, (&same, &same)), BootStep::Join);
-        assert_eq!(step(Some("web-1"), same.clone(), true, true), BootStep::Stay);
-        assert_eq!(step(Some("web-1"), same, false, false), BootStep::Stay, "the authority was rotated since");
-        assert_eq!(step(Some("web-1"), moved.clone(), true, true), BootStep::Stay);
+        assert_eq!(step(Some("web-1"), same.clone(), true, true), BootStep::KeepIdentity);
+        assert_eq!(step(Some("web-1"), same, false, false), BootStep::KeepIdentity, "the authority was rotated since");
+        assert_eq!(step(Some("web-1"), moved.clone(), true, true), BootStep::KeepIdentity);
         assert_eq!(step(Some("web-1"), reseeded.clone(), false, true), BootStep::Rejoin);
         assert_eq!(step(Some("web-1"), reseeded.clone(), false, false), BootStep::Replace);
         assert_eq!(step(Some("web-2"), reseeded.clone(), true, true), BootStep::Replace);
         assert_eq!(step(None, reseeded, false, true), BootStep::Rejoin);
         assert_eq!(step(None, moved, true, true), BootStep::ReplaceIfAdmitted);
-        assert_eq!(step(None, record("first", None), true, true), BootStep::Stay);
+        assert_eq!(step(None, record("first", None), true, true), BootStep::KeepIdentity);
     }
 }

@@ -35,7 +35,7 @@ impl RootImage<'_> {
             File::open(self.program).and_then(hash_of).context(format_args!("read {}", self.program.display()))?;
         let mut all = blake3::Hasher::new();
         all.update(root.as_bytes()).update(program.as_bytes());
-        all.update(format!("{}\0{ASSEMBLE}\0{}", self.format, Unit::of_image().text).as_bytes());
+        all.update(format!("{}\0{ASSEMBLE}\0{}", self.format, Unit::for_image().text).as_bytes());
         for (path, text) in self.time {
             all.update(format!("\0{path}\0{text}").as_bytes());
         }
@@ -49,7 +49,7 @@ impl RootImage<'_> {
     /// A tool is missing, the root file system lacks something, or the build takes longer than `timeout`.
     pub fn build(&self, work: &Path, out: &Path, timeout: Duration) -> io::Result<()> {
         fs::create_dir(out)?;
-        fs::write(work.join("icefield-agent.service"), Unit::of_image().text)?;
+        fs::write(work.join("icefield-agent.service"), Unit::for_image().text)?;
         fs::write(work.join("assemble.sh"), ASSEMBLE)?;
         for (path, text) in self.time {
             let path = work.join("time").join(path);

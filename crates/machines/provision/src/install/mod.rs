@@ -11,7 +11,7 @@ mod unit;
 
 pub use self::host_facts::{HostFacts, Program};
 pub use self::plan::{FirstStart, Installation, Step};
-pub use self::replace::Replacement;
+pub use self::replace::BinaryUpgrade;
 pub use self::shell::{InvalidSshUrl, Shell, SshTarget};
 pub use self::unit::Unit;
 

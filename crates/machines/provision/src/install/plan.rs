@@ -41,7 +41,7 @@ pub enum Step {
     /// Stops and disables the server and its git endpoint, and renames the server's data directory.
     RetireServer,
     /// Copies the binary.
-    CopyProgram,
+    CopyBinary,
     /// Creates the server's user.
     CreateUser,
     /// Writes a unit.
@@ -71,7 +71,7 @@ impl Installation {
         let path = if is_same(&facts.packaged) && facts.installed.is_none() { PACKAGED } else { PROGRAM };
         let mut steps = Vec::new();
         if path == PROGRAM && !is_same(&facts.installed) {
-            steps.push(Step::CopyProgram);
+            steps.push(Step::CopyBinary);
         }
         let keeps_program = steps.is_empty();
         if self.retires_server {
@@ -79,16 +79,16 @@ impl Installation {
         }
         let keeps_server = keeps_program && !self.retires_server;
         let adapt = |unit| if self.is_nixos { nixos::adapt(unit) } else { unit };
-        let server = adapt(Unit::of_server(path, &self.name, self.address));
+        let server = adapt(Unit::for_server(path, &self.name, self.address));
         if self.server && !(keeps_server && facts.server.is_some() && facts.runs(&server)) {
             steps.extend((!self.is_nixos).then_some(Step::CreateUser));
             steps.extend([Step::WriteUnit(server), Step::StartServer]);
         }
-        let git = adapt(Unit::of_git(path, self.address));
+        let git = adapt(Unit::for_git(path, self.address));
         if self.git && !(keeps_server && facts.runs(&git)) {
             steps.extend([Step::WriteUnit(git), Step::StartGit]);
         }
-        let agent = adapt(Unit::of_agent(path, &self.name, self.address, &self.servers));
+        let agent = adapt(Unit::for_agent(path, &self.name, self.address, &self.servers));
         if self.agent && (self.rejoins || !(keeps_program && facts.node.is_some() && facts.runs(&agent))) {
             steps.extend([Step::WriteUnit(agent), Step::StartAgent]);
         }
@@ -100,7 +100,7 @@ impl Installation {
     /// # Errors
     /// The machine is unreachable, or the step fails there.
     pub fn take(&self, step: &Step, shell: &Shell, first: Option<FirstStart>) -> io::Result<()> {
-        if self.is_nixos && *step == Step::CopyProgram {
+        if self.is_nixos && *step == Step::CopyBinary {
             nixos::copy_closure(&self.program, shell)?;
         }
         match step {
@@ -111,12 +111,12 @@ impl Installation {
                 self.disable(Unit::GIT),
                 self.disable(Unit::SERVER)
             )),
-            Step::CopyProgram => self.program.stage(shell).and_then(|()| shell.run(&format!("mv {PROGRAM}.new {PROGRAM}"))),
+            Step::CopyBinary => self.program.stage(shell).and_then(|()| shell.run(&format!("mv {PROGRAM}.new {PROGRAM}"))),
             Step::CreateUser => shell.run(&format!(
                 "id {SERVER_USER} >/dev/null 2>&1 || useradd --system --user-group --home-dir {SERVER_DATA} --shell /bin/false {SERVER_USER}
                 install -d -m 711 /var/lib/icefield"
             )),
-            Step::WriteUnit(unit) => shell.feed(&format!("mkdir -p {1}; cat > {0}.new; sync {0}.new; mv {0}.new {0}", unit.path(), unit.directory), &unit.text),
+            Step::WriteUnit(unit) => shell.run_with_stdin(&format!("mkdir -p {1}; cat > {0}.new; sync {0}.new; mv {0}.new {0}", unit.path(), unit.directory), &unit.text),
             Step::StartServer => {
                 let (settings, proof) = match first {
                     // An interrupted start may have obtained a certificate without becoming a Raft member.
@@ -126,12 +126,12 @@ impl Installation {
                         (format!("FIRST_START=--join {}\n{}", self.servers.join(","), variable(&token)), "identity.pem")
                     }
                 };
-                shell.feed(&self.start(Unit::SERVER, &format!("{SERVER_DATA}/{proof}"), false), &settings)
+                shell.run_with_stdin(&self.start(Unit::SERVER, &format!("{SERVER_DATA}/{proof}"), false), &settings)
             }
-            Step::StartGit => shell.feed(&self.start(Unit::GIT, &format!("{SERVER_DATA}-git"), false), ""),
+            Step::StartGit => shell.run_with_stdin(&self.start(Unit::GIT, &format!("{SERVER_DATA}-git"), false), ""),
             Step::StartAgent => {
                 let settings = if let Some(FirstStart::Join(token)) = &first { variable(token) } else { String::new() };
-                shell.feed(&self.start(Unit::AGENT, &format!("{AGENT_DATA}/identity.pem"), self.rejoins), &settings)
+                shell.run_with_stdin(&self.start(Unit::AGENT, &format!("{AGENT_DATA}/identity.pem"), self.rejoins), &settings)
             }
         }
         .map(drop)
@@ -180,7 +180,7 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::RetireServer => write!(f, "stop the old server, and rename {SERVER_DATA}"),
-            Self::CopyProgram => write!(f, "copy the binary to {PROGRAM}"),
+            Self::CopyBinary => write!(f, "copy the binary to {PROGRAM}"),
             Self::CreateUser => write!(f, "create the user {SERVER_USER}"),
             Self::WriteUnit(unit) => write!(f, "write {}", unit.path()),
             Self::StartServer => write!(f, "enable and start {}", Unit::SERVER),

@@ -12,14 +12,14 @@ pub(super) const TIMER: &str = "icefield-upgrade";
 /// A rollback timer is armed on the machine before the binary is replaced, so the machine recovers even if the upgrading client dies or
 /// loses its connection.
 #[derive(Debug, Clone)]
-pub struct Replacement {
+pub struct BinaryUpgrade {
     /// The root shell on the machine.
     pub shell: Shell,
     /// The units that run the binary.
     pub units: Vec<&'static str>,
 }
 
-impl Replacement {
+impl BinaryUpgrade {
     /// Stages the new binary next to the old one, and saves the old one for rollback.
     ///
     /// # Errors

@@ -66,7 +66,7 @@ impl Shell {
     }
 
     /// Runs a script with `text` on stdin, which is safe for secrets.
-    pub(super) fn feed(&self, script: &str, text: &str) -> io::Result<String> {
+    pub(super) fn run_with_stdin(&self, script: &str, text: &str) -> io::Result<String> {
         let mut input = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
         input.write_all(text.as_bytes())?;
         input.rewind()?;

@@ -95,21 +95,21 @@ impl Unit {
         text.split_whitespace().skip_while(|word| *word != "--address").nth(1)?.parse().ok()
     }
 
-    pub(super) fn of_git(program: &str, address: IpAddr) -> Self {
+    pub(super) fn for_git(program: &str, address: IpAddr) -> Self {
         let [server, ssh, https] = [SERVER_PORT, GIT_PORT, GIT_PORT + 1].map(|port| SocketAddr::new(address, port));
         let command =
             format!("{program} git serve --data {SERVER_DATA} --server https://{server} --ssh {ssh} --https {https}");
         Self::new(Self::GIT, &format!("{ONLINE} {}.service", Self::SERVER), &command, GIT_SETTINGS)
     }
 
-    pub(super) fn of_server(program: &str, name: &Name, address: IpAddr) -> Self {
+    pub(super) fn for_server(program: &str, name: &Name, address: IpAddr) -> Self {
         let listen = SocketAddr::new(address, SERVER_PORT);
         let command = format!("{program} server --name {name} --listen {listen} --data {SERVER_DATA} $FIRST_START");
         Self::new(Self::SERVER, ONLINE, &command, &format!("User={SERVER_USER}\n{SERVER_SETTINGS}"))
     }
 
     /// Creates the unit of an agent. `servers` are URLs without spaces, `%` and `$`.
-    pub(super) fn of_agent(program: &str, name: &Name, address: IpAddr, servers: &[String]) -> Self {
+    pub(super) fn for_agent(program: &str, name: &Name, address: IpAddr, servers: &[String]) -> Self {
         let servers = servers.join(",");
         let command = format!(
             "{program} agent --node {name} --address {address} --data {AGENT_DATA} --manage-host --server {servers}"
@@ -118,7 +118,7 @@ impl Unit {
     }
 
     /// Creates the unit of an agent that gets its identity at boot. It waits for the network by itself.
-    pub(crate) fn of_image() -> Self {
+    pub(crate) fn for_image() -> Self {
         Self::new(
             Self::AGENT,
             "After=network.target cloud-config.target",

@@ -74,7 +74,7 @@ impl Bridge {
     }
 
     /// Creates the tap device for the VM in a slot, and returns its name.
-    pub(super) fn plug(self, slot: u8) -> io::Result<String> {
+    pub(super) fn create_tap(self, slot: u8) -> io::Result<String> {
         let port = self.port(slot);
         if !exists(&port) {
             ip(&["tuntap", "add", &port, "mode", "tap"])?;
@@ -82,7 +82,7 @@ impl Bridge {
         ip(&["link", "set", &port, "master", &self.name(), "up"]).map(|_| port)
     }
 
-    pub(super) fn unplug(self, slot: u8) -> io::Result<()> {
+    pub(super) fn delete_tap(self, slot: u8) -> io::Result<()> {
         delete(&self.port(slot))
     }
 

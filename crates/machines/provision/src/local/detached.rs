@@ -27,7 +27,7 @@ struct ProcessIdentity {
 }
 
 impl ProcessIdentity {
-    fn of_running(pid: i32) -> Option<Self> {
+    fn from_pid(pid: i32) -> Option<Self> {
         let stat = Process::new(pid).ok()?.stat().ok().filter(|stat| stat.state != 'Z')?;
         Some(Self { pid, started: stat.starttime, boot: procfs::sys::kernel::random::boot_id().ok()? })
     }
@@ -43,7 +43,7 @@ impl Detached {
     pub fn pid(&self) -> Option<i32> {
         let json = read_small(&self.files.with_added_extension("process"), 1 << 10).ok()??;
         let recorded: ProcessIdentity = serde_json::from_slice(&json).ok()?;
-        (ProcessIdentity::of_running(recorded.pid)? == recorded).then_some(recorded.pid)
+        (ProcessIdentity::from_pid(recorded.pid)? == recorded).then_some(recorded.pid)
     }
 
     /// Starts the process, unless it is running.
@@ -58,7 +58,7 @@ impl Detached {
         // A separate process group shields it from this terminal's SIGINT and SIGHUP.
         let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0).spawn();
         let child = child.context(format_args!("start {}", command.get_program().display()))?;
-        let identity = ProcessIdentity::of_running(Pid::from_child(&child).as_raw_nonzero().get());
+        let identity = ProcessIdentity::from_pid(Pid::from_child(&child).as_raw_nonzero().get());
         let identity = identity.ok_or_else(|| io::Error::other(self.log_tail()))?;
         icefield_fs::write_public(&self.files.with_added_extension("process"), &serde_json::to_vec(&identity)?)
     }

@@ -126,7 +126,7 @@ impl LocalMachine {
         if self.process().pid().is_some() {
             return Ok(());
         }
-        let port = self.settings.bridge.plug(self.settings.slot)?;
+        let port = self.settings.bridge.create_tap(self.settings.slot)?;
         self.process().start(qemu::command(self, &port, seeds, url)?.current_dir(&self.directory))
     }
 
@@ -136,7 +136,7 @@ impl LocalMachine {
     /// The cleanup is incomplete.
     pub fn destroy(&self) -> io::Result<()> {
         self.process().kill()?;
-        self.settings.bridge.unplug(self.settings.slot)?;
+        self.settings.bridge.delete_tap(self.settings.slot)?;
         fs::remove_dir_all(&self.directory).context(format_args!("delete {}", self.directory.display()))
     }
 

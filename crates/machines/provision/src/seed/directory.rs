@@ -28,7 +28,7 @@ impl SeedDirectory {
     pub const JSON: &str = "seed.json";
     /// The file with a seed's volume.
     pub const VOLUME: &str = "cidata.img";
-    const SPENT: &str = "spent";
+    const CONSUMED_MARKER: &str = "spent";
 
     /// Uses the seeds in the directory `path`, which need not exist yet.
     pub fn new(path: impl Into<PathBuf>) -> Self {
@@ -140,12 +140,12 @@ impl SeedDirectory {
             .collect())
     }
 
-    pub(super) fn is_spent(&self, name: &str) -> bool {
-        self.path.join(name).join(Self::SPENT).exists()
+    pub(super) fn is_consumed(&self, name: &str) -> bool {
+        self.path.join(name).join(Self::CONSUMED_MARKER).exists()
     }
 
-    pub(super) fn spend(&self, name: &str) -> io::Result<()> {
-        icefield_fs::write_public(&self.path.join(name).join(Self::SPENT), b"")
+    pub(super) fn consume(&self, name: &str) -> io::Result<()> {
+        icefield_fs::write_public(&self.path.join(name).join(Self::CONSUMED_MARKER), b"")
     }
 }
 

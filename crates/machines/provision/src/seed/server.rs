@@ -34,7 +34,7 @@ const LIMITS: Limits = Limits {
 };
 
 /// The minimum interval between rescans of the seed directory.
-const REFRESH: Duration = Duration::from_secs(1);
+const RESCAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of the seed server.
 struct SeedServer {
@@ -71,7 +71,7 @@ impl SeedServer {
         let names = self.directory.names()?.into_iter();
         index.names = names.filter_map(|name| Some((self.directory.read(&name).ok()??.id, name))).collect();
         // Requests for unknown ids must not keep the server reading a large directory.
-        index.next = Some(Instant::now() + REFRESH.max(began.elapsed() * 20));
+        index.next = Some(Instant::now() + RESCAN_INTERVAL.max(began.elapsed() * 20));
         Ok(())
     }
 
@@ -85,7 +85,7 @@ impl SeedServer {
             tracing::warn!("{error}");
         }
         let name = index.names.get(id)?.clone();
-        let seed = self.directory.read(&name).ok()?.filter(|seed| seed.id == id && !self.directory.is_spent(&name))?;
+        let seed = self.directory.read(&name).ok()?.filter(|seed| seed.id == id && !self.directory.is_consumed(&name))?;
         seed.ends.is_none_or(|ends| now() < ends).then_some((name, seed))
     }
 
@@ -100,7 +100,7 @@ impl SeedServer {
             (&Method::GET, _) => seed.nocloud_file(file, Delivery::Fetched).ok_or(StatusCode::NOT_FOUND),
             (&Method::DELETE, "") if seed.node.is_none() => Ok(String::new()),
             (&Method::DELETE, "") => {
-                self.directory.spend(&name).map_err(|error| {
+                self.directory.consume(&name).map_err(|error| {
                     tracing::error!(%error, "cannot mark the seed of {name} as used");
                     StatusCode::INTERNAL_SERVER_ERROR
                 })?;

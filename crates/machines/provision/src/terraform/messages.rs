@@ -35,7 +35,7 @@ struct RepeatedError {
 }
 
 impl Messages {
-    const KINDS: usize = 5;
+    const MAX_DISTINCT_ERRORS: usize = 5;
     const MAX_LEN: usize = 1_500;
 
     pub(super) const fn redacting(secrets: Vec<String>) -> Self {
@@ -61,7 +61,7 @@ impl Messages {
         let summary = text(&diagnostic["summary"])?;
         if let Some(known) = self.errors.iter_mut().find(|known| known.summary == summary) {
             known.count += 1;
-        } else if self.errors.len() < Self::KINDS {
+        } else if self.errors.len() < Self::MAX_DISTINCT_ERRORS {
             let detail = text(&diagnostic["detail"]).unwrap_or_default();
             let address = text(&diagnostic["address"]);
             let address = address.or_else(|| text(&diagnostic["snippet"]["context"]));

@@ -159,12 +159,12 @@ impl Terraform {
     /// A step has failed. The state has all that was done.
     pub fn apply(&self, state: &str, completed: &mut dyn FnMut(Completed)) -> Result<(), TerraformError> {
         let result = self.run(state, &["apply", "-json", "-input=false", PLAN], completed);
-        self.forget_plan(state);
+        self.delete_plan(state);
         result.map(drop)
     }
 
     /// Deletes the last plan of a state, which holds the values of secrets.
-    pub fn forget_plan(&self, state: &str) {
+    pub fn delete_plan(&self, state: &str) {
         let _ = fs::remove_file(self.directory(state).join(PLAN));
     }
 

@@ -66,7 +66,7 @@ pub struct Plan {
     /// True if an output changes.
     pub changes_outputs: bool,
     /// The secondary states recorded by the last apply of the main state.
-    pub former_states: Vec<Name>,
+    pub previous_states: Vec<Name>,
     /// The values exported to secondary states; `None` if some are known only after the apply.
     pub shared: Option<Value>,
 }
@@ -104,13 +104,13 @@ struct ChangeJson {
 impl Plan {
     pub(super) fn of(mut json: PlanJson) -> Self {
         let changes_outputs = json.output_changes.values().any(|change| change.actions != ["no-op"]);
-        let former_states =
+        let previous_states =
             json.output_changes.remove("states").and_then(|states| serde_json::from_value(states.before).ok());
         let shared = json.output_changes.remove("shared").filter(|shared| !has_true(&shared.after_unknown));
         Self {
             changes: json.resource_changes.into_iter().filter_map(Change::of).collect(),
             changes_outputs,
-            former_states: former_states.unwrap_or_default(),
+            previous_states: previous_states.unwrap_or_default(),
             shared: shared.map(|shared| shared.after),
         }
     }

@@ -226,7 +226,7 @@ impl Exchange {
         } else {
             self.peer_security.upstreams(&self.sources)
         };
-        let options = FetchOptions { unpack: true, packages, at_once: MAX_DOWNLOADS, ..FetchOptions::default() };
+        let options = FetchOptions { unpack: true, packages, max_concurrent: MAX_DOWNLOADS, ..FetchOptions::default() };
         let fetcher = Fetcher::with(options, directory, Some(peers), upstreams, self.trusted.clone());
         let packing = packages.then(|| self.repack_local(&fetcher, path).shared());
         let key = manifest.map(|manifest| pin(&fetcher, manifest)).transpose();

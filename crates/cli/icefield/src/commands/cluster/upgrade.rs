@@ -67,7 +67,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
         ssh_user: arguments.ssh_user.clone(),
         ssh: arguments.ssh.command(),
     };
-    let Fleet { due, current, skipped } = Fleet::survey(&client, &runtime, &options, &program)?;
+    let Fleet { outdated, current, skipped } = Fleet::survey(&client, &runtime, &options, &program)?;
     for (name, reason) in &skipped {
         output::line(&format!("{} {name} is skipped: {reason}", style("!").yellow()))?;
     }
@@ -80,10 +80,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
             false => Err(CommandError::new(format!("{left} skipped; {summary}"))),
         }
     };
-    if due.is_empty() {
+    if outdated.is_empty() {
         return outcome(0);
     }
-    let waves = waves(&due, arguments.parallel.into());
+    let waves = waves(&outdated, arguments.parallel.into());
     output::line(&format!("upgrading {PROGRAM} to {}, in this order:", version(&program)))?;
     for (number, wave) in (1..).zip(&waves) {
         output::line(&format!("{number:>3}. {}", wave.iter().map(Candidate::title).collect::<Vec<_>>().join(", ")))?;
@@ -91,8 +91,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
     if !arguments.yes && !confirmed("Upgrade?")? {
         return Err(CommandError::new("nothing was changed"));
     }
-    upgrade::run(&client, &runtime, &program, &due, &options, &output::Terminal)?;
-    outcome(due.len())
+    upgrade::run(&client, &runtime, &program, &outdated, &options, &output::Terminal)?;
+    outcome(outdated.len())
 }
 
 /// Returns a binary's version and hash prefix. The binary may be for another architecture, and not run here.

@@ -107,10 +107,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
         GitCommand::Session { endpoint, directory } => {
             let session = endpoint.session(cluster, &directory)?;
             let settings = endpoint.build_settings();
-            match &session.ticket.task {
+            match &session.request.task {
                 Task::Git(request) => Ok(icefield_gitops::push(&session, &settings, request)),
                 Task::Command(words) => ssh::run(&session, &settings, words),
-                Task::Round { stack, turn } => {
+                Task::Sync { stack, turn } => {
                     icefield_gitops::sync(&session, &settings, stack.as_ref(), *turn).map(|()| 0)
                 }
             }

@@ -10,7 +10,7 @@ use icefield_cache::certificate_config;
 use icefield_client::{Client, Keyring};
 use icefield_command::CommandError;
 use icefield_fleet::ssh_keys::{read_ssh_keys, read_text};
-use icefield_gitops::{Developer, Endpoint, HostKey, check_tools, serve_https, serve_rounds, serve_socket, serve_ssh};
+use icefield_gitops::{Developer, Endpoint, HostKey, check_tools, serve_https, run_sync_loop, serve_socket, serve_ssh};
 use icefield_listen::Security;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::JoinSet;
@@ -114,7 +114,7 @@ async fn start(
         listener.map_err(|error| CommandError::caused_by(format!("cannot listen on {address}"), &error))
     };
     let mut tasks = JoinSet::new();
-    tasks.spawn(serve_rounds(Arc::clone(endpoint)));
+    tasks.spawn(run_sync_loop(Arc::clone(endpoint)));
     if let Some(address) = arguments.https {
         let security = match (&arguments.certificate, &arguments.certificate_key, keyring) {
             (Some(chain), Some(key), _) => Security::Certificate(

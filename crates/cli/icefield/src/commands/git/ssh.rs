@@ -58,7 +58,7 @@ pub(super) fn run(session: &Session, build_settings: &BuildSettings, words: &[St
             let may_read = |service: &ServiceName| {
                 let namespace = service.namespace().unwrap_or_default();
                 let team = spec.namespaces.get(namespace).and_then(|quota| quota.team.as_ref());
-                session.is_of(namespace) || team.is_some_and(|team| session.is_of(team.as_str()))
+                session.can_access(namespace) || team.is_some_and(|team| session.can_access(team.as_str()))
             };
             logs::read(&arguments, || Ok(session.client.clone()), may_read)
         }
@@ -67,7 +67,7 @@ pub(super) fn run(session: &Session, build_settings: &BuildSettings, words: &[St
 
 fn status(session: &Session, only: Option<&StackName>) -> Result<(), CommandError> {
     let status = session.wait(session.client.status(None, connect::NO_WAIT))?;
-    let is_wanted = |name: &&StackName| session.is_of(name.team().as_str()) && only.is_none_or(|only| only == *name);
+    let is_wanted = |name: &&StackName| session.can_access(name.team().as_str()) && only.is_none_or(|only| only == *name);
     let mut shown = BTreeMap::new();
     for name in status.declared_by.values().filter(is_wanted) {
         if shown.contains_key(name) {

@@ -211,7 +211,7 @@ impl From<ReceiveError> for ApiError {
     fn from(error: ReceiveError) -> Self {
         let code = match &error {
             ReceiveError::TooLarge(_) => ErrorCode::TooLarge,
-            ReceiveError::Damaged(_) => ErrorCode::Invalid,
+            ReceiveError::HashMismatch(_) => ErrorCode::Invalid,
             ReceiveError::Full { .. } => ErrorCode::ReadOnly,
             ReceiveError::Io(error) => {
                 tracing::error!(%error, "cannot store a package");

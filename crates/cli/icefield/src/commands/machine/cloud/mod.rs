@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use icefield_command::CommandError;
 use icefield_command::paint::style;
-use icefield_fleet::cloud::{ApplyOptions, Clusters, MemberStates, Project, Steps, Survey};
+use icefield_fleet::cloud::{ApplyOptions, Clusters, MemberStates, Project, Applier, PlanSet};
 use icefield_spec::{Millis, Name};
 
 use super::seed::SshKeyArgs;
@@ -79,7 +79,7 @@ impl CloudArgs {
 pub(super) fn plan(cluster: &ClusterArgs, arguments: &CloudPlanArgs) -> Result<u8, CommandError> {
     let file = Source::find(&arguments.cloud.source)?.load()?;
     let project = arguments.cloud.project(&file)?;
-    let survey = Survey::take(&project, &arguments.cloud.replace)?;
+    let survey = PlanSet::take(&project, &arguments.cloud.replace)?;
     survey.discard(&project);
     // A plan needs no cluster. With one, it also knows the machines that have not joined.
     let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref(), &output::Terminal)?;
@@ -103,12 +103,12 @@ pub(super) fn apply(cluster: &ClusterArgs, arguments: &CloudApplyArgs) -> Result
     let options = ApplyOptions { force, parallel, timeout, no_wait, keys: arguments.keys.read()? };
     let project = arguments.cloud.project(&file)?;
     let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref(), &output::Terminal)?;
-    let mut survey = Survey::take(&project, &arguments.cloud.replace)?;
+    let mut survey = PlanSet::take(&project, &arguments.cloud.replace)?;
     loop {
         let member_states =
             clusters.member_states(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>())?;
         output::print(&view::text(&project, &survey, &member_states))?;
-        let steps = Steps {
+        let steps = Applier {
             project: &project,
             clusters: &clusters,
             survey: &survey,
@@ -124,6 +124,6 @@ pub(super) fn apply(cluster: &ClusterArgs, arguments: &CloudApplyArgs) -> Result
         if survey.deferred.is_empty() {
             return output::line(&format!("{} cloud resources are up to date", style("✓").green()));
         }
-        survey = survey.take_deferred(&project, &arguments.cloud.replace)?;
+        survey = survey.plan_deferred(&project, &arguments.cloud.replace)?;
     }
 }

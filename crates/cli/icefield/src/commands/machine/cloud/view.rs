@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use icefield_command::paint::style;
-use icefield_fleet::cloud::{MemberState, MemberStates, Project, Survey, machine_names, names};
+use icefield_fleet::cloud::{MemberState, MemberStates, Project, PlanSet, machine_names, names};
 use icefield_infra::{MachineAddress, Role};
 use icefield_provision::terraform::{Action, Change};
 use icefield_spec::Name;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::render::count;
 
 /// Returns the machines that are kept but are not members of their cluster.
-fn unjoined_machines<'a>(survey: &'a Survey, member_states: &MemberStates) -> Vec<&'a Name> {
+fn unjoined_machines<'a>(survey: &'a PlanSet, member_states: &MemberStates) -> Vec<&'a Name> {
     let staying = survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
     staying
         .map(|(machine, _)| &machine.node)
@@ -21,7 +21,7 @@ fn unjoined_machines<'a>(survey: &'a Survey, member_states: &MemberStates) -> Ve
         .collect()
 }
 
-pub(super) fn text(project: &Project<'_>, survey: &Survey, member_states: &MemberStates) -> String {
+pub(super) fn text(project: &Project<'_>, survey: &PlanSet, member_states: &MemberStates) -> String {
     let mut text = String::new();
     let mut resources: BTreeMap<(Action, String, &[String]), u64> = BTreeMap::new();
     let mut machines: BTreeMap<(Action, &Name, &[String]), Vec<&MachineAddress>> = BTreeMap::new();
@@ -104,7 +104,7 @@ fn effect(action: Action, arguments: &[String]) -> String {
     if arguments.is_empty() { format!(", {word}") } else { format!(", {word} ({})", arguments.join(", ")) }
 }
 
-pub(super) fn json(survey: &Survey, member_states: &MemberStates) -> Value {
+pub(super) fn json(survey: &PlanSet, member_states: &MemberStates) -> Value {
     let change = |change: &Change| {
         let machine = change.machine.as_ref().filter(|machine| machine.is_machine).map(|machine| &machine.node);
         json!({"address": change.address, "action": change.action, "arguments": change.arguments, "machine": machine})
