@@ -64,7 +64,7 @@ impl Builder<'_> {
     /// Builds each of `targets` once, and reports progress to `on_event`. If a build fails, the others continue.
     ///
     /// # Errors
-    /// Fails if the store cannot be asked for its content.
+    /// Fails if the store cannot be queried.
     pub fn build(&self, targets: &[Target], on_event: &(dyn Fn(&Target, Event<'_>) + Sync)) -> Result<Build, NixError> {
         let mut outcomes: Vec<Option<Result<Built, NixError>>> = Vec::new();
         let earlier: Vec<Option<Built>> =

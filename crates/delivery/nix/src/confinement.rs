@@ -65,7 +65,7 @@ impl Confinement {
     /// Grants Nix access to its own files and store, and read access to `sources`.
     ///
     /// # Errors
-    /// Fails if there is no place for temporary files.
+    /// Fails if a temporary directory cannot be created.
     pub(crate) fn new(config: &NixConfig, sources: &[PathBuf]) -> Result<Self, NixError> {
         let home = env::home_dir().unwrap_or_default();
         let own = xdg_directory(XDG_CONFIG).join("nix");

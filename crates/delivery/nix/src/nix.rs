@@ -126,7 +126,7 @@ impl Nix {
     /// Returns the limits for a call that evaluates or fetches, and may read `sources`; none if there is no such list.
     ///
     /// # Errors
-    /// Fails if the store cannot be opened, or there is no place for temporary files.
+    /// Fails if the store cannot be opened, or a temporary directory cannot be created.
     pub(crate) fn confinement(&self, sources: Option<&[PathBuf]>) -> Result<Option<Confinement>, NixError> {
         let Some(sources) = sources else { return Ok(None) };
         // A confined Nix could not create the directories of a new store.

@@ -42,7 +42,7 @@ pub(crate) fn flake_url(directory: &Path) -> String {
 /// [`icefield_emit::module_files`] with the same `destination`.
 ///
 /// # Errors
-/// They are too many, or git cannot say which ones it ignores.
+/// There are too many files, or git cannot list the ignored ones.
 pub fn referenced_files(directory: &Path, modules: &[NixModule], destination: &str) -> Result<Copies, NixError> {
     let directory = directory.canonicalize().map_err(NixError::file("read", directory))?;
     let mut inputs = Inputs::default();

@@ -101,7 +101,7 @@ impl Nix {
     /// Returns the metadata of the `paths` that exist in the store.
     ///
     /// # Errors
-    /// Fails if the store cannot be asked.
+    /// Fails if the store cannot be queried.
     pub fn existing(&self, paths: &[StorePath]) -> Result<Closure, NixError> {
         if paths.is_empty() {
             return Ok(Closure::default());

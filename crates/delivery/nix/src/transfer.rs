@@ -41,7 +41,7 @@ impl Nix {
     /// paths that it already has. The directory must not change during the import.
     ///
     /// # Errors
-    /// A path is missing, is not content-addressed, or has other contents than its name stands for.
+    /// A path is missing, is not content-addressed, or does not match its content hash.
     pub fn import(&self, paths: &[StorePath], from: &Path) -> Result<(), NixError> {
         check_cache(from).map_err(NixError::file("read", from))?;
         let mut command = self.command(["copy", "--from", &self.cache_url(from)]);

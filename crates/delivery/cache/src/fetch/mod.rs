@@ -56,7 +56,7 @@ pub struct Fetcher {
     /// See [`Self::pin`].
     pinned: Mutex<HashMap<PathHash, Arc<NarInfo>>>,
     lookups: Mutex<HashMap<PathHash, Lookup>>,
-    known: Mutex<HashMap<PathHash, (Instant, Option<LocatedPath>)>>,
+    lookup_cache: Mutex<HashMap<PathHash, (Instant, Option<LocatedPath>)>>,
     downloads: Mutex<HashMap<PathHash, Arc<Download>>>,
     unpack: bool,
     packages: bool,
@@ -132,11 +132,11 @@ impl Fetcher {
         upstreams: Vec<Source>,
         trusted: Vec<PublicKey>,
     ) -> Arc<Self> {
-        Self::with(FetchOptions::default(), directory, peers, upstreams, trusted)
+        Self::with_options(FetchOptions::default(), directory, peers, upstreams, trusted)
     }
 
     /// Like [`new`](Self::new), with options.
-    pub fn with(
+    pub fn with_options(
         options: FetchOptions,
         directory: Arc<Directory>,
         peers: Option<Peers>,
@@ -155,7 +155,7 @@ impl Fetcher {
             trusted,
             pinned: Mutex::default(),
             lookups: Mutex::default(),
-            known: Mutex::default(),
+            lookup_cache: Mutex::default(),
             downloads: Mutex::default(),
         })
     }
@@ -194,7 +194,7 @@ impl Fetcher {
     /// source has the path.
     ///
     /// # Errors
-    /// No source could be asked, or their data is wrong.
+    /// No source is reachable, or their data is corrupt.
     pub async fn fetch(self: &Arc<Self>, hash: PathHash) -> Result<Option<Arc<NarInfo>>, FetchError> {
         let here = || self.directory.narinfo(hash).ok().flatten().map(|kept| Arc::clone(&kept.info));
         if let Some(info) = here() {
@@ -224,7 +224,7 @@ impl Fetcher {
         if self.is_loop(via) {
             return self.query_sources(hash, self.upstreams.clone(), None).await;
         }
-        if let Some((at, found)) = self.known.lock().get(&hash)
+        if let Some((at, found)) = self.lookup_cache.lock().get(&hash)
             && at.elapsed() < if found.is_some() { POSITIVE_TTL } else { NEGATIVE_TTL }
         {
             return Ok(found.clone());
@@ -254,7 +254,7 @@ impl Fetcher {
     }
 
     fn cache_lookup(&self, hash: PathHash, found: Option<LocatedPath>) {
-        let mut known = self.known.lock();
+        let mut known = self.lookup_cache.lock();
         if known.len() >= NARINFO_CACHE_SIZE {
             known.clear();
         }
@@ -334,7 +334,7 @@ impl Fetcher {
         if self.is_loop(via) {
             return Err(FetchError::Sources("request loop between peers".into()));
         }
-        let known = self.known.lock().get(&hash).and_then(|one| one.1.clone());
+        let known = self.lookup_cache.lock().get(&hash).and_then(|one| one.1.clone());
         let download = {
             let mut downloads = self.downloads.lock();
             let begin = || {

@@ -60,7 +60,7 @@ impl Peers {
     }
 
     /// Creates a fixed peer list for the node `name`, nearest first.
-    pub fn given(name: impl Into<String>, sources: impl IntoIterator<Item = Source>) -> Self {
+    pub fn fixed(name: impl Into<String>, sources: impl IntoIterator<Item = Source>) -> Self {
         let sources = sources.into_iter().map(Arc::new).collect();
         Self { own: (name.into(), String::new()), sources: PeerSources::Fixed(sources) }
     }

@@ -12,7 +12,7 @@ pub trait Sink {
     /// Writes the next chunk.
     ///
     /// # Errors
-    /// They cannot be written, or the receiver wants no more.
+    /// The write fails, or the sink is closed.
     fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
 
     /// Returns true to skip the next `length` bytes, which are the contents of a file. They then count as written.
@@ -24,7 +24,7 @@ pub trait Sink {
     /// by `write` instead.
     ///
     /// # Errors
-    /// The receiver wants no more.
+    /// The sink is closed.
     fn file(&mut self, file: File, _length: u64) -> io::Result<Option<File>> {
         Ok(Some(file))
     }

@@ -53,11 +53,11 @@ impl Packages {
         let directory = Directory::open(path, Some(&StoreDir::packages()))?;
         // Earlier processes may have left partial files. If the cleanup fails, the next process retries it.
         drop(directory.sweep());
-        Ok(Self::over(Arc::new(directory)))
+        Ok(Self::from_directory(Arc::new(directory)))
     }
 
     /// Wraps an open cache directory, which must hold packages.
-    pub fn over(directory: Arc<Directory>) -> Self {
+    pub fn from_directory(directory: Arc<Directory>) -> Self {
         Self { directory, receiving: Arc::default() }
     }
 
@@ -102,7 +102,7 @@ impl Packages {
     /// It cannot be fetched or stored.
     pub async fn fetch(&self, hash: PathHash, sources: Vec<Source>) -> Result<bool, FetchError> {
         let options = FetchOptions { unpack: true, packages: true, max_concurrent: 1, reserve: RESERVE };
-        let fetcher = Fetcher::with(options, Arc::clone(&self.directory), None, sources, Vec::new());
+        let fetcher = Fetcher::with_options(options, Arc::clone(&self.directory), None, sources, Vec::new());
         Ok(fetcher.fetch(hash).await?.is_some())
     }
 

@@ -86,7 +86,7 @@ impl Server {
     /// Listens on an address.
     ///
     /// # Errors
-    /// The address cannot be used.
+    /// The address cannot be bound.
     pub async fn bind(address: SocketAddr, cache: Cache) -> std::io::Result<Self> {
         Self::over(tokio::net::TcpListener::bind(address).await?, cache)
     }

@@ -180,7 +180,7 @@ async fn a_source_cannot_say_afterwards_that_a_path_is_larger() {
         let upstreams = vec![source(&liar.await)];
         let options = FetchOptions { unpack, ..FetchOptions::default() };
         let directory = directory(temp_dir.path(), &StoreDir::default());
-        Fetcher::with(options, directory, None, upstreams, trusted.clone()).fetch(path.hash()).await.unwrap_err();
+        Fetcher::with_options(options, directory, None, upstreams, trusted.clone()).fetch(path.hash()).await.unwrap_err();
         assert_eq!(sent.load(Ordering::SeqCst), 0, "nothing is got from there");
     }
 }
@@ -202,7 +202,7 @@ async fn source_with_unsupported_compression_is_skipped() {
             let upstreams = urls.iter().map(|url| source(url)).collect();
             let options = FetchOptions { unpack, ..FetchOptions::default() };
             let directory = directory(temp_dir.path(), &StoreDir::default());
-            let fetcher = Fetcher::with(options, directory, None, upstreams, trusted.clone());
+            let fetcher = Fetcher::with_options(options, directory, None, upstreams, trusted.clone());
             let info = fetcher.fetch(path.hash()).await.unwrap();
             assert!(fetcher.source_errors().is_empty(), "that is no fault");
             info

@@ -27,7 +27,7 @@ pub struct PlanSet {
 
 impl PlanSet {
     /// Plans all states. The machines and pools in `replace` are recreated.
-    pub fn take(project: &Project<'_>, replace: &[Name]) -> Result<Self, CommandError> {
+    pub fn plan(project: &Project<'_>, replace: &[Name]) -> Result<Self, CommandError> {
         let mut further = project.layout.states();
         let names = |state: &State| machine_names(state).flat_map(|(pool, node)| [pool, node]).collect::<Vec<_>>();
         if !replace.is_empty() {

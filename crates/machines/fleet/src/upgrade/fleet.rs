@@ -50,7 +50,7 @@ pub struct Fleet {
 
 impl Fleet {
     /// Inspects all machines without changing them.
-    pub fn survey(
+    pub fn inspect(
         client: &Client,
         runtime: &Runtime,
         options: &UpgradeOptions,

@@ -23,7 +23,7 @@ impl BinaryUpgrade {
     /// Stages the new binary next to the old one, and saves the old one for rollback.
     ///
     /// # Errors
-    /// It does not arrive, or does not run there. Nothing has changed then.
+    /// The copy fails, or the binary does not run on the machine. The installation is unchanged.
     pub fn stage(&self, program: &Program) -> io::Result<()> {
         program.stage(&self.shell)?;
         // While the timer of an interrupted upgrade runs, the last good binary is the previous one already.

@@ -20,7 +20,7 @@ impl Bridge {
     /// Creates a bridge on a subnet that does not overlap an existing route.
     ///
     /// # Errors
-    /// This process may not change the network, or all such networks are in use.
+    /// This process lacks `CAP_NET_ADMIN`, or all such networks are in use.
     pub fn create() -> io::Result<Self> {
         for bridge in (0..=u8::MAX).map(|number| Self { number }) {
             let network = bridge.address(0).to_string();
@@ -40,7 +40,7 @@ impl Bridge {
     /// Creates the bridge again if it is gone, as after a reboot.
     ///
     /// # Errors
-    /// This process may not change the network.
+    /// This process lacks `CAP_NET_ADMIN`.
     pub fn bring_up(self) -> io::Result<()> {
         let name = self.name();
         if !exists(&name) {
@@ -54,7 +54,7 @@ impl Bridge {
     /// Deletes the bridge.
     ///
     /// # Errors
-    /// This process may not change the network.
+    /// This process lacks `CAP_NET_ADMIN`.
     pub fn delete(self) -> io::Result<()> {
         delete(&self.name())
     }

@@ -66,7 +66,7 @@ impl Detached {
     /// Kills the process and waits for it to exit.
     ///
     /// # Errors
-    /// It may not be killed, or does not end.
+    /// The signal is not permitted, or the process does not exit.
     pub fn kill(&self) -> io::Result<()> {
         let Some(pid) = self.pid().and_then(Pid::from_raw) else { return Ok(()) };
         kill_process(pid, Signal::KILL).context(format_args!("kill process {}", pid.as_raw_nonzero()))?;

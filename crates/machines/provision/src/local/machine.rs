@@ -148,7 +148,7 @@ impl LocalMachine {
     /// Connects to its serial console.
     ///
     /// # Errors
-    /// It is off.
+    /// The VM is powered off.
     pub fn console(&self) -> io::Result<UnixStream> {
         // The path of a socket has at most 107 bytes.
         let directory = File::open(&self.directory)?;

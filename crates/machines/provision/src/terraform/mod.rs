@@ -156,7 +156,7 @@ impl Terraform {
     /// Applies the saved plan of a state, calling `completed` after each step.
     ///
     /// # Errors
-    /// A step has failed. The state has all that was done.
+    /// The apply fails. The state records the completed changes.
     pub fn apply(&self, state: &str, completed: &mut dyn FnMut(Completed)) -> Result<(), TerraformError> {
         let result = self.run(state, &["apply", "-json", "-input=false", PLAN], completed);
         self.delete_plan(state);

@@ -220,14 +220,14 @@ impl Exchange {
             }
         };
         let sources = peers.peers.iter().filter_map(|peer| self.peer_security.peer(peer, hash));
-        let peers = Peers::given(self.node.as_str(), sources);
+        let peers = Peers::fixed(self.node.as_str(), sources);
         let upstreams = if packages || manifest.is_some() {
             self.peer_security.servers(&self.servers.client().servers()).into_iter().map(Source::by_content).collect()
         } else {
             self.peer_security.upstreams(&self.sources)
         };
         let options = FetchOptions { unpack: true, packages, max_concurrent: MAX_DOWNLOADS, ..FetchOptions::default() };
-        let fetcher = Fetcher::with(options, directory, Some(peers), upstreams, self.trusted.clone());
+        let fetcher = Fetcher::with_options(options, directory, Some(peers), upstreams, self.trusted.clone());
         let packing = packages.then(|| self.repack_local(&fetcher, path).shared());
         let key = manifest.map(|manifest| pin(&fetcher, manifest)).transpose();
         let key = key.inspect_err(|error| tracing::warn!(%path, %error, "cannot use the closure's manifest")).ok()?;

@@ -51,7 +51,7 @@ impl Exchange {
         let fetcher = fetcher.ok_or(PackageError::NoStorage)?;
         let fetched = fetcher.fetch(hash).await.map_err(PackageError::other)?;
         fetched.ok_or(PackageError::NotFound)?;
-        let packages = Packages::over(Arc::clone(fetcher.directory()));
+        let packages = Packages::from_directory(Arc::clone(fetcher.directory()));
         let opened = spawn_blocking(move || packages.open_nar(&parsed)).await.map_err(PackageError::other)?;
         let (nar, _) = opened.map_err(PackageError::other)?.ok_or(PackageError::Deleted)?;
         Ok(nar)
@@ -60,7 +60,7 @@ impl Exchange {
     /// Starts repacking a locally unpacked package for peers. The returned future waits for it to finish.
     pub(super) fn repack_local(&self, fetcher: &Fetcher, path: &StorePath) -> BoxFuture<'static, ()> {
         let directory = self.packages.path(path.base_name());
-        let packages = Packages::over(Arc::clone(fetcher.directory()));
+        let packages = Packages::from_directory(Arc::clone(fetcher.directory()));
         let packed = spawn_blocking(move || {
             if directory.exists() { packages.pack(&directory, &mut |_| true).map(drop) } else { Ok(()) }
         });

@@ -67,7 +67,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
         ssh_user: arguments.ssh_user.clone(),
         ssh: arguments.ssh.command(),
     };
-    let Fleet { outdated, current, skipped } = Fleet::survey(&client, &runtime, &options, &program)?;
+    let Fleet { outdated, current, skipped } = Fleet::inspect(&client, &runtime, &options, &program)?;
     for (name, reason) in &skipped {
         output::line(&format!("{} {name} is skipped: {reason}", style("!").yellow()))?;
     }

@@ -79,7 +79,7 @@ impl CloudArgs {
 pub(super) fn plan(cluster: &ClusterArgs, arguments: &CloudPlanArgs) -> Result<u8, CommandError> {
     let file = Source::find(&arguments.cloud.source)?.load()?;
     let project = arguments.cloud.project(&file)?;
-    let survey = PlanSet::take(&project, &arguments.cloud.replace)?;
+    let survey = PlanSet::plan(&project, &arguments.cloud.replace)?;
     survey.discard(&project);
     // A plan needs no cluster. With one, it also knows the machines that have not joined.
     let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref(), &output::Terminal)?;
@@ -103,7 +103,7 @@ pub(super) fn apply(cluster: &ClusterArgs, arguments: &CloudApplyArgs) -> Result
     let options = ApplyOptions { force, parallel, timeout, no_wait, keys: arguments.keys.read()? };
     let project = arguments.cloud.project(&file)?;
     let clusters = Clusters::new(cluster, &project, arguments.cloud.kubeconfig.as_deref(), &output::Terminal)?;
-    let mut survey = PlanSet::take(&project, &arguments.cloud.replace)?;
+    let mut survey = PlanSet::plan(&project, &arguments.cloud.replace)?;
     loop {
         let member_states =
             clusters.member_states(&survey.machines().map(|(machine, _)| machine).collect::<Vec<_>>())?;
