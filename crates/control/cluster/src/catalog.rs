@@ -14,7 +14,7 @@ pub struct EndpointCatalog {
     /// The services by the index of their last change, deleted ones included.
     by_index: BTreeMap<u64, BTreeSet<ServiceName>>,
     /// The index up to which tombstones have been pruned.
-    forgotten: u64,
+    pruned_index: u64,
 }
 
 #[derive(Debug, Clone)]
@@ -35,7 +35,7 @@ impl EndpointCatalog {
             cluster: None,
             services: BTreeMap::new(),
             by_index: BTreeMap::new(),
-            forgotten: 0,
+            pruned_index: 0,
         }
     }
 
@@ -66,7 +66,7 @@ impl EndpointCatalog {
         }
         if changed {
             self.mark.index = index;
-            self.forget();
+            self.prune_tombstones();
         }
         changed
     }
@@ -84,7 +84,7 @@ impl EndpointCatalog {
     }
 
     /// Prunes tombstones once there are too many.
-    fn forget(&mut self) {
+    fn prune_tombstones(&mut self) {
         let there = self.services.values().filter(|entry| entry.endpoints.is_some()).count();
         if self.services.len() > 2 * there + Self::MAX_TOMBSTONES {
             self.services.retain(|_, entry| entry.endpoints.is_some());
@@ -93,7 +93,7 @@ impl EndpointCatalog {
                 names.retain(|name| services.contains_key(name));
                 !names.is_empty()
             });
-            self.forgotten = self.mark.index;
+            self.pruned_index = self.mark.index;
         }
     }
 
@@ -105,7 +105,7 @@ impl EndpointCatalog {
     /// Returns the changes after the client's cursor, or the full list if the cursor is unknown or too old.
     pub fn since(&self, known: Option<EndpointCursor>) -> EndpointChanges {
         let known = known.filter(|known| {
-            known.epoch == self.mark.epoch && (self.forgotten..=self.mark.index).contains(&known.index)
+            known.epoch == self.mark.epoch && (self.pruned_index..=self.mark.index).contains(&known.index)
         });
         let after = known.map_or(0, |known| known.index);
         let mut services = BTreeMap::new();

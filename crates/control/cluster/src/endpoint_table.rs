@@ -55,9 +55,9 @@ impl Default for EndpointTable {
 
 impl EndpointTable {
     /// The versions that are kept of each list, and of the directory. An agent that is further behind gets the whole list.
-    const VERSIONS: usize = 4;
+    const MAX_VERSIONS: usize = 4;
     /// The largest product of nodes and replicas for which every node gets all endpoints.
-    const SMALL: usize = 1_000_000;
+    const MAX_BROADCAST_SIZE: usize = 1_000_000;
 
     /// Takes the names of the cluster and its services from `state`.
     pub fn set_directory(&mut self, state: &State) {
@@ -65,7 +65,7 @@ impl EndpointTable {
         // The declared replicas count before they are placed, so that a large apply is not sent to everybody at first.
         let declared =
             state.spec.iter().flat_map(|spec| spec.services.values()).map(|service| service.replicas as usize).sum();
-        let on_demand = state.nodes.len().saturating_mul(state.placed.placement().len().max(declared)) > Self::SMALL;
+        let on_demand = state.nodes.len().saturating_mul(state.placed.placement().len().max(declared)) > Self::MAX_BROADCAST_SIZE;
         let names = match self.names.iter().eq(state.services.keys()) {
             true => Arc::clone(&self.names),
             false => Arc::new(state.services.keys().cloned().collect()),
@@ -79,7 +79,7 @@ impl EndpointTable {
         }
         let mut earlier = Vec::new();
         if self.on_demand && on_demand {
-            for (revision, changes) in self.earlier.iter().rev().take(Self::VERSIONS - 1).rev() {
+            for (revision, changes) in self.earlier.iter().rev().take(Self::MAX_VERSIONS - 1).rev() {
                 earlier.push((*revision, NameChanges::between(&changes.revert(&self.names), &names)));
             }
             earlier.push((self.directory, NameChanges::between(&self.names, &names)));
@@ -121,7 +121,7 @@ impl EndpointTable {
         }
         let versions = self.lists.entry(service).or_default();
         versions.push(Arc::new(endpoints));
-        if versions.len() > Self::VERSIONS {
+        if versions.len() > Self::MAX_VERSIONS {
             versions.remove(0);
         }
     }

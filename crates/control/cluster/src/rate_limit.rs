@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RateLimit {
     rate: Rate,
-    left: u32,
+    tokens: u32,
     /// The time of the last refill.
     since: Timestamp,
 }
@@ -22,38 +22,38 @@ pub struct Rate {
 impl RateLimit {
     /// Creates a full bucket.
     pub(crate) const fn new(rate: Rate, now: Timestamp) -> Self {
-        Self { rate, left: rate.burst, since: now }
+        Self { rate, tokens: rate.burst, since: now }
     }
 
     /// Returns true if an event is allowed at `now`.
     pub(crate) fn has(&self, now: Timestamp) -> bool {
-        self.left > 0 || now - self.since >= self.rate.refill
+        self.tokens > 0 || now - self.since >= self.rate.refill
     }
 
     /// Returns the time at which the next token is available.
     pub(crate) fn next(&self) -> Timestamp {
-        if self.left > 0 { self.since } else { self.since + self.rate.refill }
+        if self.tokens > 0 { self.since } else { self.since + self.rate.refill }
     }
 
     /// Returns true if the bucket has refilled completely.
     pub(crate) fn is_full(&self, now: Timestamp) -> bool {
-        let missing = u64::from(self.rate.burst - self.left);
+        let missing = u64::from(self.rate.burst - self.tokens);
         now - self.since >= self.rate.refill * missing
     }
 
     /// Returns true if an event is allowed at `now`, and counts it.
     pub(crate) fn take(&mut self, now: Timestamp) -> bool {
         let more = (now - self.since).get() / self.rate.refill.get();
-        let refilled = u64::from(self.left).saturating_add(more);
+        let refilled = u64::from(self.tokens).saturating_add(more);
         if refilled >= u64::from(self.rate.burst) {
-            self.left = self.rate.burst;
+            self.tokens = self.rate.burst;
             self.since = now.max(self.since);
         } else {
-            self.left += u32::try_from(more).unwrap_or(u32::MAX);
+            self.tokens += u32::try_from(more).unwrap_or(u32::MAX);
             self.since += self.rate.refill * more;
         }
-        let allowed = self.left > 0;
-        self.left = self.left.saturating_sub(1);
+        let allowed = self.tokens > 0;
+        self.tokens = self.tokens.saturating_sub(1);
         allowed
     }
 }
@@ -63,7 +63,7 @@ impl RateLimit {
 pub struct RateLimits<K> {
     rate: Rate,
     /// The buckets that are not full.
-    begun: BTreeMap<K, RateLimit>,
+    buckets: BTreeMap<K, RateLimit>,
     /// The bucket count that triggers the next sweep of full buckets. Sweeping on every insert would take quadratic time.
     sweep_at: usize,
 }
@@ -71,21 +71,21 @@ pub struct RateLimits<K> {
 impl<K: Ord + Clone> RateLimits<K> {
     /// Creates limits with the same rate for every key.
     pub const fn new(rate: Rate) -> Self {
-        Self { rate, begun: BTreeMap::new(), sweep_at: 0 }
+        Self { rate, buckets: BTreeMap::new(), sweep_at: 0 }
     }
 
     /// Returns true if an event is allowed for `key` at `now`.
     pub fn has(&self, key: &K, now: Timestamp) -> bool {
-        self.begun.get(key).is_none_or(|limit| limit.has(now))
+        self.buckets.get(key).is_none_or(|limit| limit.has(now))
     }
 
     /// Returns true if an event is allowed for `key` at `now`, and counts it.
     pub fn take(&mut self, key: &K, now: Timestamp) -> bool {
-        if self.begun.len() >= self.sweep_at && !self.begun.contains_key(key) {
-            self.begun.retain(|_, limit| !limit.is_full(now));
-            self.sweep_at = 2 * self.begun.len();
+        if self.buckets.len() >= self.sweep_at && !self.buckets.contains_key(key) {
+            self.buckets.retain(|_, limit| !limit.is_full(now));
+            self.sweep_at = 2 * self.buckets.len();
         }
-        self.begun.entry(key.clone()).or_insert_with(|| RateLimit::new(self.rate, now)).take(now)
+        self.buckets.entry(key.clone()).or_insert_with(|| RateLimit::new(self.rate, now)).take(now)
     }
 }
 
@@ -114,6 +114,6 @@ mod tests {
         let mut limits = RateLimits::new(Rate { burst: 1, refill: Millis::new(1_000) });
         assert_eq!(["a", "a", "b"].map(|key| limits.take(&key, time(0))), [true, false, true]);
         assert!(limits.take(&"c", time(1_000)));
-        assert_eq!(limits.begun.len(), 1);
+        assert_eq!(limits.buckets.len(), 1);
     }
 }

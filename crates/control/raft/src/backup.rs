@@ -10,7 +10,7 @@ use icefield_cluster::State;
 use icefield_spec::Timestamp;
 use openraft::EntryPayload;
 
-use super::directory::{LABEL, Label, clear_removed};
+use super::directory::{METADATA_FILE, DirectoryMetadata, clear_removed};
 use super::directory_error::DirectoryError;
 use super::disk::Disk;
 use super::group::Group;
@@ -37,7 +37,7 @@ pub enum RestoreError {
     Directory(#[from] DirectoryError),
     /// The state of the backup cannot be used in a new group.
     #[error(transparent)]
-    Refused(Box<dyn Error + Send + Sync>),
+    Rejected(Box<dyn Error + Send + Sync>),
 }
 
 /// The result of restoring a backup or recovering a directory.
@@ -91,7 +91,7 @@ pub fn restore(
     let io = |source| DirectoryError::Io { path: disk.path(""), source };
     let names = disk.names().map_err(io)?;
     let logs = log::files(&**disk).map_err(io)?;
-    if names.iter().any(|name| [LABEL, SnapshotFile::NAME].contains(&name.as_str()) || logs.contains(name)) {
+    if names.iter().any(|name| [METADATA_FILE, SnapshotFile::NAME].contains(&name.as_str()) || logs.contains(name)) {
         return Err(RestoreError::NotEmpty { path: disk.path("") });
     }
     let version = state.version;
@@ -120,13 +120,13 @@ pub fn recover(
     let DirectoryContents { server, version, unconfirmed, commands, state, .. } = read_directory(disk)?;
     let io = |disk: &dyn Disk, name: &str, source| DirectoryError::Io { path: disk.path(name), source };
     let logs = log::files(&**disk).map_err(|source| io(&**disk, "", source))?;
-    for name in [LABEL, SnapshotFile::NAME].into_iter().chain(logs.iter().map(String::as_str)) {
+    for name in [METADATA_FILE, SnapshotFile::NAME].into_iter().chain(logs.iter().map(String::as_str)) {
         if let Some(content) = disk.read(name).map_err(|source| io(&**disk, name, source))? {
             copy.replace(name, &content).map_err(|source| io(copy, name, source))?;
         }
     }
     // Remove the metadata first, so that no server can start from a half-written directory if this is interrupted.
-    disk.remove(LABEL).map_err(|source| io(&**disk, LABEL, source))?;
+    disk.remove(METADATA_FILE).map_err(|source| io(&**disk, METADATA_FILE, source))?;
     write_new_group(disk, Member::new(server, api), group, now, commands, state)?;
     Ok(Restored { version, unconfirmed, orphaned_ca: false })
 }
@@ -145,7 +145,7 @@ impl DirectoryContents {
 
 /// Reads the directory of a stopped server and applies its whole log.
 pub fn read_directory(disk: &Arc<dyn Disk>) -> Result<DirectoryContents, DirectoryError> {
-    let label = Label::read(&**disk)?;
+    let label = DirectoryMetadata::read(&**disk)?;
     let (mut position, mut state) = SnapshotFile::new(Arc::clone(disk)).load()?;
     let damaged = |reason: String| DirectoryError::Damaged { path: disk.path(""), reason };
     let log = LogFiles::open(Arc::clone(disk))?;
@@ -193,7 +193,7 @@ fn write_new_group(
     mut state: State,
 ) -> Result<(), DirectoryError> {
     state.reset_after_restore(&me.name, now);
-    let label = Label::alone(&me.name, group);
+    let label = DirectoryMetadata::alone(&me.name, group);
     let applied = log_id(1, label.number, 1);
     let members = openraft::Membership::from(BTreeMap::from([(label.number, me)]));
     let membership = Membership::new(Some(applied), members);
@@ -210,5 +210,5 @@ fn write_new_group(
     log.write(&changes, Some(applied))
         .map_err(|error| DirectoryError::Damaged { path: disk.path(""), reason: error.to_string() })?;
     drop(log);
-    label.write(&**disk).map_err(|source| DirectoryError::Io { path: disk.path(LABEL), source })
+    label.write(&**disk).map_err(|source| DirectoryError::Io { path: disk.path(METADATA_FILE), source })
 }

@@ -14,14 +14,14 @@ use super::start::Start;
 const FORMAT_VERSION: u32 = 1;
 
 /// The name of the file that says which server and which group a directory belongs to.
-pub(super) const LABEL: &str = "server.json";
+pub(super) const METADATA_FILE: &str = "server.json";
 
 /// The name of the file that marks the directory of a server that was removed from its group.
 const REMOVED: &str = "removed";
 
 /// The metadata of a data directory: the server and Raft group that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Label {
+pub(super) struct DirectoryMetadata {
     format_version: u32,
     /// The server's name.
     pub(super) server: String,
@@ -40,9 +40,9 @@ pub(super) struct Label {
 /// # Errors
 /// The directory has another format, or its label is damaged or unreadable.
 pub fn check_format(data: &Path) -> Result<(), DirectoryError> {
-    let path = data.join(LABEL);
+    let path = data.join(METADATA_FILE);
     match std::fs::read(&path) {
-        Ok(text) => Label::parse(data, &text).map(drop),
+        Ok(text) => DirectoryMetadata::parse(data, &text).map(drop),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(()),
         Err(source) => Err(DirectoryError::Io { path, source }),
     }
@@ -50,7 +50,7 @@ pub fn check_format(data: &Path) -> Result<(), DirectoryError> {
 
 /// Returns true if the directory already belongs to a server.
 pub fn is_used(disk: &dyn Disk) -> bool {
-    disk.size(LABEL).is_ok_and(|size| size.is_some())
+    disk.size(METADATA_FILE).is_ok_and(|size| size.is_some())
 }
 
 /// Records in a server's directory that the server was removed from its group. Its own log does not always say so.
@@ -68,11 +68,11 @@ pub(super) fn clear_removed(disk: &dyn Disk) -> io::Result<()> {
     disk.remove(REMOVED)
 }
 
-impl Label {
+impl DirectoryMetadata {
     /// Reads the directory's metadata, or initializes it if the directory is empty.
     pub(super) fn open(disk: &dyn Disk, server: &str, start: &Start) -> Result<Self, DirectoryError> {
-        let io = |source| DirectoryError::Io { path: disk.path(LABEL), source };
-        if let Some(text) = disk.read(LABEL).map_err(io)? {
+        let io = |source| DirectoryError::Io { path: disk.path(METADATA_FILE), source };
+        if let Some(text) = disk.read(METADATA_FILE).map_err(io)? {
             return Self::parse_and_check(disk, &text, server, start);
         }
         let logs = log::files(disk).map_err(io)?;
@@ -80,7 +80,7 @@ impl Label {
             let reason = "the file is missing, but a log or snapshot exists; if `icefield cluster recover` was interrupted here, its backup \
              copy next to this directory is complete";
             let reason = reason.to_owned();
-            return Err(DirectoryError::Damaged { path: disk.path(LABEL), reason });
+            return Err(DirectoryError::Damaged { path: disk.path(METADATA_FILE), reason });
         }
         let (number, group, founders) = match start {
             Start::Form(founders) => (founders.number(server).unwrap_or_default(), founders.group(), founders.names()),
@@ -99,8 +99,8 @@ impl Label {
 
     /// Reads the metadata of an initialized directory.
     pub(super) fn read(disk: &dyn Disk) -> Result<Self, DirectoryError> {
-        let io = |source| DirectoryError::Io { path: disk.path(LABEL), source };
-        let text = disk.read(LABEL).map_err(io)?;
+        let io = |source| DirectoryError::Io { path: disk.path(METADATA_FILE), source };
+        let text = disk.read(METADATA_FILE).map_err(io)?;
         let text = text.ok_or_else(|| DirectoryError::Empty { path: disk.path("") })?;
         Self::parse(&disk.path(""), &text)
     }
@@ -128,12 +128,12 @@ impl Label {
 
     fn parse(data: &Path, text: &[u8]) -> Result<Self, DirectoryError> {
         let damaged =
-            |error: serde_json::Error| DirectoryError::Damaged { path: data.join(LABEL), reason: error.to_string() };
+            |error: serde_json::Error| DirectoryError::Damaged { path: data.join(METADATA_FILE), reason: error.to_string() };
         // The format is read first, by itself, because other formats may have other fields.
         let value: serde_json::Value = serde_json::from_slice(text).map_err(damaged)?;
         match mismatch(&value, FORMAT_VERSION) {
             Some(Mismatch::Newer(found)) => {
-                Err(DirectoryError::Newer { path: data.join(LABEL), found, reads: FORMAT_VERSION })
+                Err(DirectoryError::Newer { path: data.join(METADATA_FILE), found, reads: FORMAT_VERSION })
             }
             Some(Mismatch::Unreleased) => Err(DirectoryError::Unreleased { path: data.into() }),
             None => serde_json::from_value(value).map_err(damaged),
@@ -142,7 +142,7 @@ impl Label {
 
     /// Writes the metadata file.
     pub(super) fn write(&self, disk: &dyn Disk) -> io::Result<()> {
-        disk.replace(LABEL, &serde_json::to_vec_pretty(self)?)
+        disk.replace(METADATA_FILE, &serde_json::to_vec_pretty(self)?)
     }
 }
 
@@ -167,14 +167,14 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let disk = disk(&home);
         let group = form(&["a", "b"]);
-        assert!(matches!(Label::open(&disk, "a", &Start::Resume), Err(DirectoryError::Empty { .. })));
-        let label = Label::open(&disk, "a", &group).unwrap();
-        assert_eq!(Label::open(&disk, "a", &group).unwrap(), label);
-        assert_eq!(Label::open(&disk, "a", &Start::Resume).unwrap(), label);
-        assert!(matches!(Label::open(&disk, "b", &group), Err(DirectoryError::Foreign { .. })));
-        assert!(matches!(Label::open(&disk, "a", &form(&["a"])), Err(DirectoryError::OtherGroup { .. })));
+        assert!(matches!(DirectoryMetadata::open(&disk, "a", &Start::Resume), Err(DirectoryError::Empty { .. })));
+        let label = DirectoryMetadata::open(&disk, "a", &group).unwrap();
+        assert_eq!(DirectoryMetadata::open(&disk, "a", &group).unwrap(), label);
+        assert_eq!(DirectoryMetadata::open(&disk, "a", &Start::Resume).unwrap(), label);
+        assert!(matches!(DirectoryMetadata::open(&disk, "b", &group), Err(DirectoryError::Foreign { .. })));
+        assert!(matches!(DirectoryMetadata::open(&disk, "a", &form(&["a"])), Err(DirectoryError::OtherGroup { .. })));
         let join = Start::Join { number: 9, group: "g".into() };
-        assert!(matches!(Label::open(&disk, "a", &join), Err(DirectoryError::NotEmpty { .. })));
+        assert!(matches!(DirectoryMetadata::open(&disk, "a", &join), Err(DirectoryError::NotEmpty { .. })));
     }
 
     #[test]
@@ -182,13 +182,13 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let disk = disk(&home);
         let group = form(&["a", "b"]);
-        let label = home.path().join(LABEL);
+        let label = home.path().join(METADATA_FILE);
         fs::write(&label, r#"{"format_version": 2, "whatever": true}"#).unwrap();
-        let error = Label::open(&disk, "a", &group).unwrap_err();
+        let error = DirectoryMetadata::open(&disk, "a", &group).unwrap_err();
         assert!(error.to_string().contains("newer icefield"), "{error}");
         for junk in ["", "\u{0}\u{1}", "{}", "[1]"] {
             fs::write(&label, junk).unwrap();
-            assert!(matches!(Label::open(&disk, "a", &group), Err(DirectoryError::Damaged { .. })), "{junk:?}");
+            assert!(matches!(DirectoryMetadata::open(&disk, "a", &group), Err(DirectoryError::Damaged { .. })), "{junk:?}");
         }
     }
 
@@ -198,10 +198,10 @@ mod tests {
         check_format(home.path()).unwrap();
         for format in 1..=3 {
             let label = serde_json::json!({ "format": format, "server": "a", "number": 1, "group": "g" });
-            fs::write(home.path().join(LABEL), label.to_string()).unwrap();
+            fs::write(home.path().join(METADATA_FILE), label.to_string()).unwrap();
             assert!(matches!(check_format(home.path()), Err(DirectoryError::Unreleased { .. })));
-            assert!(matches!(Label::open(&disk(&home), "a", &form(&["a"])), Err(DirectoryError::Unreleased { .. })));
-            assert!(matches!(Label::read(&disk(&home)), Err(DirectoryError::Unreleased { .. })));
+            assert!(matches!(DirectoryMetadata::open(&disk(&home), "a", &form(&["a"])), Err(DirectoryError::Unreleased { .. })));
+            assert!(matches!(DirectoryMetadata::read(&disk(&home)), Err(DirectoryError::Unreleased { .. })));
         }
     }
 
@@ -211,7 +211,7 @@ mod tests {
             let home = tempfile::tempdir().unwrap();
             fs::write(home.path().join(file), "x").unwrap();
             assert!(
-                matches!(Label::open(&disk(&home), "a", &form(&["a"])), Err(DirectoryError::Damaged { .. })),
+                matches!(DirectoryMetadata::open(&disk(&home), "a", &form(&["a"])), Err(DirectoryError::Damaged { .. })),
                 "{file}"
             );
         }

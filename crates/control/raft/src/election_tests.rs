@@ -46,22 +46,22 @@ impl Transport for Link {
         let group = group.filter(|group| Some(group.name()) != links.unreachable);
         let delivery = tokio::spawn(async move {
             sleep(delay).await;
-            group?.answer(message.rpc, &message.group, &message.to.name, message.body.concat().into()).await.ok()
+            group?.response(message.rpc, &message.group, &message.to.name, message.body.concat().into()).await.ok()
         });
         Box::pin(async move {
-            let answer = timeout(limit, delivery).await.ok().and_then(Result::ok).flatten();
-            answer.map(Bytes::from).ok_or_else(|| TransportError { to: String::new(), reason: "no answer".into() })
+            let response = timeout(limit, delivery).await.ok().and_then(Result::ok).flatten();
+            response.map(Bytes::from).ok_or_else(|| TransportError { to: String::new(), reason: "no answer".into() })
         })
     }
 }
 
 /// Three servers that have elected the first.
-struct Three {
+struct TestCluster {
     links: Arc<Mutex<Links>>,
     _home: TempDir,
 }
 
-impl Three {
+impl TestCluster {
     async fn start() -> Self {
         let links = Arc::<Mutex<Links>>::default();
         let home = tempfile::tempdir().unwrap();
@@ -97,7 +97,7 @@ impl Three {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_was_cut_off_knows_no_leader_meanwhile_and_does_not_unseat_it() {
-    let three = Three::start().await;
+    let three = TestCluster::start().await;
     let before = three.leader_of("a");
     three.delay("c", Duration::MAX);
     sleep(Duration::from_secs(3)).await;
@@ -110,7 +110,7 @@ async fn a_follower_that_was_cut_off_knows_no_leader_meanwhile_and_does_not_unse
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_is_cut_off_is_replaced_within_a_second() {
-    let three = Three::start().await;
+    let three = TestCluster::start().await;
     three.delay("a", Duration::MAX);
     sleep(Duration::from_secs(1)).await;
     assert!(["b", "c"].iter().any(|name| matches!(three.leader_of(name), Leader::Me(_))));
@@ -118,7 +118,7 @@ async fn a_leader_that_is_cut_off_is_replaced_within_a_second() {
 
 #[tokio::test(start_paused = true)]
 async fn followers_that_respond_after_three_heartbeats_still_commit_and_keep_their_leader() {
-    let three = Three::start().await;
+    let three = TestCluster::start().await;
     let before = three.leader_of("a");
     three.delay("a", Timings::default().heartbeat * 3);
     for _ in 0..10 {
@@ -129,7 +129,7 @@ async fn followers_that_respond_after_three_heartbeats_still_commit_and_keep_the
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_accepts_no_connections_is_replaced_within_fifteen_seconds_and_disturbs_nobody() {
-    let three = Three::start().await;
+    let three = TestCluster::start().await;
     let first = three.leader_of("a");
     sleep(Duration::from_secs(30)).await;
     assert_eq!(three.leader_of("a"), first);
@@ -143,7 +143,7 @@ async fn a_leader_that_accepts_no_connections_is_replaced_within_fifteen_seconds
 
 #[tokio::test(start_paused = true)]
 async fn a_machine_that_stalls_again_and_again_holds_no_election_until_its_leader_is_gone() {
-    let three = Three::start().await;
+    let three = TestCluster::start().await;
     let before = three.leader_of("a");
     // The leader is the last to recover from each stall.
     for stall in [500, 2_000, 700, 60_000, 900].map(Duration::from_millis) {
@@ -161,7 +161,7 @@ async fn a_machine_that_stalls_again_and_again_holds_no_election_until_its_leade
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_a_quorum_says_that_a_command_was_not_applied() {
-    let three = Three::start().await;
+    let three = TestCluster::start().await;
     three.delay("a", Duration::MAX);
     sleep(Duration::from_secs(1)).await;
     let proposed = three.group("a").propose(Command::Note { at: Timestamp::EPOCH, notes: Vec::new() }).await;

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::directory::{Label, is_used};
+use super::directory::{DirectoryMetadata, is_used};
 use super::directory_error::DirectoryError;
 use super::disk::Disk;
 use super::leader::{Leader, watch_leader};
@@ -82,9 +82,9 @@ pub struct Group {
     log: Mutex<Option<LogStore>>,
     shared: state_machine::Shared,
     proposer: Proposer,
-    confirmer: ReadBarrier,
+    read_barrier: ReadBarrier,
     name: String,
-    label: Label,
+    label: DirectoryMetadata,
     pub(super) addresses: Arc<Addresses>,
     pub(super) transport: Arc<dyn Transport>,
     contact: Arc<LeaderContact>,
@@ -138,7 +138,7 @@ impl Group {
         let mut tasks = JoinSet::new();
         let (proposer, propose) = Proposer::new(raft.clone(), shared.clone());
         tasks.spawn(propose);
-        let (confirmer, confirm) = ReadBarrier::new(raft.clone(), shared.clone());
+        let (read_barrier, confirm) = ReadBarrier::new(raft.clone(), shared.clone());
         tasks.spawn(confirm);
         let (leader_sender, leader) = watch::channel(Leader::Unknown);
         let (members_sender, members) = watch::channel(LogIndex::default());
@@ -171,7 +171,7 @@ impl Group {
             log: Mutex::new(Some(log)),
             shared,
             proposer,
-            confirmer,
+            read_barrier,
             name,
             label,
             addresses,
@@ -241,7 +241,7 @@ impl Group {
         if *self.stepping_down.borrow() {
             return Err(ProposeError::NotLeader);
         }
-        self.confirmer.confirm().await?;
+        self.read_barrier.confirm().await?;
         Ok(self.shared.get().await)
     }
 
@@ -293,7 +293,7 @@ impl Group {
     }
 
     /// Handles an RPC from another member. `group` and `to` identify its intended recipient.
-    pub async fn answer(&self, rpc: Rpc, group: &str, to: &str, body: Bytes) -> Result<Vec<u8>, RpcError> {
+    pub async fn response(&self, rpc: Rpc, group: &str, to: &str, body: Bytes) -> Result<Vec<u8>, RpcError> {
         if !self.is_addressed_here(group, to) {
             return Err(RpcError::Misdirected);
         }
@@ -305,7 +305,7 @@ impl Group {
             Rpc::Removed => self.leave(),
             Rpc::Append | Rpc::PreVote | Rpc::Vote | Rpc::TransferLeader | Rpc::Snapshot => {}
         }
-        rpc::answer(&self.raft, &self.contact, rpc, body).await
+        rpc::response(&self.raft, &self.contact, rpc, body).await
     }
 
     /// Waits until Raft or the log has failed, and returns the reason.
@@ -356,9 +356,9 @@ fn founder_addresses(name: &str, start: &Start, disk: &dyn Disk) -> Result<Addre
 }
 
 /// Reads the directory metadata and the snapshot of server `name`.
-async fn open(disk: Arc<dyn Disk>, name: String, start: Start) -> Result<(Label, Machine), GroupError> {
+async fn open(disk: Arc<dyn Disk>, name: String, start: Start) -> Result<(DirectoryMetadata, Machine), GroupError> {
     let path = disk.path("");
-    let read = move || Ok((Label::open(&*disk, &name, &start)?, Machine::open(SnapshotFile::new(disk))?));
+    let read = move || Ok((DirectoryMetadata::open(&*disk, &name, &start)?, Machine::open(SnapshotFile::new(disk))?));
     blocking(read).await.map_err(|error| GroupError::Log { path, reason: error.to_string() })?
 }
 

@@ -26,7 +26,7 @@ pub struct MemberInfo {
     /// The server's name and URL.
     pub member: Member,
     /// True for a voter, false for a learner that is still catching up.
-    pub votes: bool,
+    pub is_voter: bool,
 }
 
 /// An error from a membership change.
@@ -96,7 +96,7 @@ impl Group {
         let info = |(number, member): (&u64, &Member)| MemberInfo {
             number: *number,
             member: member.clone(),
-            votes: configs.iter().all(|voters| voters.contains(number)),
+            is_voter: configs.iter().all(|voters| voters.contains(number)),
         };
         let mut member_infos: Vec<MemberInfo> = membership.nodes().map(info).collect();
         member_infos.sort_by(|a, b| a.member.name.cmp(&b.member.name));
@@ -118,7 +118,7 @@ impl Group {
         let member_infos = self.member_infos();
         if let Some(info) = member_infos.iter().find(|info| info.member.name == member.name) {
             // A server that was added but stopped before it could store its number is retrying.
-            if !info.votes && info.member == *member {
+            if !info.is_voter && info.member == *member {
                 return Ok(Some(info.number));
             }
             return Err(MembershipError::NameTaken(info.member.name.clone(), info.member.api.clone()));
@@ -161,11 +161,11 @@ impl Group {
     pub async fn check_removal(&self, name: &str, force: bool) -> Result<MemberInfo, MembershipError> {
         let member_infos = self.member_infos();
         let info = find(&member_infos, name)?;
-        if !info.votes {
+        if !info.is_voter {
             return Ok(info.clone());
         }
         let left: Vec<&MemberInfo> =
-            member_infos.iter().filter(|other| other.votes && other.number != info.number).collect();
+            member_infos.iter().filter(|other| other.is_voter && other.number != info.number).collect();
         if left.is_empty() {
             return Err(MembershipError::Last(name.into()));
         }
@@ -182,7 +182,7 @@ impl Group {
     /// Removes a server. Unless `force` is true, this fails if the remaining reachable servers cannot form a quorum.
     pub async fn remove(&self, name: &str, force: bool) -> Result<(), MembershipError> {
         let info = self.check_removal(name, force).await?;
-        if !info.votes {
+        if !info.is_voter {
             return self.change(ChangeMembers::RemoveNodes([info.number].into())).await;
         }
         self.change(ChangeMembers::RemoveVoters([info.number].into())).await?;
@@ -203,7 +203,7 @@ impl Group {
     /// Returns the names of the reachable servers.
     pub async fn alive(&self, member_infos: &[&MemberInfo]) -> Vec<String> {
         let answers = self.probe_alive(member_infos).await;
-        member_infos.iter().zip(answers).filter_map(|(info, answer)| answer.map(|_| info.member.name.clone())).collect()
+        member_infos.iter().zip(answers).filter_map(|(info, response)| response.map(|_| info.member.name.clone())).collect()
     }
 
     /// Probes the health of all members; `None` stands for an unreachable server.
@@ -218,10 +218,10 @@ impl Group {
         let ask = |info: &&MemberInfo| {
             let message =
                 Message { to: info.member.clone(), group: self.group_name().into(), rpc: Rpc::Alive, body: Vec::new() };
-            let answer = (info.number != self.number()).then(|| self.transport.ask(message, RESPONSE_TIMEOUT));
+            let response = (info.number != self.number()).then(|| self.transport.ask(message, RESPONSE_TIMEOUT));
             async move {
-                match answer {
-                    Some(answer) => serde_json::from_slice(&answer.await.ok()?).ok(),
+                match response {
+                    Some(response) => serde_json::from_slice(&response.await.ok()?).ok(),
                     None => Some(self.presence()),
                 }
             }

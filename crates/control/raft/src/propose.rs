@@ -54,40 +54,40 @@ impl Proposer {
     /// The timeout for a command to be applied.
     const TIMEOUT: Duration = Duration::from_secs(8);
     /// The capacity of the proposal queue. When it is full, this server's own commands wait, and those of clients are rejected.
-    const QUEUE: usize = 4_096;
+    const QUEUE_CAPACITY: usize = 4_096;
     /// The maximum number of commands in one entry.
     const MAX_COMMANDS: usize = 1_024;
     /// The size in bytes at which a batch is full.
-    const FULL: usize = 1 << 20;
+    const MAX_BATCH_BYTES: usize = 1 << 20;
     /// The maximum number of entries that are written at the same time. While followers write one, the leader writes
     /// the next.
     const MAX_IN_FLIGHT: usize = 2;
 
     /// Creates a proposer and the future that drives it.
     pub(super) fn new(raft: Raft, shared: Shared) -> (Self, impl Future<Output = ()>) {
-        let (queue, proposals) = mpsc::channel(Self::QUEUE);
+        let (queue, proposals) = mpsc::channel(Self::QUEUE_CAPACITY);
         (Self { queue }, run(raft, shared, proposals))
     }
 
     /// Replicates a command and waits until it is applied.
     pub(super) async fn propose(&self, proposal: &Proposal) -> Result<Applied, ProposeError> {
-        let (waiting, answer) = waiting(proposal)?;
+        let (waiting, response) = waiting(proposal)?;
         self.queue.send(waiting).await.map_err(|_| stopped())?;
-        Self::applied(answer).await
+        Self::applied(response).await
     }
 
     /// Proposes a command, but rejects it if the queue is full.
     pub(super) async fn try_propose(&self, proposal: &Proposal) -> Result<Applied, ProposeError> {
-        let (waiting, answer) = waiting(proposal)?;
+        let (waiting, response) = waiting(proposal)?;
         self.queue.try_send(waiting).map_err(|error| match error {
             TrySendError::Full(_) => ProposeError::Overloaded,
             TrySendError::Closed(_) => stopped(),
         })?;
-        Self::applied(answer).await
+        Self::applied(response).await
     }
 
-    async fn applied(answer: ResponseSender) -> Result<Applied, ProposeError> {
-        match tokio::time::timeout(Self::TIMEOUT, answer).await {
+    async fn applied(response: ResponseSender) -> Result<Applied, ProposeError> {
+        match tokio::time::timeout(Self::TIMEOUT, response).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
         }
@@ -98,8 +98,8 @@ type ResponseSender = oneshot::Receiver<Result<Applied, ProposeError>>;
 
 fn waiting(proposal: &Proposal) -> Result<(PendingProposal, ResponseSender), ProposeError> {
     let command = serde_json::to_string(proposal).map_err(|error| ProposeError::Stopped(error.to_string()))?;
-    let (reply, answer) = oneshot::channel();
-    Ok((PendingProposal { command, reply }, answer))
+    let (reply, response) = oneshot::channel();
+    Ok((PendingProposal { command, reply }, response))
 }
 
 fn stopped() -> ProposeError {
@@ -125,7 +125,7 @@ async fn run(raft: Raft, shared: Shared, mut proposals: mpsc::Receiver<PendingPr
                 let mut bytes = first.command.len();
                 let mut batch = vec![first];
                 while batch.len() < Proposer::MAX_COMMANDS
-                    && bytes < Proposer::FULL
+                    && bytes < Proposer::MAX_BATCH_BYTES
                     && let Ok(proposal) = proposals.try_recv()
                 {
                     bytes += proposal.command.len();

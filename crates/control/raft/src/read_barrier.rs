@@ -28,10 +28,10 @@ impl ReadBarrier {
 
     /// Waits for the confirmation.
     pub(super) async fn confirm(&self) -> Result<(), ProposeError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let stopped = || ProposeError::Stopped("shutting down".into());
         self.queue.send(reply).map_err(|_| stopped())?;
-        answer.await.map_err(|_| stopped())?
+        response.await.map_err(|_| stopped())?
     }
 }
 

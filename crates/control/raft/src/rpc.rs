@@ -74,7 +74,7 @@ pub(super) struct SnapshotHead {
 }
 
 /// Processes another server's message and returns the response.
-pub(super) async fn answer(raft: &Raft, contact: &LeaderContact, rpc: Rpc, body: Bytes) -> Result<Vec<u8>, RpcError> {
+pub(super) async fn response(raft: &Raft, contact: &LeaderContact, rpc: Rpc, body: Bytes) -> Result<Vec<u8>, RpcError> {
     match rpc {
         Rpc::Append => {
             let request: AppendEntriesRequest<TypeConfig> = read(&body)?;
@@ -102,8 +102,8 @@ fn read<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, RpcError> {
 }
 
 fn write<E: std::error::Error>(result: Result<impl Serialize, E>) -> Result<Vec<u8>, RpcError> {
-    let answer = result.map_err(|error| RpcError::Stopped(error.to_string()))?;
-    serde_json::to_vec(&answer).map_err(|error| RpcError::Stopped(error.to_string()))
+    let response = result.map_err(|error| RpcError::Stopped(error.to_string()))?;
+    serde_json::to_vec(&response).map_err(|error| RpcError::Stopped(error.to_string()))
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ impl Shared {
     pub(super) async fn pause(&self) -> Duration {
         let state = self.get().await;
         let machines = state.nodes.len().max(state.trust.enrolled.len());
-        Duration::from_micros(if machines > Machine::MANY_NODES { machines.min(50_000) as u64 } else { 0 })
+        Duration::from_micros(if machines > Machine::MAX_INLINE_NODES { machines.min(50_000) as u64 } else { 0 })
     }
 
     /// Subscribes to changes of the state version.
@@ -72,9 +72,9 @@ pub(super) struct Machine {
 impl Machine {
     /// Entries with more bytes of commands than this are applied on another thread, so that they do not hold up other
     /// tasks.
-    const LARGE: usize = 64 << 10;
+    const MAX_INLINE_BYTES: usize = 64 << 10;
     /// The node count above which all entries are applied on another thread, because a small command can change every node config.
-    const MANY_NODES: usize = 500;
+    const MAX_INLINE_NODES: usize = 500;
 
     /// Loads the state from the snapshot in `file`, or starts with an empty one if there is none.
     pub(super) fn open(file: SnapshotFile) -> Result<Self, DirectoryError> {
@@ -110,7 +110,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let (entries, responders): (Vec<Entry>, Vec<_>) = entries.try_collect().await?;
         let size: usize = entries.iter().map(size).sum();
         let position = self.position.clone();
-        let is_slow = size > Self::LARGE || self.shared.get().await.nodes.len() > Self::MANY_NODES;
+        let is_slow = size > Self::MAX_INLINE_BYTES || self.shared.get().await.nodes.len() > Self::MAX_INLINE_NODES;
         let Outcome { position, version, applied } = if is_slow {
             // Readers continue with the state as it was. Raft's own messages are among them, so they must not wait.
             let mut state = self.shared.get().await;

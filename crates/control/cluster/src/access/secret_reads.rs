@@ -19,7 +19,7 @@ struct LastRead {
     versions: BTreeSet<SecretVersion>,
     entries: RateLimit,
     /// The number of auditable reads that the rate limit suppressed.
-    held_back: u64,
+    suppressed: u64,
 }
 
 /// A read that must be recorded in the audit log.
@@ -28,12 +28,12 @@ pub struct NewSecretRead {
     /// The versions that are new to the node.
     pub versions: BTreeSet<SecretVersion>,
     /// The number of earlier reads that the rate limit suppressed.
-    pub held_back: u64,
+    pub suppressed: u64,
 }
 
 impl SecretReads {
     /// The limit on the log entries that one node can cause.
-    const ENTRIES: Rate = Rate { burst: 20, refill: Millis::new(60_000) };
+    const AUDIT_RATE: Rate = Rate { burst: 20, refill: Millis::new(60_000) };
 
     /// Records that `node` is given these versions. Returns `None` if there is nothing to log.
     pub fn read(
@@ -43,26 +43,26 @@ impl SecretReads {
         versions: BTreeSet<SecretVersion>,
         now: Timestamp,
     ) -> Option<NewSecretRead> {
-        let given = self.nodes.entry(node.clone()).or_insert_with(|| LastRead {
+        let last_read = self.nodes.entry(node.clone()).or_insert_with(|| LastRead {
             from: from.to_owned(),
             versions: BTreeSet::new(),
-            entries: RateLimit::new(Self::ENTRIES, now),
-            held_back: 0,
+            entries: RateLimit::new(Self::AUDIT_RATE, now),
+            suppressed: 0,
         });
-        if given.from != from {
-            from.clone_into(&mut given.from);
-            given.versions.clear();
+        if last_read.from != from {
+            from.clone_into(&mut last_read.from);
+            last_read.versions.clear();
         }
-        let news: BTreeSet<SecretVersion> = versions.difference(&given.versions).copied().collect();
-        given.versions = versions;
-        if news.is_empty() {
+        let new_versions: BTreeSet<SecretVersion> = versions.difference(&last_read.versions).copied().collect();
+        last_read.versions = versions;
+        if new_versions.is_empty() {
             return None;
         }
-        if !given.entries.take(now) {
-            given.held_back += 1;
+        if !last_read.entries.take(now) {
+            last_read.suppressed += 1;
             return None;
         }
-        Some(NewSecretRead { versions: news, held_back: std::mem::take(&mut given.held_back) })
+        Some(NewSecretRead { versions: new_versions, suppressed: std::mem::take(&mut last_read.suppressed) })
     }
 
     /// Forgets the versions that `node` was given, so that its next read is logged.
@@ -80,8 +80,8 @@ mod tests {
     fn only_new_versions_and_addresses_are_audited() {
         let mut reads = SecretReads::default();
         let mut read = |from: &str, versions: &[u64], now| {
-            let news = reads.read(&name("n1"), from, versions.iter().copied().map(SecretVersion::new).collect(), now);
-            news.map(|news| (news.versions.into_iter().map(SecretVersion::get).collect::<Vec<_>>(), news.held_back))
+            let new_versions = reads.read(&name("n1"), from, versions.iter().copied().map(SecretVersion::new).collect(), now);
+            new_versions.map(|new_versions| (new_versions.versions.into_iter().map(SecretVersion::get).collect::<Vec<_>>(), new_versions.suppressed))
         };
         assert_eq!(read("10.0.0.1", &[1, 2], time(0)), Some((vec![1, 2], 0)));
         assert_eq!(read("10.0.0.1", &[1, 2], time(0)), None);

@@ -19,14 +19,14 @@ struct CallerRejections {
     all: RateLimit,
     operations: BTreeMap<String, RateLimit>,
     /// The number of rejections that were not logged since the last one that was.
-    held_back: u64,
+    suppressed: u64,
 }
 
 impl RejectionThrottle {
     /// The limit on logged rejections of one caller: at most 1,440 a day, of the ten thousand entries that are kept.
-    const ALL: Rate = Rate { burst: 20, refill: Millis::new(60_000) };
+    const CALLER_RATE: Rate = Rate { burst: 20, refill: Millis::new(60_000) };
     /// The limit on logged rejections of one caller for one operation.
-    const OPERATION: Rate = Rate { burst: 3, refill: Millis::new(600_000) };
+    const OPERATION_RATE: Rate = Rate { burst: 3, refill: Millis::new(600_000) };
     /// The number of tracked callers at which idle ones are evicted.
     const MAX_CALLERS: usize = 1_000;
 
@@ -36,21 +36,21 @@ impl RejectionThrottle {
         // Only the name of an unrecognised caller has a slash: `anonymous (claims to be node/n1)`.
         let who = who.split_once('/').map_or(who, |(kind, _)| kind);
         if self.callers.len() >= Self::MAX_CALLERS && !self.callers.contains_key(who) {
-            self.callers.retain(|_, refused| refused.held_back > 0 || !refused.all.is_full(now));
+            self.callers.retain(|_, rejections| rejections.suppressed > 0 || !rejections.all.is_full(now));
         }
-        let refused = self.callers.entry(who.to_owned()).or_insert_with(|| CallerRejections {
-            all: RateLimit::new(Self::ALL, now),
+        let rejections = self.callers.entry(who.to_owned()).or_insert_with(|| CallerRejections {
+            all: RateLimit::new(Self::CALLER_RATE, now),
             operations: BTreeMap::new(),
-            held_back: 0,
+            suppressed: 0,
         });
-        let new = || RateLimit::new(Self::OPERATION, now);
-        let of_operation = refused.operations.entry(operation.to_owned()).or_insert_with(new);
-        if !refused.all.has(now) || !of_operation.take(now) {
-            refused.held_back += 1;
+        let new = || RateLimit::new(Self::OPERATION_RATE, now);
+        let of_operation = rejections.operations.entry(operation.to_owned()).or_insert_with(new);
+        if !rejections.all.has(now) || !of_operation.take(now) {
+            rejections.suppressed += 1;
             return None;
         }
-        refused.all.take(now);
-        Some(std::mem::take(&mut refused.held_back))
+        rejections.all.take(now);
+        Some(std::mem::take(&mut rejections.suppressed))
     }
 }
 

@@ -12,25 +12,25 @@ pub(super) struct Budget {
     /// Counts the unexpected changes of its volumes.
     pub(super) volumes: RateLimit,
     /// Counts the changes of its clock to a worse grade. They are never delayed, but better grades wait while this is used up.
-    pub(super) worse_clocks: RateLimit,
+    pub(super) clock_downgrades: RateLimit,
     /// The number of events that were dropped since the last one that was recorded.
     dropped: u32,
 }
 
 impl Budget {
     /// The limit for events about a node's reports: drift, replicas that fail.
-    const EVENTS: Rate = Rate { burst: 30, refill: Millis::new(180_000) };
+    const EVENT_RATE: Rate = Rate { burst: 30, refill: Millis::new(180_000) };
     /// The rate limit for node record updates: re-registrations, reconnects and system switches.
-    const RECORDS: Rate = Rate { burst: 20, refill: Millis::new(300_000) };
+    const RECORD_RATE: Rate = Rate { burst: 20, refill: Millis::new(300_000) };
     /// The rate limit for a flapping clock grade.
-    const WORSE_CLOCKS: Rate = Rate { burst: 10, refill: Millis::new(300_000) };
+    const CLOCK_DOWNGRADE_RATE: Rate = Rate { burst: 10, refill: Millis::new(300_000) };
 
     pub(super) const fn new(now: Timestamp) -> Self {
         Self {
-            events: RateLimit::new(Self::EVENTS, now),
-            records: RateLimit::new(Self::RECORDS, now),
-            volumes: RateLimit::new(Self::RECORDS, now),
-            worse_clocks: RateLimit::new(Self::WORSE_CLOCKS, now),
+            events: RateLimit::new(Self::EVENT_RATE, now),
+            records: RateLimit::new(Self::RECORD_RATE, now),
+            volumes: RateLimit::new(Self::RECORD_RATE, now),
+            clock_downgrades: RateLimit::new(Self::CLOCK_DOWNGRADE_RATE, now),
             dropped: 0,
         }
     }

@@ -24,7 +24,7 @@ pub(crate) struct NodeObservation {
     /// The longest recent gap between its heartbeats.
     pub(super) recent_gap: RecentGap,
     /// The expiry of its singleton lease.
-    pub(super) promised: Timestamp,
+    pub(super) lease_expiry: Timestamp,
     /// The time when its agent was started.
     pub(super) started: Timestamp,
     /// The boot id of its machine, if the agent reports it.
@@ -87,7 +87,7 @@ impl NodeObservation {
             reported_at: at,
             stalled_for,
             recent_gap: RecentGap::default(),
-            promised: before.map_or(Timestamp::EPOCH, |before| before.promised),
+            lease_expiry: before.map_or(Timestamp::EPOCH, |before| before.lease_expiry),
             started: heartbeat.started,
             boot: heartbeat.boot,
             directory: heartbeat.directory,

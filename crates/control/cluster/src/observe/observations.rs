@@ -34,9 +34,9 @@ use crate::{Command, State};
 pub struct Observations {
     since: Timestamp,
     /// The last tick of this server's loop, its total stall time until then, and its recent scheduling delay.
-    listened: Timestamp,
+    last_tick: Timestamp,
     pub(super) stalled_for: Millis,
-    lateness: RecentGap,
+    scheduling_delay: RecentGap,
     index: u64,
     inventory_revision: u64,
     pub(super) nodes: BTreeMap<Name, NodeObservation>,
@@ -76,9 +76,9 @@ impl Observations {
     pub fn new(now: Timestamp) -> Self {
         Self {
             since: now,
-            listened: now,
+            last_tick: now,
             stalled_for: Millis::default(),
-            lateness: RecentGap::default(),
+            scheduling_delay: RecentGap::default(),
             // Starting from the time makes the index higher than any that an earlier leader has given.
             index: now.millis(),
             inventory_revision: 0,
@@ -121,14 +121,14 @@ impl Observations {
     }
 
     /// Returns the time of the last tick of this server's loop.
-    pub(crate) fn listened(&self) -> Timestamp {
-        self.listened
+    pub(crate) fn last_tick(&self) -> Timestamp {
+        self.last_tick
     }
 
     /// Stores an agent's heartbeat, and notes the events that follow from it.
     pub fn heartbeat(&mut self, node: &Name, heartbeat: Heartbeat, now: Timestamp) {
         /// The maximum number of replica changes to examine. The node's rate limit would not allow events for more.
-        const NOTES: usize = 200;
+        const MAX_NOTES: usize = 200;
         self.catch_up(node);
         let before = self.nodes.get(node);
         let observed = NodeObservation::new(heartbeat, now, self.stalled_for, before);
@@ -156,7 +156,7 @@ impl Observations {
                 let message = describe(node, before.replicas.get(replica)?, report)?;
                 Some(Note { node: node.clone(), replica: replica.clone(), message })
             });
-            self.notes.extend(changed.take(NOTES));
+            self.notes.extend(changed.take(MAX_NOTES));
         }
         let mut news: Vec<(String, String)> =
             news.into_iter().map(|message| (format!("node {node}"), message.into())).collect();
@@ -194,12 +194,12 @@ impl Observations {
 
     /// Returns true if a node's clock grade may be raised, that is, it is not flapping.
     pub(crate) fn may_improve_clock(&self, node: &Name, now: Timestamp) -> bool {
-        self.budgets.get(node).is_none_or(|budget| budget.worse_clocks.has(now))
+        self.budgets.get(node).is_none_or(|budget| budget.clock_downgrades.has(now))
     }
 
     /// Counts a change of a node's clock to a worse grade.
     pub(crate) fn degrade_clock(&mut self, node: &Name, now: Timestamp) {
-        self.budgets.entry(node.clone()).or_insert_with(|| Budget::new(now)).worse_clocks.take(now);
+        self.budgets.entry(node.clone()).or_insert_with(|| Budget::new(now)).clock_downgrades.take(now);
     }
 
     /// Records that a node's facts differ from its record. Its agent is asked for them again once [`Self::may_record`] allows it.
@@ -222,13 +222,13 @@ impl Observations {
     /// Records that a node was granted a singleton lease until `until`.
     pub(crate) fn promise(&mut self, node: &str, until: Timestamp) {
         if let Some(observed) = self.nodes.get_mut(node) {
-            observed.promised = observed.promised.max(until);
+            observed.lease_expiry = observed.lease_expiry.max(until);
         }
     }
 
     /// Returns the expiry of the singleton lease that this server granted to a node; [`Timestamp::EPOCH`] if there is none.
-    pub(crate) fn promised(&self, node: &str) -> Timestamp {
-        self.nodes.get(node).map_or(Timestamp::EPOCH, |observed| observed.promised)
+    pub(crate) fn lease_expiry(&self, node: &str) -> Timestamp {
+        self.nodes.get(node).map_or(Timestamp::EPOCH, |observed| observed.lease_expiry)
     }
 
     /// Returns the latest assessment of node health.

@@ -13,7 +13,7 @@ pub(super) struct Predecessors {
     /// Their start times, newest last.
     started: Vec<Timestamp>,
     /// The expiry of the singleton lease granted to an agent on another machine, or with another data directory.
-    promised: Option<Timestamp>,
+    lease_expiry: Option<Timestamp>,
     /// True once an event says that one of them still runs.
     reported: bool,
 }
@@ -22,7 +22,7 @@ impl Predecessors {
     /// The number of agents that are remembered.
     const MAX_PREDECESSORS: usize = 8;
     /// The time without heartbeats from the current agent after which an earlier one is accepted again.
-    const SILENCE: Millis = Millis::new(60_000);
+    const TAKEOVER_TIMEOUT: Millis = Millis::new(60_000);
 
     /// Returns the predecessors of the agent that sent `heartbeat`. `before` is the previous observation of the node.
     pub(super) fn of(heartbeat: &Heartbeat, before: Option<&NodeObservation>) -> Self {
@@ -39,14 +39,14 @@ impl Predecessors {
         }
         // A new agent with the same directory on the same machine takes over what still runs. Any other would start it a second time.
         if differ(heartbeat.boot.as_ref(), before.boot.as_ref()) || differ(heartbeat.directory, before.directory) {
-            all.promised = all.promised.max(Some(before.promised));
+            all.lease_expiry = all.lease_expiry.max(Some(before.lease_expiry));
         }
         Self { reported: false, ..all }
     }
 
     /// Returns true if the agent with start time `started` has been superseded by `current`.
     pub(super) fn include(&self, started: Timestamp, current: &NodeObservation, silence: Millis) -> bool {
-        let is_there = !current.leaving && !current.handing_over && silence < Self::SILENCE;
+        let is_there = !current.leaving && !current.handing_over && silence < Self::TAKEOVER_TIMEOUT;
         is_there && self.started.contains(&started)
     }
 }
@@ -74,7 +74,7 @@ impl Observations {
 
     /// Returns the expiry of the leases granted to earlier agents of `node` whose singletons the current one cannot adopt.
     pub(crate) fn promised_elsewhere(&self, node: &str) -> Option<Timestamp> {
-        self.nodes.get(node)?.predecessors.promised
+        self.nodes.get(node)?.predecessors.lease_expiry
     }
 }
 

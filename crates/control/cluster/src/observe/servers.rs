@@ -23,13 +23,13 @@ pub(super) struct ServerObservations {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerObservation {
     /// True for a Raft voter, false for a learner.
-    pub(crate) votes: bool,
+    pub(crate) is_voter: bool,
     /// The newest cluster version that it supports; `None` while it does not respond, because it may be being downgraded.
     pub(crate) supports: Option<ClusterVersion>,
     /// The server's disk, if it is nearly full.
     pub(crate) disk: Option<FullDisk>,
     /// The time of the first missed probe, and the number of consecutive misses.
-    unanswered: Option<(Timestamp, u32)>,
+    missed_probes: Option<(Timestamp, u32)>,
 }
 
 impl ServerObservation {
@@ -39,12 +39,12 @@ impl ServerObservation {
 
     /// Returns the time when the server became unreachable; `None` if it is reachable.
     pub(crate) fn unreachable_since(&self) -> Option<Timestamp> {
-        self.unanswered.filter(|(_, times)| *times >= Self::MAX_MISSED_PROBES).map(|(since, _)| since)
+        self.missed_probes.filter(|(_, times)| *times >= Self::MAX_MISSED_PROBES).map(|(since, _)| since)
     }
 
     /// Returns true if the server responded to the last probe.
     pub(crate) fn answers(&self) -> bool {
-        self.unanswered.is_none()
+        self.missed_probes.is_none()
     }
 
     /// Returns true if the server is reachable and has disk space for writes.
@@ -57,17 +57,17 @@ impl Observations {
     /// Stores the probe results of all servers as (name, is voter, response). `None` means no response.
     pub fn survey(&mut self, answers: impl IntoIterator<Item = (Name, bool, Option<ServerHealth>)>, now: Timestamp) {
         let mut before = std::mem::take(&mut self.watch.servers);
-        let observed = |(name, votes, answer): (Name, bool, Option<ServerHealth>)| {
+        let observed = |(name, is_voter, answer): (Name, bool, Option<ServerHealth>)| {
             let before = before.remove(&name);
             let observed = match answer {
                 Some(ServerHealth { supports, disk }) => {
-                    ServerObservation { votes, supports: Some(supports), disk, unanswered: None }
+                    ServerObservation { is_voter, supports: Some(supports), disk, missed_probes: None }
                 }
                 None => {
-                    let (since, times) = before.as_ref().and_then(|before| before.unanswered).unwrap_or((now, 0));
-                    let unanswered = Some((since, times.saturating_add(1)));
+                    let (since, times) = before.as_ref().and_then(|before| before.missed_probes).unwrap_or((now, 0));
+                    let missed_probes = Some((since, times.saturating_add(1)));
                     // The last report of a full disk may be outdated by now.
-                    ServerObservation { votes, supports: None, disk: None, unanswered }
+                    ServerObservation { is_voter, supports: None, disk: None, missed_probes }
                 }
             };
             (name, observed)

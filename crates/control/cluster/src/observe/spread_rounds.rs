@@ -7,7 +7,7 @@ use crate::State;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SpreadRounds {
     /// The services to check in this pass.
-    turn: Vec<ServiceName>,
+    batch: Vec<ServiceName>,
     /// The service with which the round continues; `None` between rounds.
     next: Option<ServiceName>,
     next_round: Timestamp,
@@ -18,19 +18,19 @@ pub(crate) struct SpreadRounds {
 impl SpreadRounds {
     const INTERVAL: Millis = Millis::new(5_000);
     /// The number of rounds after which an unchanged cluster is left alone. They outlast the wait for a node that has returned.
-    const ROUNDS: u32 = 8;
+    const MAX_ROUNDS: u32 = 8;
     /// The maximum number of services in a batch, and the replica count at which it is full.
-    const SERVICES: usize = 8;
-    const REPLICAS: u32 = 5_000;
+    const MAX_SERVICES: usize = 8;
+    const MAX_REPLICAS: u32 = 5_000;
 
     /// Returns the services to check in this pass.
-    pub(crate) fn turn(&self) -> &[ServiceName] {
-        &self.turn
+    pub(crate) fn batch(&self) -> &[ServiceName] {
+        &self.batch
     }
 
     /// Selects the batch for the next reconcile pass.
     pub(crate) fn advance(&mut self, state: &State, now: Timestamp) {
-        self.turn.clear();
+        self.batch.clear();
         let Some(spec) = &state.spec else { return };
         let first = self.next.take();
         if first.is_none() && !self.start_round(state.basis, now) {
@@ -38,13 +38,13 @@ impl SpreadRounds {
         }
         let mut replicas = 0;
         for (name, service) in spec.services.iter().skip_while(|(name, _)| Some(*name) < first.as_ref()) {
-            if self.turn.len() >= Self::SERVICES || replicas >= Self::REPLICAS {
+            if self.batch.len() >= Self::MAX_SERVICES || replicas >= Self::MAX_REPLICAS {
                 self.next = Some(name.clone());
                 return;
             }
             // A declared `move_cost` leaves it to `rebalance`.
             if !service.rules.spread.is_empty() && service.rules.move_cost.is_none() && service.is_stateless() {
-                self.turn.push(name.clone());
+                self.batch.push(name.clone());
                 replicas += service.replicas;
             }
         }
@@ -55,7 +55,7 @@ impl SpreadRounds {
         let rounds = if self.basis.0 == basis { self.basis.1 } else { 0 };
         // The clock may have been set back.
         let is_early = now < self.next_round && self.next_round - now <= Self::INTERVAL;
-        if is_early || rounds >= Self::ROUNDS {
+        if is_early || rounds >= Self::MAX_ROUNDS {
             return false;
         }
         self.basis = (basis, rounds + 1);

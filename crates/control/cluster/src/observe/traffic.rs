@@ -7,16 +7,16 @@ use icefield_spec::{Flow, ServiceIndex, ServiceName, Spec};
 use crate::State;
 
 /// The time constant of the exponential moving average, in history steps.
-const STEPS: f64 = 30.0;
+const DECAY_STEPS: f64 = 30.0;
 /// The minimum rate of a recorded flow, in bytes per second. It is worth one point in the placement score.
 const MIN_RATE: f64 = (1 << 20) as f64;
 /// The cap on the rate per replica of the smaller service. It is half of what outweighs a spread preference.
 const MAX_RATE: f64 = 64.0 * MIN_RATE;
 /// The factor by which a rate must differ from the recorded one to be recorded again.
-const CHANGE: f64 = 1.5;
+const MIN_CHANGE_FACTOR: f64 = 1.5;
 /// The maximum number of recorded flows, and of changes per step.
-const FLOWS: usize = 20_000;
-const CHANGES: usize = 1_000;
+const MAX_FLOWS: usize = 20_000;
+const MAX_CHANGES: usize = 1_000;
 
 /// The average bytes per second of each caller with each service.
 #[derive(Debug, Default)]
@@ -44,18 +44,18 @@ impl TrafficAverages {
         let spec = if state.measures_traffic() { state.spec.as_deref() } else { None };
         let index = ServiceIndex::of(spec.into_iter().flat_map(|spec| spec.services.keys()));
         let mut changes = Vec::new();
-        let mut room = FLOWS.saturating_sub(recorded.len());
+        let mut room = MAX_FLOWS.saturating_sub(recorded.len());
         self.0.retain(|pair, average| {
             let most = spec.and_then(|spec| limit(spec, &index, &pair.0, &pair.1)).unwrap_or(0.0);
             let now: f64 = sums.get(pair).copied().unwrap_or(0.0);
-            *average = (*average + (now.min(most) - *average) / STEPS).min(most);
+            *average = (*average + (now.min(most) - *average) / DECAY_STEPS).min(most);
             let rate = match recorded.get(pair) {
                 None if *average >= MIN_RATE && room > 0 => {
                     room -= 1;
                     Some(*average)
                 }
-                Some(_) if *average < MIN_RATE / CHANGE => Some(0.0),
-                Some(before) if *average > before * CHANGE || *average < before / CHANGE => Some(*average),
+                Some(_) if *average < MIN_RATE / MIN_CHANGE_FACTOR => Some(0.0),
+                Some(before) if *average > before * MIN_CHANGE_FACTOR || *average < before / MIN_CHANGE_FACTOR => Some(*average),
                 _ => None,
             };
             changes.extend(rate.map(|rate| Flow {
@@ -65,7 +65,7 @@ impl TrafficAverages {
             }));
             *average >= MIN_RATE / 1_024.0 || recorded.contains_key(pair)
         });
-        changes.truncate(CHANGES);
+        changes.truncate(MAX_CHANGES);
         changes
     }
 }

@@ -67,7 +67,7 @@ fn is_renewed(state: &State, seen: &Observations, machine: &Identity, ends: Time
 /// Returns none without a quorum.
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
     let servers = seen.servers();
-    let voters = servers.values().filter(|server| server.votes);
+    let voters = servers.values().filter(|server| server.is_voter);
     if voters.clone().filter(|server| server.can_write()).count() <= voters.count() / 2 {
         return Vec::new();
     }

@@ -50,7 +50,7 @@ impl Default for Config {
 
 impl Config {
     /// The maximum clock drift between two machines, as a reciprocal: 50 means 2 %.
-    const CLOCK_RATE: u64 = 50;
+    const CLOCK_DRIFT_DIVISOR: u64 = 50;
     /// The longest time between heartbeats, however large the fleet is.
     const MAX_HEARTBEAT_INTERVAL: Millis = Millis::new(30_000);
 
@@ -125,7 +125,7 @@ impl Config {
     /// Returns the time by which a lease of at most `longest`, expiring at `until` on this server's clock, has certainly expired on the
     /// node, whose clock may run slightly slower.
     pub(crate) fn guaranteed_expiry(&self, until: Timestamp, longest: Millis) -> Timestamp {
-        until + longest / Self::CLOCK_RATE + self.fence_margin
+        until + longest / Self::CLOCK_DRIFT_DIVISOR + self.fence_margin
     }
 }
 

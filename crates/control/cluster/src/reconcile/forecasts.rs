@@ -12,9 +12,9 @@ use super::objective::objective;
 use crate::State;
 
 /// The scheduler resource that represents measured CPU usage, in millicores.
-const USE: &str = "cpu-in-use";
+const CPU_USAGE: &str = "cpu-in-use";
 /// Each node's capacity of that resource. It is effectively unlimited, so usage only affects the score.
-const PLENTY: u64 = 1 << 40;
+const UNLIMITED: u64 = 1 << 40;
 /// The percentage of a node's CPUs that can be in use at no cost.
 const SOFT_CAPACITY: u64 = 70;
 /// The cost per millicore above the soft capacity, in billionths of a point: 100 points per core.
@@ -42,13 +42,13 @@ impl Forecasts {
             return;
         }
         for mut host in spec.fleet().filter_map(|node| host(state, &node, UnjoinedNodes::Absent)) {
-            let soft_capacity = (host.cpu.millis().saturating_mul(SOFT_CAPACITY) / 100).min(PLENTY);
-            host.resources.insert(USE.into(), Amount::Count(PLENTY));
-            host.reserve.resources.insert(USE.into(), Amount::Count(PLENTY - soft_capacity));
+            let soft_capacity = (host.cpu.millis().saturating_mul(SOFT_CAPACITY) / 100).min(UNLIMITED);
+            host.resources.insert(CPU_USAGE.into(), Amount::Count(UNLIMITED));
+            host.reserve.resources.insert(CPU_USAGE.into(), Amount::Count(UNLIMITED - soft_capacity));
             engine.set_host(host);
         }
         let mut objective: Objective = objective(spec);
-        objective.soft_reserve.insert(USE.into(), OVERLOAD);
+        objective.soft_reserve.insert(CPU_USAGE.into(), OVERLOAD);
         engine.set_objective(objective);
     }
 
@@ -58,7 +58,7 @@ impl Forecasts {
             // Clamp implausible reports: no replica uses a thousand cores.
             let used = Amount::Count(used.millis().min(1_000_000));
             for demand in demands.iter_mut() {
-                demand.resources.insert(USE.into(), used);
+                demand.resources.insert(CPU_USAGE.into(), used);
             }
         }
         let room = (Reservation::MAX - placeholders.0.len()) as u32;

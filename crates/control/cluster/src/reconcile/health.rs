@@ -33,7 +33,7 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, config: &Config, 
     for one in &silent.nodes {
         let node = one.node;
         health.suspects.insert(node.clone());
-        let silence = || format!("no heartbeat for {}", one.silence);
+        let heartbeat_age = || format!("no heartbeat for {}", one.heartbeat_age);
         if one.leaving {
             health.declare_lost.insert(node.clone(), "agent shut down and stopped its replicas".into());
         } else if !one.is_expired() {
@@ -41,7 +41,7 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, config: &Config, 
         } else if !is_storm && silent.together(one, config) <= Config::at_once(silent.count)
             || before.declare_lost.contains_key(node)
         {
-            health.declare_lost.insert(node.clone(), before.declare_lost.get(node).cloned().unwrap_or_else(silence));
+            health.declare_lost.insert(node.clone(), before.declare_lost.get(node).cloned().unwrap_or_else(heartbeat_age));
         } else {
             health.held.insert(node.clone(), before.held.get(node).copied().unwrap_or(now));
         }
@@ -73,14 +73,14 @@ pub fn every(seen: &Observations, config: &Config) -> Millis {
 /// An unreachable node that is not lost yet.
 struct UnreachableNode<'a> {
     node: &'a Name,
-    silence: Millis,
+    heartbeat_age: Millis,
     lease: Millis,
     leaving: bool,
 }
 
 impl UnreachableNode<'_> {
     fn is_expired(&self) -> bool {
-        self.silence >= self.lease
+        self.heartbeat_age >= self.lease
     }
 }
 
@@ -88,7 +88,7 @@ impl UnreachableNode<'_> {
 struct UnreachableNodes<'a> {
     nodes: Vec<UnreachableNode<'a>>,
     /// The heartbeat ages of these nodes, and of nodes that were lost together with them, in ascending order.
-    silences: Vec<Millis>,
+    heartbeat_ages: Vec<Millis>,
     /// The number of nodes, without those that were lost earlier.
     count: usize,
     /// The lost nodes that have reconnected, but are in backoff because they are flapping.
@@ -99,11 +99,11 @@ impl<'a> UnreachableNodes<'a> {
     fn new(state: &'a State, seen: &Observations, config: &Config, now: Timestamp) -> Self {
         let common = common(seen, config, now);
         let every = every(seen, config);
-        let mut silent = Self { nodes: Vec::new(), silences: Vec::new(), count: 0, flapping: BTreeMap::new() };
+        let mut silent = Self { nodes: Vec::new(), heartbeat_ages: Vec::new(), count: 0, flapping: BTreeMap::new() };
         let mut lost = Vec::new();
         let nodes = state.nodes.iter().filter(|(_, record)| !record.removed);
         for (node, record, observed) in seen.with_observation(nodes) {
-            let silence = seen.time_since_heartbeat_of(observed, now);
+            let heartbeat_age = seen.time_since_heartbeat_of(observed, now);
             let returning = observed.is_some_and(|observed| observed.handing_over);
             let lease = match returning {
                 true => config.time_to_return(state.has_singletons(node.as_str())),
@@ -111,12 +111,12 @@ impl<'a> UnreachableNodes<'a> {
                     .lease_for(every, observed.map_or(Millis::default(), |observed| observed.gap(now)).max(common)),
             };
             if record.lost {
-                if observed.is_some() && silence < Config::suspect_after(lease) {
+                if observed.is_some() && heartbeat_age < Config::suspect_after(lease) {
                     silent.flapping.extend(seen.next_record(node, now).map(|until| (node.clone(), until)));
                 }
                 // A new leader does not know how long such a node has been unreachable, unless it was in contact since.
-                if observed.is_some() && silence >= Config::suspect_after(lease) {
-                    lost.push(silence);
+                if observed.is_some() && heartbeat_age >= Config::suspect_after(lease) {
+                    lost.push(heartbeat_age);
                 }
                 continue;
             }
@@ -125,28 +125,28 @@ impl<'a> UnreachableNodes<'a> {
             // An evacuated node counts as unreachable for a new leader, too.
             let is_unreachable =
                 seen.reachability.is_unreachable(node) || observed.is_none() && state.unreachable.contains_key(node);
-            if leaving || returning || is_unreachable || silence >= Config::suspect_after(lease) {
-                silent.nodes.push(UnreachableNode { node, silence, lease, leaving });
+            if leaving || returning || is_unreachable || heartbeat_age >= Config::suspect_after(lease) {
+                silent.nodes.push(UnreachableNode { node, heartbeat_age, lease, leaving });
                 // An announced absence is no evidence of a partition.
-                let is_announced = leaving || returning && silence < lease;
-                silent.silences.extend((!is_announced).then_some(silence));
+                let is_announced = leaving || returning && heartbeat_age < lease;
+                silent.heartbeat_ages.extend((!is_announced).then_some(heartbeat_age));
             }
         }
-        if let Some(longest) = silent.silences.iter().max() {
+        if let Some(longest) = silent.heartbeat_ages.iter().max() {
             let reach = *longest + config.together;
-            lost.retain(|silence| *silence <= reach);
+            lost.retain(|heartbeat_age| *heartbeat_age <= reach);
             silent.count += lost.len();
-            silent.silences.extend(lost);
+            silent.heartbeat_ages.extend(lost);
         }
-        silent.silences.sort_unstable();
+        silent.heartbeat_ages.sort_unstable();
         silent
     }
 
     /// Returns the number of nodes that became unreachable together with `one`, including itself.
     fn together(&self, one: &UnreachableNode<'_>, config: &Config) -> usize {
         let within = config.together;
-        let first = self.silences.partition_point(|silence| *silence + within < one.silence);
-        let last = self.silences.partition_point(|silence| *silence <= one.silence + within);
+        let first = self.heartbeat_ages.partition_point(|heartbeat_age| *heartbeat_age + within < one.heartbeat_age);
+        let last = self.heartbeat_ages.partition_point(|heartbeat_age| *heartbeat_age <= one.heartbeat_age + within);
         last - first
     }
 }

@@ -64,7 +64,7 @@ pub fn promise(state: &State, seen: &mut Observations, config: &Config, node: &N
         true => config.time_to_return(true),
         false => health::lease(seen, config, node.as_str(), now).min(config.longest_lease),
     };
-    seen.promise(node.as_str(), now + lease);
+    seen.record_singleton_lease(node.as_str(), now + lease);
     Some(lease)
 }
 

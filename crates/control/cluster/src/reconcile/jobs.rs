@@ -124,10 +124,10 @@ impl JobView<'_> {
     /// Returns the step that brings the `next` run forward, if it was scheduled by a clock that was far ahead.
     fn corrected(&self, schedule: &Schedule, next: Timestamp) -> Option<JobStep> {
         /// The time for which a new leader checks this. Cluster time can only move backwards at a leader change.
-        const NEW_LEADER: Millis = Millis::new(60_000);
+        const NEW_LEADER_WINDOW: Millis = Millis::new(60_000);
         /// A leader whose clock is a little behind must not repeat the last run.
         const MAX_SKEW: Millis = Millis::new(300_000);
-        if self.now - self.seen.since() > NEW_LEADER {
+        if self.now - self.seen.since() > NEW_LEADER_WINDOW {
             return None;
         }
         let timetable = schedule.timetable().ok()?;

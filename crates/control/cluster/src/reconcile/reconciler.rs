@@ -59,15 +59,15 @@ pub struct Reconciler {
     failed_evacuations: FailedEvacuations,
     volumes: VolumeSync,
     /// The moves away from draining nodes.
-    leaving: DrainMoves,
+    drain_moves: DrainMoves,
     /// The moves of a rebalance that were tried last.
     tried: SafeMoves,
     /// The moves to nodes with capacity for new sizes.
-    growing: sizes::SizeMoves,
+    resize_moves: sizes::SizeMoves,
     /// The moves away from nodes with a high risk.
-    escaping: DrainMoves,
+    risk_moves: DrainMoves,
     /// The moves away from nodes that may run short of CPU, and the one of them that the last decision has made.
-    relieving: overload::OverloadMoves,
+    overload_moves: overload::OverloadMoves,
     relief: Option<(ReplicaId, Name)>,
     /// The IDs of interrupted pushes whose rollback was already proposed.
     undone: BTreeSet<u64>,
@@ -133,8 +133,8 @@ impl Reconciler {
     /// Returns the inputs for [`Self::prepare`], if the next decision must load a large spec or placement.
     pub fn needs_preparation(&self, state: &State, seen: &Observations) -> Option<PlacementInputs> {
         /// The replica count above which loading would block heartbeats for too long.
-        const LARGE: u64 = 20_000;
-        let is_large = state.spec.as_ref().is_some_and(|spec| spec.replica_count() > LARGE);
+        const PREPARE_THRESHOLD: u64 = 20_000;
+        let is_large = state.spec.as_ref().is_some_and(|spec| spec.replica_count() > PREPARE_THRESHOLD);
         let is_due = is_large && !self.batches.continues(state.basis) && !self.planner.can_follow(state);
         is_due
             .then(|| PlacementInputs { suspects: seen.health().suspects.clone(), foreign_ports: seen.foreign_ports() })
@@ -235,14 +235,14 @@ impl Reconciler {
 
     /// Returns the most urgent low-priority command. These run only when nothing else is due.
     fn tidy(&mut self, state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
-        drain::due(state, seen, &mut self.planner, &mut self.leaving, now)
-            .or_else(|| sizes::due(state, seen, &mut self.planner, &mut self.growing, now))
-            .or_else(|| risks::due(state, seen, &mut self.planner, &mut self.escaping, now))
+        drain::due(state, seen, &mut self.planner, &mut self.drain_moves, now)
+            .or_else(|| sizes::due(state, seen, &mut self.planner, &mut self.resize_moves, now))
+            .or_else(|| risks::due(state, seen, &mut self.planner, &mut self.risk_moves, now))
             .or_else(|| reservations::due(state, &mut self.planner, now))
             .or_else(|| rebalance::due(state, seen, &mut self.planner, &mut self.tried, now))
             .or_else(|| spread::due(state, seen, &mut self.planner, now))
             .or_else(|| {
-                let command = overload::due(state, seen, &mut self.planner, &mut self.relieving, now)?;
+                let command = overload::due(state, seen, &mut self.planner, &mut self.overload_moves, now)?;
                 self.relief = overload::moved_by(&command);
                 Some(command)
             })

@@ -6,13 +6,13 @@ use crate::State;
 use crate::observe::{Observations, is_healthy};
 
 /// The minimum time for which a replica must have been reported healthy to be ready: one heartbeat interval.
-const WITNESSED: Millis = Millis::new(500);
+const MIN_OBSERVED_HEALTHY: Millis = Millis::new(500);
 
 /// The health of a declared replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplicaHealth {
     /// The replica is unplaced.
-    Nowhere,
+    Unplaced,
     /// The health is unknown: the node has not sent a heartbeat yet, or not recently, or not since the last decision
     /// about the replica. The node may also be lost, if the replica cannot run elsewhere.
     Unknown,
@@ -45,7 +45,7 @@ impl<'a> ReplicaView<'a> {
     ) -> Self {
         let assignment = state.placed.get(&replica);
         let (health, report) = match assignment {
-            None => (ReplicaHealth::Nowhere, None),
+            None => (ReplicaHealth::Unplaced, None),
             Some(assignment) => evaluate(state, seen, &replica, assignment, healthy_for, now),
         };
         Self { id: replica, assignment, report, health }
@@ -88,7 +88,7 @@ fn evaluate<'a>(
     let has_lasted = |report| {
         let by_now = seen.age(node, report, now) >= healthy_for;
         // One report is not enough: the replica may have brought its node down since.
-        by_now && seen.age_when_received(node, report) >= healthy_for.min(WITNESSED)
+        by_now && seen.age_when_received(node, report) >= healthy_for.min(MIN_OBSERVED_HEALTHY)
     };
     let health = match report {
         Some(report) if is_healthy(report) && has_lasted(report) => ReplicaHealth::Ready,

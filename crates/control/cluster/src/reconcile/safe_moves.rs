@@ -84,7 +84,7 @@ impl SafeMoves {
         let allowed = *self.allowed.entry(name.clone()).or_insert_with(|| may_go_down(state, seen, wanted, name, now));
         let serves = match view.health {
             // A replica that does not serve can move at any time.
-            ReplicaHealth::Down | ReplicaHealth::Nowhere => false,
+            ReplicaHealth::Down | ReplicaHealth::Unplaced => false,
             ReplicaHealth::Healthy | ReplicaHealth::Ready if allowed > 0 => true,
             ReplicaHealth::Healthy | ReplicaHealth::Ready | ReplicaHealth::Unknown => return None,
         };

@@ -62,7 +62,7 @@ pub(super) fn due(
         planner,
         nodes: BTreeMap::new(),
         quotas: BTreeMap::new(),
-        cramped: BTreeSet::new(),
+        short_of_memory: BTreeSet::new(),
     };
     let mut grants = SizeGrants::new();
     for (name, record) in &state.services {
@@ -75,12 +75,12 @@ pub(super) fn due(
     if !grants.is_empty() {
         return Some(Command::GrantSizes { at: now, seen: state.version, grants });
     }
-    let cramped = round.cramped;
-    if cramped.is_empty() {
+    let short_of_memory = round.short_of_memory;
+    if short_of_memory.is_empty() {
         return None;
     }
-    moves.update((state.version, seen.health().suspects.clone(), cramped.clone()), || {
-        planner.with_desired_memory(state, &cramped)
+    moves.update((state.version, seen.health().suspects.clone(), short_of_memory.clone()), || {
+        planner.with_desired_memory(state, &short_of_memory)
     });
     moves.step(state, seen, planner, usize::MAX, now)
 }
@@ -101,7 +101,7 @@ struct GrantRound<'a> {
     /// The remaining capacity of each quota examined so far.
     quotas: BTreeMap<Name, Size>,
     /// The replicas that should move, because their nodes have too little memory.
-    cramped: BTreeSet<ReplicaId>,
+    short_of_memory: BTreeSet<ReplicaId>,
 }
 
 impl GrantRound<'_> {
@@ -127,7 +127,7 @@ impl GrantRound<'_> {
             let allowed = within(from, wanted, *quota);
             let mut to = within(from, allowed, *room);
             if to.memory != allowed.memory && can_move(service, unit) {
-                self.cramped.insert(replica.clone());
+                self.short_of_memory.insert(replica.clone());
             }
             if was_killed && to.memory < wanted.memory {
                 to.memory = with_free_memory(from.memory, room.memory.min(quota.memory));

@@ -17,7 +17,7 @@ const BATCH: usize = 500;
 #[derive(Debug, Default)]
 pub(super) struct VolumeSync {
     /// The basis of the state and the revision of the reports that were last found to agree.
-    agreed: Option<(StateVersion, u64)>,
+    last_synced: Option<(StateVersion, u64)>,
 }
 
 impl VolumeSync {
@@ -28,7 +28,7 @@ impl VolumeSync {
         }
         let mut updates = updates(state, seen, now);
         if updates.is_empty() {
-            self.agreed = Some((state.basis, seen.inventory_revision()));
+            self.last_synced = Some((state.basis, seen.inventory_revision()));
         }
         updates.retain(|update| unasked(state, update).is_none_or(|node| seen.may_record_volumes(node, now)));
         updates.truncate(BATCH);
@@ -40,7 +40,7 @@ impl VolumeSync {
 
     /// Returns true if the state is in sync with all node reports.
     pub(super) fn is_done(&self, state: &State, seen: &Observations) -> bool {
-        self.agreed == Some((state.basis, seen.inventory_revision()))
+        self.last_synced == Some((state.basis, seen.inventory_revision()))
     }
 }
 

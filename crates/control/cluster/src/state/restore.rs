@@ -6,7 +6,7 @@ use icefield_spec::Timestamp;
 use super::State;
 
 /// The minimum increase of generation numbers after a restore.
-const LEAP: u64 = 1_000_000;
+const MIN_GENERATION_JUMP: u64 = 1_000_000;
 
 /// 2026-01-01T00:00:00Z as a Unix timestamp, in seconds.
 const YEAR_2026: u64 = 1_767_225_600;
@@ -22,12 +22,12 @@ impl State {
     /// `me` is the only server of the new cluster, `at` the time.
     pub fn reset_after_restore(&mut self, me: &str, at: Timestamp) {
         for (node, mut record) in std::mem::take(&mut self.nodes) {
-            record.generation = GenerationNumber::new(at.millis().max(record.generation.get() + LEAP));
+            record.generation = GenerationNumber::new(at.millis().max(record.generation.get() + MIN_GENERATION_JUMP));
             self.nodes.insert(node, record);
         }
         self.begin_recovery(at);
         let seconds = u32::try_from((at.millis() / 1_000).saturating_sub(YEAR_2026)).unwrap_or(0);
-        self.attempts = seconds.max(self.attempts.saturating_add(LEAP as u32));
+        self.attempts = seconds.max(self.attempts.saturating_add(MIN_GENERATION_JUMP as u32));
         if !self.trust.is_empty() {
             Arc::make_mut(&mut self.trust).reset_after_restore(me, at);
         }

@@ -24,7 +24,7 @@ pub fn base_step(state: &State, seen: &Observations, name: &Name, action: Rollou
     let done = views.iter().find(|view| view.name == name && view.record.rollout.state == RolloutState::Done);
     match done.map(BaseView::drifted) {
         Some(nodes) if action == RolloutAction::Retry && !nodes.is_empty() => BaseStep::Reclaim { nodes },
-        _ => BaseStep::Steer { action },
+        _ => BaseStep::RolloutAction { action },
     }
 }
 
@@ -36,7 +36,7 @@ fn status(view: &BaseView<'_>) -> BaseStatus {
         system: record.target.clone(),
         desired: number(view.able()),
         updated: number(view.count(NodeProgress::Updated)),
-        unsupported: number(view.count(NodeProgress::Unable)),
+        unsupported: number(view.count(NodeProgress::Unsupported)),
         pending: number(view.pending()),
         held: number(view.left_behind().count()),
         rollout: rollout(view, record),
@@ -45,7 +45,7 @@ fn status(view: &BaseView<'_>) -> BaseStatus {
 
 fn rollout(view: &BaseView<'_>, record: &BaseRecord) -> RolloutStatus {
     let rollout = &record.rollout;
-    let unable = view.count(NodeProgress::Unable);
+    let unable = view.count(NodeProgress::Unsupported);
     let held = view.left_behind().count();
     let message = match rollout.state {
         RolloutState::Progressing => base_waits_for(view).unwrap_or_default(),
@@ -56,7 +56,7 @@ fn rollout(view: &BaseView<'_>, record: &BaseRecord) -> RolloutStatus {
             let first: Vec<String> =
                 view.left_behind().take(3).map(|(node, reason)| format!("{node} {reason}")).collect();
             let mut message = format!("{held} of its nodes remain on another system: {}", first.join(", "));
-            if held > view.count(NodeProgress::Away) {
+            if held > view.count(NodeProgress::Lost) {
                 message += &format!("; `icefield rollout retry base/{}` switches them", view.name);
             }
             message

@@ -8,9 +8,9 @@ use crate::State;
 use crate::observe::{NodeObservation, Observations};
 
 /// The fan-out of the distribution tree.
-const CHILDREN: usize = 4;
+const FAN_OUT: usize = 4;
 /// The maximum number of fallback peers in case a node's ancestors fail: this many from its own zone, and this many from all zones.
-const OTHERS: usize = 4;
+const MAX_FALLBACK_PEERS: usize = 4;
 /// The maximum number of peers that a node is given.
 const MAX_PEERS: usize = 12;
 /// The label that names a node's zone, in which nodes are near each other. Nodes without it form a zone of their own.
@@ -92,7 +92,7 @@ impl ClosureDistribution {
         let near: Vec<_> = with_closure(line).collect();
         let far: Vec<_> = self.zones.values().flat_map(|line| with_closure(line)).collect();
         let some = |all: Vec<_>| {
-            let count = all.len().min(OTHERS);
+            let count = all.len().min(MAX_FALLBACK_PEERS);
             all.into_iter().cycle().skip(*place).take(count)
         };
         let others = some(near).chain(some(far));
@@ -110,7 +110,7 @@ fn with_closure(line: &[Candidate]) -> impl Iterator<Item = &Candidate> {
 
 /// Returns the ancestors of a place in the heap, parent first.
 fn ancestors(line: &[Candidate], place: usize) -> impl Iterator<Item = &Candidate> {
-    let up = |at: &usize| at.checked_sub(1).map(|below| below / CHILDREN);
+    let up = |at: &usize| at.checked_sub(1).map(|below| below / FAN_OUT);
     std::iter::successors(up(&place), up).filter_map(|at| line.get(at))
 }
 
@@ -212,7 +212,7 @@ mod tests {
             }
         }
         assert_eq!((roots, across), (1, 2));
-        assert!(children.values().all(|children| *children <= CHILDREN + 2), "{children:?}");
+        assert!(children.values().all(|children| *children <= FAN_OUT + 2), "{children:?}");
     }
 
     #[test]

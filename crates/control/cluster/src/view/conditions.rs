@@ -122,7 +122,7 @@ pub fn expiry(ends: Timestamp, now: Timestamp) -> String {
 }
 
 fn quorum_at_risk(seen: &Observations) -> Option<Condition> {
-    let voters = seen.servers().values().filter(|server| server.votes);
+    let voters = seen.servers().values().filter(|server| server.is_voter);
     let all = voters.clone().count();
     let working = voters.filter(|server| server.unreachable_since().is_none() && server.disk.is_none()).count();
     if working == all || working > all / 2 + 1 {

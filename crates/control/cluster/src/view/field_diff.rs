@@ -9,13 +9,13 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 /// The maximum number of changed fields reported per object.
-const FIELDS: usize = 100;
+const MAX_FIELDS: usize = 100;
 /// The maximum number of characters that are shown of a value.
-const WIDTH: usize = 60;
+const MAX_WIDTH: usize = 60;
 /// The maximum number of characters that are shown before the first difference of a long value.
-const LEAD: usize = 20;
+const CONTEXT_CHARS: usize = 20;
 /// The maximum number of changed lines shown for a string.
-const LINES: usize = 12;
+const MAX_LINES: usize = 12;
 /// JSON keys that are omitted from field paths, because they mean nothing to users.
 const OMITTED_KEYS: [&str; 10] =
     ["unit", "gateway", "machine", "rules", "content", "text", "command", "probe", "fixed", "in"];
@@ -43,7 +43,7 @@ fn with_auto(mut declared: Value) -> Value {
 }
 
 fn walk(found: &mut Vec<FieldChange>, path: &str, old: Option<&Value>, new: Option<&Value>) {
-    if old == new || found.len() >= FIELDS {
+    if old == new || found.len() >= MAX_FIELDS {
         return;
     }
     match (old, new) {
@@ -152,13 +152,13 @@ fn same_start(old: &str, new: &str) -> usize {
 /// Truncates a long string around its first difference, at character `same`.
 fn cut(text: &str, same: usize) -> String {
     let length = text.chars().count();
-    if length <= WIDTH {
+    if length <= MAX_WIDTH {
         return text.to_owned();
     }
-    let start = same.saturating_sub(LEAD).min(length - WIDTH);
-    let part: String = text.chars().skip(start).take(WIDTH).collect();
+    let start = same.saturating_sub(CONTEXT_CHARS).min(length - MAX_WIDTH);
+    let part: String = text.chars().skip(start).take(MAX_WIDTH).collect();
     let before = if start > 0 { "…" } else { "" };
-    let after = if start + WIDTH < length { "…" } else { "" };
+    let after = if start + MAX_WIDTH < length { "…" } else { "" };
     format!("{before}{part}{after}")
 }
 
@@ -179,8 +179,8 @@ fn changed_lines(old: &str, new: &str) -> Vec<String> {
     };
     let removed = signed("-", old, new);
     let added = signed("+", new, old);
-    let mut lines: Vec<String> = removed.iter().take(LINES / 2).cloned().collect();
-    lines.extend(added.iter().take(LINES - lines.len()).cloned());
+    let mut lines: Vec<String> = removed.iter().take(MAX_LINES / 2).cloned().collect();
+    lines.extend(added.iter().take(MAX_LINES - lines.len()).cloned());
     match removed.len() + added.len() - lines.len() {
         0 => {}
         more => lines.push(format!("… and {more} more")),
@@ -225,7 +225,7 @@ mod tests {
         let change = change("env.LONG", Some(&old), Some(&new));
         let old = change.old.unwrap();
         let new = change.new.unwrap();
-        assert_eq!((old.chars().count(), old.find('X').is_some(), new.find('Y').is_some()), (WIDTH + 2, true, true));
+        assert_eq!((old.chars().count(), old.find('X').is_some(), new.find('Y').is_some()), (MAX_WIDTH + 2, true, true));
         let lines = changed_lines(&format!("a\n{}\nb", long("X")), &format!("a\n{}\nb", long("Y")));
         assert!(lines.len() == 2 && lines[0].contains('X') && lines[1].contains('Y'), "{lines:?}");
         let [old, new] = ["X", "Y"].map(|end| Value::from(vec![long(end)]));
@@ -242,7 +242,7 @@ mod tests {
         assert_eq!(change.lines, ["-   listen 80;", "+   listen 81;"]);
         assert_eq!(change.to_string(), "files.nginx.conf 4 lines → 4 lines");
         let many = |text: &str| format!("{text}\n").repeat(100);
-        assert_eq!(changed_lines(&many("a"), &many("b")).len(), LINES + 1);
+        assert_eq!(changed_lines(&many("a"), &many("b")).len(), MAX_LINES + 1);
         assert_eq!(changed_lines("a\na\n", "a\na\na\n"), ["+ a"]);
     }
 }

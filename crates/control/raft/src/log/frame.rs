@@ -10,7 +10,7 @@ pub(super) const ALIGN: usize = 8;
 
 /// The size of a frame's header in bytes: the magic (4), the body's length (4), the frame's number (8), and the hash of
 /// these and the body (8).
-pub(super) const HEAD: usize = 24;
+pub(super) const HEADER_SIZE: usize = 24;
 const SEALED: usize = 16;
 
 /// One atomic write to the log, with a sequence number and a checksum.
@@ -41,18 +41,18 @@ impl Frame {
 
     /// Returns the size of a frame with this body, in bytes.
     pub(super) fn size(body: &[u8]) -> usize {
-        (HEAD + body.len()).next_multiple_of(ALIGN)
+        (HEADER_SIZE + body.len()).next_multiple_of(ALIGN)
     }
 
     /// Parses the frame that begins at offset `at`. Returns `None` if there is no valid one.
     pub(super) fn parse(bytes: &[u8], at: usize) -> Option<Self> {
-        let head: &[u8; HEAD] = bytes.get(at..)?.first_chunk()?;
+        let head: &[u8; HEADER_SIZE] = bytes.get(at..)?.first_chunk()?;
         if head[..4] != MAGIC {
             return None;
         }
         let length = u32::from_le_bytes(*head[4..8].first_chunk()?);
         let number = u64::from_le_bytes(*head[8..SEALED].first_chunk()?);
-        let start = at + HEAD;
+        let start = at + HEADER_SIZE;
         let body = start..start.checked_add(usize::try_from(length).ok()?)?;
         let valid = seal(&head[..SEALED], bytes.get(body.clone())?) == head[SEALED..];
         valid.then_some(Self { number, body })

@@ -34,7 +34,7 @@ const VOTE: u8 = 4;
 const COMMITTED: u8 = 5;
 
 /// The size of a record's header in bytes: the record's kind (1) and its content's length (4).
-const HEAD: usize = 5;
+const HEADER_SIZE: usize = 5;
 
 /// Appends the records of a change to `bytes`.
 pub(super) fn change(bytes: &mut Vec<u8>, change: &Change) -> Result<(), LogError> {
@@ -72,8 +72,8 @@ fn record(
     let start = bytes.len();
     bytes.extend_from_slice(&[kind, 0, 0, 0, 0]);
     content(bytes)?;
-    let length = u32::try_from(bytes.len() - start - HEAD).map_err(|_| LogError::TooLarge)?;
-    bytes[start + 1..start + HEAD].copy_from_slice(&length.to_le_bytes());
+    let length = u32::try_from(bytes.len() - start - HEADER_SIZE).map_err(|_| LogError::TooLarge)?;
+    bytes[start + 1..start + HEADER_SIZE].copy_from_slice(&length.to_le_bytes());
     Ok(())
 }
 
@@ -84,7 +84,7 @@ pub(super) fn read(
     mut each: impl FnMut(Record) -> Result<(), Corruption>,
 ) -> Result<(), Corruption> {
     let mut rest = body;
-    while let Some((head, behind)) = rest.split_first_chunk::<HEAD>() {
+    while let Some((head, behind)) = rest.split_first_chunk::<HEADER_SIZE>() {
         let length = u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize;
         let start = place + body.len() - behind.len();
         let content;

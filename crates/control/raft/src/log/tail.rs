@@ -45,7 +45,7 @@ impl Tail {
         last.file.write_at(last.at, &frame)?;
         last.file.sync()?;
         let damaged = |reason| LogError::Damaged { file: name(last.number), reason };
-        let place = usize::try_from(last.at).map_err(|_| LogError::TooLarge)? + frame::HEAD;
+        let place = usize::try_from(last.at).map_err(|_| LogError::TooLarge)? + frame::HEADER_SIZE;
         let mut contents = contents.lock();
         record::read(records, place, |record| contents.take(record, last.number)).map_err(damaged)?;
         self.next += 1;

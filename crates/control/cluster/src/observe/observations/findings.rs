@@ -38,7 +38,7 @@ impl Observations {
 
     /// Returns true if a node has reported to this leader, or has had ample time to.
     pub(crate) fn knows_health_of(&self, node: &Name) -> bool {
-        const SETTLING: Millis = Millis::new(5_000);
-        self.nodes.contains_key(node) || self.listened - self.since >= SETTLING
+        const GRACE_PERIOD: Millis = Millis::new(5_000);
+        self.nodes.contains_key(node) || self.last_tick - self.since >= GRACE_PERIOD
     }
 }

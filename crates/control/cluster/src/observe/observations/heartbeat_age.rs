@@ -29,10 +29,10 @@ impl Observations {
     pub fn listen(&mut self, now: Timestamp) {
         /// The longest normal time between two calls.
         const MAX_TICK_INTERVAL: Millis = Millis::new(250);
-        let late = now - self.listened - MAX_TICK_INTERVAL;
-        self.listened = self.listened.max(now);
+        let late = now - self.last_tick - MAX_TICK_INTERVAL;
+        self.last_tick = self.last_tick.max(now);
         self.stalled_for += late;
-        self.lateness.note(late, now);
+        self.scheduling_delay.note(late, now);
     }
 
     /// Returns the time since a node's last heartbeat, excluding time in which this server was stalled.
@@ -78,8 +78,8 @@ impl Observations {
     }
 
     /// Returns this server's recent scheduling delay.
-    pub(crate) fn lateness(&self, now: Timestamp) -> Millis {
-        self.lateness.longest(now)
+    pub(crate) fn scheduling_delay(&self, now: Timestamp) -> Millis {
+        self.scheduling_delay.longest(now)
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
         seen.listen(time(1_100));
         seen.listen(time(5_000));
         assert_eq!(seen.silence("n1", time(5_000)), Millis::new(350), "it was deaf for the rest");
-        assert!(seen.lateness(time(5_000)) >= Millis::new(3_600));
+        assert!(seen.scheduling_delay(time(5_000)) >= Millis::new(3_600));
         seen.heartbeat(&name("n1"), heartbeat(vec![]), time(5_100));
         seen.listen(time(5_200));
         assert_eq!(seen.silence("n1", time(5_300)), Millis::new(200));

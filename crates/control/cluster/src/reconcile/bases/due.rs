@@ -66,7 +66,7 @@ impl BaseView<'_> {
         if self.is_complete() {
             return Some(BaseStep::Finish);
         }
-        if self.is_trial() { self.trial() } else { self.advance(usize::MAX) }
+        if self.is_trial() { self.canary_phase() } else { self.advance(usize::MAX) }
     }
 
     /// Returns the next step of a node that was told to run a system. It does not depend on the state of the rollout.
@@ -127,36 +127,36 @@ impl BaseView<'_> {
         let passed = |member: &Member<'_>| {
             matches!(
                 member.progress,
-                NodeProgress::Updated | NodeProgress::Away | NodeProgress::Unable | NodeProgress::Held
+                NodeProgress::Updated | NodeProgress::Lost | NodeProgress::Unsupported | NodeProgress::Held
             )
         };
-        let is_any = self.members.iter().any(|member| member.progress != NodeProgress::Away);
+        let is_any = self.members.iter().any(|member| member.progress != NodeProgress::Lost);
         let has_passed = match self.record.rollout.phase {
             // A held rollout is only complete if it had no canaries.
             RolloutPhase::Held => self.count(NodeProgress::Updated) == 0,
             // Its nodes may be the canaries of other bases.
             RolloutPhase::Trial => {
-                let trial = self.canaries();
-                self.count(NodeProgress::Updated) == 0 || trial.left + trial.in_progress == 0
+                let canary_phase = self.canaries();
+                self.count(NodeProgress::Updated) == 0 || canary_phase.left + canary_phase.in_progress == 0
             }
             _ => true,
         };
         self.members.iter().all(passed) && (is_any || self.declared == 0) && has_passed
     }
 
-    fn trial(&self) -> Option<BaseStep> {
-        let trial = self.canaries();
+    fn canary_phase(&self) -> Option<BaseStep> {
+        let canary_phase = self.canaries();
         let (share, wait) = match self.update.kind {
-            Strategy::Canary { share, wait } if !self.is_rolling_back() && !trial.has_passed => {
-                (share.of(u32::try_from(trial.nodes).unwrap_or(u32::MAX)) as usize, wait)
+            Strategy::Canary { share, wait } if !self.is_rolling_back() && !canary_phase.has_passed => {
+                (share.of(u32::try_from(canary_phase.nodes).unwrap_or(u32::MAX)) as usize, wait)
             }
             _ => return Some(BaseStep::Proceed),
         };
-        let tried = trial.through + trial.in_progress;
+        let tried = canary_phase.through + canary_phase.in_progress;
         if tried < share {
             return self.advance(share - tried);
         }
-        if trial.in_progress > 0 || share == 0 || trial.leader != Some(self.name) {
+        if canary_phase.in_progress > 0 || share == 0 || canary_phase.leader != Some(self.name) {
             return None;
         }
         match (self.record.rollout.phase, wait) {

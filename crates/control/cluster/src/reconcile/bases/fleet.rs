@@ -27,7 +27,7 @@ struct Batch<'a> {
     /// A base that has failed, is paused or is held.
     stopped_by: Option<&'a Name>,
     /// The shared canary phase of the bases that are too small for their own.
-    trial: Trial<'a>,
+    canary_phase: Trial<'a>,
 }
 
 /// The canary phase of one base, or of several.
@@ -85,7 +85,7 @@ pub(crate) fn base_views<'a>(state: &'a State, seen: &'a Observations, now: Time
             batch.stopped_by = Some(view.name);
         }
         if view.shares_trial() {
-            batch.trial.add(view);
+            batch.canary_phase.add(view);
         }
     }
     let fleet = Rc::new(fleet);
@@ -107,7 +107,7 @@ impl<'a> BaseView<'a> {
     /// Returns the canary phase that this base takes part in.
     pub(super) fn canaries(&self) -> Trial<'a> {
         if self.shares_trial() {
-            return self.fleet.batches[&self.record.batch].trial;
+            return self.fleet.batches[&self.record.batch].canary_phase;
         }
         let mut own = Trial::default();
         own.add(self);
@@ -122,7 +122,7 @@ impl<'a> BaseView<'a> {
 
     /// True if the servers keep their quorum while `node` and the `chosen` ones switch. A server runs on the node with its name.
     pub(super) fn keeps_quorum(&self, node: &Name, chosen: &[Name]) -> bool {
-        let voters: BTreeMap<_, _> = self.seen.servers().iter().filter(|(_, server)| server.votes).collect();
+        let voters: BTreeMap<_, _> = self.seen.servers().iter().filter(|(_, server)| server.is_voter).collect();
         // The new system may be what repairs a server.
         if !voters.get(node).is_some_and(|server| server.answers()) {
             return true;

@@ -17,7 +17,7 @@ const ZONE: &str = "zone";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NodeProgress {
     /// Its agent cannot switch systems, so the node is skipped.
-    Unable,
+    Unsupported,
     /// The node keeps its current system until the base gets another one.
     Held,
     /// The node runs the target system and was healthy for long enough.
@@ -25,7 +25,7 @@ pub(crate) enum NodeProgress {
     /// The node was told to run the target system, and has not completed that yet.
     InProgress,
     /// The node is lost. It is switched when it returns.
-    Away,
+    Lost,
     /// The node has not sent a heartbeat recently.
     Unknown,
     /// The node runs another system.
@@ -79,7 +79,7 @@ impl<'a> BaseView<'a> {
             let system = observed.and_then(|observed| observed.system.as_ref());
             let report = system.filter(|report| asked.is_some_and(|asked| report.asked == asked.asked));
             let progress = match asked {
-                _ if observed.is_some() && system.is_none() => NodeProgress::Unable,
+                _ if observed.is_some() && system.is_none() => NodeProgress::Unsupported,
                 Some(asked) if asked.held => NodeProgress::Held,
                 Some(asked) if asked.system == record.target && asked.progress.is_ready_long_enough() => {
                     NodeProgress::Updated
@@ -87,7 +87,7 @@ impl<'a> BaseView<'a> {
                 Some(asked) if asked.system == record.target && asked.asked >= record.rollout.started => {
                     NodeProgress::InProgress
                 }
-                _ if of.lost => NodeProgress::Away,
+                _ if of.lost => NodeProgress::Lost,
                 _ if observed.is_none() || seen.health().is_suspect(view.as_str()) => NodeProgress::Unknown,
                 _ => NodeProgress::Old,
             };
@@ -124,7 +124,7 @@ impl<'a> BaseView<'a> {
         self.members.iter().filter_map(|member| {
             let reason = match member.progress {
                 NodeProgress::Held => "was rolled back",
-                NodeProgress::Away => "is lost",
+                NodeProgress::Lost => "is lost",
                 _ if self.has_drifted(member) => "was switched manually",
                 _ => return None,
             };
@@ -144,7 +144,7 @@ impl<'a> BaseView<'a> {
 
     /// Returns the number of nodes that can switch systems.
     pub(crate) fn able(&self) -> usize {
-        self.members.len() - self.count(NodeProgress::Unable)
+        self.members.len() - self.count(NodeProgress::Unsupported)
     }
 
     pub(super) fn target(&self) -> Revision {

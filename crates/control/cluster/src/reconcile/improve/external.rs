@@ -18,7 +18,7 @@ use crate::State;
 pub enum LayoutError {
     /// The state does not allow a rebalance now.
     #[error(transparent)]
-    Refused(#[from] SearchRejection),
+    Blocked(#[from] SearchRejection),
     /// The problem of this state version is not the current one.
     #[error("the layout is stale: the spec, the nodes or the placement changed since version {0}; search again")]
     Stale(StateVersion),

@@ -103,7 +103,7 @@ fn happen(sample: &mut Sample, happening: &StateChange) {
         StateChange::Drop { index } => rollout(RolloutStep::Drop { indexes: vec![ReplicaIndex::new(*index)] }),
         StateChange::Switch => rollout(RolloutStep::Switch),
         StateChange::Undo => {
-            Some(Command::Steer { at: time(1), service: name("shop/web"), action: RolloutAction::Undo })
+            Some(Command::RolloutAction { at: time(1), service: name("shop/web"), action: RolloutAction::Undo })
         }
         StateChange::Finish => rollout(RolloutStep::Finish),
         StateChange::Fail => rollout(RolloutStep::Fail { reason: "it crashed".into() }),

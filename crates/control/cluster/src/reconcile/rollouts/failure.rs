@@ -8,7 +8,7 @@ use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 const MAX_CRASHES: u32 = 3;
 
 /// The divisor of the step deadline that gives the crash loop grace period.
-const TRIED_FOR: u64 = 4;
+const CRASH_GRACE_DIVISOR: u64 = 4;
 
 impl RolloutView<'_> {
     /// Returns the reason why the rollout has failed, if its replicas show a failure.
@@ -43,7 +43,7 @@ impl RolloutView<'_> {
         if matches!(replica.health, ReplicaHealth::Ready | ReplicaHealth::Unknown) {
             return None;
         }
-        let waits_for_capacity = needs_capacity && replica.health == ReplicaHealth::Nowhere;
+        let waits_for_capacity = needs_capacity && replica.health == ReplicaHealth::Unplaced;
         if !self.is_new(replica) && !waits_for_capacity {
             return None;
         }
@@ -167,7 +167,7 @@ impl RolloutView<'_> {
         let policy =
             self.record.units.get(&assignment.revision).map(|planned| planned.unit.restart).unwrap_or_default();
         let had_its_chance = report.restarts >= MAX_CRASHES
-            && self.time_since(self.started(replica)) >= self.service.update.deadline / TRIED_FOR;
+            && self.time_since(self.started(replica)) >= self.service.update.deadline / CRASH_GRACE_DIVISOR;
         if !had_its_chance && !policy.is_exhausted(report.restarts) {
             return None;
         }

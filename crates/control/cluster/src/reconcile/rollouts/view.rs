@@ -136,7 +136,7 @@ impl<'a> RolloutView<'a> {
         if !self.prefers_surge() {
             return None;
         }
-        if self.surge.iter().all(|replica| replica.health != ReplicaHealth::Nowhere) {
+        if self.surge.iter().all(|replica| replica.health != ReplicaHealth::Unplaced) {
             return Some(OptionalSurge::Possible);
         }
         // The other rollout's capacity may be of no use to this service, and a large cluster may never be without a rollout.

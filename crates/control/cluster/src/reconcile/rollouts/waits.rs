@@ -61,7 +61,7 @@ impl RolloutView<'_> {
         let all = || self.green.iter().chain(&self.own).chain(surge);
         // A replica that is known to be down is more informative than one without a recent report.
         let is_down =
-            |replica: &&ReplicaView<'_>| matches!(replica.health, ReplicaHealth::Down | ReplicaHealth::Nowhere);
+            |replica: &&ReplicaView<'_>| matches!(replica.health, ReplicaHealth::Down | ReplicaHealth::Unplaced);
         if let Some(waiting) = all().find(is_down).or_else(|| all().find(|replica| !replica.serves())) {
             let last = waiting.report.map_or(ReplicaState::Pending, |report| report.state);
             return Some(format!("waiting for {} ({last})", waiting.id));

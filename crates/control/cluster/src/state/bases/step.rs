@@ -60,7 +60,7 @@ pub enum BaseStep {
         reason: String,
     },
     /// Applies a user's rollout action, such as pause, promote or undo.
-    Steer {
+    RolloutAction {
         /// The action.
         action: RolloutAction,
     },
@@ -197,7 +197,7 @@ impl State {
                 self.refresh(&nodes);
                 event
             }
-            BaseStep::Steer { action } => {
+            BaseStep::RolloutAction { action } => {
                 let Some(event) = steer(record, base, name, action, at)? else { return Ok(Effect::Nothing) };
                 if action == RolloutAction::Retry {
                     record.start_after_requests();

@@ -127,7 +127,7 @@ impl crate::state::State {
         author: &Author,
     ) -> Result<(), AccessRejection> {
         /// The number of changes that a rejection names.
-        const SHOWN: usize = 5;
+        const MAX_LISTED: usize = 5;
         if author.namespaces.is_empty() {
             return Ok(());
         }
@@ -138,8 +138,8 @@ impl crate::state::State {
         if outside.is_empty() {
             return Ok(());
         }
-        let more = outside.len().saturating_sub(SHOWN) as u64;
-        outside.truncate(SHOWN);
+        let more = outside.len().saturating_sub(MAX_LISTED) as u64;
+        outside.truncate(MAX_LISTED);
         Err(AccessRejection::Spec { author: author.who.clone(), allowed: author.namespaces.clone(), outside, more })
     }
 }

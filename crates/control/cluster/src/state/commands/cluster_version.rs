@@ -32,7 +32,7 @@ impl Command {
             | Self::Lease { .. }
             | Self::Node { .. }
             | Self::Rollout { .. }
-            | Self::Steer { .. }
+            | Self::RolloutAction { .. }
             | Self::Scale { .. }
             | Self::Autoscale { .. }
             | Self::Resize { .. }

@@ -151,7 +151,7 @@ pub enum Command {
         step: RolloutStep,
     },
     /// Executes a user's action on a service's rollout.
-    Steer {
+    RolloutAction {
         /// The timestamp of the command.
         at: Timestamp,
         /// The service.

@@ -90,7 +90,7 @@ impl State {
             Command::SetGitopsSource { change, .. } => {
                 self.check_team(change.stack.as_ref().map(StackName::team), author)
             }
-            Command::Steer { service, .. } | Command::Scale { service, .. } => self.check_namespace_of(service, author),
+            Command::RolloutAction { service, .. } | Command::Scale { service, .. } => self.check_namespace_of(service, author),
             Command::Job { job, .. } => self.check_job(job, author),
             Command::Secret { step, .. } => step.changes().map_or(Ok(()), |id| author.check_secret(id)),
             _ => Ok(()),
@@ -128,7 +128,7 @@ impl State {
     fn execute(&mut self, version: StateVersion, command: Command) -> Applied {
         let is_spec = matches!(command, Command::Apply { .. });
         let (steered, base) = match &command {
-            Command::Rollout { service, .. } | Command::Steer { service, .. } => (Some(service.clone()), None),
+            Command::Rollout { service, .. } | Command::RolloutAction { service, .. } => (Some(service.clone()), None),
             Command::Base { base, .. } => (None, Some(base.clone())),
             _ => (None, None),
         };
@@ -160,7 +160,7 @@ impl State {
             Command::Rollout { at, service, to, seen, step } => {
                 self.check_rollout_basis(&service, seen).and_then(|()| self.rollout(version, at, &service, to, step))
             }
-            Command::Steer { at, service, action } => self.steer(version, at, &service, action),
+            Command::RolloutAction { at, service, action } => self.steer(version, at, &service, action),
             Command::Scale { at, service, replicas } => self.scale(version, at, &service, replicas),
             Command::Autoscale { at, changes } => Ok(self.autoscale(version, at, changes)),
             Command::Resize { at, changes } => Ok(self.resize(at, changes)),

@@ -38,9 +38,9 @@ impl Requests {
     /// The TTL of a cached outcome.
     pub const RETENTION: Millis = Millis::new(10 * 60 * 1_000);
     /// The maximum number of requests per slice.
-    const SLICE: usize = 4_096;
+    const MAX_SLICE_LEN: usize = 4_096;
     /// The maximum time span of a slice.
-    const SPAN: Millis = Millis::new(60_000);
+    const MAX_SLICE_SPAN: Millis = Millis::new(60_000);
 
     /// Returns the outcome of the first request with the same idempotency key; `None` if there was none.
     pub fn outcome(&self, request: &Request) -> Option<Applied> {
@@ -66,7 +66,7 @@ impl Requests {
     /// Caches the outcome of a request, and evicts expired or excess entries.
     pub(in crate::state) fn remember(&mut self, request: Request, applied: Applied) {
         let Request { key, content, at } = request;
-        let full = |slice: &Arc<Slice>| slice.outcomes.len() >= Self::SLICE || at - slice.first >= Self::SPAN;
+        let full = |slice: &Arc<Slice>| slice.outcomes.len() >= Self::MAX_SLICE_LEN || at - slice.first >= Self::MAX_SLICE_SPAN;
         if self.0.back().is_none_or(full) {
             self.0.push_back(Arc::new(Slice { first: at, last: at, outcomes: HashMap::new() }));
         }
@@ -144,7 +144,7 @@ mod tests {
             requests.remember(request(number, time(5)), done(number));
             assert!(requests.len() <= Requests::MAX_REQUESTS);
         }
-        assert!(requests.len() > Requests::MAX_REQUESTS - Requests::SLICE);
+        assert!(requests.len() > Requests::MAX_REQUESTS - Requests::MAX_SLICE_LEN);
         assert_eq!(requests.outcome(&request(0, time(5))), None);
         assert_eq!(requests.outcome(&request(99_999, time(5))), Some(done(99_999)));
         let oldest = 100_000 - requests.len() as u64;

@@ -7,9 +7,9 @@ use icefield_spec::{Job, Name, ReplicaIndex, Revision, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The number of finished runs to retain.
-const HISTORY: usize = 10;
+const MAX_HISTORY: usize = 10;
 /// The number of attempts of a run to retain.
-const ATTEMPTS: usize = 10;
+const MAX_RETAINED_ATTEMPTS: usize = 10;
 
 /// The run state and history of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,7 +98,7 @@ impl JobRecord {
     fn succeed(&mut self, revision: Revision) {
         self.earlier.extend(self.succeeded.replace(revision));
         self.earlier.retain(|earlier| *earlier != revision);
-        if self.earlier.len() > HISTORY {
+        if self.earlier.len() > MAX_HISTORY {
             self.earlier.pop_front();
         }
     }
@@ -136,7 +136,7 @@ impl JobRecord {
             took: None,
             message: None,
         });
-        if run.attempts.len() > ATTEMPTS {
+        if run.attempts.len() > MAX_RETAINED_ATTEMPTS {
             run.attempts.remove(0);
         }
     }
@@ -151,7 +151,7 @@ impl JobRecord {
         run.message = message;
         run.ended = Some(at);
         self.history.push_back(run);
-        while self.history.len() > HISTORY {
+        while self.history.len() > MAX_HISTORY {
             self.history.pop_front();
         }
     }

@@ -8,8 +8,8 @@ use crate::state::{SecretId, State};
 impl State {
     /// Adds the newest secret versions to the gateways of a node config. They are not in the spec, so a certificate renewal creates no new
     /// spec version.
-    pub(in crate::state) fn plan_gateways(&self, plan: &mut NodeConfig) {
-        for (name, planned) in &mut plan.gateways {
+    pub(in crate::state) fn plan_gateways(&self, config: &mut NodeConfig) {
+        for (name, planned) in &mut config.gateways {
             let service = self.spec.as_ref().and_then(|spec| spec.services.get(name));
             let issued = planned.gateway.acme(name).map(|(_, secret)| secret);
             let newest = |secret: Name| {

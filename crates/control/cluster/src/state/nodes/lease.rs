@@ -18,13 +18,13 @@ impl State {
     /// Keeps the lease of `before` if the spec that replaces it at `at` declares a shorter one.
     pub(in crate::state) fn shorten_lease(&mut self, at: Timestamp, before: Option<&Spec>, after: &Spec) {
         /// The maximum clock skew between two servers.
-        const CLOCKS: Millis = Millis::new(600_000);
+        const MAX_CLOCK_SKEW: Millis = Millis::new(600_000);
         self.former_lease = self.former_lease.filter(|former| at < former.until);
         let Some(lease) = before.and_then(|before| before.lease).filter(|lease| Some(*lease) > after.lease) else {
             return;
         };
         let lease = self.former_lease.map_or(lease, |former| former.lease.max(lease));
-        self.former_lease = Some(FormerLease { lease, until: at + CLOCKS });
+        self.former_lease = Some(FormerLease { lease, until: at + MAX_CLOCK_SKEW });
     }
 
     pub(in crate::state) fn lease(

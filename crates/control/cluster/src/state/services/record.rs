@@ -47,7 +47,7 @@ impl ServiceRecord {
     const MAX_PAST_ROLLOUTS: usize = 20;
 
     /// The number of good revisions that are kept before [`Self::previous`].
-    const EARLIER: usize = 4;
+    const MAX_EARLIER_REVISIONS: usize = 4;
 
     /// Returns the revisions that the service can roll back to, newest first.
     pub fn rollback_targets(&self) -> Vec<Revision> {
@@ -75,7 +75,7 @@ impl ServiceRecord {
         let target = self.target;
         let previous = self.previous;
         self.earlier.retain(|earlier| *earlier != target && Some(*earlier) != previous);
-        while self.earlier.len() > Self::EARLIER {
+        while self.earlier.len() > Self::MAX_EARLIER_REVISIONS {
             self.earlier.pop_front();
         }
     }

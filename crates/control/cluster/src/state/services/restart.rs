@@ -142,7 +142,7 @@ mod tests {
     }
 
     fn steer(action: RolloutAction) -> Command {
-        Command::Steer { at: time(90), service: name("web"), action }
+        Command::RolloutAction { at: time(90), service: name("web"), action }
     }
 
     fn planned(sample: &Sample, node: &str, text: &str) -> u64 {

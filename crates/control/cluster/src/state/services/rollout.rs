@@ -40,7 +40,7 @@ impl State {
             return Err(RolloutRejection::Over { subject: subject() }.into());
         }
         let restarts = record.rollout.restart.is_some();
-        let mut rolled = RolledService { service, record, declared, at };
+        let mut rolled = RolloutContext { service, record, declared, at };
         let event = match step {
             RolloutStep::Begin => rolled.begin()?,
             RolloutStep::Advance { indexes } => {
@@ -95,7 +95,7 @@ pub(in crate::state) fn revisions(placement: &Placement, service: &ServiceName) 
 }
 
 /// The context for applying a rollout step to a service.
-pub(in crate::state) struct RolledService<'a> {
+pub(in crate::state) struct RolloutContext<'a> {
     /// The service's name.
     pub(in crate::state) service: &'a ServiceName,
     /// The service's record.
@@ -106,7 +106,7 @@ pub(in crate::state) struct RolledService<'a> {
     pub(in crate::state) at: Timestamp,
 }
 
-impl RolledService<'_> {
+impl RolloutContext<'_> {
     fn subject(&self) -> RolloutSubject {
         RolloutSubject::Service(self.service.clone())
     }

@@ -183,7 +183,7 @@ mod tests {
     }
 
     fn back(to: &str) -> Command {
-        Command::Steer { at: time(9), service: name("web"), action: RolloutAction::UndoTo(revision(to)) }
+        Command::RolloutAction { at: time(9), service: name("web"), action: RolloutAction::UndoTo(revision(to)) }
     }
 
     fn ways(sample: &Sample) -> Vec<Revision> {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     fn retry() -> Command {
-        Command::Steer { at: time(9), service: name("web"), action: RolloutAction::Retry }
+        Command::RolloutAction { at: time(9), service: name("web"), action: RolloutAction::Retry }
     }
 
     #[test]
@@ -228,7 +228,7 @@ mod tests {
         let mut sample = gone_through(&["a", "b"]);
         let done = "web is up to date; nothing to retry";
         assert_eq!(refusal(sample.command(retry())), done);
-        sample.done(Command::Steer { at: time(9), service: name("web"), action: RolloutAction::Undo });
+        sample.done(Command::RolloutAction { at: time(9), service: name("web"), action: RolloutAction::Undo });
         sample.step("a", RolloutStep::Finish);
         sample.done(retry());
         let record = &sample.state.services["web"];

@@ -230,16 +230,16 @@ impl State {
     }
 
     /// Writes the volumes of the node's replicas into its config.
-    pub(super) fn plan_volumes(&self, plan: &mut NodeConfig) {
-        plan.recovering = self.recovery.is_some();
-        self.plan_moves(plan);
-        for (id, replica) in &mut plan.replicas {
-            let Some(planned) = plan.units.get(&replica.revision).filter(|planned| planned.unit.is_pinned()) else {
+    pub(super) fn plan_volumes(&self, config: &mut NodeConfig) {
+        config.recovering = self.recovery.is_some();
+        self.plan_moves(config);
+        for (id, replica) in &mut config.replicas {
+            let Some(planned) = config.units.get(&replica.revision).filter(|planned| planned.unit.is_pinned()) else {
                 continue;
             };
             let owner = self.volume_owner(id);
             let usable = self.volumes.attached(&owner).filter(|record| {
-                record.node == plan.node
+                record.node == config.node
                     && planned.unit.local_volumes().any(|key| *key == record.key)
                     && !self.volumes.is_contested(&owner, record)
             });

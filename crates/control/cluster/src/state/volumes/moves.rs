@@ -227,18 +227,18 @@ impl State {
     }
 
     /// Adds the volumes that a node sends or fetches to its config.
-    pub(super) fn plan_moves(&self, plan: &mut NodeConfig) {
+    pub(super) fn plan_moves(&self, config: &mut NodeConfig) {
         for (replica, VolumeMove { from, to, epochs, .. }) in &self.moves {
             for record in self.volumes.attached(&VolumeOwner::of(replica, false)) {
                 let Some(epoch) = epochs.get(&record.id).copied() else { continue };
                 let replica = replica.clone();
                 let key = record.key.clone();
-                if *from == plan.node {
+                if *from == config.node {
                     let send = VolumeSend { replica, key, original: record.planned(), to: to.clone(), epoch };
-                    plan.sends.insert(record.id, send);
-                } else if *to == plan.node {
+                    config.sends.insert(record.id, send);
+                } else if *to == config.node {
                     let url = self.nodes.get(from).map(|node| node.api.clone()).unwrap_or_default();
-                    plan.fetches.insert(record.id, VolumeFetch { from: from.clone(), url, epoch, replica, key });
+                    config.fetches.insert(record.id, VolumeFetch { from: from.clone(), url, epoch, replica, key });
                 }
             }
         }

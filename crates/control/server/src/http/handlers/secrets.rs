@@ -275,15 +275,15 @@ async fn audit_read(app: &App, node: &Name, author: Author, given: &BTreeMap<Sec
     const MAX_NAMED: usize = 20;
     let reads = || app.secret_reads.lock();
     let news = reads().read(node, &author.from, given.keys().copied().collect(), author.at);
-    let Some(NewSecretRead { versions, held_back }) = news else { return };
+    let Some(NewSecretRead { versions, suppressed }) = news else { return };
     let name = |number: &SecretVersion| given.get(number).map(|(id, _)| format!("{id} version {number}"));
     let mut outcome =
         format!("read {}", versions.iter().take(MAX_NAMED).filter_map(name).collect::<Vec<_>>().join(", "));
     if versions.len() > MAX_NAMED {
         outcome += &format!(" and {} more", versions.len() - MAX_NAMED);
     }
-    if held_back > 0 {
-        outcome += &format!(" ({held_back} earlier reads by this node suppressed)");
+    if suppressed > 0 {
+        outcome += &format!(" ({suppressed} earlier reads by this node suppressed)");
     }
     if let Err(error) = app.audit(author.facts(None, outcome)).await {
         tracing::warn!(%node, ?error, "cannot record a node's secret access in the audit log yet");

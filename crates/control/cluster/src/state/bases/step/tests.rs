@@ -12,7 +12,7 @@ fn a_retry_requests_the_switch_again_even_if_the_clock_is_behind() {
     let step = |at, step| Command::Base { at, base: name("std"), to: None, seen: None, step };
     sample.done(step(time(9_000), BaseStep::Advance { nodes: vec![name("n1")] }));
     sample.done(step(time(9_001), BaseStep::Fail { reason: "no".into() }));
-    let retry = BaseStep::Steer { action: RolloutAction::Retry };
+    let retry = BaseStep::RolloutAction { action: RolloutAction::Retry };
     assert!(matches!(sample.command(step(time(100), retry)), Applied::Done(_)));
     let record = &sample.state.bases["std"];
     assert!(record.rollout.started > record.nodes["n1"].asked);
