@@ -48,7 +48,7 @@ struct BuildJson<'a> {
     /// The number of results that were evaluated and built now.
     evaluated: usize,
     /// The number of cached results.
-    cache_hits: usize,
+    known: usize,
     built: &'a [Built],
     spec: &'a Spec,
 }
@@ -68,7 +68,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BuildCommandArgs) -> Result
     }
     let evaluated = built.len() - cache_hits;
     if arguments.json.json {
-        output::json(&BuildJson { schema: 1, evaluated, cache_hits, built: &built, spec: &spec })?;
+        output::json(&BuildJson { schema: 1, evaluated, known: cache_hits, built: &built, spec: &spec })?;
         return Ok(0);
     }
     for one in &built {

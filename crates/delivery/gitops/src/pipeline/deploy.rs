@@ -10,7 +10,7 @@ use icefield_command::paint::safe_for_terminal;
 use icefield_spec::{Bytes, Spec, StackName, StorePath};
 
 use super::build::Commit;
-use super::rollout::{Waiting, rollback_request};
+use super::rollout::{WaitOptions, rollback_request};
 use super::{Pipeline, open_packages};
 use crate::{BuildSettings, Deploy, Deployer, GitRequest, LockedRepository, PushError, Session, serve_git};
 
@@ -43,7 +43,7 @@ pub fn rollback(
     }
     let pipeline = Pipeline { session, build_settings, client: &session.client, lease: kept.lease(), notify };
     pipeline.plan(&request)?;
-    pipeline.roll_out(request, releases.releases.first(), Waiting { no_wait: false, auto_promote: true })?;
+    pipeline.roll_out(request, releases.releases.first(), WaitOptions { no_wait: false, auto_promote: true })?;
     if let Some((branch, commit)) = moving {
         kept.move_branch(&branch, Some(commit))?;
         notify(&format!("reset branch {branch} to {}", commit.short()));
@@ -121,7 +121,7 @@ impl Pipeline<'_> {
                 Ok(())
             }
             (None, false) => self
-                .roll_out(request, releases.first(), Waiting { no_wait: options.no_wait, auto_promote: options.confirm })
+                .roll_out(request, releases.first(), WaitOptions { no_wait: options.no_wait, auto_promote: options.confirm })
                 .map(drop),
         }
     }

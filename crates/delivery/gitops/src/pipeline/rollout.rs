@@ -27,7 +27,7 @@ const MAX_LOGS_SHOWN: usize = 3;
 
 /// The options for waiting on a rollout.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Waiting {
+pub(super) struct WaitOptions {
     /// True to return immediately.
     pub(super) no_wait: bool,
     /// True to promote canaries automatically.
@@ -60,7 +60,7 @@ impl Pipeline<'_> {
         &self,
         request: ApplyRequest,
         before: Option<&Release>,
-        waiting: Waiting,
+        waiting: WaitOptions,
     ) -> Result<StateVersion, CommandError> {
         self.send(packages_of(&request.spec))?;
         if self.session.stop.load(std::sync::atomic::Ordering::Relaxed) {
@@ -92,7 +92,7 @@ impl Pipeline<'_> {
                     .cause(error.lines().collect::<Vec<_>>().join("\n"))
             };
             let undone = self.session.wait(self.client.apply(&back)).map_err(|error| not_back(error.into()))?;
-            let promoting = Waiting { auto_promote: true, ..waiting };
+            let promoting = WaitOptions { auto_promote: true, ..waiting };
             if let Some(error) = self.session.wait(self.follow(&back, &undone.report, undone.revision, promoting))? {
                 return Err(not_back(error));
             }
@@ -106,7 +106,7 @@ impl Pipeline<'_> {
         request: &ApplyRequest,
         plan: &PlanReport,
         mut revision: Revision,
-        waiting: Waiting,
+        waiting: WaitOptions,
     ) -> Result<Option<CommandError>, CommandError> {
         let changes = plan.changes.iter().filter(|change| matches!(change.kind.as_str(), "service" | "job"));
         let changed: Vec<ServiceName> = changes.filter_map(|change| change.name.parse().ok()).collect();

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use super::Pipeline;
 use super::build::Commit;
 use super::recommended::recommended;
-use super::rollout::Waiting;
+use super::rollout::WaitOptions;
 use super::worker::units;
 use crate::{BuildSettings, Remote, Session};
 
@@ -180,7 +180,7 @@ impl SyncRun<'_> {
             }
         }
         if is_new || outcome == SyncOutcome::Healed {
-            let version = pipeline.roll_out(request, before, Waiting::default()).inspect_err(|error| {
+            let version = pipeline.roll_out(request, before, WaitOptions::default()).inspect_err(|error| {
                 if error.exit_code() == icefield_command::exit_code::FAILED {
                     self.report.failures = PERMANENT_FAILURE;
                 }
