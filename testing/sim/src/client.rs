@@ -254,7 +254,7 @@ impl Client {
         let action = all[self.rng.below(all.len())];
         let (subject, command) = match self.rng.below(SERVICES.len() + BASES.len()) {
             at if at < SERVICES.len() => {
-                (SERVICES[at], Command::Steer { at: Timestamp::EPOCH, service: name(SERVICES[at]), action })
+                (SERVICES[at], Command::RolloutAction { at: Timestamp::EPOCH, service: name(SERVICES[at]), action })
             }
             at => {
                 let base = BASES[at - SERVICES.len()];
@@ -265,7 +265,7 @@ impl Client {
                         base: name(base),
                         to: None,
                         seen: None,
-                        step: BaseStep::Steer { action },
+                        step: BaseStep::RolloutAction { action },
                     },
                 )
             }
@@ -362,7 +362,7 @@ fn dated(command: Command, now: Timestamp) -> Command {
     match command {
         Command::Apply { spec, expect, .. } => Command::Apply { at: now, spec, expect },
         Command::Node { node, action, .. } => Command::Node { at: now, node, action },
-        Command::Steer { service, action, .. } => Command::Steer { at: now, service, action },
+        Command::RolloutAction { service, action, .. } => Command::RolloutAction { at: now, service, action },
         Command::Base { base, to, seen, step, .. } => Command::Base { at: now, base, to, seen, step },
         Command::Secret { step, .. } => Command::Secret { at: now, step },
         Command::Volume { step, .. } => Command::Volume { at: now, step },

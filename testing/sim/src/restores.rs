@@ -222,7 +222,7 @@ impl RestoreRun {
                     let heartbeat = host.heartbeat(self.now);
                     commands.extend(registration(&self.state, node, &heartbeat, at));
                     self.seen.heartbeat(node, heartbeat, at);
-                    host.receive(self.state.offered_plan(node));
+                    host.receive(self.state.offered_config(node));
                 }
             }
             // The leader's loop repeats until nothing is left to do.

@@ -151,7 +151,7 @@ impl Server {
         if !self.peer_reports.accepts_peer(&self.group, from, Timestamp::EPOCH, None).await {
             return Err("restricted to members of the Raft group".into());
         }
-        let answer = self.group.answer(message.rpc, &message.group, &message.to.name, body).await;
+        let answer = self.group.handle_rpc(message.rpc, &message.group, &message.to.name, body).await;
         answer.map(Bytes::from).map_err(|error| error.to_string())
     }
 
@@ -210,7 +210,7 @@ impl Server {
 
     /// Returns a node's newest generation.
     pub(crate) async fn plan(&self, node: &Name) -> Result<Option<Generation>, Rejection> {
-        Ok(self.read().await?.offered_plan(node))
+        Ok(self.read().await?.offered_config(node))
     }
 
     /// Returns the values of the secrets in a node's config, by version. They are not encrypted here.

@@ -23,7 +23,7 @@ pub(crate) struct SimTransport {
 }
 
 impl Transport for SimTransport {
-    fn ask(&self, message: Message, patience: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    fn send_rpc(&self, message: Message, patience: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let until = Instant::now() + patience;
         let transport = self.clone();
         let (reply, answer) = oneshot::channel();

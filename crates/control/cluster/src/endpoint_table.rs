@@ -137,7 +137,7 @@ impl EndpointTable {
     }
 
     /// Returns the response to `watch`.
-    pub fn news(&self, watch: &EndpointWatch) -> EncodedEndpointUpdate {
+    pub fn updates_for(&self, watch: &EndpointWatch) -> EncodedEndpointUpdate {
         let difference = |(service, versions): (&ServiceName, &Vec<Arc<Endpoints>>)| {
             let known = watch.services.get(service).copied().flatten();
             let before = versions.iter().find(|version| Some(version.revision) == known);
@@ -227,7 +227,7 @@ mod tests {
         leader.set(web.clone(), list(0..500));
         leader.set(db.clone(), list(0..3));
         let mut follow = |leader: &EndpointTable| {
-            let news = received(&leader.news(&copy.watch([web.clone()])));
+            let news = received(&leader.updates_for(&copy.watch([web.clone()])));
             let sent = (news.services[&web].set.len(), news.services[&web].removed.len());
             copy.apply(news);
             assert_eq!((copy.get(&web), copy.get(&db)), (leader.get(&web), None));
@@ -250,17 +250,17 @@ mod tests {
         for first in 0..6 {
             table.replace_directory(Revision::of(&first), true, Arc::new(names(first)));
         }
-        let news = |known: u32| {
+        let updates_for = |known: u32| {
             let directory = Some(Revision::of(&known));
-            let news = received(&table.news(&EndpointWatch { directory, ..EndpointWatch::default() }));
+            let news = received(&table.updates_for(&EndpointWatch { directory, ..EndpointWatch::default() }));
             (news.names, news.name_changes)
         };
         for known in 1..5 {
-            let (None, Some(changes)) = news(known) else { panic!("{known} gets all names") };
+            let (None, Some(changes)) = updates_for(known) else { panic!("{known} gets all names") };
             assert_eq!(changes.added.len(), 5 - known as usize);
             assert_eq!(changes.apply(&names(known)), names(5));
         }
-        assert_eq!(news(5), (None, None));
-        assert_eq!(news(0), (Some(names(5)), None), "one that is far behind");
+        assert_eq!(updates_for(5), (None, None));
+        assert_eq!(updates_for(0), (Some(names(5)), None), "one that is far behind");
     }
 }

@@ -193,7 +193,7 @@ fn write_new_group(
     mut state: State,
 ) -> Result<(), DirectoryError> {
     state.reset_after_restore(&me.name, now);
-    let label = DirectoryMetadata::alone(&me.name, group);
+    let label = DirectoryMetadata::single_server(&me.name, group);
     let applied = log_id(1, label.number, 1);
     let members = openraft::Membership::from(BTreeMap::from([(label.number, me)]));
     let membership = Membership::new(Some(applied), members);

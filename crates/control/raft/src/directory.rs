@@ -93,7 +93,7 @@ impl DirectoryMetadata {
     }
 
     /// Creates the metadata for a single-server group.
-    pub(super) fn alone(server: &str, group: String) -> Self {
+    pub(super) fn single_server(server: &str, group: String) -> Self {
         Self { format_version: FORMAT_VERSION, server: server.into(), number: 1, group, founders: vec![server.into()] }
     }
 

@@ -38,7 +38,7 @@ impl std::fmt::Debug for Link {
 }
 
 impl Transport for Link {
-    fn ask(&self, message: Message, limit: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    fn send_rpc(&self, message: Message, limit: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let links = self.1.lock();
         let delay = |name: &str| links.delays.get(name).copied().unwrap_or_default();
         let group = links.groups.get(&message.to.name).cloned();
@@ -46,7 +46,7 @@ impl Transport for Link {
         let group = group.filter(|group| Some(group.name()) != links.unreachable);
         let delivery = tokio::spawn(async move {
             sleep(delay).await;
-            group?.response(message.rpc, &message.group, &message.to.name, message.body.concat().into()).await.ok()
+            group?.handle_rpc(message.rpc, &message.group, &message.to.name, message.body.concat().into()).await.ok()
         });
         Box::pin(async move {
             let response = timeout(limit, delivery).await.ok().and_then(Result::ok).flatten();

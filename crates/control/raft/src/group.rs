@@ -143,10 +143,10 @@ impl Group {
         let (leader_sender, leader) = watch::channel(Leader::Unknown);
         let (members_sender, members) = watch::channel(LogIndex::default());
         let watching =
-            watch_leader(raft.clone(), Arc::clone(&addresses), contact.silence(), leader_sender, members_sender);
+            watch_leader(raft.clone(), Arc::clone(&addresses), contact.watch_unreachable(), leader_sender, members_sender);
         tasks.spawn(watching);
         tasks.spawn(Arc::clone(&contact).run());
-        tasks.spawn(keep_log_small(raft.clone(), shared.bytes(), timings.snapshot_bytes));
+        tasks.spawn(snapshot_by_size(raft.clone(), shared.bytes(), timings.snapshot_bytes));
         let (failure_sender, failure) = watch::channel(None);
         tasks.spawn(watch_failure(raft.clone(), failure_sender));
         tasks.spawn(voters::promote(raft.clone(), shared.clone(), timings.heartbeat));
@@ -293,7 +293,7 @@ impl Group {
     }
 
     /// Handles an RPC from another member. `group` and `to` identify its intended recipient.
-    pub async fn response(&self, rpc: Rpc, group: &str, to: &str, body: Bytes) -> Result<Vec<u8>, RpcError> {
+    pub async fn handle_rpc(&self, rpc: Rpc, group: &str, to: &str, body: Bytes) -> Result<Vec<u8>, RpcError> {
         if !self.is_addressed_here(group, to) {
             return Err(RpcError::Misdirected);
         }
@@ -305,7 +305,7 @@ impl Group {
             Rpc::Removed => self.leave(),
             Rpc::Append | Rpc::PreVote | Rpc::Vote | Rpc::TransferLeader | Rpc::Snapshot => {}
         }
-        rpc::response(&self.raft, &self.contact, rpc, body).await
+        rpc::handle_rpc(&self.raft, &self.contact, rpc, body).await
     }
 
     /// Waits until Raft or the log has failed, and returns the reason.
@@ -370,7 +370,7 @@ async fn watch_failure(raft: Raft, failure: watch::Sender<Option<String>>) {
 }
 
 /// Triggers a snapshot after each `every` bytes of applied commands. Raft's own policy counts entries, which does not bound the log size.
-async fn keep_log_small(raft: Raft, mut applied: watch::Receiver<u64>, every: u64) {
+async fn snapshot_by_size(raft: Raft, mut applied: watch::Receiver<u64>, every: u64) {
     let mut last = 0;
     while let Ok(now) = applied.wait_for(|applied| applied - last >= every.max(1)).await.map(|now| *now) {
         last = now;

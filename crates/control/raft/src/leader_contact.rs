@@ -60,7 +60,7 @@ impl LeaderContact {
     }
 
     /// Returns a receiver that is true while the leader is unreachable.
-    pub(super) fn silence(&self) -> watch::Receiver<bool> {
+    pub(super) fn watch_unreachable(&self) -> watch::Receiver<bool> {
         self.is_silent.subscribe()
     }
 

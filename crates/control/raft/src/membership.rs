@@ -195,7 +195,7 @@ impl Group {
                 rpc: Rpc::Removed,
                 body: Vec::new(),
             };
-            drop(self.transport.ask(message, RESPONSE_TIMEOUT).await);
+            drop(self.transport.send_rpc(message, RESPONSE_TIMEOUT).await);
         }
         Ok(())
     }
@@ -218,7 +218,7 @@ impl Group {
         let ask = |info: &&MemberInfo| {
             let message =
                 Message { to: info.member.clone(), group: self.group_name().into(), rpc: Rpc::Alive, body: Vec::new() };
-            let response = (info.number != self.number()).then(|| self.transport.ask(message, RESPONSE_TIMEOUT));
+            let response = (info.number != self.number()).then(|| self.transport.send_rpc(message, RESPONSE_TIMEOUT));
             async move {
                 match response {
                     Some(response) => serde_json::from_slice(&response.await.ok()?).ok(),
@@ -270,7 +270,7 @@ mod tests {
     struct DisconnectedTransport;
 
     impl Transport for DisconnectedTransport {
-        fn ask(&self, _: Message, _: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        fn send_rpc(&self, _: Message, _: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
             Box::pin(future::pending())
         }
     }

@@ -30,7 +30,7 @@ impl PeerClient {
         timeout: Duration,
     ) -> Result<T, AnyError> {
         let message = Message { to: self.to.clone(), group: Arc::clone(&self.group), rpc, body };
-        let response = self.transport.ask(message, timeout).await.map_err(|error| AnyError::new(&error))?;
+        let response = self.transport.send_rpc(message, timeout).await.map_err(|error| AnyError::new(&error))?;
         serde_json::from_slice(&response).map_err(|error| AnyError::new(&error))
     }
 }

@@ -11,7 +11,7 @@ use super::rpc::Rpc;
 /// Carries messages to the other servers: over HTTP, or through a simulated network.
 pub trait Transport: Debug + Send + Sync + 'static {
     /// Sends a message and waits at most `timeout` for its response.
-    fn ask(&self, message: Message, timeout: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>>;
+    fn send_rpc(&self, message: Message, timeout: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 }
 
 /// A message from one server to another.

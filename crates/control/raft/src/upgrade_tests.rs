@@ -23,7 +23,7 @@ const FUTURE: ClusterVersion = ClusterVersion::new(u32::MAX);
 struct NoPeers;
 
 impl Transport for NoPeers {
-    fn ask(&self, _: Message, _: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    fn send_rpc(&self, _: Message, _: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         Box::pin(std::future::pending())
     }
 }

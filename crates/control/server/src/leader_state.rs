@@ -4,7 +4,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use icefield_api::{EventKind, Heartbeat};
 use icefield_cluster::observe::Observations;
-use icefield_cluster::reconcile::{Config, Reconciler, every, lease, promise};
+use icefield_cluster::reconcile::{Config, Reconciler, heartbeat_interval, lease, grant_singleton_lease};
 use icefield_cluster::{Applied, Command, State};
 use icefield_openmetrics::exposition::Histogram;
 use icefield_raft::{Group, Leader, ProposeError, blocking};
@@ -92,10 +92,10 @@ impl LeaderState {
         let seen = seen.as_mut().ok_or(ProposeError::NotLeader)?;
         let now = self.clock.now();
         let fence =
-            confirmed.and_then(|confirmed| promise(&confirmed, seen, &self.config.declared(&confirmed), node, now));
+            confirmed.and_then(|confirmed| grant_singleton_lease(&confirmed, seen, &self.config.declared(&confirmed), node, now));
         let config = self.config.declared(&state);
-        let every = every(seen, &config);
-        let every = if has_singletons { every.min(config.every_with_singletons()) } else { every };
+        let every = heartbeat_interval(seen, &config);
+        let every = if has_singletons { every.min(config.singleton_heartbeat_interval()) } else { every };
         let lease = lease(seen, &config, node.as_str(), now);
         Ok(LeaseTerms { interval: every, lease, fence })
     }
@@ -191,7 +191,7 @@ impl LeaderState {
         while until > Instant::now() + Duration::from_millis(2) {
             tokio::time::sleep_until(until.min(Instant::now() + Self::TICK)).await;
             // The loop ends by itself if this server is no longer the leader.
-            let _ = self.observe(Observations::listen).await;
+            let _ = self.observe(Observations::record_tick).await;
         }
     }
 
@@ -201,9 +201,9 @@ impl LeaderState {
         loop {
             let responses = self.group.probe_all().await.into_iter();
             let responses =
-                responses.filter_map(|(info, answer)| Some((Name::new(&info.member.name).ok()?, info.votes, answer)));
+                responses.filter_map(|(info, answer)| Some((Name::new(&info.member.name).ok()?, info.is_voter, answer)));
             if let Some(seen) = self.seen.lock().await.as_mut() {
-                seen.survey(responses, self.clock.now());
+                seen.record_probes(responses, self.clock.now());
             }
             tokio::time::sleep(Self::SERVER_POLL_INTERVAL).await;
         }

@@ -39,7 +39,7 @@ pub fn restore(
 
 /// Returns the error for secrets that cannot be taken over.
 fn restore_error(error: RecoveryError) -> RestoreError {
-    RestoreError::Refused(Box::new(error))
+    RestoreError::Rejected(Box::new(error))
 }
 
 /// Changes the `state` of a backup so that the server `name` with the directory `data` can open what is sealed in it. The

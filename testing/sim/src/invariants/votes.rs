@@ -19,7 +19,7 @@ pub(crate) fn check(
             Some(seat) if seat.member.api != *url => {
                 return Err(format!("{server} knows {name} at {}, and it is at {url}", seat.member.api));
             }
-            Some(seat) if !seat.votes => {
+            Some(seat) if !seat.is_voter => {
                 return Err(format!("{name} has joined, but {server} does not list it as a voter"));
             }
             Some(_) => {}

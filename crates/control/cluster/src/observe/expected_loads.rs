@@ -33,7 +33,7 @@ impl ExpectedLoads {
     }
 
     /// Counts the proposed move if `state` has it, and forgets those that are a day old.
-    pub(crate) fn follow(&mut self, state: &State, now: Timestamp) {
+    pub(crate) fn update_moves(&mut self, state: &State, now: Timestamp) {
         let is_made =
             |(replica, to): &mut (ReplicaId, Name)| state.placed.get(replica).is_some_and(|at| at.node == *to);
         if self.proposed.take_if(is_made).is_some() {

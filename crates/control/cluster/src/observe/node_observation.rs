@@ -119,14 +119,14 @@ impl NodeObservation {
         if let Some(before) = before.filter(|before| before.started == observed.started) {
             observed.relayed_by.clone_from(&before.relayed_by);
             observed.recent_gap = before.recent_gap;
-            observed.recent_gap.note(before.silence(at, stalled_for), at);
+            observed.recent_gap.note(before.heartbeat_age(at, stalled_for), at);
         }
         observed
     }
 
     /// Records a heartbeat that confirms the last full report.
     pub(super) fn renew(&mut self, at: Timestamp, stalled_for: Millis) {
-        let gap = self.silence(at, stalled_for);
+        let gap = self.heartbeat_age(at, stalled_for);
         self.recent_gap.note(gap, at);
         self.last_seen_at = at;
         self.stalled_for = stalled_for;
@@ -143,7 +143,7 @@ impl NodeObservation {
     }
 
     /// Returns the time since its last heartbeat, excluding time in which this server was stalled.
-    pub(super) fn silence(&self, now: Timestamp, stalled_for: Millis) -> Millis {
+    pub(super) fn heartbeat_age(&self, now: Timestamp, stalled_for: Millis) -> Millis {
         (now - self.last_seen_at) - (stalled_for - self.stalled_for)
     }
 
@@ -161,7 +161,7 @@ impl NodeObservation {
     }
 
     /// Returns true if the status would show both alike. Times are ignored, because they pass without a visible change.
-    pub(crate) fn looks_like(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_status(&self, other: &Self) -> bool {
         self.generation == other.generation
             && self.handing_over == other.handing_over
             && self.message == other.message

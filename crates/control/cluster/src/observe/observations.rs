@@ -136,7 +136,7 @@ impl Observations {
         if before.and_then(|before| before.inventory.as_ref()) != observed.inventory.as_ref() {
             self.inventory_revision += 1;
         }
-        let visible = !before.is_some_and(|before| before.looks_like(&observed));
+        let visible = !before.is_some_and(|before| before.has_same_status(&observed));
         let drift = |observed: &NodeObservation| {
             observed.system.as_ref().map(|system| system.drift.clone()).unwrap_or_default()
         };
@@ -220,7 +220,7 @@ impl Observations {
     }
 
     /// Records that a node was granted a singleton lease until `until`.
-    pub(crate) fn promise(&mut self, node: &str, until: Timestamp) {
+    pub(crate) fn record_singleton_lease(&mut self, node: &str, until: Timestamp) {
         if let Some(observed) = self.nodes.get_mut(node) {
             observed.lease_expiry = observed.lease_expiry.max(until);
         }

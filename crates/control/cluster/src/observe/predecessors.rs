@@ -59,7 +59,7 @@ fn differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
 impl Observations {
     /// Returns true if the agent that was `started` then has been superseded; see `Predecessors`. Emits an event the first time.
     pub fn is_replaced(&mut self, node: &Name, started: Timestamp, now: Timestamp) -> bool {
-        let silence = self.silence(node.as_str(), now);
+        let silence = self.heartbeat_age(node.as_str(), now);
         let Some(observed) = self.nodes.get_mut(node) else { return false };
         if !observed.predecessors.include(started, observed, silence) {
             return false;
@@ -73,7 +73,7 @@ impl Observations {
     }
 
     /// Returns the expiry of the leases granted to earlier agents of `node` whose singletons the current one cannot adopt.
-    pub(crate) fn promised_elsewhere(&self, node: &str) -> Option<Timestamp> {
+    pub(crate) fn predecessor_lease_expiry(&self, node: &str) -> Option<Timestamp> {
         self.nodes.get(node)?.predecessors.lease_expiry
     }
 }
@@ -94,14 +94,14 @@ mod tests {
         let mut seen = Observations::new(time(0));
         let n1 = name("n1");
         seen.heartbeat(&n1, beat(5, "a"), time(100));
-        seen.promise("n1", time(3_000));
+        seen.record_singleton_lease("n1", time(3_000));
         assert!(!seen.is_replaced(&n1, time(5), time(101)));
         seen.heartbeat(&n1, beat(7, "b"), time(200));
         assert!(!seen.is_replaced(&n1, time(7), time(201)) && seen.is_replaced(&n1, time(5), time(201)));
         assert!(seen.is_replaced(&n1, time(5), time(202)));
         let Some(Command::Note { notes, .. }) = seen.take_notes(&Sample::default().state, time(203)) else { panic!() };
         assert_eq!(notes.len(), 1, "one event for both");
-        assert_eq!(seen.promised_elsewhere("n1"), Some(time(3_000)));
+        assert_eq!(seen.predecessor_lease_expiry("n1"), Some(time(3_000)));
         assert!(!seen.is_replaced(&n1, time(5), time(90_000)), "the later one is gone");
     }
 
@@ -110,10 +110,10 @@ mod tests {
         let mut seen = Observations::new(time(0));
         let n1 = name("n1");
         seen.heartbeat(&n1, beat(5, "a"), time(100));
-        seen.promise("n1", time(3_000));
+        seen.record_singleton_lease("n1", time(3_000));
         seen.heartbeat(&n1, beat(7, "a"), time(200));
-        assert_eq!(seen.promised_elsewhere("n1"), None);
+        assert_eq!(seen.predecessor_lease_expiry("n1"), None);
         seen.heartbeat(&n1, Heartbeat { directory: Some([1, 2]), ..beat(8, "a") }, time(300));
-        assert_eq!(seen.promised_elsewhere("n1"), None, "the previous agent reported no directory");
+        assert_eq!(seen.predecessor_lease_expiry("n1"), None, "the previous agent reported no directory");
     }
 }

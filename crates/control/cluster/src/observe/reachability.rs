@@ -32,7 +32,7 @@ impl Reachability {
         self.unreachable.keys()
     }
 
-    fn follow(&mut self, state: &State) {
+    fn update_ring(&mut self, state: &State) {
         if std::mem::replace(&mut self.basis, state.basis) == state.basis {
             return;
         }
@@ -63,8 +63,8 @@ impl Reachability {
 
 impl Observations {
     /// Updates the ring, and forgets unreachable nodes that have since been lost or sent a heartbeat.
-    pub(crate) fn follow_reachability(&mut self, state: &State) {
-        self.reachability.follow(state);
+    pub(crate) fn update_reachability(&mut self, state: &State) {
+        self.reachability.update_ring(state);
         let mut unreachable = std::mem::take(&mut self.reachability.unreachable);
         unreachable.retain(|node, since| {
             state.nodes.get(node).is_some_and(|record| !record.lost)

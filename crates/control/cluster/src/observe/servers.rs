@@ -43,19 +43,19 @@ impl ServerObservation {
     }
 
     /// Returns true if the server responded to the last probe.
-    pub(crate) fn answers(&self) -> bool {
+    pub(crate) fn is_responding(&self) -> bool {
         self.missed_probes.is_none()
     }
 
     /// Returns true if the server is reachable and has disk space for writes.
     pub(crate) fn can_write(&self) -> bool {
-        self.answers() && self.disk.is_none()
+        self.is_responding() && self.disk.is_none()
     }
 }
 
 impl Observations {
     /// Stores the probe results of all servers as (name, is voter, response). `None` means no response.
-    pub fn survey(&mut self, answers: impl IntoIterator<Item = (Name, bool, Option<ServerHealth>)>, now: Timestamp) {
+    pub fn record_probes(&mut self, answers: impl IntoIterator<Item = (Name, bool, Option<ServerHealth>)>, now: Timestamp) {
         let mut before = std::mem::take(&mut self.watch.servers);
         let observed = |(name, is_voter, answer): (Name, bool, Option<ServerHealth>)| {
             let before = before.remove(&name);
@@ -123,7 +123,7 @@ mod tests {
         let mut seen = Observations::new(time(0));
         let mut ask = |answers: bool, now| {
             let presence = ServerHealth { supports: ClusterVersion::FIRST, disk: None };
-            seen.survey([(name("s2"), true, answers.then_some(presence))], now);
+            seen.record_probes([(name("s2"), true, answers.then_some(presence))], now);
             seen.servers()["s2"].unreachable_since().map(Timestamp::millis)
         };
         assert_eq!(ask(true, time(1)), None);

@@ -30,7 +30,7 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, now: Timestamp) {
         }
     }
     for (machine, enrollment) in &state.trust.enrolled {
-        let ends = enrollment.ends();
+        let ends = enrollment.certificate_expiry();
         if ends - now < EXPIRY_WARNING && !is_renewed(state, seen, machine, ends, now) {
             found.push((
                 machine.clone(),
@@ -80,7 +80,7 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Com
         .node_conditions
         .all()
         .iter()
-        .filter_map(|node_condition| Some((node_condition, over(state, seen, node_condition)?)));
+        .filter_map(|node_condition| Some((node_condition, clearing_step(state, seen, node_condition)?)));
     let steps = begun.chain(over).filter(|(node_condition, _)| seen.may_record_condition(&node_condition.machine, now));
     steps
         .map(|(node_condition, step)| Command::Condition { at: now, node_condition: node_condition.clone(), step })
@@ -88,19 +88,19 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Com
 }
 
 /// Returns the step that clears a recorded condition, if it no longer holds.
-fn over(state: &State, seen: &Observations, node_condition: &NodeCondition) -> Option<NodeConditionStep> {
+fn clearing_step(state: &State, seen: &Observations, node_condition: &NodeCondition) -> Option<NodeConditionStep> {
     if seen.node_conditions().find(&node_condition.machine, &node_condition.kind).is_some() {
         return None;
     }
     if let NodeConditionKind::CertificateExpiring { expires: ends } = node_condition.kind {
-        let newest = state.trust.enrolled.get(&node_condition.machine).map_or(Timestamp::EPOCH, Enrollment::ends);
+        let newest = state.trust.enrolled.get(&node_condition.machine).map_or(Timestamp::EPOCH, Enrollment::certificate_expiry);
         return Some(if newest > ends { NodeConditionStep::End } else { NodeConditionStep::Forget });
     }
     match &node_condition.machine {
         Identity::Server(server) => match seen.servers().get(server) {
             None => Some(NodeConditionStep::Forget),
             // The disk of an unreachable server may still be full.
-            Some(observed) => observed.answers().then_some(NodeConditionStep::End),
+            Some(observed) => observed.is_responding().then_some(NodeConditionStep::End),
         },
         Identity::Node(node) => match state.nodes.get(node).filter(|record| !record.removed) {
             None => Some(NodeConditionStep::Forget),
@@ -140,7 +140,7 @@ mod tests {
             self.now += Millis::new(1_000);
             let servers = [("s1", true), ("s2", s2), ("s3", s3)];
             let presence = || ServerHealth { supports: ClusterVersion::FIRST, disk: None };
-            self.seen.survey(servers.map(|(server, responds)| (name(server), true, responds.then(presence))), self.now);
+            self.seen.record_probes(servers.map(|(server, responds)| (name(server), true, responds.then(presence))), self.now);
             let mut reconciler = Reconciler::new();
             for _ in 0..10 {
                 for command in reconciler.reconcile(&self.sample.state, &mut self.seen, &Config::default(), self.now) {

@@ -74,10 +74,10 @@ impl Config {
 
     /// Returns the heartbeat interval for a fleet of `nodes` nodes. Fleets too large for the maximum lease use a third of
     /// [`Self::heartbeats_per_second`], because their servers are busier.
-    pub(crate) fn every(&self, nodes: usize) -> Millis {
+    pub(crate) fn heartbeat_interval(&self, nodes: usize) -> Millis {
         let paced = (nodes as u64).saturating_mul(1_000) / u64::from(self.heartbeats_per_second.max(1));
         let paced = Millis::new(paced.min(Self::MAX_HEARTBEAT_INTERVAL.get()));
-        if paced > self.every_with_singletons() {
+        if paced > self.singleton_heartbeat_interval() {
             (paced * 3).min(Self::MAX_HEARTBEAT_INTERVAL).max(self.heartbeat)
         } else {
             paced.max(self.heartbeat)
@@ -86,13 +86,13 @@ impl Config {
 
     /// Returns the heartbeat interval for the fleet of `state`. Machines get certificates before they register, so even the first nodes of
     /// a large fleet use its interval.
-    pub fn pace(&self, state: &State) -> Millis {
-        self.every(state.nodes.len().max(state.trust.enrolled.len()))
+    pub fn fleet_heartbeat_interval(&self, state: &State) -> Millis {
+        self.heartbeat_interval(state.nodes.len().max(state.trust.enrolled.len()))
     }
 
     /// Returns the longest time between the heartbeats of a node with singletons. One may be lost and the next one late within the
     /// longest lease.
-    pub fn every_with_singletons(&self) -> Millis {
+    pub fn singleton_heartbeat_interval(&self) -> Millis {
         ((self.longest_lease - self.stall) / 2).max(self.heartbeat)
     }
 
@@ -111,13 +111,13 @@ impl Config {
 
     /// Returns the grace period for a node whose agent has exited for an upgrade. Singletons are killed when the lease expires, which caps
     /// it for nodes with singletons.
-    pub(crate) fn time_to_return(&self, has_singletons: bool) -> Millis {
+    pub(crate) fn handover_grace_period(&self, has_singletons: bool) -> Millis {
         if has_singletons { self.longest_lease } else { self.restart.max(self.longest_lease) }
     }
 
     /// Returns the number of nodes that may be declared lost at once in a fleet of `nodes` nodes: a third, and at least
     /// one.
-    pub(crate) const fn at_once(nodes: usize) -> usize {
+    pub(crate) const fn failover_batch_size(nodes: usize) -> usize {
         let third = nodes / 3;
         if third == 0 { 1 } else { third }
     }
@@ -144,8 +144,8 @@ mod tests {
     #[test]
     fn a_large_fleet_reports_less_often_and_has_longer_leases() {
         let config = Config::default();
-        let paces = [0, 1_500, 3_000, 6_000, usize::MAX].map(|nodes| config.every(nodes));
-        assert_eq!([7_500, 10_000, 50_000].map(|nodes| config.every(nodes).get()), [2_500, 9_999, 30_000]);
+        let paces = [0, 1_500, 3_000, 6_000, usize::MAX].map(|nodes| config.heartbeat_interval(nodes));
+        assert_eq!([7_500, 10_000, 50_000].map(|nodes| config.heartbeat_interval(nodes).get()), [2_500, 9_999, 30_000]);
         assert_eq!(paces.map(Millis::get), [500, 500, 1_000, 2_000, 30_000]);
         assert_eq!(
             paces.map(|every| config.lease_for(every, Millis::new(0)).get()),
@@ -156,6 +156,6 @@ mod tests {
 
     #[test]
     fn a_third_is_replaced_at_once() {
-        assert_eq!([1, 2, 3, 5, 6, 100].map(Config::at_once), [1, 1, 1, 1, 2, 33]);
+        assert_eq!([1, 2, 3, 5, 6, 100].map(Config::failover_batch_size), [1, 1, 1, 1, 2, 33]);
     }
 }

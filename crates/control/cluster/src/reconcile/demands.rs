@@ -51,7 +51,7 @@ impl Demands {
             for index in wanted.all(name, service, record) {
                 let has = current.get(&index).map(|assignment| assignment.revision);
                 let is_extra = record.rollout.is_extra(index);
-                alike.entry((is_extra, record.wanted(index, has))).or_default().push(index);
+                alike.entry((is_extra, record.desired_revision(index, has))).or_default().push(index);
             }
         }
         let mut demands = Vec::new();

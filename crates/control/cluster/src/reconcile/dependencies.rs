@@ -14,7 +14,7 @@ pub(crate) enum UnmetDependency {
 
 impl UnmetDependency {
     /// Returns the status message of the dependent service or job.
-    pub(crate) fn words(&self) -> String {
+    pub(crate) fn status_message(&self) -> String {
         match self {
             Self::Waits(what) => format!("waiting for {what}"),
             Self::Failed(why) => format!("cannot start: {why}"),

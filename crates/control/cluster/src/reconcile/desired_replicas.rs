@@ -83,7 +83,7 @@ impl DesiredReplicas {
     pub(crate) fn all(&self, name: &ServiceName, service: &Service, record: &ServiceRecord) -> Vec<ReplicaIndex> {
         let mut all = self.own(name, service, record);
         let own = all.len();
-        all.extend(record.rollout.beside());
+        all.extend(record.rollout.extra_replicas());
         if service.daemon
             && let Some(daemon) = self.daemons.get(name)
         {

@@ -32,7 +32,7 @@ pub(super) fn due(
     if draining.is_empty() {
         return None;
     }
-    let stays: Vec<Change> = draining.iter().flat_map(|node| bound(state, node)).collect();
+    let stays: Vec<Change> = draining.iter().flat_map(|node| pinned_removals(state, node)).collect();
     if !stays.is_empty() {
         return Some(Command::Place { at: now, seen: state.version, changes: stays });
     }
@@ -44,20 +44,20 @@ pub(super) fn due(
 }
 
 /// Returns the reason why `replica` is pinned to its node; `None` if it can run elsewhere, or is a job attempt, which runs to completion.
-pub(super) fn bond(state: &State, replica: &ReplicaId) -> Option<PinReason> {
+pub(super) fn pin_reason(state: &State, replica: &ReplicaId) -> Option<PinReason> {
     let service = state.spec.as_deref()?.services.get(&replica.service)?;
     if service.daemon { Some(PinReason::Daemon) } else { state.pinned_to(replica).map(|_| PinReason::Volumes) }
 }
 
 /// Returns the removals of the replicas on `node` that cannot run elsewhere, when no others are left.
-fn bound(state: &State, node: &Name) -> Vec<Change> {
+fn pinned_removals(state: &State, node: &Name) -> Vec<Change> {
     let on_it = || state.placed.on_node(node.as_str()).map(|(replica, _)| replica);
-    if !on_it().all(|replica| bond(state, replica).is_some()) {
+    if !on_it().all(|replica| pin_reason(state, replica).is_some()) {
         return Vec::new();
     }
     let waits = |replica: &ReplicaId| {
         let rollout = state.services.get(&replica.service).map(|record| &record.rollout);
-        bond(state, replica) == Some(PinReason::Volumes)
+        pin_reason(state, replica) == Some(PinReason::Volumes)
             && rollout.is_some_and(|rollout| rollout.is_in_progress() && !rollout.is_inactive())
     };
     on_it()

@@ -6,7 +6,7 @@ use icefield_spec::{Name, ServiceName, Timestamp};
 
 use super::desired_replicas::DesiredReplicas;
 use super::displaced::fitting;
-use super::drain::bond;
+use super::drain::pin_reason;
 use super::host::{UnjoinedNodes, host};
 use super::placing::engine;
 use super::safe_moves::SafeMoves;
@@ -41,7 +41,7 @@ pub(crate) fn preview_drain(
         }
     }
     let mut outcome = |replica: &ReplicaId| {
-        if let Some(because) = bond(state, replica) {
+        if let Some(because) = pin_reason(state, replica) {
             return DrainOutcome::Stops { reason: because };
         }
         let is_service = state.spec.as_deref().is_some_and(|spec| spec.services.contains_key(&replica.service));

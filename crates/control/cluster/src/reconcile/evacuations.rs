@@ -62,7 +62,7 @@ pub(super) fn evacuate(
     };
     let node = seen.reachability.unreachable().find(is_due)?;
     let fleet = state.nodes.values().filter(|record| !record.lost).count();
-    if seen.health().suspects.len() > Config::at_once(fleet) {
+    if seen.health().suspects.len() > Config::failover_batch_size(fleet) {
         return None;
     }
     let is_ordinary = |change: &Change| {

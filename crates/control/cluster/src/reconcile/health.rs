@@ -14,10 +14,10 @@ use crate::observe::{Health, Observations};
 /// failover is held for a while, because a failure of the network or of this server is more likely. After that they are declared lost in
 /// batches. An agent that announces its shutdown is lost at once; one that is being upgraded gets a grace period.
 pub(super) fn evaluate(state: &State, seen: &mut Observations, config: &Config, now: Timestamp) {
-    seen.listen(now);
-    seen.pace = config.pace(state);
+    seen.record_tick(now);
+    seen.pace = config.fleet_heartbeat_interval(state);
     seen.measure_gaps(now);
-    seen.follow_reachability(state);
+    seen.update_reachability(state);
     // The last heartbeats of nodes that fail simultaneously are up to one interval apart.
     let config = &Config { together: config.together.max(seen.pace), ..*config };
     let silent = UnreachableNodes::new(state, seen, config, now);
@@ -38,7 +38,7 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, config: &Config, 
             health.declare_lost.insert(node.clone(), "agent shut down and stopped its replicas".into());
         } else if !one.is_expired() {
             continue;
-        } else if !is_storm && silent.together(one, config) <= Config::at_once(silent.count)
+        } else if !is_storm && silent.correlated_count(one, config) <= Config::failover_batch_size(silent.count)
             || before.declare_lost.contains_key(node)
         {
             health.declare_lost.insert(node.clone(), before.declare_lost.get(node).cloned().unwrap_or_else(heartbeat_age));
@@ -57,17 +57,17 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, config: &Config, 
 /// Returns the current lease of a node. It allows for the delays that are usual in the fleet and on this server, and
 /// not only for those of this node.
 pub fn lease(seen: &Observations, config: &Config, node: &str, now: Timestamp) -> Millis {
-    config.lease_for(every(seen, config), seen.gap(node, now).max(common(seen, config, now)))
+    config.lease_for(heartbeat_interval(seen, config), seen.gap(node, now).max(typical_gap(seen, config, now)))
 }
 
 /// Returns the usual time between heartbeats in the fleet. It includes at least this server's own delay.
-fn common(seen: &Observations, config: &Config, now: Timestamp) -> Millis {
-    seen.usual_gap().max(every(seen, config) + seen.lateness(now))
+fn typical_gap(seen: &Observations, config: &Config, now: Timestamp) -> Millis {
+    seen.usual_gap().max(heartbeat_interval(seen, config) + seen.scheduling_delay(now))
 }
 
 /// Returns the agent heartbeat interval.
-pub fn every(seen: &Observations, config: &Config) -> Millis {
-    config.every(seen.nodes().len()).max(seen.pace)
+pub fn heartbeat_interval(seen: &Observations, config: &Config) -> Millis {
+    config.heartbeat_interval(seen.nodes().len()).max(seen.pace)
 }
 
 /// An unreachable node that is not lost yet.
@@ -97,8 +97,8 @@ struct UnreachableNodes<'a> {
 
 impl<'a> UnreachableNodes<'a> {
     fn new(state: &'a State, seen: &Observations, config: &Config, now: Timestamp) -> Self {
-        let common = common(seen, config, now);
-        let every = every(seen, config);
+        let common = typical_gap(seen, config, now);
+        let every = heartbeat_interval(seen, config);
         let mut silent = Self { nodes: Vec::new(), heartbeat_ages: Vec::new(), count: 0, flapping: BTreeMap::new() };
         let mut lost = Vec::new();
         let nodes = state.nodes.iter().filter(|(_, record)| !record.removed);
@@ -106,7 +106,7 @@ impl<'a> UnreachableNodes<'a> {
             let heartbeat_age = seen.time_since_heartbeat_of(observed, now);
             let returning = observed.is_some_and(|observed| observed.handing_over);
             let lease = match returning {
-                true => config.time_to_return(state.has_singletons(node.as_str())),
+                true => config.handover_grace_period(state.has_singletons(node.as_str())),
                 false => config
                     .lease_for(every, observed.map_or(Millis::default(), |observed| observed.gap(now)).max(common)),
             };
@@ -143,7 +143,7 @@ impl<'a> UnreachableNodes<'a> {
     }
 
     /// Returns the number of nodes that became unreachable together with `one`, including itself.
-    fn together(&self, one: &UnreachableNode<'_>, config: &Config) -> usize {
+    fn correlated_count(&self, one: &UnreachableNode<'_>, config: &Config) -> usize {
         let within = config.together;
         let first = self.heartbeat_ages.partition_point(|heartbeat_age| *heartbeat_age + within < one.heartbeat_age);
         let last = self.heartbeat_ages.partition_point(|heartbeat_age| *heartbeat_age <= one.heartbeat_age + within);
@@ -159,7 +159,7 @@ fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Con
         let mut due: Vec<(Timestamp, Name)> = health.held.iter().map(|(node, since)| (*since, node.clone())).collect();
         due.retain(|(since, _)| now - *since >= hold_for);
         due.sort();
-        due.truncate(Config::at_once(silent.count));
+        due.truncate(Config::failover_batch_size(silent.count));
         if !due.is_empty() {
             health.last_batch = Some(now);
         }

@@ -39,12 +39,12 @@ pub(super) fn due(state: &State, seen: &Observations, config: &Config, now: Time
 
 /// Returns the latest possible expiry of a node's singleton lease.
 fn until(seen: &Observations, inherited: Millis, node: &str) -> Timestamp {
-    seen.promised(node).max(seen.since() + inherited)
+    seen.lease_expiry(node).max(seen.since() + inherited)
 }
 
 /// Returns true if an earlier agent of `node` may still run singletons that the current one does not know of.
 fn may_run_elsewhere(seen: &Observations, config: &Config, node: &Name, now: Timestamp) -> bool {
-    seen.promised_elsewhere(node.as_str())
+    seen.predecessor_lease_expiry(node.as_str())
         .is_some_and(|until| now < config.guaranteed_expiry(until, config.longest_lease))
 }
 
@@ -54,14 +54,14 @@ fn may_run_elsewhere(seen: &Observations, config: &Config, node: &Name, now: Tim
 ///
 /// `state` must come from a linearizable read after the heartbeat. Otherwise another server may be the leader, and start its fencing wait
 /// earlier.
-pub fn promise(state: &State, seen: &mut Observations, config: &Config, node: &Name, now: Timestamp) -> Option<Millis> {
+pub fn grant_singleton_lease(state: &State, seen: &mut Observations, config: &Config, node: &Name, now: Timestamp) -> Option<Millis> {
     let record = state.nodes.get(node).filter(|record| !record.lost)?;
     let observed = seen.node(node.as_str()).filter(|observed| observed.generation == record.generation)?;
     if !state.has_singletons(node.as_str()) || may_run_elsewhere(seen, config, node, now) {
         return None;
     }
     let lease = match observed.handing_over {
-        true => config.time_to_return(true),
+        true => config.handover_grace_period(true),
         false => health::lease(seen, config, node.as_str(), now).min(config.longest_lease),
     };
     seen.record_singleton_lease(node.as_str(), now + lease);
@@ -109,7 +109,7 @@ mod tests {
         let replicas = has_it.then(|| report("web/0", "a", ReplicaState::Healthy, 0)).into_iter().collect();
         let generation = GenerationNumber::new(sample.generation("n1") - behind);
         seen.heartbeat(&name("n1"), Heartbeat { generation, ..heartbeat(replicas) }, now);
-        promise(&sample.state, seen, &Config::default(), &name("n1"), now)
+        grant_singleton_lease(&sample.state, seen, &Config::default(), &name("n1"), now)
     }
 
     #[test]
@@ -149,7 +149,7 @@ mod tests {
             let report =
                 Heartbeat { generation, started: time(agent), directory: Some([1, agent]), ..heartbeat(Vec::new()) };
             seen.heartbeat(&name("n1"), report, time(now));
-            promise(&sample.state, seen, &Config::default(), &name("n1"), time(now)).is_some()
+            grant_singleton_lease(&sample.state, seen, &Config::default(), &name("n1"), time(now)).is_some()
         };
         let promised = [(1, 10_000), (2, 10_100), (2, 12_619), (2, 12_620), (3, 12_700)];
         assert_eq!(

@@ -133,7 +133,7 @@ fn to_proposal(
 ) -> RebalanceProposal {
     let Improvement { mut changes, before, after, .. } = improvement;
     let reservations = placeholders.reserve(&mut changes, forecasts.until);
-    if let Some(credit) = credit(before.points(), &solvers) {
+    if let Some(credit) = describe_winner(before.points(), &solvers) {
         changes.iter_mut().for_each(|change| change.reason = format!("{}; {credit}", change.reason));
     }
     let measured = MeasuredInputs {
@@ -156,7 +156,7 @@ fn to_proposal(
 }
 
 /// Describes which solver has won and by how much, for the reasons of moves, which `explain` shows.
-fn credit(before: f64, solvers: &[SolverOutcome]) -> Option<String> {
+fn describe_winner(before: f64, solvers: &[SolverOutcome]) -> Option<String> {
     let winner = solvers.iter().find(|own| own.won)?;
     let cost = winner.cost?;
     let others = solvers.iter().filter(|own| !own.won).filter_map(|own| Some((own.cost?, &own.solver)));

@@ -203,7 +203,7 @@ impl IncrementalPlanner {
     }
 
     /// Returns true if the engine has the spec of `state`, and needs only some changes of its placement.
-    pub(super) fn can_follow(&self, state: &State) -> bool {
+    pub(super) fn can_sync_incrementally(&self, state: &State) -> bool {
         let has_spec = self.spec.as_ref().map(Arc::as_ptr) == state.spec.as_ref().map(Arc::as_ptr);
         has_spec && self.version.is_some_and(|own| own >= state.basis || state.placed.changed_since(own).is_some())
     }
@@ -224,7 +224,7 @@ impl IncrementalPlanner {
     }
 
     /// Returns the desired replicas as of the last reconcile pass.
-    pub(super) fn wanted(&self) -> &DesiredReplicas {
+    pub(super) fn desired_replicas(&self) -> &DesiredReplicas {
         &self.wanted
     }
 

@@ -19,7 +19,7 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Com
 }
 
 /// Returns a dependency of the job that is not ready, if its run has not begun because of that.
-pub(crate) fn run_follows(state: &State, name: &ServiceName) -> Option<UnmetDependency> {
+pub(crate) fn blocking_dependency(state: &State, name: &ServiceName) -> Option<UnmetDependency> {
     let job = state.spec.as_deref()?.jobs.get(name)?;
     let run = state.jobs.get(name)?.run.as_ref()?;
     if run.started.is_none() { unmet(state, &job.after) } else { None }
@@ -30,8 +30,8 @@ pub(crate) fn run_waits_for(state: &State, name: &ServiceName) -> Option<String>
     let job = state.spec.as_deref()?.jobs.get(name)?;
     let record = state.jobs.get(name)?;
     let run = record.run.as_ref().filter(|run| run.open().is_none())?;
-    if let Some(unmet) = run_follows(state, name) {
-        return Some(unmet.words());
+    if let Some(unmet) = blocking_dependency(state, name) {
+        return Some(unmet.status_message());
     }
     if let Some((replica, node)) = state.holders.of_service(name).next() {
         return Some(format!("waiting for {node} to stop {replica} or for its lease to expire"));
@@ -40,7 +40,7 @@ pub(crate) fn run_waits_for(state: &State, name: &ServiceName) -> Option<String>
 }
 
 /// Returns the time of a run's next attempt.
-fn resumes(job: &Job, run: &JobRun) -> Timestamp {
+fn next_attempt_at(job: &Job, run: &JobRun) -> Timestamp {
     let ended = run.attempts.last().and_then(|last| last.ended);
     ended.map_or(Timestamp::EPOCH, |ended| ended + job.backoff_after(run.failures))
 }
@@ -143,7 +143,7 @@ impl JobView<'_> {
             return Some(JobStep::Fail { run: run.number, reason: late(self.job.deadline) });
         }
         let waits = run.open().is_some()
-            || resumes(self.job, run) > self.now
+            || next_attempt_at(self.job, run) > self.now
             || run.started.is_none() && unmet(self.state, &self.job.after).is_some()
             || self.state.holders.of_service(self.name).next().is_some()
             || self.state.placed.has_service(self.name.as_str());

@@ -36,7 +36,7 @@ fn returned(
     else {
         return false;
     };
-    let here = seen.silence(node.as_str(), now) < Config::suspect_after(lease(seen, config, node.as_str(), now));
+    let here = seen.heartbeat_age(node.as_str(), now) < Config::suspect_after(lease(seen, config, node.as_str(), now));
     let current = record.hash.is_none() || observed.generation == record.generation;
     let own = |replica| state.placed.get(replica).is_some_and(|assignment| assignment.node == *node);
     here && current && observed.replicas.keys().all(own) && seen.may_record(node, now)

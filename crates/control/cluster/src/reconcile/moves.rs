@@ -33,14 +33,14 @@ fn step(state: &State, seen: &Observations, replica: &ReplicaId, running: &Volum
         return None;
     }
     // Something else may have taken the capacity meanwhile.
-    if obstacles(state, replica, to).is_some() {
+    if violated_constraints(state, replica, to).is_some() {
         return abort(MoveAbort::NoCapacity);
     }
     Some(VolumeStep::CompleteMove { replica: replica.clone(), number: *number })
 }
 
 /// Returns the constraints that would exclude `replica` from node `to` if its volumes were there; `None` if it fits.
-pub(crate) fn obstacles(state: &State, replica: &ReplicaId, to: &Name) -> Option<Arc<Vec<Exclusion>>> {
+pub(crate) fn violated_constraints(state: &State, replica: &ReplicaId, to: &Name) -> Option<Arc<Vec<Exclusion>>> {
     let mut unplaced = solve(&state.with_volumes_on(replica, to), UnjoinedNodes::Absent).unplaced.into_iter();
     unplaced.find(|unplaced| unplaced.replica == *replica).map(|unplaced| unplaced.reasons)
 }

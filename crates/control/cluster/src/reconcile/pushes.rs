@@ -20,7 +20,7 @@ pub(super) fn due(state: &State, undone: &mut BTreeSet<u64>, now: Timestamp) -> 
         (!continues_run).then_some((name, trial))
     })?;
     if undone.insert(trial.turn)
-        && let Some(undo) = state.undo_trial(name, trial, now)
+        && let Some(undo) = state.roll_back_push(name, trial, now)
     {
         return Some(undo);
     }

@@ -21,7 +21,7 @@ pub(super) fn due(
     let rebalance = state.rebalance.as_ref()?;
     // A singleton would be down for a while, which a better layout is not worth.
     let left: Vec<_> = rebalance.left.iter().filter(|change| !state.is_singleton(&change.replica)).cloned().collect();
-    let possible = SafeMoves::new(state, seen, planner.wanted(), &left, now);
+    let possible = SafeMoves::new(state, seen, planner.desired_replicas(), &left, now);
     if *tried == possible {
         return None;
     }

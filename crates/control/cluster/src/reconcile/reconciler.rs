@@ -95,7 +95,7 @@ impl Reconciler {
     ) -> Vec<Command> {
         health::evaluate(state, seen, config, now);
         conditions::evaluate(state, seen, now);
-        seen.loads.follow(state, now);
+        seen.loads.update_moves(state, now);
         seen.spread_rounds.advance(state, now);
         let (mut commands, placing) = self.decide(state, seen, config, now);
         if let Some(relief) = self.relief.take() {
@@ -113,7 +113,7 @@ impl Reconciler {
                 Command::Condition { node_condition, .. } => seen.record_condition(&node_condition.machine, now),
                 Command::Volume { step: VolumeStep::Sync { updates, .. }, .. } => {
                     let nodes: BTreeSet<&Name> =
-                        updates.iter().filter_map(|one| volumes::unasked(state, one)).collect();
+                        updates.iter().filter_map(|one| volumes::unsolicited_by(state, one)).collect();
                     nodes.into_iter().for_each(|node| seen.record_volumes(node, now));
                 }
                 Command::Clocks { changes, .. } => {
@@ -135,7 +135,7 @@ impl Reconciler {
         /// The replica count above which loading would block heartbeats for too long.
         const PREPARE_THRESHOLD: u64 = 20_000;
         let is_large = state.spec.as_ref().is_some_and(|spec| spec.replica_count() > PREPARE_THRESHOLD);
-        let is_due = is_large && !self.batches.continues(state.basis) && !self.planner.can_follow(state);
+        let is_due = is_large && !self.batches.continues(state.basis) && !self.planner.can_sync_incrementally(state);
         is_due
             .then(|| PlacementInputs { suspects: seen.health().suspects.clone(), foreign_ports: seen.foreign_ports() })
     }
@@ -219,14 +219,14 @@ impl Reconciler {
                 if let Some(urgent) = urgent {
                     return (vec![urgent], placing.map(|(_, placing)| placing));
                 }
-                let mut commands = rollouts::due(state, seen, self.planner.wanted(), &mut self.next_rollout, now);
+                let mut commands = rollouts::due(state, seen, self.planner.desired_replicas(), &mut self.next_rollout, now);
                 commands.extend(jobs::due(state, seen, now));
                 commands.extend(bases::due(state, seen, now));
                 if commands.is_empty() && self.volumes.is_done(state, seen) {
                     commands.extend(recovery::due(state, seen, now));
                 }
                 if commands.is_empty() {
-                    commands.extend(self.tidy(state, seen, now));
+                    commands.extend(self.low_priority_command(state, seen, now));
                 }
                 (commands, placing.map(|(_, placing)| placing))
             }
@@ -234,7 +234,7 @@ impl Reconciler {
     }
 
     /// Returns the most urgent low-priority command. These run only when nothing else is due.
-    fn tidy(&mut self, state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
+    fn low_priority_command(&mut self, state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
         drain::due(state, seen, &mut self.planner, &mut self.drain_moves, now)
             .or_else(|| sizes::due(state, seen, &mut self.planner, &mut self.resize_moves, now))
             .or_else(|| risks::due(state, seen, &mut self.planner, &mut self.risk_moves, now))

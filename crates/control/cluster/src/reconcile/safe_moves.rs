@@ -30,7 +30,7 @@ struct Move {
 }
 
 /// Returns the number of a service's replicas that may be taken down now.
-pub(super) fn may_go_down(
+pub(super) fn disruption_budget(
     state: &State,
     seen: &Observations,
     wanted: &DesiredReplicas,
@@ -81,7 +81,7 @@ impl SafeMoves {
             return None;
         }
         let view = ReplicaView::new(state, seen, change.replica.clone(), service.update.healthy_for, now);
-        let allowed = *self.allowed.entry(name.clone()).or_insert_with(|| may_go_down(state, seen, wanted, name, now));
+        let allowed = *self.allowed.entry(name.clone()).or_insert_with(|| disruption_budget(state, seen, wanted, name, now));
         let serves = match view.health {
             // A replica that does not serve can move at any time.
             ReplicaHealth::Down | ReplicaHealth::Unplaced => false,
@@ -158,7 +158,7 @@ impl<K: PartialEq> PendingMoves<K> {
         most: usize,
         now: Timestamp,
     ) -> Option<Command> {
-        let possible = SafeMoves::new(state, seen, planner.wanted(), &self.changes, now);
+        let possible = SafeMoves::new(state, seen, planner.desired_replicas(), &self.changes, now);
         if self.tried == possible {
             return None;
         }

@@ -9,7 +9,7 @@ use icefield_spec::{Bytes, Cpu, Name, Service, ServiceName, Size, Timestamp, Uni
 
 use super::incremental_planner::IncrementalPlanner;
 use super::replica_view::{ReplicaHealth, ReplicaView};
-use super::safe_moves::{PendingMoves, may_go_down};
+use super::safe_moves::{PendingMoves, disruption_budget};
 use crate::observe::Observations;
 use crate::state::{SizeChange, SizeGrants};
 use crate::{Command, State};
@@ -138,7 +138,7 @@ impl GrantRound<'_> {
             if unit.resize_needs_restart(from, to)
                 && ReplicaView::new(state, seen, replica, service.update.healthy_for, now).health != ReplicaHealth::Down
             {
-                let left = restarts.get_or_insert_with(|| may_go_down(state, seen, self.planner.wanted(), name, now));
+                let left = restarts.get_or_insert_with(|| disruption_budget(state, seen, self.planner.desired_replicas(), name, now));
                 if is_rolling || *left == 0 {
                     continue;
                 }

@@ -31,13 +31,13 @@ pub(super) fn due(
     let services = &state.spec.as_deref()?.services;
     let better_place = |name: &ServiceName| {
         let occupancy = Occupancy::of(state, name, services.get(name)?);
-        occupancy.better_place(planner, occupancy.most_crowded()?, now)
+        occupancy.less_crowded_move(planner, occupancy.most_crowded()?, now)
     };
-    let wanted: Vec<Change> = seen.spread_rounds.turn().iter().filter_map(better_place).collect();
+    let wanted: Vec<Change> = seen.spread_rounds.batch().iter().filter_map(better_place).collect();
     if wanted.is_empty() {
         return None;
     }
-    let changes = permitted(state, SafeMoves::new(state, seen, planner.wanted(), &wanted, now).step(state, planner));
+    let changes = permitted(state, SafeMoves::new(state, seen, planner.desired_replicas(), &wanted, now).step(state, planner));
     (!changes.is_empty()).then_some(Command::Place { at: now, seen: state.version, changes })
 }
 
@@ -92,7 +92,7 @@ impl<'a> Occupancy<'a> {
     }
 
     /// Returns the move of a replica to the node that it would get as a new one, if it has fewer neighbours there.
-    fn better_place(
+    fn less_crowded_move(
         &self,
         planner: &mut IncrementalPlanner,
         (replica, from): &(ReplicaId, &Name),

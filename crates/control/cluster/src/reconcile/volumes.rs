@@ -30,7 +30,7 @@ impl VolumeSync {
         if updates.is_empty() {
             self.last_synced = Some((state.basis, seen.inventory_revision()));
         }
-        updates.retain(|update| unasked(state, update).is_none_or(|node| seen.may_record_volumes(node, now)));
+        updates.retain(|update| unsolicited_by(state, update).is_none_or(|node| seen.may_record_volumes(node, now)));
         updates.truncate(BATCH);
         if updates.is_empty() {
             return None;
@@ -45,7 +45,7 @@ impl VolumeSync {
 }
 
 /// Returns the node of an unsolicited update. Such updates count against the node's rate limit.
-pub(super) fn unasked<'a>(state: &State, update: &'a VolumeUpdate) -> Option<&'a Name> {
+pub(super) fn unsolicited_by<'a>(state: &State, update: &'a VolumeUpdate) -> Option<&'a Name> {
     let VolumeUpdate::Put(owner, record) = update else { return None };
     let before = state.volumes.of(owner).iter().find(|before| before.id == record.id && before.node == record.node);
     let is_prepared = before.is_some_and(|before| before.preparation.is_some()) && record.preparation.is_none();

@@ -64,7 +64,7 @@ pub(crate) fn assignment(node: &str, version: &str) -> Assignment {
 }
 
 /// Returns the message of a rejection, and panics on any other outcome.
-pub(crate) fn refusal(applied: Applied) -> String {
+pub(crate) fn rejection_message(applied: Applied) -> String {
     match applied {
         Applied::Rejected(refusal) => refusal.to_string(),
         other => panic!("expected a rejection, got {other:?}"),

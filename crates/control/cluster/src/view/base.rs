@@ -34,7 +34,7 @@ fn status(view: &BaseView<'_>) -> BaseStatus {
     BaseStatus {
         name: name.clone(),
         system: record.target.clone(),
-        desired: number(view.able()),
+        desired: number(view.switchable_count()),
         updated: number(view.count(NodeProgress::Updated)),
         unsupported: number(view.count(NodeProgress::Unsupported)),
         pending: number(view.pending()),
@@ -61,7 +61,7 @@ fn rollout(view: &BaseView<'_>, record: &BaseRecord) -> RolloutStatus {
             }
             message
         }
-        RolloutState::Done if view.able() == 0 && view.pending() > 0 => "none of its nodes has joined".into(),
+        RolloutState::Done if view.switchable_count() == 0 && view.pending() > 0 => "none of its nodes has joined".into(),
         _ => rollout.message.clone(),
     };
     let is_waiting = view.stopped_by().is_some()

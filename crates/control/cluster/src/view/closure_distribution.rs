@@ -44,7 +44,7 @@ struct Candidate {
 impl ClosureDistribution {
     /// Builds the tree for the closure whose store path starts with `hash`.
     pub fn new(state: &State, seen: &Observations, hash: &str) -> Self {
-        let (nodes, path) = wanting(state, hash);
+        let (nodes, path) = nodes_needing(state, hash);
         let mut distribution = Self { path, ..Self::default() };
         for node in nodes {
             if state.nodes.get(&node).is_none_or(|record| record.lost || record.removed) {
@@ -115,7 +115,7 @@ fn ancestors(line: &[Candidate], place: usize) -> impl Iterator<Item = &Candidat
 }
 
 /// Returns the nodes whose configs contain the closure, and the closure's path.
-fn wanting(state: &State, hash: &str) -> (BTreeSet<Name>, Option<StorePath>) {
+fn nodes_needing(state: &State, hash: &str) -> (BTreeSet<Name>, Option<StorePath>) {
     let mut nodes = BTreeSet::new();
     let mut path = None;
     let placement = state.placed.placement();

@@ -20,7 +20,7 @@ const MAX_DIFFERENCES: usize = 10;
 
 /// Returns all conditions, the most urgent first. `status` needs everything but them.
 pub(super) fn conditions(state: &State, seen: &Observations, status: &Status) -> Vec<Condition> {
-    let mut all = recorded_conditions(state, seen.node_conditions().all(), seen.listened(), status);
+    let mut all = recorded_conditions(state, seen.node_conditions().all(), seen.last_tick(), status);
     all.extend(quorum_at_risk(seen));
     all.extend(recovering(state, seen));
     all.extend(status.nodes.iter().filter_map(failing_log_sink));

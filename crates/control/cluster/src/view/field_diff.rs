@@ -69,7 +69,7 @@ fn walk(found: &mut Vec<FieldChange>, path: &str, old: Option<&Value>, new: Opti
             let added: Vec<&Value> = new_entries.iter().filter(|entry| !old_entries.contains(entry)).collect();
             // An entry mostly replaces the one in its place, so long ones are cut where these two differ.
             let same = |at: usize| match (gone.get(at), added.get(at)) {
-                (Some(old), Some(new)) => same_start(&text(old), &text(new)),
+                (Some(old), Some(new)) => common_prefix_len(&text(old), &text(new)),
                 _ => 0,
             };
             for (at, entry) in gone.iter().enumerate() {
@@ -96,7 +96,7 @@ fn join(path: &str, key: &str) -> String {
 
 fn change(path: &str, old: Option<&Value>, new: Option<&Value>) -> FieldChange {
     let same = match (old, new) {
-        (Some(old), Some(new)) => same_start(&text(old), &text(new)),
+        (Some(old), Some(new)) => common_prefix_len(&text(old), &text(new)),
         _ => 0,
     };
     change_after(same, path, old, new)
@@ -145,7 +145,7 @@ fn text(value: &Value) -> String {
 }
 
 /// Returns the length of the common prefix of two strings, in characters.
-fn same_start(old: &str, new: &str) -> usize {
+fn common_prefix_len(old: &str, new: &str) -> usize {
     old.chars().zip(new.chars()).take_while(|(old, new)| old == new).count()
 }
 
@@ -174,7 +174,7 @@ fn changed_lines(old: &str, new: &str) -> Vec<String> {
     let new = &new[..new.len() - end];
     // A long line is cut where it differs from the one in its place.
     let signed = |sign: &str, lines: &[&str], others: &[&str]| -> Vec<String> {
-        let same = |at: usize, line: &str| others.get(at).map_or(0, |other| same_start(line, other));
+        let same = |at: usize, line: &str| others.get(at).map_or(0, |other| common_prefix_len(line, other));
         lines.iter().enumerate().map(|(at, line)| format!("{sign} {}", cut(line, same(at, line)))).collect()
     };
     let removed = signed("-", old, new);

@@ -2,10 +2,10 @@ use icefield_api::{JobHistory, JobStatus, SCHEMA};
 use icefield_placement::ReplicaId;
 use icefield_spec::ServiceName;
 
-use super::service_status::fits_nowhere;
+use super::service_status::unschedulable_reason;
 use crate::State;
 use crate::observe::Observations;
-use crate::reconcile::{run_follows, run_waits_for};
+use crate::reconcile::{blocking_dependency, run_waits_for};
 
 /// Returns the status of every job, by name. Only the leader has observations, and knows why an attempt is pending.
 pub fn job_statuses(state: &State, seen: Option<&Observations>) -> Vec<JobStatus> {
@@ -23,7 +23,7 @@ fn job_status(state: &State, seen: Option<&Observations>, name: &ServiceName) ->
     let record = state.jobs.get(name)?;
     let declared = state.spec.as_ref().and_then(|spec| spec.jobs.get(name));
     let pending = record.open().filter(|(_, attempt)| attempt.node.is_none());
-    let pending = pending.and_then(|(_, attempt)| fits_nowhere(seen?, &ReplicaId::new(name.clone(), attempt.index)));
+    let pending = pending.and_then(|(_, attempt)| unschedulable_reason(seen?, &ReplicaId::new(name.clone(), attempt.index)));
     Some(JobStatus {
         name: name.clone(),
         revision: record.revision,
@@ -32,7 +32,7 @@ fn job_status(state: &State, seen: Option<&Observations>, name: &ServiceName) ->
         schedule: declared.and_then(|job| job.schedule.clone()),
         next: record.next,
         message: pending.or_else(|| run_waits_for(state, name)),
-        awaits_dependency: run_follows(state, name).is_some(),
+        awaits_dependency: blocking_dependency(state, name).is_some(),
         run: record.run.clone(),
         last: record.history.back().cloned(),
     })

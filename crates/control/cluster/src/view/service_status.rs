@@ -168,21 +168,21 @@ fn unplaced_row(
 ) -> ReplicaStatus {
     let held =
         state.holders.get(replica).map(|node| format!("waiting for {node} to stop it or for its lease to expire"));
-    let message = waits_for_data(state, replica).or_else(|| fits_nowhere(seen, replica)).or(held);
+    let message = waits_for_data(state, replica).or_else(|| unschedulable_reason(seen, replica)).or(held);
     ReplicaStatus {
         index: replica.index,
         node: None,
         state: ReplicaState::Pending,
         pid: None,
         ports: BTreeMap::new(),
-        revision: record.map(|record| record.wanted(replica.index, None)),
+        revision: record.map(|record| record.desired_revision(replica.index, None)),
         restarts: 0,
         message,
     }
 }
 
 /// Returns the reason why a replica is unschedulable, if known.
-pub(super) fn fits_nowhere(seen: &Observations, replica: &ReplicaId) -> Option<String> {
+pub(super) fn unschedulable_reason(seen: &Observations, replica: &ReplicaId) -> Option<String> {
     let reasons = seen.unplaced(replica)?;
     let rules = reasons.iter().map(|reason| format!("{} ({})", reason.rule, count(reason.nodes, "node")));
     let rules = rules.collect::<Vec<_>>().join(", ");

@@ -4,7 +4,7 @@ use icefield_plan::VolumeId;
 use icefield_spec::Name;
 
 use crate::State;
-use crate::reconcile::obstacles;
+use crate::reconcile::violated_constraints;
 
 /// Volumes that can move.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct MovableVolumes {
 pub fn movable_volumes(state: &State, owner: &VolumeOwner, node: &Name) -> Result<MovableVolumes, ErrorBody> {
     let checked = state.check_move(owner, node);
     let (replica, from) = checked.map_err(|refusal| ErrorBody::new(ErrorCode::Conflict, refusal.to_string()))?;
-    if let Some(excluded) = obstacles(state, &replica, node) {
+    if let Some(excluded) = violated_constraints(state, &replica, node) {
         let message = format!("{owner} cannot run on {node}, so its volumes stay on {from}");
         let details = excluded.iter().filter(|one| one.nodes > 0).map(|one| format!("{}: {}", one.rule, one.fix));
         return Err(ErrorBody { details: details.collect(), ..ErrorBody::new(ErrorCode::Conflict, message) });

@@ -27,7 +27,7 @@ pub(super) fn weigh(state: &State, service: &ServiceName, endpoints: &mut [Endpo
     }
     let sum: f64 = shares.iter().sum();
     shares.iter_mut().for_each(|share| *share /= sum);
-    for (endpoint, weight) in endpoints.iter_mut().zip(bearable(&shares)) {
+    for (endpoint, weight) in endpoints.iter_mut().zip(capped_weights(&shares)) {
         endpoint.weight = Some(weight);
     }
 }
@@ -53,7 +53,7 @@ fn canary_shares(state: &State, service: &ServiceName, endpoints: &[Endpoint]) -
 }
 
 /// Converts `shares`, which sum to 1, to weights. They are blended towards an even split until no replica exceeds its headroom.
-fn bearable(shares: &[f64]) -> impl Iterator<Item = u16> {
+fn capped_weights(shares: &[f64]) -> impl Iterator<Item = u16> {
     let loads = shares.iter().map(|share| share * shares.len() as f64);
     let most = loads.clone().fold(HEADROOM, f64::max);
     loads.map(move |load| (EVEN * (1.0 + (load - 1.0) * (HEADROOM - 1.0) / (most - 1.0))).round() as u16)
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn no_replica_gets_more_than_twice_an_even_share() {
-        let weights = |shares: &[f64]| bearable(shares).collect::<Vec<_>>();
+        let weights = |shares: &[f64]| capped_weights(shares).collect::<Vec<_>>();
         assert_eq!(weights(&[0.1, 0.45, 0.45]), [3_000, 13_500, 13_500]);
         assert_eq!(weights(&[0.0, 1.0]), [0, 20_000]);
         assert_eq!(weights(&[1.0, 0.0, 0.0]), [20_000, 5_000, 5_000]);

@@ -92,7 +92,7 @@ impl Agent {
     }
 
     /// Sends a message every `every` milliseconds. Returns the message that arrives now, with the time when it was sent.
-    pub(crate) fn speak(&mut self, every: u64, now: u64) -> Option<(u64, Said)> {
+    pub(crate) fn send_heartbeat(&mut self, every: u64, now: u64) -> Option<(u64, Said)> {
         if !self.connected {
             self.message = None;
             return None;
@@ -117,7 +117,7 @@ impl Agent {
     }
 
     /// Receives the response to the message that was sent at `sent`.
-    pub(crate) fn hear(
+    pub(crate) fn receive_response(
         &mut self,
         sent: u64,
         known: bool,

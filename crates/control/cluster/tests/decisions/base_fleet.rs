@@ -48,16 +48,16 @@ fn settled() -> World {
 }
 
 /// Makes n2, n3 and n4 the servers.
-fn survey(world: &mut World, down: Option<&str>) {
+fn record_probes(world: &mut World, down: Option<&str>) {
     let presence =
         |server| (Some(server) != down).then_some(ServerHealth { supports: ClusterVersion::SUPPORTED, disk: None });
-    world.seen.survey(["n2", "n3", "n4"].map(|server| (name(server), true, presence(server))), world.time());
+    world.seen.record_probes(["n2", "n3", "n4"].map(|server| (name(server), true, presence(server))), world.time());
 }
 
 #[test]
 fn max_unavailable_counts_across_bases_and_servers_take_turns() {
     let mut world = settled();
-    survey(&mut world, None);
+    record_probes(&mut world, None);
     world.apply(&fleet("v2"));
     let most = Cell::new(0);
     world.until(120_000, |world| {
@@ -85,12 +85,12 @@ fn a_failed_canary_stops_the_other_bases_until_the_next_change() {
 #[test]
 fn no_server_switches_while_another_is_down() {
     let mut world = settled();
-    survey(&mut world, Some("n4"));
+    record_probes(&mut world, Some("n4"));
     world.apply(&fleet("v2"));
     world.run(90_000);
     let waiting = world.state.bases.iter().filter(|(_, base)| base.rollout.state != RolloutState::Done);
     assert_eq!(waiting.map(|(base, _)| base.as_str()).collect::<Vec<_>>(), ["n2", "n3"]);
-    survey(&mut world, None);
+    record_probes(&mut world, None);
     world.until(120_000, |world| done(world) == 7);
 }
 

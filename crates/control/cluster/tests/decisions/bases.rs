@@ -254,23 +254,23 @@ fn a_user_can_control_a_base_rollout() {
     let mut world = settled(4, "v1");
     let kind = Strategy::Canary { share: Share::Count(1), wait: Wait::Promotion };
     world.apply(&fleet(4, "v2", Update { kind, ..update() }));
-    let steer = |world: &mut World, action| {
-        let step = BaseStep::Steer { action };
+    let rollout_action = |world: &mut World, action| {
+        let step = BaseStep::RolloutAction { action };
         world.propose(Command::Base { at: world.time(), base: name("std"), to: None, seen: None, step })
     };
-    assert!(matches!(steer(&mut world, RolloutAction::Promote), Applied::Rejected(_)));
+    assert!(matches!(rollout_action(&mut world, RolloutAction::Promote), Applied::Rejected(_)));
     world.until(30_000, |world| world.state.bases["std"].rollout.phase == RolloutPhase::Held);
     world.run(30_000);
     assert_eq!(running(&world).len(), 2, "it waits for someone");
     assert!(world.status().bases[0].rollout.message.contains("icefield rollout promote base/std"));
-    steer(&mut world, RolloutAction::Pause);
-    steer(&mut world, RolloutAction::Promote);
+    rollout_action(&mut world, RolloutAction::Pause);
+    rollout_action(&mut world, RolloutAction::Promote);
     world.run(10_000);
     assert_eq!(running(&world).len(), 2);
-    steer(&mut world, RolloutAction::Resume);
+    rollout_action(&mut world, RolloutAction::Resume);
     follow(&mut world, 2);
     assert_eq!(running(&world), BTreeSet::from(["v2".to_owned()]));
-    assert!(matches!(steer(&mut world, RolloutAction::Undo), Applied::Done(_)));
+    assert!(matches!(rollout_action(&mut world, RolloutAction::Undo), Applied::Done(_)));
     follow(&mut world, 2);
     assert_eq!((rollout(&world), running(&world)), (RolloutState::RolledBack, BTreeSet::from(["v1".to_owned()])));
 }
@@ -292,7 +292,7 @@ fn one_node_rolls_back_alone_and_stays_there() {
     follow(&mut world, 1);
     assert_eq!(running(&world), BTreeSet::from(["v3".to_owned()]));
     // No node rolls back to a version that the base itself was rolled back from.
-    let step = BaseStep::Steer { action: RolloutAction::Undo };
+    let step = BaseStep::RolloutAction { action: RolloutAction::Undo };
     world.propose(Command::Base { at: world.time(), base: name("std"), to: None, seen: None, step });
     follow(&mut world, 1);
     assert_eq!(running(&world), BTreeSet::from(["v2".to_owned()]));

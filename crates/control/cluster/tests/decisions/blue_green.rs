@@ -48,7 +48,7 @@ fn what_fails_after_the_switch_is_switched_back() {
     world.until(20_000, |world| world.phase() == RolloutPhase::Switched);
     world.run(5_000);
     world.reset_counts();
-    world.steer(RolloutAction::Undo);
+    world.rollout_action(RolloutAction::Undo);
     world.until(1_000, World::is_rolled_back);
     assert_eq!(world.known_revisions(), only("v1"));
     world.until(2_000, World::is_settled);
@@ -68,7 +68,7 @@ fn what_an_undone_rollout_left_serving_goes_before_green_comes() {
     // The service now has four replicas instead of two, so two of v1 have yet to start when it rolls back to v1.
     world.apply(&blue_green("v2", AT_ONCE, 60_000));
     world.run(3_000);
-    world.steer(RolloutAction::Undo);
+    world.rollout_action(RolloutAction::Undo);
     world.apply(&blue_green("v3", AT_ONCE, 2_000));
     world.reset_counts();
     world.until(60_000, World::is_settled);
@@ -83,7 +83,7 @@ fn green_waits_for_promotion() {
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
     world.run(60_000);
     assert_eq!((world.known_revisions(), world.placed()), (only("v1"), 8));
-    world.steer(RolloutAction::Promote);
+    world.rollout_action(RolloutAction::Promote);
     world.until(10_000, World::is_settled);
     assert_eq!(world.revisions(), only("v2"));
 }
@@ -117,7 +117,7 @@ fn the_number_may_change_beside_green() {
         world.until(20_000, |world| world.placed() == placed && world.known() == replicas as usize);
         world.run(5_000);
     }
-    world.steer(RolloutAction::Promote);
+    world.rollout_action(RolloutAction::Promote);
     world.until(20_000, World::is_settled);
     assert_eq!((world.placed(), world.revisions()), (2, only("v2")));
 }

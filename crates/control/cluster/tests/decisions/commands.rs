@@ -117,7 +117,7 @@ fn command() -> impl Strategy<Value = Command> {
         RolloutAction::Restart,
         RolloutAction::RestartReplica(ReplicaIndex::new(1)),
     ];
-    let steer = (service_name(), prop::sample::select(actions.to_vec())).prop_map(|(service, action)| Command::Steer {
+    let steer = (service_name(), prop::sample::select(actions.to_vec())).prop_map(|(service, action)| Command::RolloutAction {
         at: at(9),
         service,
         action,
@@ -162,7 +162,7 @@ fn check(state: &State) {
         let Some(declared) = state.spec.as_ref().and_then(|spec| spec.services.get(service)) else { continue };
         let own = record.own(declared.replicas);
         assert_eq!(own.len(), declared.replicas as usize, "{service} has as many as it declares");
-        let beside: Vec<ReplicaIndex> = record.rollout.beside().collect();
+        let beside: Vec<ReplicaIndex> = record.rollout.extra_replicas().collect();
         let each: std::collections::BTreeSet<ReplicaIndex> = own.iter().chain(&beside).copied().collect();
         assert_eq!(each.len(), own.len() + beside.len(), "none of {service} is two things at once");
         assert!(!record.rollout.is_over() || beside.is_empty(), "{service} has none beside its own once it is over");

@@ -18,10 +18,10 @@ fn replicas_leave_at_once_and_for_good_when_the_lease_expires() {
     cut(&mut world, "n1");
     assert_eq!((world.state.placed.on_node("n1").count(), world.placed()), (0, 3));
     assert!(!world.state.nodes["n1"].lost);
-    assert_eq!(world.state.offered_plan(&name("n1")), None, "the node must not hear of it yet");
+    assert_eq!(world.state.offered_config(&name("n1")), None, "the node must not hear of it yet");
     world.until(2_000, |world| world.state.nodes["n1"].lost);
     assert!(world.state.unreachable.is_empty());
-    assert!(world.state.offered_plan(&name("n1")).unwrap().config.replicas.is_empty());
+    assert!(world.state.offered_config(&name("n1")).unwrap().config.replicas.is_empty());
 }
 
 #[test]

@@ -14,7 +14,7 @@ fn restarted(declared: &Spec, meanwhile: impl Fn(&mut World)) -> World {
     let mut world = World::settled(declared);
     let before = world.state.placed.placement().clone();
     world.reset_counts();
-    assert!(matches!(world.steer(RolloutAction::Restart), Applied::Done(_)));
+    assert!(matches!(world.rollout_action(RolloutAction::Restart), Applied::Done(_)));
     meanwhile(&mut world);
     world.until(120_000, World::is_settled);
     assert_eq!(world.rollout(), RolloutState::Done);
@@ -51,7 +51,7 @@ fn another_leader_resumes_it() {
 #[test]
 fn a_scale_in_the_middle_of_a_restart_is_followed() {
     let mut world = World::settled(&web(3, "v1", 4));
-    world.steer(RolloutAction::Restart);
+    world.rollout_action(RolloutAction::Restart);
     world.run(1_500);
     world.propose(Command::Scale { at: world.time(), service: name("web"), replicas: Some(6) });
     world.until(120_000, World::is_settled);
@@ -61,7 +61,7 @@ fn a_scale_in_the_middle_of_a_restart_is_followed() {
 #[test]
 fn a_replica_that_only_helps_out_is_not_counted_as_restarted() {
     let mut world = World::settled(&surging("v1", 1));
-    world.steer(RolloutAction::Restart);
+    world.rollout_action(RolloutAction::Restart);
     let most = Cell::new(0);
     world.until(120_000, |world| {
         let rollout = world.status().services[0].rollout.clone();

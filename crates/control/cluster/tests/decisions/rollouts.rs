@@ -73,11 +73,11 @@ fn a_retry_starts_what_is_not_restarted_any_more() {
     let mut world = World::settled(&web(3, "v1", 4));
     world.apply(&next);
     world.until(2_000, |world| world.rollout() == RolloutState::Failed);
-    assert!(matches!(world.steer(RolloutAction::Retry), Applied::Done(_)));
+    assert!(matches!(world.rollout_action(RolloutAction::Retry), Applied::Done(_)));
     // The other replicas end once, too, because each is placed again.
     for _ in 0..4 {
         world.until(10_000, |world| world.rollout() != RolloutState::Progressing);
-        world.steer(RolloutAction::Retry);
+        world.rollout_action(RolloutAction::Retry);
     }
     world.until(10_000, World::is_settled);
     assert_eq!(world.rollout(), RolloutState::Done);

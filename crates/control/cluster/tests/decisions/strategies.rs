@@ -89,7 +89,7 @@ fn canaries_are_held_and_then_the_rest_follows() {
 #[test]
 fn canaries_wait_for_promotion_indefinitely() {
     let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Promotion));
-    assert!(matches!(world.steer(RolloutAction::Promote), Applied::Rejected(_)));
+    assert!(matches!(world.rollout_action(RolloutAction::Promote), Applied::Rejected(_)));
     world.apply(&canary("v2", Share::Count(1), Wait::Promotion));
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
     world.run(100_000);
@@ -101,7 +101,7 @@ fn canaries_wait_for_promotion_indefinitely() {
     world.run(30_000);
     let placed = world.state.placed.placement().service("web");
     assert_eq!(placed.filter(|(_, assignment)| only("v2").contains(&assignment.revision)).count(), 1);
-    assert!(matches!(world.steer(RolloutAction::Promote), Applied::Done(_)));
+    assert!(matches!(world.rollout_action(RolloutAction::Promote), Applied::Done(_)));
     world.until(60_000, |world| world.rollout() == RolloutState::Done);
     assert_eq!(world.revisions(), only("v2"));
 }
@@ -161,13 +161,13 @@ fn a_paused_rollout_takes_no_step_and_is_held_to_no_deadline() {
     let mut world = World::settled(&surging("v1", 1));
     world.apply(&surging("v2-never", 1));
     world.run(2_000);
-    assert!(matches!(world.steer(RolloutAction::Pause), Applied::Done(_)));
-    assert!(matches!(world.steer(RolloutAction::Pause), Applied::Unchanged(_)));
+    assert!(matches!(world.rollout_action(RolloutAction::Pause), Applied::Done(_)));
+    assert!(matches!(world.rollout_action(RolloutAction::Pause), Applied::Unchanged(_)));
     world.run(60_000);
     assert_eq!((world.rollout(), world.known_revisions()), (RolloutState::Progressing, only("v1")));
     let status = world.status().services.remove(0).rollout.unwrap();
     assert!(status.paused && status.message.contains("rollout resume web"), "{status:?}");
-    world.steer(RolloutAction::Resume);
+    world.rollout_action(RolloutAction::Resume);
     world.run(9_000);
     assert_eq!(world.rollout(), RolloutState::Progressing, "it has its whole time again");
     world.until(5_000, |world| world.rollout() != RolloutState::Progressing);
@@ -181,19 +181,19 @@ fn an_undo_uses_the_rollout_strategy() {
         (blue_green("v1", AT_ONCE, 0), blue_green("v2", AT_ONCE, 0)),
     ] {
         let mut world = World::settled(&one);
-        assert!(matches!(world.steer(RolloutAction::Undo), Applied::Rejected(_)), "there is none before");
+        assert!(matches!(world.rollout_action(RolloutAction::Undo), Applied::Rejected(_)), "there is none before");
         world.apply(&two);
         world.run(1_500);
-        world.steer(RolloutAction::Undo);
+        world.rollout_action(RolloutAction::Undo);
         world.until(20_000, World::is_settled);
         assert_eq!((world.rollout(), world.revisions()), (RolloutState::RolledBack, only("v1")), "on the way");
-        assert!(matches!(world.steer(RolloutAction::Undo), Applied::Rejected(_)), "it is there already");
+        assert!(matches!(world.rollout_action(RolloutAction::Undo), Applied::Rejected(_)), "it is there already");
         // The undone version is retried only if another one was applied in between.
         world.apply(&one);
         world.apply(&two);
         world.until(60_000, World::is_settled);
         world.reset_counts();
-        world.steer(RolloutAction::Undo);
+        world.rollout_action(RolloutAction::Undo);
         world.until(60_000, World::is_settled);
         assert_eq!((world.rollout(), world.revisions()), (RolloutState::RolledBack, only("v1")), "when it is done");
         let least = 4 - two.services["web"].update.unavailable() as usize;
@@ -396,7 +396,7 @@ fn a_service_with_a_failed_dependency_waits_and_keeps_its_replicas() {
     world.agents.get_mut(&lost).unwrap().lose_power();
     world.until(30_000, |world| world.known() == 3);
     assert_eq!(world.known_revisions(), only("v1"));
-    world.steer(RolloutAction::Undo);
+    world.rollout_action(RolloutAction::Undo);
     world.until(1_000, |world| world.rollout() == RolloutState::RolledBack);
     world.apply(&ordered("v3", "v3"));
     world.until(60_000, |world| world.rollout() == RolloutState::Done);

@@ -46,7 +46,7 @@ fn a_rollout_and_a_drain_leave_it_where_it_is() {
 fn data_of(world: &World, replica: &str) -> Vec<VolumeId> {
     let replica: icefield_placement::ReplicaId = replica.parse().unwrap();
     let nodes = world.agents.iter().filter(|(_, agent)| agent.processes.contains_key(&replica));
-    let plans = nodes.filter_map(|(node, _)| world.state.offered_plan(node));
+    let plans = nodes.filter_map(|(node, _)| world.state.offered_config(node));
     plans.flat_map(|offered| offered.config.replicas[&replica].volume_ids().into_values()).collect()
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_api::{RolloutAction, RolloutPhase, RolloutState, StateVersion, Status};
 use icefield_cluster::observe::{Observations, is_removed, registration};
-use icefield_cluster::reconcile::{Config, Reconciler, promise, reconcile};
+use icefield_cluster::reconcile::{Config, Reconciler, grant_singleton_lease, reconcile};
 use icefield_cluster::state::RolloutStep;
 use icefield_cluster::view::{Group, endpoints, status};
 use icefield_cluster::{Applied, Command, State};
@@ -134,7 +134,7 @@ impl World {
         let mut commands = Vec::new();
         for (node, agent) in self.agents.iter_mut().filter(|(_, agent)| agent.powered) {
             agent.pass(self.now);
-            let Some((sent, output)) = agent.speak(self.config.heartbeat.get(), self.now) else { continue };
+            let Some((sent, output)) = agent.send_heartbeat(self.config.heartbeat.get(), self.now) else { continue };
             if is_removed(&self.state, node, Timestamp::from_millis(agent.started)) {
                 continue;
             }
@@ -146,8 +146,8 @@ impl World {
                     true
                 }
             };
-            let fence = promise(&self.state, &mut self.seen, &self.config, node, now);
-            agent.hear(sent, known, fence, self.state.offered_plan(node), self.now);
+            let fence = grant_singleton_lease(&self.state, &mut self.seen, &self.config, node, now);
+            agent.receive_response(sent, known, fence, self.state.offered_config(node), self.now);
         }
         for command in commands {
             self.propose(command);
@@ -290,8 +290,8 @@ impl World {
     }
 
     /// Applies an operator's action to the rollout of "web".
-    pub(crate) fn steer(&mut self, action: RolloutAction) -> Applied {
-        self.propose(Command::Steer { at: self.time(), service: name("web"), action })
+    pub(crate) fn rollout_action(&mut self, action: RolloutAction) -> Applied {
+        self.propose(Command::RolloutAction { at: self.time(), service: name("web"), action })
     }
 
     pub(crate) fn phase(&self) -> RolloutPhase {

@@ -84,7 +84,7 @@ impl Contents {
     }
 
     /// Returns the persistent state to repeat at the start of a new file, so that older files can be deleted.
-    pub(super) fn facts(&self) -> Vec<Change> {
+    pub(super) fn persistent_state(&self) -> Vec<Change> {
         self.purged.map(Change::Purge).into_iter().chain(self.vote.map(Change::Vote)).collect()
     }
 

@@ -56,9 +56,9 @@ impl LogStore {
 
     /// Waits until all other handles are dropped, and closes the log files.
     pub(crate) async fn close(self) {
-        let SharedLog { writer, disk, .. } = alone(self.shared).await;
+        let SharedLog { writer, disk, .. } = unwrap_when_unique(self.shared).await;
         writer.close().await;
-        drop(alone(disk).await);
+        drop(unwrap_when_unique(disk).await);
     }
 
     /// Returns the index of the newest entry on the disk, which the writer keeps up to date.
@@ -186,7 +186,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 }
 
 /// Waits until this is the last reference, and unwraps the value.
-async fn alone<T>(mut shared: Arc<T>) -> T {
+async fn unwrap_when_unique<T>(mut shared: Arc<T>) -> T {
     const PAUSE: Duration = Duration::from_millis(2);
     loop {
         match Arc::try_unwrap(shared) {

@@ -58,7 +58,7 @@ impl Tail {
     pub(super) fn begin(&mut self, size: u64, disk: &dyn Disk, contents: &Mutex<Contents>) -> Result<(), LogError> {
         let mut contents = contents.lock();
         let mut records = Vec::new();
-        contents.facts().iter().try_for_each(|fact| record::change(&mut records, fact))?;
+        contents.persistent_state().iter().try_for_each(|fact| record::change(&mut records, fact))?;
         let first = Frame::encode(self.next, &records)?;
         let at = first.len() as u64;
         let length = disk.log_file().max(at + size);

@@ -238,7 +238,7 @@ impl App {
         };
         let status = |info: MemberInfo| ServerStatus {
             leader: leader.as_ref() == Some(&info.member.name),
-            voter: info.votes,
+            voter: info.is_voter,
             name: info.member.name,
             api: info.member.api,
         };

@@ -209,8 +209,8 @@ impl PackageReplicator {
         if !self.obtain(hash).await {
             return false;
         }
-        let voters = self.group.member_infos().into_iter().filter(|info| info.votes).count();
-        let asked = self.others().filter(|info| info.votes).map(|info| self.replicate_to(info, hash));
+        let voters = self.group.member_infos().into_iter().filter(|info| info.is_voter).count();
+        let asked = self.others().filter(|info| info.is_voter).map(|info| self.replicate_to(info, hash));
         let mut responses: FuturesUnordered<_> = asked.collect();
         let mut having = 1;
         while having <= voters / 2 {

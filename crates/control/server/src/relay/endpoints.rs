@@ -51,7 +51,7 @@ impl EndpointFeed {
             }
         }
         let table = self.table.borrow().clone().ok_or_else(|| ApiError::leaderless(&app.peer_reports.unreachable()))?;
-        Ok(app.compute_limit.run(|| table.news(&watch)).await)
+        Ok(app.compute_limit.run(|| table.updates_for(&watch)).await)
     }
 
     /// Subscribes the table to the services of `watch`. Unknown names are dropped.

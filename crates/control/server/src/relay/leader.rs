@@ -7,7 +7,7 @@ use icefield_api::{
     Alive, ErrorCode, HeartbeatReply, NodeMessage, NodeResponse, NodeSample, RelayBatch, RelayResponse,
 };
 use icefield_cluster::observe::{Observations, is_removed};
-use icefield_cluster::reconcile::{Config, every, lease};
+use icefield_cluster::reconcile::{Config, heartbeat_interval, lease};
 use icefield_cluster::{Command, State, view};
 use icefield_plan::GenerationNumber;
 use icefield_raft::Leader;
@@ -56,7 +56,7 @@ pub(crate) async fn leader_reply(app: &App, node: &Name, alive: Alive) -> Option
     let mut seen = app.leader_state.try_lock_observations()?;
     let seen = seen.as_mut()?;
     let intake = BatchContext::new(app, None).await;
-    if every(seen, &intake.config) > intake.config.heartbeat || intake.state.has_singletons(node.as_str()) {
+    if heartbeat_interval(seen, &intake.config) > intake.config.heartbeat || intake.state.has_singletons(node.as_str()) {
         return None;
     }
     let taken = intake.take(seen, node, NodeMessage::Alive(alive));
@@ -108,7 +108,7 @@ impl BatchContext {
         let known = if is_known { seen.known_endpoints(node).unwrap_or_default() } else { Default::default() };
         let reply = Box::new(HeartbeatReply {
             generation: record.map_or(GenerationNumber::NONE, |record| record.generation),
-            interval: every(seen, config),
+            interval: heartbeat_interval(seen, config),
             lease: lease(seen, config, node.as_str(), *now),
             fence: None,
             unknown: !is_known,

@@ -110,7 +110,7 @@ impl Relay {
 async fn max_wait(app: &App) -> Option<Duration> {
     let state = app.group.state().await;
     let config = app.leader_state.config(&state);
-    let every = config.pace(&state);
+    let every = config.fleet_heartbeat_interval(&state);
     (every > config.heartbeat * 2).then(|| (every.duration() / 2).min(Duration::from_millis(2_500)))
 }
 

@@ -26,7 +26,7 @@ impl Observations {
     const MIN_EXPECTED_GAP: Millis = Millis::new(500);
 
     /// Records a tick of this server's loop. It must be called regularly: a late call counts as a stall.
-    pub fn listen(&mut self, now: Timestamp) {
+    pub fn record_tick(&mut self, now: Timestamp) {
         /// The longest normal time between two calls.
         const MAX_TICK_INTERVAL: Millis = Millis::new(250);
         let late = now - self.last_tick - MAX_TICK_INTERVAL;
@@ -36,16 +36,16 @@ impl Observations {
     }
 
     /// Returns the time since a node's last heartbeat, excluding time in which this server was stalled.
-    pub(crate) fn silence(&self, node: &str, now: Timestamp) -> Millis {
+    pub(crate) fn heartbeat_age(&self, node: &str, now: Timestamp) -> Millis {
         self.time_since_heartbeat_of(self.nodes.get(node), now)
     }
 
-    /// Returns the same as [`Self::silence`] for a node whose last heartbeat is `observed`.
+    /// Returns the same as [`Self::heartbeat_age`] for a node whose last heartbeat is `observed`.
     pub(crate) fn time_since_heartbeat_of(&self, observed: Option<&NodeObservation>, now: Timestamp) -> Millis {
         match observed {
             Some(observed) => {
-                let relayed = self.sessions_of(observed).map(|session| session.silence(now, self.stalled_for));
-                relayed.fold(observed.silence(now, self.stalled_for), Millis::min)
+                let relayed = self.sessions_of(observed).map(|session| session.heartbeat_age(now, self.stalled_for));
+                relayed.fold(observed.heartbeat_age(now, self.stalled_for), Millis::min)
             }
             None => now - self.since - self.stalled_for,
         }
@@ -92,13 +92,13 @@ mod tests {
     #[test]
     fn heartbeat_age_starts_at_the_election_and_excludes_stalls() {
         let mut seen = Observations::new(time(1_000));
-        assert_eq!(seen.silence("n1", time(1_200)), Millis::new(200));
-        seen.listen(time(1_100));
-        seen.listen(time(5_000));
-        assert_eq!(seen.silence("n1", time(5_000)), Millis::new(350), "it was deaf for the rest");
+        assert_eq!(seen.heartbeat_age("n1", time(1_200)), Millis::new(200));
+        seen.record_tick(time(1_100));
+        seen.record_tick(time(5_000));
+        assert_eq!(seen.heartbeat_age("n1", time(5_000)), Millis::new(350), "it was deaf for the rest");
         assert!(seen.scheduling_delay(time(5_000)) >= Millis::new(3_600));
         seen.heartbeat(&name("n1"), heartbeat(vec![]), time(5_100));
-        seen.listen(time(5_200));
-        assert_eq!(seen.silence("n1", time(5_300)), Millis::new(200));
+        seen.record_tick(time(5_200));
+        assert_eq!(seen.heartbeat_age("n1", time(5_300)), Millis::new(200));
     }
 }

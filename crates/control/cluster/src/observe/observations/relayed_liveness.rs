@@ -21,7 +21,7 @@ impl Session {
     const EXPIRY: Millis = Millis::new(120_000);
 
     /// Returns the heartbeat age of its nodes. If their server fails, they have a whole lease to find another one.
-    pub(super) fn silence(&self, now: Timestamp, stalled_for: Millis) -> Millis {
+    pub(super) fn heartbeat_age(&self, now: Timestamp, stalled_for: Millis) -> Millis {
         (now - self.at) - (stalled_for - self.stalled_for)
     }
 }
@@ -61,7 +61,7 @@ impl Observations {
 
     fn forget_sessions(&mut self, now: Timestamp) {
         let stalled_for = self.stalled_for;
-        let is_over = |session: &Session| session.silence(now, stalled_for) > Session::EXPIRY;
+        let is_over = |session: &Session| session.heartbeat_age(now, stalled_for) > Session::EXPIRY;
         if !self.sessions.values().any(is_over) {
             return;
         }
@@ -125,10 +125,10 @@ mod tests {
     fn a_relayed_node_ages_from_its_last_heartbeat_at_the_relay() {
         let mut seen = relayed(&[7]);
         assert!(seen.renew_session(&statement(7, &[]), time(60_000)));
-        assert_eq!(seen.silence("n1", time(61_000)), Millis::new(1_000));
+        assert_eq!(seen.heartbeat_age("n1", time(61_000)), Millis::new(1_000));
         seen.renew_session(&statement(7, &[("n1", 10_300)]), time(62_000));
         seen.renew_session(&statement(7, &[]), time(63_000));
-        assert_eq!(seen.silence("n1", time(63_000)), Millis::new(11_300));
+        assert_eq!(seen.heartbeat_age("n1", time(63_000)), Millis::new(11_300));
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
         let mut seen = relayed(&[7, 8]);
         seen.renew_session(&statement(7, &[("n1", 30_000)]), time(60_000));
         seen.renew_session(&statement(8, &[]), time(60_000));
-        assert_eq!(seen.silence("n1", time(60_000)), Millis::new(0));
+        assert_eq!(seen.heartbeat_age("n1", time(60_000)), Millis::new(0));
         assert!(seen.alive(&name("n1"), &Alive::new(time(1), 1), time(60_000)));
         assert_eq!(seen.gap("n1", time(60_000)), Millis::new(10_000), "the vouched time is no gap");
     }

@@ -40,7 +40,7 @@ fn a_report_that_is_still_true_grows_older() {
     let index = seen.index();
     assert!(!seen.alive(&n1, &alive(2), time(1_100)));
     assert!(seen.alive(&n1, &alive(1), time(1_500)));
-    assert_eq!((seen.silence("n1", time(1_600)).get(), seen.gap("n1", time(1_500)).get()), (100, 500));
+    assert_eq!((seen.heartbeat_age("n1", time(1_600)).get(), seen.gap("n1", time(1_500)).get()), (100, 500));
     assert_eq!(seen.index(), index);
     let report = seen.report("n1", &replica("web/0")).unwrap();
     assert_eq!(seen.age("n1", report, time(1_600)), Millis::new(600));

@@ -53,11 +53,11 @@ impl BaseView<'_> {
             return None;
         }
         // Nodes that have started to switch finish doing so, even if the rollout has failed.
-        if let Some(step) = self.members.iter().find_map(|member| self.of_member(member)) {
+        if let Some(step) = self.members.iter().find_map(|member| self.member_step(member)) {
             return Some(step);
         }
         if !rollout.is_in_progress() {
-            return if rollout.is_over() { self.late() } else { None };
+            return if rollout.is_over() { self.catch_up_step() } else { None };
         }
         let in_progress = || self.members.iter().filter(|member| member.progress == NodeProgress::InProgress);
         if let Some(reason) = in_progress().find_map(|member| self.failure(member)) {
@@ -66,11 +66,11 @@ impl BaseView<'_> {
         if self.is_complete() {
             return Some(BaseStep::Finish);
         }
-        if self.is_trial() { self.canary_phase() } else { self.advance(usize::MAX) }
+        if self.is_canary_phase() { self.canary_step() } else { self.advance(usize::MAX) }
     }
 
     /// Returns the next step of a node that was told to run a system. It does not depend on the state of the rollout.
-    fn of_member(&self, member: &Member<'_>) -> Option<BaseStep> {
+    fn member_step(&self, member: &Member<'_>) -> Option<BaseStep> {
         let progress = member.asked?.progress;
         if progress.is_ready_long_enough() {
             return None;
@@ -144,7 +144,7 @@ impl BaseView<'_> {
         self.members.iter().all(passed) && (is_any || self.declared == 0) && has_passed
     }
 
-    fn canary_phase(&self) -> Option<BaseStep> {
+    fn canary_step(&self) -> Option<BaseStep> {
         let canary_phase = self.canaries();
         let (share, wait) = match self.update.kind {
             Strategy::Canary { share, wait } if !self.is_rolling_back() && !canary_phase.has_passed => {
@@ -176,7 +176,7 @@ impl BaseView<'_> {
     }
 
     /// Returns the next step after the rollout has finished: nodes that join or return later catch up, and one that fails is skipped.
-    fn late(&self) -> Option<BaseStep> {
+    fn catch_up_step(&self) -> Option<BaseStep> {
         let mut in_progress = self.members.iter().filter(|member| member.progress == NodeProgress::InProgress);
         let failed = in_progress.find_map(|member| Some((member.node.clone(), self.failure(member)?)));
         match failed {

@@ -27,12 +27,12 @@ struct Batch<'a> {
     /// A base that has failed, is paused or is held.
     stopped_by: Option<&'a Name>,
     /// The shared canary phase of the bases that are too small for their own.
-    canary_phase: Trial<'a>,
+    canary_phase: CanaryPhase<'a>,
 }
 
 /// The canary phase of one base, or of several.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Trial<'a> {
+pub(super) struct CanaryPhase<'a> {
     /// The number of nodes that can take part.
     pub(super) nodes: usize,
     pub(super) through: usize,
@@ -44,16 +44,16 @@ pub(super) struct Trial<'a> {
     pub(super) has_passed: bool,
 }
 
-impl<'a> Trial<'a> {
+impl<'a> CanaryPhase<'a> {
     fn add(&mut self, view: &BaseView<'a>) {
         let through = view.count(NodeProgress::Updated);
-        self.nodes += view.able();
+        self.nodes += view.switchable_count();
         self.through += through;
         self.in_progress += view.count(NodeProgress::InProgress);
         self.left += view.count(NodeProgress::Old) + view.count(NodeProgress::Unknown);
         if through > 0 {
             self.leader = self.leader.or(Some(view.name));
-            self.has_passed |= !view.is_trial() && !view.has_failed();
+            self.has_passed |= !view.is_canary_phase() && !view.has_failed();
         }
     }
 }
@@ -84,7 +84,7 @@ pub(crate) fn base_views<'a>(state: &'a State, seen: &'a Observations, now: Time
         if view.has_failed() || is_inactive && batch.stopped_by.is_none() {
             batch.stopped_by = Some(view.name);
         }
-        if view.shares_trial() {
+        if view.shares_canary_phase() {
             batch.canary_phase.add(view);
         }
     }
@@ -99,17 +99,17 @@ impl<'a> BaseView<'a> {
     }
 
     /// True if all of its nodes would be canaries.
-    fn shares_trial(&self) -> bool {
-        let able = u32::try_from(self.able()).unwrap_or(u32::MAX);
+    fn shares_canary_phase(&self) -> bool {
+        let able = u32::try_from(self.switchable_count()).unwrap_or(u32::MAX);
         matches!(self.update.kind, Strategy::Canary { share, .. } if share.of(able) >= able)
     }
 
     /// Returns the canary phase that this base takes part in.
-    pub(super) fn canaries(&self) -> Trial<'a> {
-        if self.shares_trial() {
+    pub(super) fn canaries(&self) -> CanaryPhase<'a> {
+        if self.shares_canary_phase() {
             return self.fleet.batches[&self.record.batch].canary_phase;
         }
-        let mut own = Trial::default();
+        let mut own = CanaryPhase::default();
         own.add(self);
         own
     }
@@ -124,11 +124,11 @@ impl<'a> BaseView<'a> {
     pub(super) fn keeps_quorum(&self, node: &Name, chosen: &[Name]) -> bool {
         let voters: BTreeMap<_, _> = self.seen.servers().iter().filter(|(_, server)| server.is_voter).collect();
         // The new system may be what repairs a server.
-        if !voters.get(node).is_some_and(|server| server.answers()) {
+        if !voters.get(node).is_some_and(|server| server.is_responding()) {
             return true;
         }
         let stays = |name: &Name| name != node && !self.fleet.moving.contains_key(name) && !chosen.contains(name);
-        let available = voters.iter().filter(|(name, server)| server.answers() && stays(name)).count();
+        let available = voters.iter().filter(|(name, server)| server.is_responding() && stays(name)).count();
         // One or two servers cannot keep quorum anyway, so they switch one at a time.
         available >= (voters.len() / 2 + 1).min(voters.len() - 1)
     }

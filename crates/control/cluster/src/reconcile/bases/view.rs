@@ -143,7 +143,7 @@ impl<'a> BaseView<'a> {
     }
 
     /// Returns the number of nodes that can switch systems.
-    pub(crate) fn able(&self) -> usize {
+    pub(crate) fn switchable_count(&self) -> usize {
         self.members.len() - self.count(NodeProgress::Unsupported)
     }
 
@@ -156,7 +156,7 @@ impl<'a> BaseView<'a> {
     }
 
     /// Returns true if the rollout is in its canary phase, so that only the first nodes may switch.
-    pub(super) fn is_trial(&self) -> bool {
+    pub(super) fn is_canary_phase(&self) -> bool {
         self.record.rollout.is_in_progress()
             && matches!(self.record.rollout.phase, RolloutPhase::Trial | RolloutPhase::Held)
     }

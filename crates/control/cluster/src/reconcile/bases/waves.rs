@@ -25,7 +25,7 @@ impl BaseView<'_> {
         // that, or run out of time, before they are asked to switch again.
         let is_few = zones.len() <= 1 && moving.len() <= self.update.max_unavailable as usize;
         let free = old.iter().filter(|member| {
-            self.is_there(member) || (self.may_be_moving(member) && (is_few || self.is_past_deadline(member)))
+            self.already_runs_target(member) || (self.may_be_moving(member) && (is_few || self.is_past_deadline(member)))
         });
         let next: Vec<Name> = free.take(most).map(|member| member.node.clone()).collect();
         if !next.is_empty() || zones.len() > 1 {
@@ -70,7 +70,7 @@ impl BaseView<'_> {
     }
 
     /// Returns true if a node already runs the target system without a switch request.
-    fn is_there(&self, member: &Member<'_>) -> bool {
+    fn already_runs_target(&self, member: &Member<'_>) -> bool {
         let observed = self.seen.node(member.node.as_str());
         let running = observed.and_then(|observed| observed.system.as_ref()).and_then(|system| system.running.as_ref());
         running == Some(&self.record.target)

@@ -167,7 +167,7 @@ proptest! {
             if *reported {
                 prop_assert_eq!(&some.solve(&sample.state, &BTreeSet::new(), &ForeignPorts::new()), &afresh);
             }
-            prop_assert_eq!(each.wanted(), &DesiredReplicas::new(&sample.state));
+            prop_assert_eq!(each.desired_replicas(), &DesiredReplicas::new(&sample.state));
         }
     }
 }

@@ -11,7 +11,7 @@ impl RolloutView<'_> {
         if rollout.phase == RolloutPhase::Switched {
             return None;
         }
-        let mut useless = self.useless();
+        let mut useless = self.obsolete_surge();
         // The stand-in of an interrupted restart would get the new revision, and serve before the switch.
         useless
             .extend(self.surge.iter().filter(|replica| replica.assignment.is_none()).map(|replica| replica.id.index));

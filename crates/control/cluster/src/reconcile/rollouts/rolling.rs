@@ -1,7 +1,7 @@
 use icefield_api::RolloutPhase;
 use icefield_spec::{ReplicaIndex, Strategy, Wait};
 
-use super::spread::evenly;
+use super::spread::pick_evenly;
 use super::view::RolloutView;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 use crate::state::RolloutStep;
@@ -51,7 +51,7 @@ impl RolloutView<'_> {
 
     /// Gives up to `most` more replicas the target revision, as far as the limits allow.
     fn forward(&self, most: u32) -> Option<RolloutStep> {
-        let useless = self.useless();
+        let useless = self.obsolete_surge();
         if !useless.is_empty() {
             return Some(RolloutStep::Drop { indexes: useless });
         }
@@ -71,9 +71,9 @@ impl RolloutView<'_> {
             let indexes = self.record.unused(self.service.replicas).take(wanted - surge).collect();
             return Some(RolloutStep::Add { indexes, hidden: false });
         }
-        let mut next = evenly(self, &free, most);
+        let mut next = pick_evenly(self, &free, most);
         let spared = usize::try_from(self.spare()).unwrap_or(0).min(most - next.len());
-        next.extend(evenly(self, &costly, spared));
+        next.extend(pick_evenly(self, &costly, spared));
         next.sort_unstable();
         (!next.is_empty()).then_some(RolloutStep::Advance { indexes: next })
     }
@@ -84,7 +84,7 @@ impl RolloutView<'_> {
     }
 
     /// Returns the obsolete surge replicas: those not at the target revision and not needed for availability.
-    pub(super) fn useless(&self) -> Vec<ReplicaIndex> {
+    pub(super) fn obsolete_surge(&self) -> Vec<ReplicaIndex> {
         let mut spare = self.spare();
         let left = self.surge.iter().filter(|replica| self.is_left_over(replica));
         let useless = left.filter(|replica| match replica.health {

@@ -10,7 +10,7 @@ type Domains = Vec<Option<String>>;
 
 /// Chooses up to `count` of `candidates`, so that the replicas of the target revision are spread over the service's
 /// spread labels as evenly as possible. Returns their indexes in the order of the choice.
-pub(super) fn evenly(view: &RolloutView<'_>, candidates: &[&ReplicaView<'_>], count: usize) -> Vec<ReplicaIndex> {
+pub(super) fn pick_evenly(view: &RolloutView<'_>, candidates: &[&ReplicaView<'_>], count: usize) -> Vec<ReplicaIndex> {
     let labels: Vec<&str> = view.service.rules.spread.iter().map(|spread| spread.label.as_str()).collect();
     // Replicas stay on their nodes, so there is no choice if all are taken, or if each node is a domain.
     let labels: Vec<&str> = labels.into_iter().filter(|label| *label != "node").collect();

@@ -154,7 +154,7 @@ impl<'a> RolloutView<'a> {
             *name != self.name
                 && record.rollout.is_in_progress()
                 && !record.rollout.is_inactive()
-                && record.rollout.beside().any(is_placed)
+                && record.rollout.extra_replicas().any(is_placed)
         };
         self.state.services.iter().find(holds_capacity).map(|(name, _)| name)
     }

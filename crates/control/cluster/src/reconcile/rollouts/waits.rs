@@ -15,7 +15,7 @@ pub(crate) fn waits_for(
     name: &ServiceName,
     service: &Service,
 ) -> Option<String> {
-    let view = RolloutView::new(state, seen, wanted, name, service, state.services.get(name)?, seen.listened())?;
+    let view = RolloutView::new(state, seen, wanted, name, service, state.services.get(name)?, seen.last_tick())?;
     view.waits_for()
 }
 
@@ -27,7 +27,7 @@ impl RolloutView<'_> {
         }
         match rollout.phase {
             RolloutPhase::Waiting => {
-                let waits = self.unmet().map(|unmet| unmet.words());
+                let waits = self.unmet().map(|unmet| unmet.status_message());
                 return Some(waits.unwrap_or_else(|| "starting".into()));
             }
             RolloutPhase::Held => {

@@ -130,7 +130,7 @@ impl BaseRecord {
     }
 
     /// Returns the systems whose rollouts have failed or were undone: no node rolls back to one of these.
-    pub(in crate::state) fn given_up(&self) -> BTreeSet<Revision> {
+    pub(in crate::state) fn abandoned_revisions(&self) -> BTreeSet<Revision> {
         let failed =
             |state| matches!(state, RolloutState::Failed | RolloutState::RollingBack | RolloutState::RolledBack);
         let past = self.past.iter().map(|entry| (entry.to, entry.state));

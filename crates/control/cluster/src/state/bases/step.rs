@@ -198,7 +198,7 @@ impl State {
                 event
             }
             BaseStep::RolloutAction { action } => {
-                let Some(event) = steer(record, base, name, action, at)? else { return Ok(Effect::Nothing) };
+                let Some(event) = apply_rollout_action(record, base, name, action, at)? else { return Ok(Effect::Nothing) };
                 if action == RolloutAction::Retry {
                     record.start_after_requests();
                 }
@@ -209,7 +209,7 @@ impl State {
                 return Err(RolloutRejection::Held { subject: rolled() }.into());
             }
             BaseStep::Hold => {
-                record.rollout.turn(RolloutPhase::Held, at);
+                record.rollout.enter_phase(RolloutPhase::Held, at);
                 let wait = match base.update().kind {
                     icefield_spec::Strategy::Canary { wait: Wait::Hold(time), .. } => Some(time),
                     _ => None,
@@ -217,7 +217,7 @@ impl State {
                 RolloutEvent::Held { wait }
             }
             BaseStep::Proceed => {
-                record.rollout.turn(RolloutPhase::Rolling, at);
+                record.rollout.enter_phase(RolloutPhase::Rolling, at);
                 RolloutEvent::Continued
             }
             BaseStep::Finish => finish(record, at),
@@ -312,7 +312,7 @@ impl State {
         let Some((base, record)) = bases.into_iter().find(|(_, record)| record.nodes.contains_key(node)) else {
             return Err(NodeRejection::NoSystem { node: node.clone() }.into());
         };
-        let mut passed = record.given_up();
+        let mut passed = record.abandoned_revisions();
         let asked = of(record, node)?;
         passed.insert(Revision::of(&asked.system));
         let past = self.systems.get(node).into_iter().flatten().rev();
@@ -395,7 +395,7 @@ fn go_to(record: &mut BaseRecord, system: StorePath, message: String, at: Timest
 }
 
 /// Executes a user's action on a rollout. Returns `None` if it changes nothing.
-fn steer(
+fn apply_rollout_action(
     record: &mut BaseRecord,
     base: &Base,
     name: &Name,
@@ -426,7 +426,7 @@ fn steer(
             return Err(RolloutRejection::NotHeld { subject: subject() });
         }
         RolloutAction::Promote => {
-            record.rollout.turn(RolloutPhase::Rolling, at);
+            record.rollout.enter_phase(RolloutPhase::Rolling, at);
             RolloutEvent::Promoted
         }
         RolloutAction::Retry => retry(record, base, name, at)?,

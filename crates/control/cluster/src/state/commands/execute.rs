@@ -33,7 +33,7 @@ impl State {
             if let Err(same) = spec.qualify_names() {
                 return Applied::Rejected(SpecRejection::DuplicateName(same.0).into());
             }
-            lasting = Some(self.scales.lasting(spec));
+            lasting = Some(self.scales.retained_after(spec));
             let everything = BTreeSet::new();
             let namespaces = author.as_ref().map_or(&everything, |author| &author.namespaces);
             let empty = Spec::empty(spec.cluster.clone());
@@ -52,7 +52,7 @@ impl State {
         let moves = self.moves.clone();
         let applied = self.execute_as(version, command, author.as_ref());
         self.refresh(&self.nodes_with_changed_volumes(&volumes, &moves));
-        self.bound_events(last_event, clock_error);
+        self.set_event_clock_error(last_event, clock_error);
         if let (Applied::Done(_) | Applied::Unchanged(_), Some(lasting)) = (&applied, lasting) {
             if lasting != self.scales {
                 self.scales = lasting;
@@ -114,7 +114,7 @@ impl State {
         if let Applied::Done(_) = applied {
             self.attribute_events(last, author);
             if let Some(service) = scaled {
-                self.scales.sign(&service, &author.who);
+                self.scales.set_author(&service, &author.who);
             }
             if let Some(entry) = self.history.back_mut().filter(|entry| entry.version == version) {
                 entry.by = Some(author.who.clone());
@@ -160,7 +160,7 @@ impl State {
             Command::Rollout { at, service, to, seen, step } => {
                 self.check_rollout_basis(&service, seen).and_then(|()| self.rollout(version, at, &service, to, step))
             }
-            Command::RolloutAction { at, service, action } => self.steer(version, at, &service, action),
+            Command::RolloutAction { at, service, action } => self.apply_rollout_action(version, at, &service, action),
             Command::Scale { at, service, replicas } => self.scale(version, at, &service, replicas),
             Command::Autoscale { at, changes } => Ok(self.autoscale(version, at, changes)),
             Command::Resize { at, changes } => Ok(self.resize(at, changes)),

@@ -2,7 +2,7 @@ use icefield_api::{RunCause, RunOutcome};
 use icefield_spec::Revision;
 use serde::{Deserialize, Serialize};
 
-use super::because;
+use super::reason_suffix;
 use crate::count::count;
 
 /// An event in a job's lifecycle.
@@ -54,7 +54,7 @@ impl JobEvent {
                 format!("run {run} started: {cause}")
             }
             Self::AttemptFailed { reason, left } => format!("{reason}; {} left", count((*left).into(), "attempt")),
-            Self::Ended { run, outcome, reason } => format!("run {run} {outcome}{}", because(reason)),
+            Self::Ended { run, outcome, reason } => format!("run {run} {outcome}{}", reason_suffix(reason)),
         }
     }
 }

@@ -241,6 +241,6 @@ fn named(machine: &Identity) -> String {
 }
 
 /// Formats `reason` as a `: reason` suffix; empty if there is none.
-fn because(reason: &str) -> String {
+fn reason_suffix(reason: &str) -> String {
     if reason.is_empty() { String::new() } else { format!(": {reason}") }
 }

@@ -1,6 +1,6 @@
 use serde::{Deserialize, Serialize};
 
-use super::because;
+use super::reason_suffix;
 use crate::state::ClockGrade;
 
 /// An event in a node's lifecycle.
@@ -68,10 +68,10 @@ impl NodeEvent {
             Self::ClockGraded { grade: ClockGrade::Within(error) } => format!("clock error is within {error}"),
             Self::ClockGraded { grade: ClockGrade::Unbounded } => "clock error is no longer bounded".into(),
             Self::AgentRestarted => "agent restarted".into(),
-            Self::Lost { reason } => format!("lost{}", because(reason)),
+            Self::Lost { reason } => format!("lost{}", reason_suffix(reason)),
             Self::Unreachable => "unreachable: the machine does not respond; rescheduling its replicas".into(),
             Self::Reachable => "reachable again before its lease expired; keeping its replicas".into(),
-            Self::Returned { reason } => format!("returned{}", because(reason)),
+            Self::Returned { reason } => format!("returned{}", reason_suffix(reason)),
             Self::Cordoned => "cordoned: marked unschedulable".into(),
             Self::Draining => "draining: evicting replicas".into(),
             Self::Uncordoned => "uncordoned: schedulable again".into(),

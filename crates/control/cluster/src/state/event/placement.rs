@@ -2,7 +2,7 @@ use icefield_placement::{Change, ChangeKind};
 use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
 
-use super::{EventDetails, because};
+use super::{EventDetails, reason_suffix};
 
 /// A change of where a replica runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,10 +55,10 @@ pub enum PlacementEvent {
 impl PlacementEvent {
     pub(super) fn message(&self) -> String {
         match self {
-            Self::Placed { node, reason } => format!("placed on {node}{}", because(reason)),
-            Self::Moved { from, to, reason } => format!("moved from {from} to {to}{}", because(reason)),
-            Self::Replaced { node, reason } => format!("replaced on {node}{}", because(reason)),
-            Self::Removed { node, reason } => format!("removed from {node}{}", because(reason)),
+            Self::Placed { node, reason } => format!("placed on {node}{}", reason_suffix(reason)),
+            Self::Moved { from, to, reason } => format!("moved from {from} to {to}{}", reason_suffix(reason)),
+            Self::Replaced { node, reason } => format!("replaced on {node}{}", reason_suffix(reason)),
+            Self::Removed { node, reason } => format!("removed from {node}{}", reason_suffix(reason)),
             Self::Restarted { node } => format!("restarted on {node}: requested by a user"),
             Self::Released { node, reason } => format!("released by {node}: {reason}"),
         }

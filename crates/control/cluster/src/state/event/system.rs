@@ -2,7 +2,7 @@ use icefield_api::EventKind;
 use icefield_spec::{Name, StorePath};
 use serde::{Deserialize, Serialize};
 
-use super::because;
+use super::reason_suffix;
 
 /// A step in a node's switch to another system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,9 +71,9 @@ impl SystemEvent {
                 format!("rolling back to {}; pinned there until base {base} gets a new system", system.short())
             }
             Self::RolledBack { system, reason } => {
-                format!("rolled back automatically from {}{}", system.short(), because(reason))
+                format!("rolled back automatically from {}{}", system.short(), reason_suffix(reason))
             }
-            Self::Failed { system, reason } => format!("could not switch to {}{}", system.short(), because(reason)),
+            Self::Failed { system, reason } => format!("could not switch to {}{}", system.short(), reason_suffix(reason)),
         }
     }
 }

@@ -94,7 +94,7 @@ impl State {
 
     /// Returns the command that rolls back an interrupted push; `None` if that is unnecessary or impossible. Rollbacks and deletions are
     /// not reverted.
-    pub(crate) fn undo_trial(&self, name: &RepositoryName, trial: &PendingBranchUpdate, at: Timestamp) -> Option<Command> {
+    pub(crate) fn roll_back_push(&self, name: &RepositoryName, trial: &PendingBranchUpdate, at: Timestamp) -> Option<Command> {
         let stack = stack_of(name, trial);
         let before = self.releases.of(&stack).get(1);
         if trial.to.is_none() || !self.is_applied(name, trial) || before.is_some_and(|before| before.withdrawn) {

@@ -137,7 +137,7 @@ impl State {
                 last.took = took;
                 last.message = message.clone();
                 let replica = ReplicaId::new(name.clone(), attempt);
-                self.give_up(version, &replica);
+                self.unplace_attempt(version, &replica);
                 let summary = message.unwrap_or_else(|| outcome.to_string());
                 if succeeded {
                     self.end_run(at, name, RunOutcome::Succeeded, String::new());
@@ -161,7 +161,7 @@ impl State {
     }
 
     /// Removes a finished attempt from its node immediately.
-    fn give_up(&mut self, version: StateVersion, replica: &ReplicaId) {
+    fn unplace_attempt(&mut self, version: StateVersion, replica: &ReplicaId) {
         self.holders.forget(replica);
         if let Some(node) = self.placed.get(replica).map(|assignment| assignment.node.clone()) {
             self.placed.remove(version, replica);
@@ -306,7 +306,7 @@ mod tests {
 
     use super::*;
     use crate::Command;
-    use crate::state::sample::{Sample, name, refusal, replica, spec, time, unit};
+    use crate::state::sample::{Sample, name, rejection_message, replica, spec, time, unit};
     use crate::state::{Applied, Author, Proposal};
 
     /// Returns a state in which the job "shop/move" has a run in progress.
@@ -344,21 +344,21 @@ mod tests {
     fn no_attempt_begins_while_a_node_may_run_an_earlier_one() {
         let mut sample = begun();
         sample.done(step(JobStep::Attempt { run: 1 }));
-        assert_eq!(refusal(put(&mut sample, "shop/move/1", "n1")), "shop/move/1 is not declared");
+        assert_eq!(rejection_message(put(&mut sample, "shop/move/1", "n1")), "shop/move/1 is not declared");
         assert!(matches!(put(&mut sample, "shop/move/0", "n1"), Applied::Done(_)));
         assert!(
-            refusal(sample.command(step(JobStep::Attempt { run: 1 }))).contains("cannot start another attempt now")
+            rejection_message(sample.command(step(JobStep::Attempt { run: 1 }))).contains("cannot start another attempt now")
         );
         sample.remove("shop/move/0");
         let attempt = &sample.state.jobs["shop/move"].run.as_ref().unwrap().attempts[0];
         assert_eq!((attempt.outcome, attempt.node.as_ref()), (Some(AttemptOutcome::Lost), Some(&name("n1"))));
-        assert_eq!(refusal(sample.command(step(JobStep::Attempt { run: 1 }))), "n1 may still run shop/move/0");
+        assert_eq!(rejection_message(sample.command(step(JobStep::Attempt { run: 1 }))), "n1 may still run shop/move/0");
         let at = 6;
         let reason = "the replica has stopped".into();
         sample.done(Command::Release { at: time(at), replica: replica("shop/move/0"), node: name("n1"), reason });
         sample.done(step(JobStep::Attempt { run: 1 }));
         assert_eq!(
-            refusal(sample.command(ended(0, true))),
+            rejection_message(sample.command(ended(0, true))),
             "shop/move/0 has already finished",
             "the next one has begun"
         );
@@ -376,7 +376,7 @@ mod tests {
         assert!(sample.state.placed.get(&replica("shop/move/0")).is_none() && sample.state.holders.is_empty());
         assert!(sample.generation("n1") > generation);
         assert!(sample.state.jobs["shop/move"].is_done());
-        assert!(refusal(sample.command(ended(0, false))).contains("has already finished"));
+        assert!(rejection_message(sample.command(ended(0, false))).contains("has already finished"));
     }
 
     #[test]
@@ -395,7 +395,7 @@ mod tests {
             Proposal { author: Some(author), ..Proposal::from(step(JobStep::Fail { run: 1, reason: "asked".into() })) }
         };
         let refused = "user anna may only run jobs in namespaces bank";
-        assert_eq!(refusal(sample.command(ask("bank"))), refused);
+        assert_eq!(rejection_message(sample.command(ask("bank"))), refused);
         assert!(matches!(sample.command(ask("shop")), Applied::Done(_)));
     }
 }

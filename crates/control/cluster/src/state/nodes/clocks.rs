@@ -60,7 +60,7 @@ impl State {
     }
 
     /// Sets the clock error bound on all events after sequence number `last`.
-    pub(in crate::state) fn bound_events(&mut self, last: u64, error: Option<Nanos>) {
+    pub(in crate::state) fn set_event_clock_error(&mut self, last: u64, error: Option<Nanos>) {
         if error.is_some() {
             for events in [&mut self.events, &mut self.routine] {
                 events.iter_mut().rev().take_while(|event| event.number > last).for_each(|event| event.error = error);

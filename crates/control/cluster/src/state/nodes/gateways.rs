@@ -8,7 +8,7 @@ use crate::state::{SecretId, State};
 impl State {
     /// Adds the newest secret versions to the gateways of a node config. They are not in the spec, so a certificate renewal creates no new
     /// spec version.
-    pub(in crate::state) fn plan_gateways(&self, config: &mut NodeConfig) {
+    pub(in crate::state) fn fill_gateway_secrets(&self, config: &mut NodeConfig) {
         for (name, planned) in &mut config.gateways {
             let service = self.spec.as_ref().and_then(|spec| spec.services.get(name));
             let issued = planned.gateway.acme(name).map(|(_, secret)| secret);
@@ -29,7 +29,7 @@ impl State {
     }
 
     /// Returns the nodes whose part of the mesh may differ from what it was with the spec `before`.
-    pub(in crate::state) fn with_other_mesh(&self, before: Option<&Spec>) -> Vec<Name> {
+    pub(in crate::state) fn nodes_with_changed_mesh(&self, before: Option<&Spec>) -> Vec<Name> {
         let Some(spec) = self.spec.as_deref() else { return Vec::new() };
         let mut names = spec.services.keys().chain(before.into_iter().flat_map(|before| before.services.keys()));
         let part = |spec: &Spec, name| spec.mesh_member(name).map(|own| (MeshTarget::of(name, own), own.allow.clone()));

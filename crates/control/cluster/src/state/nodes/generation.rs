@@ -15,7 +15,7 @@ impl State {
     }
 
     /// Returns the generation that the agent of `node` gets: the newest one, but none while the node is evacuated.
-    pub fn offered_plan(&self, node: &Name) -> Option<Generation> {
+    pub fn offered_config(&self, node: &Name) -> Option<Generation> {
         if self.unreachable.contains_key(node) { None } else { self.node_config(node) }
     }
 
@@ -33,16 +33,16 @@ impl State {
     }
 
     fn plan(&self, node: &Name) -> Option<NodeConfig> {
-        let mut plan = self.plan_without_system(node)?;
+        let mut plan = self.config_without_system(node)?;
         plan.nixos = self.planned_system(node);
-        self.plan_volumes(&mut plan);
-        self.plan_restarts(&mut plan);
-        self.plan_sizes(&mut plan);
-        self.plan_gateways(&mut plan);
+        self.fill_volumes(&mut plan);
+        self.fill_restarts(&mut plan);
+        self.fill_sizes(&mut plan);
+        self.fill_gateway_secrets(&mut plan);
         Some(plan)
     }
 
-    fn plan_without_system(&self, node: &Name) -> Option<NodeConfig> {
+    fn config_without_system(&self, node: &Name) -> Option<NodeConfig> {
         let spec = self.spec.as_deref()?;
         let record = self.nodes.get(node)?;
         let mut units: BTreeMap<Revision, PlannedUnit> = BTreeMap::new();

@@ -138,20 +138,20 @@ impl State {
 mod tests {
     use icefield_api::NodeAction;
 
-    use crate::state::sample::{Sample, name, refusal, spec, time};
+    use crate::state::sample::{Sample, name, rejection_message, spec, time};
     use crate::state::{Applied, Command};
 
-    fn ask(node: &str, action: NodeAction) -> Command {
+    fn node_action(node: &str, action: NodeAction) -> Command {
         Command::Node { at: time(1), node: name(node), action }
     }
 
     #[test]
     fn uncordon_ends_both_a_cordon_and_a_drain() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
-        sample.done(ask("n1", NodeAction::Cordon));
-        sample.done(ask("n1", NodeAction::Drain));
-        assert!(matches!(sample.command(ask("n1", NodeAction::Drain)), Applied::Unchanged(_)));
-        sample.done(ask("n1", NodeAction::Uncordon));
+        sample.done(node_action("n1", NodeAction::Cordon));
+        sample.done(node_action("n1", NodeAction::Drain));
+        assert!(matches!(sample.command(node_action("n1", NodeAction::Drain)), Applied::Unchanged(_)));
+        sample.done(node_action("n1", NodeAction::Uncordon));
         let record = &sample.state.nodes["n1"];
         assert!(!record.cordoned && !record.draining);
         assert_eq!(sample.last_message(), "uncordoned: schedulable again");
@@ -160,13 +160,13 @@ mod tests {
     #[test]
     fn says_whether_a_node_is_unknown_or_only_not_here_yet() {
         let mut sample = Sample::with(&[], &spec(&["n1"], &[]));
-        assert!(refusal(sample.command(ask("n1", NodeAction::Drain))).contains("has not joined yet"));
-        assert!(refusal(sample.command(ask("n2", NodeAction::Drain))).contains("node n2 not found"));
+        assert!(rejection_message(sample.command(node_action("n1", NodeAction::Drain))).contains("has not joined yet"));
+        assert!(rejection_message(sample.command(node_action("n2", NodeAction::Drain))).contains("node n2 not found"));
     }
 
     #[test]
     fn only_what_is_gone_or_empty_is_removed_unless_by_force() {
-        let refused = |sample: &mut Sample| refusal(sample.command(ask("n1", NodeAction::Remove)));
+        let refused = |sample: &mut Sample| rejection_message(sample.command(node_action("n1", NodeAction::Remove)));
         let placed = || {
             let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[("web", "a", 1)]));
             sample.place("web/0", "n1");
@@ -174,19 +174,19 @@ mod tests {
         };
         let mut drained = placed();
         assert!(refused(&mut drained).starts_with("node n1 is online and not drained; drain it first"));
-        drained.done(ask("n1", NodeAction::Drain));
+        drained.done(node_action("n1", NodeAction::Drain));
         assert!(refused(&mut drained).starts_with("node n1 is draining and still has 1 replica"));
         drained.remove("web/0");
         let mut lost = placed();
         lost.done(Command::Lease { at: time(1), node: name("n1"), lost: true, reason: String::new() });
         for mut sample in [drained, lost] {
-            sample.done(ask("n1", NodeAction::Remove));
+            sample.done(node_action("n1", NodeAction::Remove));
             assert_eq!(sample.last_message(), "removed");
-            assert!(matches!(sample.command(ask("n1", NodeAction::Remove)), Applied::Unchanged(_)));
-            assert!(refusal(sample.command(ask("n1", NodeAction::Cordon))).contains("restart its agent to rejoin"));
+            assert!(matches!(sample.command(node_action("n1", NodeAction::Remove)), Applied::Unchanged(_)));
+            assert!(rejection_message(sample.command(node_action("n1", NodeAction::Cordon))).contains("restart its agent to rejoin"));
         }
         let mut forced = placed();
-        forced.done(ask("n1", NodeAction::ForceRemove));
+        forced.done(node_action("n1", NodeAction::ForceRemove));
         assert!(forced.state.nodes["n1"].lost);
     }
 }

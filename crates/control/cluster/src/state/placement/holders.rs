@@ -117,7 +117,7 @@ mod tests {
     use icefield_placement::{Change, ChangeKind};
     use icefield_spec::Spec;
 
-    use crate::state::sample::{Sample, name, refusal, replica, spec, time};
+    use crate::state::sample::{Sample, name, rejection_message, replica, spec, time};
     use crate::state::{Applied, Command, State};
 
     const NODES: [&str; 2] = ["n1", "n2"];
@@ -154,10 +154,10 @@ mod tests {
         let mut sample = Sample::with(&NODES, &declared(true));
         assert!(matches!(put(&mut sample, None, "n1"), Applied::Done(_)));
         let held = "cannot place web/0 on n2: it is a singleton, and n1 may still run it";
-        assert_eq!(refusal(put(&mut sample, Some("n1"), "n2")), held);
-        assert!(refusal(sample.command(release("n1"))).contains("it is still placed on n1"));
+        assert_eq!(rejection_message(put(&mut sample, Some("n1"), "n2")), held);
+        assert!(rejection_message(sample.command(release("n1"))).contains("it is still placed on n1"));
         sample.remove("web/0");
-        assert_eq!(refusal(put(&mut sample, None, "n2")), held);
+        assert_eq!(rejection_message(put(&mut sample, None, "n2")), held);
         let text = serde_json::to_string(&sample.state).unwrap();
         assert_eq!(serde_json::from_str::<State>(&text).unwrap().holders, sample.state.holders);
         sample.done(release("n1"));
@@ -181,7 +181,7 @@ mod tests {
         put(&mut sample, None, "n1");
         assert!(sample.state.holders.is_empty());
         sample.apply(&declared(true));
-        assert!(refusal(put(&mut sample, Some("n1"), "n2")).contains("n1 may still run it"));
+        assert!(rejection_message(put(&mut sample, Some("n1"), "n2")).contains("n1 may still run it"));
         sample.remove("web/0");
         assert_eq!(sample.state.holders.get(&replica("web/0")), Some(&name("n1")));
     }

@@ -55,7 +55,7 @@ impl State {
         }
         self.forget_units(&services);
         self.attach_volumes(version, &services, &mut events);
-        self.follow_rebalance(&mut events);
+        self.update_rebalance(&mut events);
         self.reservations.claimed.clear();
         self.refresh(&nodes);
         self.log_all(events);
@@ -172,7 +172,7 @@ mod tests {
     use icefield_api::StateVersion;
     use icefield_placement::{Change, ChangeKind};
 
-    use crate::state::sample::{Sample, assignment, name, refusal, replica, revision, spec, time};
+    use crate::state::sample::{Sample, assignment, name, rejection_message, replica, revision, spec, time};
     use crate::state::{Applied, Command};
 
     fn sample() -> Sample {
@@ -184,7 +184,7 @@ mod tests {
         let change = Change { replica: replica("web/0"), kind, reason: "a reason".into() };
         let applied = sample.command(Command::Place { at: time(9), seen, changes: vec![change] });
         assert_eq!(sample.state, before, "a refused command changes nothing");
-        refusal(applied)
+        rejection_message(applied)
     }
 
     #[test]
@@ -242,9 +242,9 @@ mod tests {
             Change { replica: replica(text), kind, reason: String::new() }
         };
         let beyond = Command::Place { at: time(1), seen, changes: vec![place("web/2")] };
-        assert_eq!(refusal(sample.command(beyond)), "web/2 is not declared");
+        assert_eq!(rejection_message(sample.command(beyond)), "web/2 is not declared");
         let twice = Command::Place { at: time(1), seen, changes: vec![place("web/1"), place("web/1")] };
-        assert_eq!(refusal(sample.command(twice)), "web/1 is changed twice");
+        assert_eq!(rejection_message(sample.command(twice)), "web/1 is changed twice");
         let none = Command::Place { at: time(1), seen, changes: Vec::new() };
         assert_eq!(sample.command(none), Applied::Unchanged(seen));
     }

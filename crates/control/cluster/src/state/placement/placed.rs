@@ -96,7 +96,7 @@ impl Placed {
         assignment: Assignment,
         decision: Decision,
     ) {
-        self.take_away(&replica);
+        self.remove_from_node(&replica);
         self.journal.add(version, replica.clone());
         Arc::make_mut(self.by_node.entry(assignment.node.clone()).or_default()).insert(replica.clone());
         self.decisions.insert(replica.clone(), decision);
@@ -104,7 +104,7 @@ impl Placed {
     }
 
     /// Updates the timestamp of a replica's placement decision, without changing its assignment.
-    pub(in crate::state) fn date(&mut self, replica: &ReplicaId, at: Timestamp) {
+    pub(in crate::state) fn touch_decision(&mut self, replica: &ReplicaId, at: Timestamp) {
         if let Some(decision) = self.decisions.get_mut(replica) {
             decision.at = at;
         }
@@ -113,10 +113,10 @@ impl Placed {
     /// Takes a replica off its node, with a change that produces version `version` of the state.
     pub(in crate::state) fn remove(&mut self, version: StateVersion, replica: &ReplicaId) {
         self.journal.add(version, replica.clone());
-        self.take_away(replica);
+        self.remove_from_node(replica);
     }
 
-    fn take_away(&mut self, replica: &ReplicaId) {
+    fn remove_from_node(&mut self, replica: &ReplicaId) {
         let Some(assignment) = self.placement.remove(replica) else { return };
         self.decisions.remove(replica);
         if let Some(replicas) = self.by_node.get_mut(&assignment.node) {

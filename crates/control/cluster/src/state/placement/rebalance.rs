@@ -79,7 +79,7 @@ impl State {
     }
 
     /// Drops the moves that are done, and those whose replicas have gone elsewhere since.
-    pub(in crate::state) fn follow_rebalance(&mut self, events: &mut EventBatch) {
+    pub(in crate::state) fn update_rebalance(&mut self, events: &mut EventBatch) {
         let Some(rebalance) = &mut self.rebalance else { return };
         let placed = &self.placed;
         rebalance.left.retain(|change| {
@@ -120,7 +120,7 @@ fn is_step(change: &Change) -> bool {
 mod tests {
     use icefield_placement::{Assignment, Change, ChangeKind};
 
-    use crate::state::sample::{Sample, assignment, name, refusal, replica, spec, time, version};
+    use crate::state::sample::{Sample, assignment, name, rejection_message, replica, spec, time, version};
     use crate::state::{Applied, Command, RebalanceStep};
 
     const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -189,16 +189,16 @@ mod tests {
     fn rejects_a_second_one_and_what_no_longer_fits() {
         let mut sample = started();
         let second = start(&mut sample, vec![to_n3("web/1", "n1")]);
-        assert!(refusal(second).starts_with("a rebalance is already in progress"));
+        assert!(rejection_message(second).starts_with("a rebalance is already in progress"));
         sample.done(Command::Rebalance { at: time(7), step: RebalanceStep::End { reason: "stopped".into() } });
         assert_eq!(sample.last_message(), "aborted with 2 of 2 moves remaining: stopped");
-        assert!(refusal(start(&mut sample, vec![to_n3("web/1", "n2")])).contains("is on n1, not on n2"));
+        assert!(rejection_message(start(&mut sample, vec![to_n3("web/1", "n2")])).contains("is on n1, not on n2"));
         let replace = Change { kind: ChangeKind::Replace { to: assignment("n1", "a") }, ..to_n3("web/1", "n1") };
-        assert!(refusal(start(&mut sample, vec![replace])).contains("can only move web/1, not change it in place"));
+        assert!(rejection_message(start(&mut sample, vec![replace])).contains("can only move web/1, not change it in place"));
         let late =
             RebalanceStep::Start { seen: version(1), changes: vec![to_n3("web/1", "n1")], reservations: Vec::new() };
         assert!(
-            refusal(sample.command(Command::Rebalance { at: time(8), step: late }))
+            rejection_message(sample.command(Command::Rebalance { at: time(8), step: late }))
                 .contains("changed its inputs; try again")
         );
     }

@@ -68,7 +68,7 @@ impl Reservations {
 
     /// Releases one reservation for each replica that a service has gained, and all those of changed or removed services and of removed
     /// nodes.
-    pub(in crate::state) fn follow(&mut self, before: Option<&Spec>, spec: &Spec) {
+    pub(in crate::state) fn release_outdated(&mut self, before: Option<&Spec>, spec: &Spec) {
         let mut claims: BTreeMap<ServiceName, u32> = BTreeMap::new();
         self.retain(|own| {
             let old = before.and_then(|before| before.services.get(&own.service));

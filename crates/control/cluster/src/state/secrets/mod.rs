@@ -100,7 +100,7 @@ impl Secrets {
 }
 
 /// Returns the command that sets the secret `name` of `namespace`.
-pub(crate) fn how_to_set(name: &Name, namespace: Option<&Name>) -> String {
+pub(crate) fn set_command_hint(name: &Name, namespace: Option<&Name>) -> String {
     match namespace {
         Some(namespace) => format!("`icefield secret set {name} --namespace {namespace}`"),
         None => format!("`icefield secret set {name}`"),

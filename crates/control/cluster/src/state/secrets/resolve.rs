@@ -5,7 +5,7 @@ use std::sync::Arc;
 use icefield_spec::{LogSink, Name, ResolvedSpec, SecretVersion, ServiceName, Spec, StackName, Unit};
 use serde::{Deserialize, Serialize};
 
-use super::{SecretId, Secrets, how_to_set};
+use super::{SecretId, Secrets, set_command_hint};
 use crate::state::{AccessRejection, Author, State};
 
 /// A secret that services, jobs or log sinks use and that does not exist.
@@ -33,7 +33,7 @@ impl fmt::Display for MissingSecret {
             named.join(", "),
             if self.users.len() == 1 { "references" } else { "reference" },
             name.as_str(),
-            how_to_set(name, namespace.as_ref())
+            set_command_hint(name, namespace.as_ref())
         )
     }
 }

@@ -155,7 +155,7 @@ impl State {
         };
         let before = self.spec.clone();
         let events = self.adopt(version, at, spec);
-        self.refresh(&self.with_other_sinks(before.as_deref()));
+        self.refresh(&self.nodes_with_changed_sinks(before.as_deref()));
         self.log_all(events);
         Ok(Effect::Basis)
     }

@@ -5,7 +5,7 @@ use icefield_secrets::{ClusterKey, ServerKey};
 use icefield_spec::{Job, Schedule, SecretVersion, Spec};
 
 use super::{Grant, KeyRecord, SecretId, SecretStep};
-use crate::state::sample::{Sample, name, refusal, spec, time};
+use crate::state::sample::{Sample, name, rejection_message, spec, time};
 use crate::state::{Applied, Author, Command, Proposal, RolloutStep};
 use crate::view;
 
@@ -84,7 +84,7 @@ fn versions(sample: &Sample, text: &str) -> Vec<u64> {
 #[test]
 fn a_spec_with_a_missing_secret_is_rejected_with_a_hint() {
     let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
-    let reason = refusal(sample.command(apply(&web("a"))));
+    let reason = rejection_message(sample.command(apply(&web("a"))));
     assert!(reason.contains("service web references secret \"db\""), "{reason}");
     assert!(reason.contains("`icefield secret set db`"), "{reason}");
     let (key, _) = with_key(&mut sample);
@@ -93,7 +93,7 @@ fn a_spec_with_a_missing_secret_is_rejected_with_a_hint() {
     let mut other = web("a");
     other.namespaces.insert(name("shop"), Default::default());
     other.services.get_mut("web").unwrap().namespace = Some(name("shop"));
-    let reason = refusal(sample.command(apply(&other)));
+    let reason = rejection_message(sample.command(apply(&other)));
     assert!(reason.contains("`icefield secret set db --namespace shop`"), "a namespace has its own: {reason}");
 }
 
@@ -144,9 +144,9 @@ fn a_node_gets_only_the_secrets_in_its_config() {
 #[test]
 fn removing_a_used_secret_requires_force() {
     let (mut sample, key) = settled();
-    let reason = refusal(sample.command(remove("db", false)));
+    let reason = rejection_message(sample.command(remove("db", false)));
     assert!(reason.starts_with("secret db is used by web;"), "{reason}");
-    assert!(refusal(sample.command(remove("nothing", false))).contains("secret nothing not found"));
+    assert!(rejection_message(sample.command(remove("nothing", false))).contains("secret nothing not found"));
     sample.done(remove("db", true));
     assert!(view::secrets_of(&sample.state, &name("n1")).is_empty());
     sample.done(set(&key, "db", "again"));
@@ -226,7 +226,7 @@ fn a_deployer_of_a_namespace_sets_its_secrets_alone() {
         };
         sample.command(Proposal { command, request: None, author: Some(author), clock_error: None })
     };
-    let reason = refusal(by(set(&key, "db", "x"), "shop"));
+    let reason = rejection_message(by(set(&key, "db", "x"), "shop"));
     assert!(reason.starts_with("user fred may only change secrets in namespaces shop"), "{reason}");
     assert!(matches!(by(set(&key, "shop/db", "x"), "shop"), Applied::Done(_)));
     assert!(matches!(by(remove("shop/db", false), "bank"), Applied::Rejected(_)));

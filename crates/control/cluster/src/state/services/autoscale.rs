@@ -50,7 +50,7 @@ impl State {
             return Effect::Nothing;
         }
         let events = self.replace_spec(version, Arc::new(spec), events);
-        self.refresh(&self.with_other_mesh(Some(&before)));
+        self.refresh(&self.nodes_with_changed_mesh(Some(&before)));
         self.log_all(events);
         Effect::Basis
     }
@@ -70,7 +70,7 @@ impl State {
     /// Overlays autoscaled and manual replica counts on `spec`, which must have the declared ones. A service that switches to `auto()`
     /// starts from its current count.
     pub(in crate::state) fn fill_in_replicas(&self, spec: &mut Spec) {
-        let pinned = self.scales.lasting(spec);
+        let pinned = self.scales.retained_after(spec);
         for (name, service) in &mut spec.services {
             let before = self.spec.as_ref().and_then(|spec| spec.services.get(name)).unwrap_or(service);
             // Users accept a recommendation by changing `min`.

@@ -66,7 +66,7 @@ impl ServiceRecord {
     }
 
     /// Marks the target revision as known-good after a successful rollout.
-    pub(in crate::state) fn prove(&mut self) {
+    pub(in crate::state) fn mark_target_good(&mut self) {
         if let Some(good) = self.good.filter(|good| *good != self.target) {
             self.earlier.extend(self.previous.replace(good));
         }
@@ -116,7 +116,7 @@ impl ServiceRecord {
     ///
     /// A replica that is unplaced takes the target revision, because no running replica is stopped for that. But
     /// during a canary phase, and after a rollout that failed and stopped where it was, it takes the good revision.
-    pub fn wanted(&self, index: ReplicaIndex, current: Option<Revision>) -> Revision {
+    pub fn desired_revision(&self, index: ReplicaIndex, current: Option<Revision>) -> Revision {
         let advanced = || self.rollout.from.is_none() || self.rollout.advanced.contains(&index);
         let current = current.filter(|revision| self.units.contains_key(revision));
         match self.rollout.state {

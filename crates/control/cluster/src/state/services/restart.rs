@@ -27,7 +27,7 @@ impl State {
     }
 
     /// Adds the replicas' restart IDs to a node config.
-    pub(in crate::state) fn plan_restarts(&self, plan: &mut NodeConfig) {
+    pub(in crate::state) fn fill_restarts(&self, plan: &mut NodeConfig) {
         for (id, replica) in &mut plan.replicas {
             replica.restart = self.restart_of(id);
         }
@@ -94,7 +94,7 @@ impl State {
             let replica = ReplicaId::new(service.clone(), *index);
             let Some(assignment) = self.placed.get(&replica) else { continue };
             nodes.insert(assignment.node.clone());
-            self.placed.date(&replica, at);
+            self.placed.touch_decision(&replica, at);
             if let Some(record) = self.services.get_mut(service) {
                 record.restarts.insert(*index, version);
             }
@@ -130,7 +130,7 @@ mod tests {
     use icefield_api::RolloutAction;
 
     use super::*;
-    use crate::state::sample::{Sample, name, refusal, replica, revision, spec, time};
+    use crate::state::sample::{Sample, name, rejection_message, replica, revision, spec, time};
     use crate::state::{Command, RolloutStep};
 
     fn settled() -> Sample {
@@ -141,7 +141,7 @@ mod tests {
         sample
     }
 
-    fn steer(action: RolloutAction) -> Command {
+    fn apply_rollout_action(action: RolloutAction) -> Command {
         Command::RolloutAction { at: time(90), service: name("web"), action }
     }
 
@@ -155,20 +155,20 @@ mod tests {
     fn restarting_one_replica_is_immediate_and_affects_no_other_node() {
         let mut sample = settled();
         let before = (sample.generation("n1"), sample.generation("n2"));
-        sample.done(steer(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
+        sample.done(apply_rollout_action(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
         assert_eq!((sample.generation("n1"), sample.generation("n2")), (before.0, before.1 + 1));
         assert_eq!(planned(&sample, "n1", "web/0"), 0);
         assert_eq!(planned(&sample, "n2", "web/1"), sample.state.version.get());
         assert_eq!(sample.last_message(), "restarted on n2: requested by a user");
         assert_eq!(sample.state.services["web"].rollout.state, RolloutState::Done);
         let first = planned(&sample, "n2", "web/1");
-        sample.done(steer(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
+        sample.done(apply_rollout_action(RolloutAction::RestartReplica(ReplicaIndex::new(1))));
         assert!(planned(&sample, "n2", "web/1") > first, "once more");
         sample.remove("web/1");
         sample.place("web/1", "n1");
         assert_eq!(planned(&sample, "n1", "web/1"), 0, "its process is a new one there");
-        let refused = sample.command(steer(RolloutAction::RestartReplica(ReplicaIndex::new(7))));
-        assert_eq!(refusal(refused), "web/7 is not placed, so there is nothing to restart");
+        let refused = sample.command(apply_rollout_action(RolloutAction::RestartReplica(ReplicaIndex::new(7))));
+        assert_eq!(rejection_message(refused), "web/7 is not placed, so there is nothing to restart");
     }
 
     #[test]
@@ -178,13 +178,13 @@ mod tests {
         sample.step("b", RolloutStep::Fail { reason: "web/0 crashed".into() });
         sample.step("a", RolloutStep::Finish);
         let before = sample.state.services["web"].rollout.clone();
-        sample.done(steer(RolloutAction::Restart));
+        sample.done(apply_rollout_action(RolloutAction::Restart));
         let record = &sample.state.services["web"];
         assert_eq!(record.rollout.entry(None), before.entry(None));
         sample.step("a", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(0)] });
         assert!(planned(&sample, "n1", "web/0") > 0 && planned(&sample, "n2", "web/1") == 0);
-        let again = sample.command(steer(RolloutAction::Restart));
-        assert!(refusal(again).contains("already restarting"));
+        let again = sample.command(apply_rollout_action(RolloutAction::Restart));
+        assert!(rejection_message(again).contains("already restarting"));
         sample.step("a", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
         sample.step("a", RolloutStep::Finish);
         let record = &sample.state.services["web"];
@@ -197,12 +197,12 @@ mod tests {
     #[test]
     fn another_revision_takes_the_place_of_a_restart() {
         let mut sample = settled();
-        sample.done(steer(RolloutAction::Restart));
+        sample.done(apply_rollout_action(RolloutAction::Restart));
         sample.apply(&spec(&["n1", "n2"], &[("web", "b", 2)]));
         let record = &sample.state.services["web"];
         assert_eq!((record.rollout.restart, record.rollout.to), (None, revision("b")));
         assert_eq!(record.past.back().unwrap().state, RolloutState::Done);
-        let refused = sample.command(steer(RolloutAction::Restart));
-        assert!(refusal(refused).contains("in progress"));
+        let refused = sample.command(apply_rollout_action(RolloutAction::Restart));
+        assert!(rejection_message(refused).contains("in progress"));
     }
 }

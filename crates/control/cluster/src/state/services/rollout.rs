@@ -128,7 +128,7 @@ impl RolloutContext<'_> {
         }
         let from = rollout.from;
         let phase = self.declared.map_or(RolloutPhase::Rolling, |declared| begun_phase(from, declared));
-        rollout.turn(phase, self.at);
+        rollout.enter_phase(phase, self.at);
         Ok(RolloutEvent::Begun)
     }
 
@@ -173,7 +173,7 @@ impl RolloutContext<'_> {
         if hidden {
             rollout.green.extend(new);
             if before == 0 && rollout.state == RolloutState::Progressing {
-                rollout.turn(RolloutPhase::Trial, self.at);
+                rollout.enter_phase(RolloutPhase::Trial, self.at);
             }
         } else {
             rollout.surge.extend(new);
@@ -198,7 +198,7 @@ impl RolloutContext<'_> {
         if self.record.rollout.phase == RolloutPhase::Held {
             return Err(RolloutRejection::Held { subject: self.subject() });
         }
-        self.record.rollout.turn(RolloutPhase::Held, self.at);
+        self.record.rollout.enter_phase(RolloutPhase::Held, self.at);
         let wait = self.declared.and_then(|declared| match declared.update.kind {
             Strategy::Canary { wait: Wait::Hold(time), .. } | Strategy::BlueGreen { wait: Wait::Hold(time), .. } => {
                 Some(time)
@@ -210,7 +210,7 @@ impl RolloutContext<'_> {
 
     /// Continues with the remaining replicas after a canary phase.
     pub(in crate::state) fn proceed(&mut self) -> RolloutEvent {
-        self.record.rollout.turn(RolloutPhase::Rolling, self.at);
+        self.record.rollout.enter_phase(RolloutPhase::Rolling, self.at);
         RolloutEvent::Continued
     }
 
@@ -228,7 +228,7 @@ impl RolloutContext<'_> {
         record.rollout.retired = before.into_iter().chain(surge).collect();
         record.rollout.advanced.clone_from(&green);
         record.set_own(green, replicas);
-        record.rollout.turn(RolloutPhase::Switched, self.at);
+        record.rollout.enter_phase(RolloutPhase::Switched, self.at);
         Ok(RolloutEvent::Switched { replicas, revision: record.target })
     }
 
@@ -243,7 +243,7 @@ impl RolloutContext<'_> {
             record.rollout.end(record.rollout.outcome(), self.at);
             Ok(RolloutEvent::Restarted { replicas })
         } else if record.rollout.to == record.target {
-            record.prove();
+            record.mark_target_good();
             record.rollout.message = String::new();
             record.rollout.end(RolloutState::Done, self.at);
             Ok(RolloutEvent::Done { count: replicas, version })
@@ -292,7 +292,7 @@ mod tests {
     use icefield_api::RolloutState;
     use icefield_spec::{Millis, ReplicaIndex, Spec, Strategy, Wait};
 
-    use crate::state::sample::{Sample, name, refusal, revision, spec, time};
+    use crate::state::sample::{Sample, name, rejection_message, revision, spec, time};
     use crate::state::{Applied, Command, Rejection, RolloutStep};
 
     fn web(version: &str) -> Spec {
@@ -364,9 +364,9 @@ mod tests {
         sample.step("c", fail());
         let record = &sample.state.services["web"];
         assert_eq!((record.target, record.rollout.state), (revision("c"), RolloutState::Failed));
-        assert_eq!(record.wanted(ReplicaIndex::new(1), Some(revision("a"))), revision("c"));
-        assert_eq!(record.wanted(ReplicaIndex::new(0), Some(revision("a"))), revision("a"));
-        assert_eq!(record.wanted(ReplicaIndex::new(0), None), revision("a"), "nothing new starts at a failed revision");
+        assert_eq!(record.desired_revision(ReplicaIndex::new(1), Some(revision("a"))), revision("c"));
+        assert_eq!(record.desired_revision(ReplicaIndex::new(0), Some(revision("a"))), revision("a"));
+        assert_eq!(record.desired_revision(ReplicaIndex::new(0), None), revision("a"), "nothing new starts at a failed revision");
     }
 
     #[test]
@@ -384,7 +384,7 @@ mod tests {
         let mut sample = in_progress();
         assert!(matches!(try_step(&mut sample, "a", fail()), Applied::Rejected(_)));
         let beyond = RolloutStep::Advance { indexes: vec![ReplicaIndex::new(2)] };
-        assert_eq!(refusal(try_step(&mut sample, "b", beyond)), "web/2 is not declared");
+        assert_eq!(rejection_message(try_step(&mut sample, "b", beyond)), "web/2 is not declared");
         let unknown = Command::Rollout {
             at: time(1),
             service: name("api"),
@@ -392,7 +392,7 @@ mod tests {
             seen: sample.state.version,
             step: fail(),
         };
-        assert_eq!(refusal(sample.command(unknown)), "service api not found");
+        assert_eq!(rejection_message(sample.command(unknown)), "service api not found");
         sample.step("b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
         let again = try_step(&mut sample, "b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(1)] });
         assert!(matches!(again, Applied::Unchanged(_)));

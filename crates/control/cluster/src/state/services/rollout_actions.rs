@@ -11,7 +11,7 @@ use crate::state::{
 
 impl State {
     /// Executes a user's action on a service's rollout.
-    pub(in crate::state) fn steer(
+    pub(in crate::state) fn apply_rollout_action(
         &mut self,
         version: StateVersion,
         at: Timestamp,
@@ -49,7 +49,7 @@ impl State {
                 return Err(RolloutRejection::NotHeld { subject: subject() }.into());
             }
             RolloutAction::Promote => {
-                record.rollout.turn(RolloutPhase::Rolling, at);
+                record.rollout.enter_phase(RolloutPhase::Rolling, at);
                 RolloutEvent::Promoted
             }
             RolloutAction::Restart => return self.restart(at, service),
@@ -168,7 +168,7 @@ pub(in crate::state) fn switch_back(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::sample::{Sample, name, refusal, revision, spec, time};
+    use crate::state::sample::{Sample, name, rejection_message, revision, spec, time};
     use crate::state::{Command, RolloutStep};
 
     /// Returns a state in which "web" has completed a rollout to each of these versions.
@@ -214,9 +214,9 @@ mod tests {
         assert_eq!(ways(&sample), kept);
         let list = kept.iter().map(Revision::short).collect::<Vec<_>>().join(", ");
         let refused = format!("revision {gone} of web is not retained; available revisions: {list}");
-        assert_eq!(refusal(sample.command(back("a"))), refused);
+        assert_eq!(rejection_message(sample.command(back("a"))), refused);
         let already = format!("web is already at {}", revision("g").short());
-        assert_eq!(refusal(sample.command(back("g"))), already);
+        assert_eq!(rejection_message(sample.command(back("g"))), already);
     }
 
     fn retry() -> Command {
@@ -227,14 +227,14 @@ mod tests {
     fn what_has_failed_or_was_undone_is_retried() {
         let mut sample = gone_through(&["a", "b"]);
         let done = "web is up to date; nothing to retry";
-        assert_eq!(refusal(sample.command(retry())), done);
+        assert_eq!(rejection_message(sample.command(retry())), done);
         sample.done(Command::RolloutAction { at: time(9), service: name("web"), action: RolloutAction::Undo });
         sample.step("a", RolloutStep::Finish);
         sample.done(retry());
         let record = &sample.state.services["web"];
         assert_eq!((record.target, record.rollout.state), (revision("b"), RolloutState::Progressing));
         assert_eq!(record.rollout.from, Some(revision("a")), "there is a way back from it again");
-        assert_eq!(refusal(sample.command(retry())), "the rollout of web is in progress");
+        assert_eq!(rejection_message(sample.command(retry())), "the rollout of web is in progress");
         sample.step("b", RolloutStep::Fail { reason: "web/0 crashed".into() });
         sample.done(retry());
         assert_eq!(sample.state.services["web"].target, revision("b"), "also while it goes back");

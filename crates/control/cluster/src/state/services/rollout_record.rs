@@ -72,7 +72,7 @@ impl Rollout {
     }
 
     /// Returns the extra replicas: surge, green and retired.
-    pub fn beside(&self) -> impl Iterator<Item = ReplicaIndex> {
+    pub fn extra_replicas(&self) -> impl Iterator<Item = ReplicaIndex> {
         self.surge.iter().chain(&self.green).chain(&self.retired).copied()
     }
 
@@ -119,7 +119,7 @@ impl Rollout {
             RolloutState::RolledBack => RolloutState::RollingBack,
             _ => RolloutState::Progressing,
         };
-        self.turn(RolloutPhase::Rolling, at);
+        self.enter_phase(RolloutPhase::Rolling, at);
     }
 
     /// Returns the state of the rollout itself, without that of a restart.
@@ -139,7 +139,7 @@ impl Rollout {
     }
 
     /// Transitions to `phase`.
-    pub(in crate::state) fn turn(&mut self, phase: RolloutPhase, at: Timestamp) {
+    pub(in crate::state) fn enter_phase(&mut self, phase: RolloutPhase, at: Timestamp) {
         self.phase = phase;
         self.since = at;
         self.stepped = at;
@@ -154,7 +154,7 @@ impl Rollout {
         self.restart = None;
         self.advanced.clear();
         self.green.clear();
-        self.turn(RolloutPhase::Rolling, at);
+        self.enter_phase(RolloutPhase::Rolling, at);
     }
 
     /// Fails the rollout, which stops where it is.

@@ -30,7 +30,7 @@ impl Scales {
     }
 
     /// Returns the manual scales that survive applying `spec`, which must have the declared replica counts.
-    pub(in crate::state) fn lasting(&self, spec: &Spec) -> Self {
+    pub(in crate::state) fn retained_after(&self, spec: &Spec) -> Self {
         let lasts = |(name, scale): &(&ServiceName, &Scale)| {
             let service = spec.services.get(*name).filter(|service| !service.daemon);
             service.is_some_and(|service| service.replicas == scale.declared)
@@ -39,7 +39,7 @@ impl Scales {
     }
 
     /// Returns `spec` with its declared replica counts restored.
-    pub(in crate::state) fn taken_out(&self, spec: &Arc<Spec>) -> Arc<Spec> {
+    pub(in crate::state) fn unscaled_spec(&self, spec: &Arc<Spec>) -> Arc<Spec> {
         if self.is_empty() && !spec.services.values().any(Service::is_autoscaled) {
             return Arc::clone(spec);
         }
@@ -63,7 +63,7 @@ impl Scales {
     }
 
     /// Records `who` as the author of the scale of `service`.
-    pub(in crate::state) fn sign(&mut self, service: &ServiceName, who: &str) {
+    pub(in crate::state) fn set_author(&mut self, service: &ServiceName, who: &str) {
         if let Some(scale) = self.0.get_mut(service) {
             scale.by = Some(who.to_owned());
         }
@@ -117,7 +117,7 @@ impl State {
         }
         let former = self.spec.clone();
         let events = self.adopt(version, at, spec.resolve());
-        self.refresh(&self.with_other_mesh(former.as_deref()));
+        self.refresh(&self.nodes_with_changed_mesh(former.as_deref()));
         self.log_all(events);
         if let Some(entry) = self.history.back_mut() {
             entry.scaled_to = Some(after);
@@ -143,7 +143,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::sample::{Sample, name, refusal, spec, time};
+    use crate::state::sample::{Sample, name, rejection_message, spec, time};
     use crate::state::{Applied, Author, Command, Proposal};
 
     fn web(replicas: u32) -> Spec {
@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn a_manual_scale_can_be_reset() {
         let mut sample = Sample::with(&["n1"], &web(3));
-        assert_eq!(refusal(scale(&mut sample, None)), "web is not scaled manually: it has the 3 of its spec");
+        assert_eq!(rejection_message(scale(&mut sample, None)), "web is not scaled manually: it has the 3 of its spec");
         scale(&mut sample, Some(5));
         scale(&mut sample, Some(7));
         assert_eq!(sample.state.scales.get(&name("web")).unwrap().declared, 3);
@@ -234,6 +234,6 @@ mod tests {
         let mut daemon = web(0);
         daemon.services.get_mut("web").unwrap().daemon = true;
         sample.apply(&daemon);
-        assert!(refusal(scale(&mut sample, Some(2))).contains("daemon"));
+        assert!(rejection_message(scale(&mut sample, Some(2))).contains("daemon"));
     }
 }

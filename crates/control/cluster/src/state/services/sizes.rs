@@ -208,7 +208,7 @@ impl State {
     }
 
     /// Adds the autoscaled replica sizes to a node config.
-    pub(in crate::state) fn plan_sizes(&self, config: &mut NodeConfig) {
+    pub(in crate::state) fn fill_sizes(&self, config: &mut NodeConfig) {
         for (id, replica) in &mut config.replicas {
             if config.units.get(&replica.revision).is_some_and(|planned| planned.unit.is_autosized()) {
                 replica.size = self.size_of(id);

@@ -24,9 +24,9 @@ impl State {
         let mut changed = self.redeclared(before.as_deref());
         changed.extend(before.iter().flat_map(|before| self.nodes_with_changed_names(before)));
         changed.extend(before.iter().flat_map(|before| self.nodes_with_changed_teams(before)));
-        changed.extend(self.with_other_sinks(before.as_deref()));
+        changed.extend(self.nodes_with_changed_sinks(before.as_deref()));
         changed.extend(self.gateway_nodes(before.as_deref()));
-        changed.extend(self.with_other_mesh(before.as_deref()));
+        changed.extend(self.nodes_with_changed_mesh(before.as_deref()));
         changed.extend(self.nodes_with_sizes(before.as_deref()));
         self.refresh(&changed);
         self.log_all(events);
@@ -56,7 +56,7 @@ impl State {
     }
 
     /// Returns all nodes if the log sinks have changed since `before`.
-    pub(in crate::state) fn with_other_sinks(&self, before: Option<&Spec>) -> Vec<Name> {
+    pub(in crate::state) fn nodes_with_changed_sinks(&self, before: Option<&Spec>) -> Vec<Name> {
         match (before, self.spec.as_deref()) {
             (Some(before), Some(spec)) if before.log_sinks != spec.log_sinks => self.nodes.keys().cloned().collect(),
             _ => Vec::new(),
@@ -146,7 +146,7 @@ impl State {
         self.declare_bases(version, at, before.as_deref(), &mut events);
         self.declare_jobs(at, before.as_deref());
         self.end_rebalance(None, &mut events);
-        self.reservations.follow(before.as_deref(), &spec);
+        self.reservations.release_outdated(before.as_deref(), &spec);
         let known: BTreeSet<ServiceName> = self.services.keys().cloned().collect();
         self.forget_units(&known);
         self.declare_volumes(version, before.as_deref(), &mut events);
@@ -217,7 +217,7 @@ mod tests {
         let sample = Sample::with(&NODES, &web("a", 2));
         let record = &sample.state.services["web"];
         assert_eq!(record.rollout.from, None);
-        assert_eq!(record.wanted(ReplicaIndex::new(1), None), revision("a"));
+        assert_eq!(record.desired_revision(ReplicaIndex::new(1), None), revision("a"));
         assert_eq!(record.good, None);
     }
 
@@ -256,9 +256,9 @@ mod tests {
         let mut sample = settled();
         sample.apply(&web("b", 2));
         let record = &sample.state.services["web"];
-        assert_eq!(record.wanted(ReplicaIndex::new(0), Some(revision("a"))), revision("a"));
+        assert_eq!(record.desired_revision(ReplicaIndex::new(0), Some(revision("a"))), revision("a"));
         assert_eq!(
-            record.wanted(ReplicaIndex::new(0), None),
+            record.desired_revision(ReplicaIndex::new(0), None),
             revision("b"),
             "what is nowhere starts as the new revision"
         );
@@ -267,7 +267,7 @@ mod tests {
             BTreeSet::from([revision("a"), revision("b")])
         );
         sample.step("b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(0)] });
-        assert_eq!(sample.state.services["web"].wanted(ReplicaIndex::new(0), Some(revision("a"))), revision("b"));
+        assert_eq!(sample.state.services["web"].desired_revision(ReplicaIndex::new(0), Some(revision("a"))), revision("b"));
     }
 
     #[test]
@@ -280,7 +280,7 @@ mod tests {
         sample.apply(&next);
         let record = &sample.state.services["web"];
         assert_eq!(record.rollout.state, RolloutState::Done);
-        assert_eq!(record.wanted(ReplicaIndex::new(4), None), revision("a"));
+        assert_eq!(record.desired_revision(ReplicaIndex::new(4), None), revision("a"));
     }
 
     #[test]

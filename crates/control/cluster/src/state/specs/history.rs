@@ -124,14 +124,14 @@ impl State {
         if let Some(PreviousSpec { version, spec, scales }) = before
             && is_new
         {
-            self.retained_specs.add(version, of_fleet(scales.taken_out(&spec)));
+            self.retained_specs.add(version, of_fleet(scales.unscaled_spec(&spec)));
         }
     }
 
     /// Returns the fleet's spec as applied at `version`, with its declared replica counts; `None` if it is not retained.
     pub fn spec_of(&self, version: StateVersion) -> Option<Arc<Spec>> {
         if self.history.back().is_some_and(|entry| entry.version == version) {
-            return self.spec.as_ref().map(|spec| of_fleet(self.scales.taken_out(spec)));
+            return self.spec.as_ref().map(|spec| of_fleet(self.scales.unscaled_spec(spec)));
         }
         let is_known = self.history.iter().any(|entry| entry.version == version);
         let kept = self.retained_specs.0.iter().rfind(|kept| is_known && kept.version <= version);

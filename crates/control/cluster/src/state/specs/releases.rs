@@ -86,7 +86,7 @@ impl State {
         match (&self.spec, part) {
             (None, Some(_)) => Err(SpecRejection::NoFleet),
             (Some(spec), _) if part.is_some() || !spec.declared_by.is_empty() => {
-                Ok(Arc::unwrap_or_clone(self.scales.taken_out(spec)).with_stack(part, new))
+                Ok(Arc::unwrap_or_clone(self.scales.unscaled_spec(spec)).with_stack(part, new))
             }
             _ => Ok(new),
         }

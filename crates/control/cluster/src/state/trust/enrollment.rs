@@ -62,7 +62,7 @@ impl Enrollment {
     }
 
     /// Returns the expiry of the machine's newest certificate.
-    pub fn ends(&self) -> Timestamp {
+    pub fn certificate_expiry(&self) -> Timestamp {
         self.latest() + LIFETIME
     }
 

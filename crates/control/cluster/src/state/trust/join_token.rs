@@ -48,7 +48,7 @@ impl Trust {
     ///
     /// # Errors
     /// The token is not valid.
-    pub fn joining(&self, token: &JoinToken, request: Revision, now: Timestamp) -> Result<&JoinRecord, TrustRejection> {
+    pub fn verify_join_token(&self, token: &JoinToken, request: Revision, now: Timestamp) -> Result<&JoinRecord, TrustRejection> {
         let known = self.join_tokens.get(&token.id()).filter(|record| token.verify(&record.hash));
         let record = known.ok_or(TrustRejection::UnknownJoinToken)?;
         record.check(request, now)?;
@@ -57,7 +57,7 @@ impl Trust {
 
     /// Returns the earliest not-before time for a machine that joins as `identity`: the next whole second after that of all earlier
     /// certificates for this name, because X.509 has one-second resolution.
-    pub fn first_start(&self, identity: &Identity) -> Timestamp {
+    pub fn earliest_not_before(&self, identity: &Identity) -> Timestamp {
         let enrolled = self.enrolled.get(identity).map(Enrollment::latest);
         let last = enrolled.max(self.revoked.last(identity));
         last.map_or(Timestamp::EPOCH, |last| Timestamp::from_millis((last.millis() / 1_000 + 1) * 1_000))
@@ -107,7 +107,7 @@ impl Trust {
         if record.name.is_none() && self.enrolled.contains_key(&identity) {
             return Err(TrustRejection::NameTaken(identity));
         }
-        if chain.starts() < self.first_start(&identity) {
+        if chain.starts() < self.earliest_not_before(&identity) {
             return Err(TrustRejection::CertificateRenewed);
         }
         self.add_member(&chain, facts, at);

@@ -75,7 +75,7 @@ impl Trust {
     }
 
     /// Rebuilds the CA bundle and its revisions after the CAs change.
-    fn trust_now(&mut self, signer: Fingerprint) {
+    fn rebuild_bundle(&mut self, signer: Fingerprint) {
         let bundles = self.authorities.iter().map(|authority| Bundle::from(&authority.certificate));
         self.bundle = bundles.reduce(|all, one| all.with(&one));
         let revoked = (!self.revoked.is_empty()).then(|| self.revoked.revision());

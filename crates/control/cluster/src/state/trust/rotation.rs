@@ -31,7 +31,7 @@ impl Trust {
         self.authorities.push(next);
         self.phase = Some(RotationPhase::Distributing);
         self.spread_until = Some(until);
-        self.trust_now(mark.signer);
+        self.rebuild_bundle(mark.signer);
         Ok(())
     }
 
@@ -49,7 +49,7 @@ impl Trust {
                 self.authorities.retain(|authority| authority.fingerprint() == next);
             }
         }
-        self.trust_now(next);
+        self.rebuild_bundle(next);
         Ok(())
     }
 

@@ -271,7 +271,7 @@ impl Trust {
         }
         let signer = authority.fingerprint();
         self.authorities.push(authority);
-        self.trust_now(signer);
+        self.rebuild_bundle(signer);
         self.add_member(server, None, at);
         let record = UserRecord {
             role: icefield_api::Role::Admin,

@@ -11,7 +11,7 @@ use icefield_spec::{Millis, Revision, SecretVersion, Timestamp};
 use super::*;
 use crate::observe::Observations;
 use crate::reconcile::{Config, reconcile};
-use crate::state::sample::{Sample, name, refusal, time};
+use crate::state::sample::{Sample, name, rejection_message, time};
 use crate::state::{Grant, KeyRecord, SecretStep, TrustRejection};
 use crate::{Applied, Command};
 
@@ -83,7 +83,7 @@ impl Cluster {
 
     fn refused(&mut self, step: TrustStep, words: &str) {
         let before = self.sample.state.clone();
-        let reason = refusal(self.step(step));
+        let reason = rejection_message(self.step(step));
         assert!(reason.contains(words), "{reason}");
         assert_eq!(self.sample.state, before);
     }
@@ -211,7 +211,7 @@ fn certificates_count_from_the_first_one_on() {
     let mark = cluster.trust().mark.unwrap();
     assert_eq!(mark.revoked, Some(cluster.trust().revoked.revision()), "they hear of it");
     // Another machine may join under the name at once.
-    let starts = cluster.trust().first_start(&node("n1"));
+    let starts = cluster.trust().earliest_not_before(&node("n1"));
     assert!(starts > second.starts() && starts <= cluster.now);
 }
 

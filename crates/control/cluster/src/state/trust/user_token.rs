@@ -117,7 +117,7 @@ impl Trust {
     }
 
     /// Returns the time when a permanent user's valid token expires, if it does. Sessions are short by design, and get no warning.
-    pub fn user_token_ends(&self, token: &UserToken, now: Timestamp) -> Option<Timestamp> {
+    pub fn user_token_expiry(&self, token: &UserToken, now: Timestamp) -> Option<Timestamp> {
         if self.sessions.contains_key(&token.id()) {
             return None;
         }

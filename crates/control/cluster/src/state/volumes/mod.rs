@@ -179,14 +179,14 @@ impl VolumeTable {
 
     /// Returns an unrecorded copy that may be newer than `record`, which is one of `owner`. Any key counts for a new volume,
     /// because its own may be misspelled.
-    pub fn rival(&self, owner: &VolumeOwner, record: &VolumeRecord) -> Option<&VolumeRecord> {
+    pub fn conflicting_copy(&self, owner: &VolumeOwner, record: &VolumeRecord) -> Option<&VolumeRecord> {
         let unrecorded = self.of(owner).iter().filter(|other| other.is_unrecorded());
         unrecorded.filter(|other| other.key == record.key || record.is_new()).max_by_key(|other| other.epoch)
     }
 
     /// Returns true if `record` is blocked until an operator resolves its conflict with another copy.
     fn is_contested(&self, owner: &VolumeOwner, record: &VolumeRecord) -> bool {
-        (record.usage == Usage::Attached { contested: true } || record.is_new()) && self.rival(owner, record).is_some()
+        (record.usage == Usage::Attached { contested: true } || record.is_new()) && self.conflicting_copy(owner, record).is_some()
     }
 
     /// Returns the owners with this name: the job, or the replicas of the service.
@@ -230,9 +230,9 @@ impl State {
     }
 
     /// Writes the volumes of the node's replicas into its config.
-    pub(super) fn plan_volumes(&self, config: &mut NodeConfig) {
+    pub(super) fn fill_volumes(&self, config: &mut NodeConfig) {
         config.recovering = self.recovery.is_some();
-        self.plan_moves(config);
+        self.fill_volume_moves(config);
         for (id, replica) in &mut config.replicas {
             let Some(planned) = config.units.get(&replica.revision).filter(|planned| planned.unit.is_pinned()) else {
                 continue;

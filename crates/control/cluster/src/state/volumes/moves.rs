@@ -108,7 +108,7 @@ impl State {
             if let Some(fault) = record.fault.clone() {
                 return Err(VolumeRejection::Faulty { owner: owner.clone(), node: from.clone(), fault });
             }
-            if self.volumes.rival(owner, record).is_some() {
+            if self.volumes.conflicting_copy(owner, record).is_some() {
                 return Err(VolumeRejection::Contested { owner: owner.clone() });
             }
             if self.volumes.of(owner).iter().any(|other| other.id == record.id && other.node == *to) {
@@ -227,7 +227,7 @@ impl State {
     }
 
     /// Adds the volumes that a node sends or fetches to its config.
-    pub(super) fn plan_moves(&self, config: &mut NodeConfig) {
+    pub(super) fn fill_volume_moves(&self, config: &mut NodeConfig) {
         for (replica, VolumeMove { from, to, epochs, .. }) in &self.moves {
             for record in self.volumes.attached(&VolumeOwner::of(replica, false)) {
                 let Some(epoch) = epochs.get(&record.id).copied() else { continue };

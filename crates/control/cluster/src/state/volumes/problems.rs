@@ -37,7 +37,7 @@ impl State {
     }
 
     fn cause<'a>(&'a self, owner: &VolumeOwner, record: &'a VolumeRecord) -> Option<Cause<'a>> {
-        if let Some(rival) = self.volumes.rival(owner, record) {
+        if let Some(rival) = self.volumes.conflicting_copy(owner, record) {
             return Some(Cause::Rival(rival));
         }
         let is_daemon = self.spec.as_ref()?.services.get(&owner.service).is_some_and(|service| service.daemon);

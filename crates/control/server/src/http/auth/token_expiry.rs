@@ -8,7 +8,7 @@ use crate::http::app::App;
 pub(crate) async fn add_header(app: &App, token: &str, headers: &mut HeaderMap) {
     let Ok(token) = token.parse::<UserToken>() else { return };
     let now = app.clock.now();
-    let shutdown_signal = app.group.state().await.trust.user_token_ends(&token, now);
+    let shutdown_signal = app.group.state().await.trust.user_token_expiry(&token, now);
     if let Some(shutdown_signal) =
         shutdown_signal.filter(|shutdown_signal| *shutdown_signal - now <= UserTokenStatus::EXPIRY_WARNING)
     {

@@ -29,7 +29,7 @@ pub(crate) async fn enroll(
     let hash = Revision::of(&request);
     let now = app.clock.now();
     let state = app.state().await?;
-    let record = state.trust.joining(&token, hash, now).map_err(Rejection::from)?;
+    let record = state.trust.verify_join_token(&token, hash, now).map_err(Rejection::from)?;
     if facts.as_ref().and_then(|facts| facts.zone.as_deref()).is_some_and(|zone| !MachineFacts::is_zone(zone)) {
         return Err(ApiError::invalid("the machine's zone is not a valid label value"));
     }
@@ -46,7 +46,7 @@ pub(crate) async fn enroll(
             }
         };
         record.allows(&identity).map_err(Rejection::from)?;
-        let chain = issue(&app, &state, &request, &identity, (now, state.trust.first_start(&identity)))?;
+        let chain = issue(&app, &state, &request, &identity, (now, state.trust.earliest_not_before(&identity)))?;
         let step = TrustStep::Join { token: token.id(), request: hash, chain: chain.clone(), facts };
         let author =
             Author { who: format!("join token {}", token.id()), subject: identity.to_string(), ..sender.author };

@@ -129,7 +129,7 @@ pub(crate) async fn plan(
     let read = Read::after_wait(&app, watch.stale).await;
     let mut generation = read
         .state
-        .offered_plan(&node)
+        .offered_config(&node)
         .ok_or_else(|| ApiError::not_found(format!("node {node} has no generation yet")))?;
     generation.omit_known_units(known.unwrap_or_default());
     let answer = read

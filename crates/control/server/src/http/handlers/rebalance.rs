@@ -108,7 +108,7 @@ pub(crate) async fn layout(
         LayoutError::Malformed(_) | LayoutError::Rejected | LayoutError::NeedsExpectedReplicas => {
             ApiError::invalid(error.to_string())
         }
-        LayoutError::Refused(_) | LayoutError::Stale(_) => conflict(error),
+        LayoutError::Blocked(_) | LayoutError::Stale(_) => conflict(error),
     })
 }
 

@@ -42,7 +42,7 @@ pub(crate) async fn control(
             return Err(not_found(&service));
         }
         check_rollback(&state, &service, action, &namespaces)?;
-        Ok(Command::Steer { at: app.clock.now(), service: service.clone(), action })
+        Ok(Command::RolloutAction { at: app.clock.now(), service: service.clone(), action })
     };
     app.prepare_change(&write, prepare).await?;
     let state = app.group.state().await;

@@ -161,7 +161,7 @@ async fn servers(app: &App) -> Servers {
     let alive = app.group.alive(&member_infos.iter().collect::<Vec<_>>()).await;
     let entry = |info: MemberInfo| ServerEntry {
         leader: info.member.name == app.group.name(),
-        voter: info.votes,
+        voter: info.is_voter,
         reachable: alive.contains(&info.member.name),
         name: info.member.name,
         api: info.member.api,

@@ -41,7 +41,7 @@ pub(crate) async fn handle_rpc(
         Ok(body) => body,
         Err(failure) => return failure.into_response(),
     };
-    match app.group.answer(rpc, header(GROUP_HEADER), header(TO_HEADER), body).await {
+    match app.group.handle_rpc(rpc, header(GROUP_HEADER), header(TO_HEADER), body).await {
         Ok(answer) => {
             if rpc == Rpc::Append && matches!(*app.group.leader().borrow(), Leader::Other(_)) {
                 app.last_leader_contact.store(app.clock.now().millis(), Ordering::Relaxed);

@@ -41,7 +41,7 @@ impl HttpTransport {
 }
 
 impl Transport for HttpTransport {
-    fn ask(&self, message: Message, time_limit: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    fn send_rpc(&self, message: Message, time_limit: Duration) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let http = self.http.client();
         let to = message.to.clone();
         let reachability = Arc::clone(&self.reachability);
