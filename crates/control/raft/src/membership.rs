@@ -202,20 +202,20 @@ impl Group {
 
     /// Returns the names of the reachable servers.
     pub async fn alive(&self, member_infos: &[&MemberInfo]) -> Vec<String> {
-        let answers = self.probe_alive(member_infos).await;
-        member_infos.iter().zip(answers).filter_map(|(info, response)| response.map(|_| info.member.name.clone())).collect()
+        let responses = self.probe_alive(member_infos).await;
+        member_infos.iter().zip(responses).filter_map(|(info, response)| response.map(|_| info.member.name.clone())).collect()
     }
 
     /// Probes the health of all members; `None` stands for an unreachable server.
     pub async fn probe_all(&self) -> Vec<(MemberInfo, Option<ServerHealth>)> {
         let member_infos = self.member_infos();
-        let answers = self.probe_alive(&member_infos.iter().collect::<Vec<_>>()).await;
-        member_infos.into_iter().zip(answers).collect()
+        let responses = self.probe_alive(&member_infos.iter().collect::<Vec<_>>()).await;
+        member_infos.into_iter().zip(responses).collect()
     }
 
     /// Probes the health of servers; `None` stands for an unreachable one.
     async fn probe_alive(&self, member_infos: &[&MemberInfo]) -> Vec<Option<ServerHealth>> {
-        let ask = |info: &&MemberInfo| {
+        let probe = |info: &&MemberInfo| {
             let message =
                 Message { to: info.member.clone(), group: self.group_name().into(), rpc: Rpc::Alive, body: Vec::new() };
             let response = (info.number != self.number()).then(|| self.transport.send_rpc(message, RESPONSE_TIMEOUT));
@@ -226,7 +226,7 @@ impl Group {
                 }
             }
         };
-        join_all(member_infos.iter().map(ask)).await
+        join_all(member_infos.iter().map(probe)).await
     }
 
     async fn change(&self, change: ChangeMembers<u64, Member>) -> Result<(), MembershipError> {
