@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use icefield_api::{LogIndex, StateVersion};
+use icefield_api::{ClusterVersion, FullDisk, LogIndex, ServerHealth, StateVersion};
 use icefield_cluster::state::Proposal;
 use icefield_cluster::{Applied, Command, State};
 use icefield_spec::Nanos;
@@ -142,8 +142,13 @@ impl Group {
         tasks.spawn(confirm);
         let (leader_sender, leader) = watch::channel(Leader::Unknown);
         let (members_sender, members) = watch::channel(LogIndex::default());
-        let watching =
-            watch_leader(raft.clone(), Arc::clone(&addresses), contact.watch_unreachable(), leader_sender, members_sender);
+        let watching = watch_leader(
+            raft.clone(),
+            Arc::clone(&addresses),
+            contact.watch_unreachable(),
+            leader_sender,
+            members_sender,
+        );
         tasks.spawn(watching);
         tasks.spawn(Arc::clone(&contact).run());
         tasks.spawn(snapshot_by_size(raft.clone(), shared.bytes(), timings.snapshot_bytes));
@@ -342,6 +347,18 @@ impl Group {
         {
             tracing::warn!("the Raft log is still in use");
         }
+    }
+
+    /// Returns this server's health report.
+    pub(super) fn presence(&self) -> ServerHealth {
+        let disk = self.full().map(|full| FullDisk::new(full.free, &full.path));
+        ServerHealth { supports: ClusterVersion::SUPPORTED, disk }
+    }
+
+    /// Handles another server's health probe.
+    pub(super) fn handle_alive(&self, request: &Bytes) -> Result<Vec<u8>, RpcError> {
+        self.probes.receive(request);
+        serde_json::to_vec(&self.presence()).map_err(|error| RpcError::Stopped(error.to_string()))
     }
 }
 

@@ -43,7 +43,6 @@ mod members;
 mod membership;
 mod network;
 mod peer_client;
-mod presence;
 mod propose;
 mod read_barrier;
 mod rpc;

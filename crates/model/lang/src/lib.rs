@@ -54,7 +54,6 @@ mod module;
 mod names;
 mod nesting;
 mod reference;
-mod render;
 mod report;
 mod resume;
 mod session;

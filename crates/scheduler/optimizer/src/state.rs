@@ -3,7 +3,6 @@ mod chain;
 mod histogram;
 mod move_counts;
 mod node_cost;
-mod penalty;
 mod quality;
 mod rules;
 mod shift;
@@ -11,7 +10,6 @@ mod swap;
 mod tallies;
 #[cfg(test)]
 mod tests;
-mod traffic;
 
 use std::sync::Arc;
 
@@ -19,7 +17,7 @@ use self::histogram::Histogram;
 use self::move_counts::MoveCounts;
 pub use self::quality::Quality;
 use self::tallies::Tallies;
-use crate::model::{Model, NO_NODE};
+use crate::model::{Model, NO_NODE, ServiceRules};
 use crate::{Cost, InvalidProblem, Problem};
 
 /// A layout with incrementally maintained counts and costs, so that evaluating a change is cheap.
@@ -87,7 +85,11 @@ impl<'p> State<'p> {
         for (replica, start) in (0..).zip(&model.start) {
             if *start != NO_NODE {
                 let kind = model.kind(replica);
-                let held = model.need(kind).iter().zip(model.hold(replica, *start)).map(|(need, non_transient_need)| need - non_transient_need);
+                let held = model
+                    .need(kind)
+                    .iter()
+                    .zip(model.hold(replica, *start))
+                    .map(|(need, non_transient_need)| need - non_transient_need);
                 let free = &mut free[*start as usize * model.resources..][..model.resources];
                 free.iter_mut().zip(held).for_each(|(free, held)| *free -= held);
             }
@@ -241,5 +243,67 @@ impl<'p> State<'p> {
             }
         }
         self.broken -= keys.iter().filter(|key| held.contains(key)).count() as i64;
+    }
+}
+
+impl State<'_> {
+    /// Sets the penalty for each unit above the capacity, by resource. It counts in changes that are not strict.
+    pub(crate) fn set_penalty(&mut self, penalty: Vec<i64>) {
+        self.penalty = penalty;
+        for node in 0..self.node_penalty.len() as u32 {
+            self.node_penalty[node as usize] = self.penalty_of(node);
+        }
+    }
+
+    /// Returns the total overcommit across all nodes and resources.
+    pub(crate) fn excess(&self) -> i64 {
+        self.excess
+    }
+
+    /// Returns the penalty for the node's exceeded capacities.
+    #[inline]
+    fn penalty_of(&self, node: u32) -> i64 {
+        let free = &self.free[node as usize * self.model.resources..][..self.model.resources];
+        free.iter().zip(&self.penalty).map(|(free, penalty)| penalty * (-free).max(0)).sum()
+    }
+
+    /// Returns the change in the node's penalty if it also held the amounts `joins` and no longer held `leaves`.
+    #[inline]
+    fn penalty_change(&self, node: u32, joins: &[i64], leaves: &[i64]) -> i64 {
+        let free = &self.free[node as usize * self.model.resources..][..self.model.resources];
+        let holds = joins.iter().zip(leaves);
+        let after = free.iter().zip(&self.penalty).zip(holds);
+        let after = after.map(|((free, penalty), (joins, leaves))| penalty * (joins - leaves - free).max(0));
+        after.sum::<i64>() - self.node_penalty[node as usize]
+    }
+
+    /// Returns the change in the cost of traffic with one more replica of the service on the node.
+    #[inline]
+    fn traffic_insertion_cost(&self, rules: &ServiceRules, node: u32) -> i64 {
+        let mut cost = 0;
+        for flow in &rules.flows {
+            let count = |tally| i64::from(self.within(tally, flow.pair.label, node).unwrap_or(0));
+            cost -= (count(flow.pair.theirs) * flow.theirs - count(flow.pair.own) * flow.own).clamp(0, flow.own);
+        }
+        cost
+    }
+
+    /// Returns the change in the cost of traffic if a replica of the service moves between two nodes.
+    #[inline]
+    fn traffic_shift(&self, rules: &ServiceRules, from: u32, to: u32) -> i64 {
+        let mut cost = 0;
+        for flow in &rules.flows {
+            let label = flow.pair.label;
+            if self.model.domain(label, from) == self.model.domain(label, to) {
+                continue;
+            }
+            let gain = |node, itself: u32| {
+                let own = self.within(flow.pair.own, label, node).map_or(0, |count| count - itself);
+                let theirs = self.within(flow.pair.theirs, label, node).unwrap_or(0);
+                (i64::from(theirs) * flow.theirs - i64::from(own) * flow.own).clamp(0, flow.own)
+            };
+            cost += gain(from, 1) - gain(to, 0);
+        }
+        cost
     }
 }

@@ -35,7 +35,6 @@ mod id;
 mod id_map;
 mod improve;
 mod lower;
-mod min_count;
 mod node;
 mod place;
 mod placement_order;

@@ -2,6 +2,14 @@
 
 use std::time::Duration;
 
+use icefield_api::PackageProgress;
+use icefield_api::FilePart;
+use icefield_api::operations::SendPackage;
+use bytes::Bytes;
+use icefield_api::operations::GetNodeAddresses;
+use icefield_api::NodeAddresses;
+use icefield_api::operations::GetClosurePeers;
+use icefield_api::ClosurePeers;
 use icefield_api::StateVersion;
 use icefield_api::operations::{
     AddNote, AddServer, Apply, CancelVolumeMove, ControlBaseRollout, ControlNode, ControlRollout, ExplainService,
@@ -265,4 +273,29 @@ impl Client {
     pub async fn alive(&self, node: &Name, alive: &Alive) -> Result<HeartbeatReply, ClientError> {
         self.send_json(self.prepare(SendKeepalive, [node], alive)?.timeout(None)).await
     }
+
+    /// Returns the nodes from which `node` may fetch the closure whose store path begins with `hash`. Only the node's agent may ask.
+    pub async fn closure_peers(&self, node: &Name, hash: &str) -> Result<ClosurePeers, ClientError> {
+        self.send_json(self.prepare(GetClosurePeers, [node], &())?.query("hash", hash)).await
+    }
+
+    /// Returns the addresses of all nodes, for the firewall of `node`.
+    pub async fn node_addresses(&self, node: &Name) -> Result<NodeAddresses, ClientError> {
+        self.call(GetNodeAddresses, [node], &()).await
+    }
+
+    /// Uploads the chunk of package `name` at offset `at` of `size`, with at most [`FilePart::MAX_BYTES`] bytes. The response has the next
+    /// offset; an empty chunk only queries it.
+    pub async fn send_package(
+        &self,
+        name: &str,
+        size: u64,
+        at: u64,
+        part: Bytes,
+    ) -> Result<PackageProgress, ClientError> {
+        let call = self.prepare(SendPackage, [&name], &FilePart)?.query("at", at).query("size", size);
+        self.send_json(call.with_part(part)).await
+    }
 }
+
+

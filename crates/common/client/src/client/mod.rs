@@ -5,12 +5,9 @@
 //! `closure_peers`.
 
 mod calls;
-mod closure_peers;
 mod error;
 mod heartbeat_stream;
 mod logs;
-mod node_addresses;
-mod packages;
 mod request;
 mod retry;
 mod secret;

@@ -1,12 +1,11 @@
 mod findings;
 mod heartbeat_age;
-mod inventories;
 mod relayed_liveness;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use icefield_api::{Alive, Condition, EventKind, Heartbeat, Line, ReplicaReport, ReplicaState};
+use icefield_api::{Alive, Condition, EventKind, Heartbeat, Line, ReplicaReport, ReplicaState, VolumeInventory};
 use icefield_placement::{Exclusion, ReplicaId, Unplaced};
 use icefield_spec::{Millis, Name, Timestamp};
 
@@ -312,6 +311,31 @@ impl Observations {
         }
         self.event_limits.retain(|replica, _| state.placed.get(replica).is_some());
         (!notes.is_empty()).then_some(Command::Note { at: now, notes })
+    }
+
+    /// Returns a node's last report of its volumes; `None` if it has sent none to this leader.
+    pub(crate) fn inventory(&self, node: &Name) -> Option<&VolumeInventory> {
+        self.nodes.get(node)?.inventory.as_deref()
+    }
+
+    /// Returns the last reports of all nodes that have sent one.
+    pub(crate) fn inventories(&self) -> impl Iterator<Item = (&Name, &VolumeInventory)> {
+        self.nodes.iter().filter_map(|(node, observed)| Some((node, observed.inventory.as_deref()?)))
+    }
+
+    /// Returns a counter that increases whenever a node's volume inventory changes.
+    pub(crate) const fn inventory_revision(&self) -> u64 {
+        self.inventory_revision
+    }
+
+    /// Returns true if another unexpected change of a node's volumes may be recorded now; see [`Budget`].
+    pub(crate) fn may_record_volumes(&self, node: &Name, now: Timestamp) -> bool {
+        self.budgets.get(node).is_none_or(|budget| budget.volumes.has(now))
+    }
+
+    /// Counts an unexpected change of a node's volumes.
+    pub(crate) fn record_volumes(&mut self, node: &Name, now: Timestamp) {
+        self.budgets.entry(node.clone()).or_insert_with(|| Budget::new(now)).volumes.take(now);
     }
 }
 

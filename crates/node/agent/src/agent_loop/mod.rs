@@ -15,7 +15,6 @@ mod requirements;
 mod resize;
 mod runs;
 mod server_link;
-mod shutdown;
 mod system;
 mod tasks;
 mod volumes;
@@ -24,8 +23,11 @@ use std::future::pending;
 use std::io;
 use std::sync::Arc;
 
+use icefield_cgroup::Cgroups;
 use icefield_clock::ClockMonitor;
 use icefield_plan::Generation;
+use icefield_runtime::data::private;
+use icefield_runtime::driver::shut_down_drivers;
 use icefield_runtime::time::{Alarm, Moment, Uptime, unix_time};
 use icefield_spec::Timestamp;
 use tokio::sync::{mpsc, oneshot};
@@ -373,6 +375,38 @@ impl AgentLoop {
 
     fn now(&self) -> Moment {
         self.monotonic_epoch.elapsed()
+    }
+
+    /// Completes the shutdown after all replicas have stopped.
+    async fn stop(&mut self, link: &mut ServerLink) {
+        self.generation.shut_down();
+        link.disconnect().await;
+        self.publish_state(link);
+        link.send_leaving().await;
+        for (_, run) in self.runs.iter() {
+            Cgroups::remove(&run.spec.groups);
+            if let Some(units) = &run.spec.units {
+                units.uninstall();
+            }
+            if !run.spec.once {
+                // The next agent would mistake this exit for a crash. A job keeps its record, so that it does not run again.
+                let _ = std::fs::remove_file(run.dirs.process());
+            }
+        }
+        self.remove_mesh();
+        private::clear(&self.launcher.dirs);
+        let dirs = self.launcher.dirs.clone();
+        let _ = tokio::task::spawn_blocking(move || shut_down_drivers(&dirs)).await;
+    }
+
+    /// Shuts down and leaves the replicas for the next agent to adopt. The singletons' lease is extended to cover the restart.
+    async fn leave(&mut self, link: &mut ServerLink) {
+        self.generation.shut_down();
+        link.disconnect().await;
+        self.publish_state(link);
+        if let Some(until) = link.send_restarting().await {
+            self.extend_deadline(until);
+        }
     }
 }
 

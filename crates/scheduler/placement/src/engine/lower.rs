@@ -1,5 +1,3 @@
-mod traffic;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -10,7 +8,7 @@ use icefield_spec::{PortClaim, Protocols};
 use super::group::Group;
 use super::id::{LabelId, NodeId, ReplicaKey, ResourceId, ServiceId};
 use super::state::State;
-use crate::rules::{POINT, step_of};
+use crate::rules::{POINT, Traffic, step_of};
 use crate::{Objective, Weight};
 
 /// An optimizer problem and the current layout, with the mapping back to engine IDs.
@@ -401,3 +399,26 @@ fn importance(priority: i32, runs: bool) -> i64 {
 
 #[cfg(test)]
 mod tests;
+
+impl Lowering<'_> {
+    /// Adds the traffic between services, once for each pair.
+    fn traffic(&mut self) {
+        let world = &self.state.world;
+        let label = self.problem.labels.len() as u32;
+        for (service, number) in &self.services {
+            for traffic in Traffic::all_of(world, *service) {
+                let other = self.services[&traffic.other];
+                if *number < other {
+                    let (own, theirs) = traffic.shares(world);
+                    let made =
+                        search::Traffic { service: other, label, own: self.cost(own), theirs: self.cost(theirs) };
+                    self.problem.services[*number as usize].traffic.push(made);
+                }
+            }
+        }
+        if self.problem.services.iter().any(|service| !service.traffic.is_empty()) {
+            let domains = self.problem.nodes.len() as u32;
+            self.problem.labels.push(search::Label { domain_of: (0..domains).collect(), domains });
+        }
+    }
+}

@@ -5,7 +5,6 @@
 
 mod blue_green;
 mod failure;
-mod readiness;
 mod rolling;
 mod spread;
 mod view;
