@@ -115,15 +115,15 @@ impl Fleet {
     }
 
     /// Returns the nodes in the order in which they were asked to run a system.
-    fn asked(&self, version: &str) -> Vec<String> {
+    fn requested_at(&self, version: &str) -> Vec<String> {
         let events = self.cluster.environment.json(["events", "--json"]);
         let short = short(&self.system(version));
-        let asked = events["events"]
+        let requested_at = events["events"]
             .as_array()
             .unwrap()
             .iter()
             .filter(|event| event["message"] == format!("switching to {short}"));
-        asked.map(|event| event["subject"].as_str().unwrap().trim_start_matches("node ").to_owned()).collect()
+        requested_at.map(|event| event["subject"].as_str().unwrap().trim_start_matches("node ").to_owned()).collect()
     }
 }
 
@@ -146,7 +146,7 @@ fn systems_roll_out_in_waves_and_a_bad_one_is_rolled_back() {
     let outcome = fleet.apply("v2");
     assert_eq!(outcome.code, Some(0), "{outcome:#?}");
     fleet.assert_all("v2");
-    assert_eq!(fleet.asked("v2"), NODES, "one zone after the other");
+    assert_eq!(fleet.requested_at("v2"), NODES, "one zone after the other");
 
     // The system has another kernel, so each node is drained, restarted, and then gets replicas again.
     let outcome = fleet.apply("v3");
@@ -169,7 +169,7 @@ fn systems_roll_out_in_waves_and_a_bad_one_is_rolled_back() {
         outcome.stderr
     );
     assert!(outcome.stderr.contains("goes wrong, as it was told to"), "{}", outcome.stderr);
-    assert_eq!(fleet.asked("v4"), ["n1", "n2", "n3"]);
+    assert_eq!(fleet.requested_at("v4"), ["n1", "n2", "n3"]);
     fleet.assert_all("v3");
 
     let environment = &fleet.cluster.environment;

@@ -186,13 +186,13 @@ fn secret_reads_are_audited_and_revoked_users_are_disconnected() {
     let audit = cluster.run_as(&admin, &["cluster", "audit", "--json"]);
     let audit: Value = serde_json::from_str(&audit.stdout).unwrap_or_else(|_| panic!("{audit:#?}"));
     let entries = audit["entries"].as_array().unwrap();
-    let has = |who: &str, operation: &str, outcome: &str| {
+    let has = |actor: &str, operation: &str, outcome: &str| {
         let like = |entry: &&Value| {
-            entry["who"] == who
+            entry["who"] == actor
                 && entry["operation"] == operation
                 && entry["outcome"].as_str().is_some_and(|text| text.starts_with(outcome))
         };
-        assert_eq!(entries.iter().filter(like).count().min(1), 1, "{who} {operation} {outcome}: {audit:#}");
+        assert_eq!(entries.iter().filter(like).count().min(1), 1, "{actor} {operation} {outcome}: {audit:#}");
     };
     has("user admin", "backup", "done");
     has("user admin", "backup-key", "done");

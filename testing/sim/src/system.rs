@@ -51,7 +51,7 @@ pub(crate) struct SystemView {
     /// True if the machine runs the requested system and has become ready.
     pub(crate) is_active: bool,
     /// The time of the last request that it has applied.
-    pub(crate) asked: Timestamp,
+    pub(crate) requested_at: Timestamp,
     pub(crate) running: StorePath,
 }
 
@@ -140,7 +140,7 @@ impl System {
 
     /// Applies a request. An unconfirmed earlier switch is rolled back first.
     fn apply_request(&mut self, wanted: &PlannedSystem, generation: GenerationNumber, now: u64) {
-        if let Some(current) = self.wanted.as_mut().filter(|current| current.asked == wanted.asked) {
+        if let Some(current) = self.wanted.as_mut().filter(|current| current.requested_at == wanted.requested_at) {
             current.clone_from(wanted);
             return;
         }
@@ -192,7 +192,7 @@ impl System {
             is_changing: matches!(self.state, Switching | Rebooting | Confirming | RollingBack),
             is_settled: self.state == SystemState::Idle || self.state.is_final(),
             is_active: self.state == SystemState::Active,
-            asked: self.wanted.as_ref().map_or(Timestamp::EPOCH, |wanted| wanted.asked),
+            requested_at: self.wanted.as_ref().map_or(Timestamp::EPOCH, |wanted| wanted.requested_at),
             running: self.running.clone(),
         }
     }
@@ -203,7 +203,7 @@ impl System {
         SystemReport {
             state: if is_begun && !self.honest { SystemState::Active } else { self.state },
             system: self.wanted.as_ref().map(|wanted| wanted.path.clone()),
-            asked: self.wanted.as_ref().map_or(Timestamp::EPOCH, |wanted| wanted.asked),
+            requested_at: self.wanted.as_ref().map_or(Timestamp::EPOCH, |wanted| wanted.requested_at),
             generation: self.generation,
             running: Some(self.running.clone()),
             message: self.message.as_str().into(),
@@ -259,7 +259,7 @@ mod tests {
         let mut powers = Vec::new();
         let wanted = PlannedSystem {
             path: declare::system(version),
-            asked: Timestamp::from_millis(1),
+            requested_at: Timestamp::from_millis(1),
             reboot,
             drained: true,
             healthy_for: Millis::new(400),

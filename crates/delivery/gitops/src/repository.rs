@@ -43,7 +43,7 @@ pub fn stack_of(repository: &RepositoryName, branch: &BranchName) -> Result<Stac
 pub struct LockedRepository<'a> {
     session: &'a Session,
     name: RepositoryName,
-    turn: u64,
+    ticket: u64,
     lease: Lease,
     pub(crate) record: Repository,
 }
@@ -55,23 +55,23 @@ impl<'a> LockedRepository<'a> {
     /// The cluster rejects the request, or the session is stopped meanwhile.
     pub fn enter(session: &'a Session, name: &RepositoryName, on_wait: impl Fn(usize)) -> Result<Self, PushError> {
         // Use 53 bits, because some JSON parsers cannot represent larger integers.
-        let turn = u64::from_le_bytes(random()?) >> 11;
-        let change = RepositoryChange { turn, step: RepositoryStep::Enter };
+        let ticket = u64::from_le_bytes(random()?) >> 11;
+        let change = RepositoryChange { ticket, step: RepositoryStep::Enter };
         let record = session.wait(session.client.call(ChangeRepository, [name], &change))?;
         let client = session.client.clone();
         let own = name.clone();
         let lease = session.spawn_lease_renewal(move || {
             let client = client.clone();
             let name = own.clone();
-            let change = RepositoryChange { turn, step: RepositoryStep::Renew };
+            let change = RepositoryChange { ticket, step: RepositoryStep::Renew };
             async move { client.call(ChangeRepository, [&name], &change).await.map(drop) }
         });
-        let mut locked = Self { session, name: name.clone(), turn, lease, record };
+        let mut locked = Self { session, name: name.clone(), ticket, lease, record };
         let mut told = 0;
         loop {
-            match locked.record.queue.iter().position(|waiting| waiting.id == turn) {
+            match locked.record.queue.iter().position(|waiting| waiting.id == ticket) {
                 // Wait for the leader to resolve any interrupted push first.
-                Some(0) if locked.record.trial.is_none() => return Ok(locked),
+                Some(0) if locked.record.pending_update.is_none() => return Ok(locked),
                 Some(ahead) if !session.stop.load(Ordering::Relaxed) => {
                     if std::mem::replace(&mut told, ahead) != ahead {
                         on_wait(ahead);
@@ -122,7 +122,7 @@ impl<'a> LockedRepository<'a> {
     }
 
     fn change(&mut self, step: RepositoryStep) -> Result<(), ClientError> {
-        let change = RepositoryChange { turn: self.turn, step };
+        let change = RepositoryChange { ticket: self.ticket, step };
         self.record = self.session.wait(self.session.client.call(ChangeRepository, [&self.name], &change))?;
         Ok(())
     }

@@ -43,7 +43,7 @@ pub enum Task {
         /// The stack; `None` for the fleet's.
         stack: Option<StackName>,
         /// The ID of the claim.
-        turn: u64,
+        ticket: u64,
     },
 }
 

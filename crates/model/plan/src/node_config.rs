@@ -89,7 +89,7 @@ pub struct PlannedSystem {
     pub path: StorePath,
     /// The time at which the node was asked to activate this system, in milliseconds since the Unix epoch. A node that has rolled back from
     /// a system tries it again only if this time is later.
-    pub asked: Timestamp,
+    pub requested_at: Timestamp,
     /// True if the machine must reboot into this system. Otherwise it reboots only if the difference requires it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reboot: bool,

@@ -144,7 +144,7 @@ fn a_restart_and_other_volumes_are_differences_in_both_directions() {
 fn every_setting_of_a_nixos_system_is_compared() {
     let system = PlannedSystem {
         path: "/nix/store/aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa-nixos".parse().expect("a store path"),
-        asked: Timestamp::from_millis(1),
+        requested_at: Timestamp::from_millis(1),
         reboot: false,
         drained: false,
         healthy_for: Millis::new(1_000),
@@ -155,7 +155,7 @@ fn every_setting_of_a_nixos_system_is_compared() {
     old.nixos = Some(system.clone());
     let with = |changed: PlannedSystem| NodeConfig { nixos: Some(changed), ..old.clone() };
     let changed = [
-        PlannedSystem { asked: Timestamp::from_millis(2), ..system.clone() },
+        PlannedSystem { requested_at: Timestamp::from_millis(2), ..system.clone() },
         PlannedSystem { reboot: true, ..system.clone() },
         PlannedSystem { drained: true, ..system.clone() },
         PlannedSystem { healthy_for: Millis::new(2_000), ..system.clone() },

@@ -60,13 +60,13 @@ pub(crate) fn measure(kills: usize, seed: u64) -> Result<Kills, Failure> {
         seconds: 0.0,
         machine: Machine::this(),
     };
-    let mut asked = 0;
+    let mut requested_at = 0;
     while report.kills < kills {
-        asked += 1;
+        requested_at += 1;
         let old = host.links()?[0].clone();
         let others: Vec<&PathBuf> = systems.values().filter(|system| **system != old).collect();
         let new = (*random.one_of(&others)).clone();
-        let attempt = Attempt { host: &host, old: &old, new: &new, asked, well: random.below(2) == 0 };
+        let attempt = Attempt { host: &host, old: &old, new: &new, requested_at, well: random.below(2) == 0 };
         attempt.run(&mut report, &mut random)?;
     }
     report.seconds = began.elapsed().as_secs_f64();
@@ -78,7 +78,7 @@ struct Attempt<'a> {
     host: &'a Host,
     old: &'a Path,
     new: &'a Path,
-    asked: u64,
+    requested_at: u64,
     well: bool,
 }
 
@@ -142,7 +142,7 @@ impl Attempt<'_> {
     fn start(&self) -> Result<Child, Failure> {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("activation-worker").arg("--root").arg(self.host.root());
-        command.arg("--system").arg(self.new).args(["--asked", &self.asked.to_string()]);
+        command.arg("--system").arg(self.new).args(["--asked", &self.requested_at.to_string()]);
         command.args(self.well.then_some("--well"));
         command.env_clear().envs(self.host.environment()).stdin(Stdio::null()).stdout(Stdio::piped());
         let agent = command.spawn()?;
@@ -154,7 +154,7 @@ impl Attempt<'_> {
     fn step(&self) -> Option<String> {
         let record = fs::read(self.host.path("data/activation.json")).ok()?;
         let record: Value = serde_json::from_slice(&record).ok()?;
-        if record["desired"]["asked"] != self.asked {
+        if record["desired"]["asked"] != self.requested_at {
             return None;
         }
         Some(record["step"].as_str()?.to_owned())
@@ -162,7 +162,7 @@ impl Attempt<'_> {
 
     fn check(&self, report: &mut Kills) -> Result<(), Failure> {
         if let Some(fault) = self.host.fault(&[self.old, self.new])? {
-            report.broken.push(format!("attempt {}: {fault}", self.asked));
+            report.broken.push(format!("attempt {}: {fault}", self.requested_at));
         }
         Ok(())
     }
@@ -172,10 +172,10 @@ impl Attempt<'_> {
         let expected = if end == "active" { self.new } else { self.old };
         let links = self.host.links()?;
         if links.iter().any(|link| link != expected) {
-            report.broken.push(format!("attempt {} is {end}, and there is {links:?}", self.asked));
+            report.broken.push(format!("attempt {} is {end}, and there is {links:?}", self.requested_at));
         }
         if end == "active" && !self.well {
-            report.broken.push(format!("attempt {} is active, and nobody confirmed it", self.asked));
+            report.broken.push(format!("attempt {} is active, and nobody confirmed it", self.requested_at));
         }
         if end == "active" {
             report.new += 1

@@ -23,7 +23,7 @@ pub(crate) struct Worker {
     system: StorePath,
     /// Number of the request for this system
     #[arg(long)]
-    asked: u64,
+    requested_at: u64,
     /// Let servers confirm the system
     #[arg(long)]
     well: bool,
@@ -45,7 +45,7 @@ pub(crate) async fn work(worker: &Worker) -> Result<(), Failure> {
     let activation = Activation::open(config, &path("data"))?;
     let wanted = PlannedSystem {
         path: worker.system.clone(),
-        asked: Timestamp::from_millis(worker.asked),
+        requested_at: Timestamp::from_millis(worker.requested_at),
         reboot: false,
         drained: true,
         healthy_for: Millis::new(100),
@@ -53,7 +53,7 @@ pub(crate) async fn work(worker: &Worker) -> Result<(), Failure> {
         health: None,
     };
     let input = ActivationInput {
-        generation: GenerationNumber::new(worker.asked),
+        generation: GenerationNumber::new(worker.requested_at),
         desired: Some(wanted),
         ..ActivationInput::default()
     };
@@ -67,7 +67,7 @@ pub(crate) async fn work(worker: &Worker) -> Result<(), Failure> {
         }
         let _ = tokio::time::timeout(Duration::from_millis(20), reports.changed()).await;
         let report = reports.borrow().clone();
-        if report.asked.millis() == worker.asked && report.state.is_final() {
+        if report.requested_at.millis() == worker.requested_at && report.state.is_final() {
             task.abort();
             let _ = task.await;
             writeln!(std::io::stdout(), "{}", report.state)?;

@@ -36,15 +36,15 @@ impl BaseRollbacks {
             }
             for (node, view, _) in systems {
                 // A node that was lost at the end is not waited for. It gets the system once it is back.
-                let asked = record.nodes.get(node).filter(|asked| asked.asked <= ended);
-                let Some(asked) = asked else {
+                let requested_at = record.nodes.get(node).filter(|requested_at| requested_at.requested_at <= ended);
+                let Some(requested_at) = requested_at else {
                     continue;
                 };
                 if state.nodes.get(node).is_none_or(|node| node.lost) {
                     continue;
                 }
-                let is_there = asked.progress.is_ready_long_enough() && asked.system == record.target;
-                let runs_it = view.running == record.target || view.asked != asked.asked;
+                let is_there = requested_at.progress.is_ready_long_enough() && requested_at.system == record.target;
+                let runs_it = view.running == record.target || view.requested_at != requested_at.requested_at;
                 if !is_there || !runs_it {
                     let target = record.target.short();
                     let running = view.running.short();

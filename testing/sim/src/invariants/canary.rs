@@ -26,12 +26,12 @@ impl Canaries {
                 self.trials.remove(name);
                 continue;
             }
-            let asked = asked(record);
+            let requested_at = requested_at(record);
             let proven = proven(record);
             if matches!(rollout.phase, RolloutPhase::Trial | RolloutPhase::Held) {
                 self.trials.insert(name.clone(), rollout.started);
-                if asked > share {
-                    return Err(format!("base {name} allows {share} canaries, but {asked} nodes were told to switch"));
+                if requested_at > share {
+                    return Err(format!("base {name} allows {share} canaries, but {requested_at} nodes were told to switch"));
                 }
             } else if self.trials.remove(name) == Some(rollout.started) && proven < share {
                 return Err(format!("base {name} continued with only {proven} of {share} canaries ready"));
@@ -51,14 +51,14 @@ fn share(base: &Base) -> Option<usize> {
 }
 
 /// Returns the number of nodes that were told to run the system in this rollout.
-fn asked(record: &BaseRecord) -> usize {
-    let of_it = record.nodes.values().filter(|asked| asked.system == record.target);
-    of_it.filter(|asked| asked.asked >= record.rollout.started).count()
+fn requested_at(record: &BaseRecord) -> usize {
+    let of_it = record.nodes.values().filter(|requested_at| requested_at.system == record.target);
+    of_it.filter(|requested_at| requested_at.requested_at >= record.rollout.started).count()
 }
 
 /// Returns the number of nodes that are ready on the system, including those switched by an earlier rollout.
 fn proven(record: &BaseRecord) -> usize {
-    record.nodes.values().filter(|asked| asked.system == record.target && asked.progress.is_ready_long_enough()).count()
+    record.nodes.values().filter(|requested_at| requested_at.system == record.target && requested_at.progress.is_ready_long_enough()).count()
 }
 
 #[cfg(test)]

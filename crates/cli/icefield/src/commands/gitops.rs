@@ -136,7 +136,7 @@ async fn first_sync(client: &Client, stack: Option<&StackName>) -> Result<u8, Co
             output::print(&render::gitops_sources(&[status]))?;
             return Ok(if matches!(outcome, SyncOutcome::Failed | SyncOutcome::Unreachable) { FAILED } else { 0 });
         }
-        if status.turn.is_none() && start.elapsed() > CLAIM_TIMEOUT {
+        if status.ticket.is_none() && start.elapsed() > CLAIM_TIMEOUT {
             let error = CommandError::new("no server has started syncing the branch").code(UNFINISHED);
             return Err(
                 error.hint("syncing starts once a server runs `icefield git serve`; for `icefield dev`, pass --push")

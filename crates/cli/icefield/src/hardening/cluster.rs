@@ -150,7 +150,7 @@ mod tests {
         let text = String::new;
         let operation = operation.to_owned();
         let facts =
-            AuditRecord { at, who: text(), from: text(), operation, subject: text(), revision: None, outcome: text() };
+            AuditRecord { at, actor: text(), from: text(), operation, subject: text(), revision: None, outcome: text() };
         AuditEntry::following(None, facts)
     }
 

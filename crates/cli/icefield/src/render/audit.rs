@@ -15,7 +15,7 @@ pub(crate) fn audit_entry(entry: &AuditEntry) -> String {
         "{:>6}  {}  {} from {}  {} {}{revision}  {outcome}",
         entry.number,
         style(time(facts.at, "%Y-%m-%d %H:%M:%S")).dim(),
-        style(&facts.who).cyan(),
+        style(&facts.actor).cyan(),
         facts.from,
         facts.operation,
         facts.subject,

@@ -67,8 +67,8 @@ fn activation(before: &PlannedSystem, after: &PlannedSystem) -> Vec<String> {
     let changed = settings.into_iter().filter(|(_, old, new)| old != new);
     let mut lines: Vec<String> = changed.map(|(setting, old, new)| format!("~ {setting}  {old} → {new}")).collect();
     // Another system always comes with another request, so the times matter only for the same system.
-    if before.path == after.path && before.asked != after.asked {
-        lines.push(format!("~ system requested at  {} → {}", date(before.asked), date(after.asked)));
+    if before.path == after.path && before.requested_at != after.requested_at {
+        lines.push(format!("~ system requested at  {} → {}", date(before.requested_at), date(after.requested_at)));
     }
     if before.health != after.health {
         lines.push("~ system health check  changed".into());

@@ -205,7 +205,7 @@ fn a_token_leads_to_its_own_cluster_alone() {
     let theirs = Cluster::new();
     let token: JoinToken = JoinToken::generate(ours.authority.fingerprint()).unwrap().reveal().parse().unwrap();
     let joining = || joining_config(token.authority());
-    let listening = |cluster: &Cluster, who| server_config(&cluster.bundle, &cluster.credential(who));
+    let listening = |cluster: &Cluster, actor| server_config(&cluster.bundle, &cluster.credential(actor));
     assert_eq!(handshake(joining(), listening(&ours, server("s1"))), Ok(None));
     assert_rejected(handshake(joining(), listening(&theirs, server("s1"))), "client", "PinMismatch");
     assert_rejected(handshake(joining(), listening(&ours, node("n1"))), "client", "NotValidForName");

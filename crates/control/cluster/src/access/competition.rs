@@ -111,7 +111,7 @@ fn apply(sample: &mut Sample, spec: &Spec) -> Result<(), String> {
     check_admission(&sample.state, spec, &namespaces).map_err(|failure| format!("{failure:?}"))?;
     let author = Author {
         at: time(1),
-        who: "user sam".into(),
+        actor: "user sam".into(),
         from: "::1".into(),
         operation: "apply".into(),
         subject: "/v1/apply".into(),

@@ -32,13 +32,13 @@ impl RejectionThrottle {
 
     /// Counts a rejection. Returns `None` if it is not to be logged, otherwise the number of rejections of the same caller
     /// that were not logged since the last one that was.
-    pub fn admit(&mut self, who: &str, operation: &str, now: Timestamp) -> Option<u64> {
+    pub fn admit(&mut self, actor: &str, operation: &str, now: Timestamp) -> Option<u64> {
         // Only the name of an unrecognised caller has a slash: `anonymous (claims to be node/n1)`.
-        let who = who.split_once('/').map_or(who, |(kind, _)| kind);
-        if self.callers.len() >= Self::MAX_CALLERS && !self.callers.contains_key(who) {
+        let actor = actor.split_once('/').map_or(actor, |(kind, _)| kind);
+        if self.callers.len() >= Self::MAX_CALLERS && !self.callers.contains_key(actor) {
             self.callers.retain(|_, rejections| rejections.suppressed > 0 || !rejections.all.is_full(now));
         }
-        let rejections = self.callers.entry(who.to_owned()).or_insert_with(|| CallerRejections {
+        let rejections = self.callers.entry(actor.to_owned()).or_insert_with(|| CallerRejections {
             all: RateLimit::new(Self::CALLER_RATE, now),
             operations: BTreeMap::new(),
             suppressed: 0,
@@ -88,8 +88,8 @@ mod tests {
     fn certificates_for_any_number_of_names_share_an_allowance() {
         let mut throttle = RejectionThrottle::default();
         let through = (0..5_000).filter(|at| {
-            let who = format!("anonymous (claims to be node/n{at})");
-            throttle.admit(&who, &format!("o{}", at % 50), time(1_000)).is_some()
+            let actor = format!("anonymous (claims to be node/n{at})");
+            throttle.admit(&actor, &format!("o{}", at % 50), time(1_000)).is_some()
         });
         assert_eq!(through.count(), 20);
         assert_eq!(throttle.callers.len(), 1);

@@ -14,17 +14,17 @@ const MARGIN: Millis = Millis::new(2_000);
 /// Returns the next command for an interrupted push. `undone` holds the pushes whose rollback was already proposed. A rollback is proposed
 /// only once: if it is rejected, the branch is moved to the running commit instead.
 pub(super) fn due(state: &State, undone: &mut BTreeSet<u64>, now: Timestamp) -> Option<Command> {
-    let (name, trial) = state.repositories.iter().find_map(|(name, repository)| {
-        let trial = repository.trial.as_ref()?;
-        let continues_run = repository.queue.iter().any(|turn| turn.id == trial.turn && turn.until + MARGIN > now);
-        (!continues_run).then_some((name, trial))
+    let (name, pending_update) = state.repositories.iter().find_map(|(name, repository)| {
+        let pending_update = repository.pending_update.as_ref()?;
+        let continues_run = repository.queue.iter().any(|ticket| ticket.id == pending_update.ticket && ticket.until + MARGIN > now);
+        (!continues_run).then_some((name, pending_update))
     })?;
-    if undone.insert(trial.turn)
-        && let Some(undo) = state.roll_back_push(name, trial, now)
+    if undone.insert(pending_update.ticket)
+        && let Some(undo) = state.roll_back_push(name, pending_update, now)
     {
         return Some(undo);
     }
-    undone.remove(&trial.turn);
-    let change = RepositoryChange { turn: trial.turn, step: RepositoryStep::Settle };
+    undone.remove(&pending_update.ticket);
+    let change = RepositoryChange { ticket: pending_update.ticket, step: RepositoryStep::Settle };
     Some(Command::Repository { at: now, name: name.clone(), by: String::new(), change })
 }

@@ -34,9 +34,9 @@ impl System {
     pub(crate) fn pass(&mut self, wanted: Option<&PlannedSystem>, generation: GenerationNumber, now: u64) {
         let Some(wanted) = wanted else { return };
         let report = &mut self.report;
-        if report.asked != wanted.asked {
+        if report.requested_at != wanted.requested_at {
             let is_there = report.running.as_ref() == Some(&wanted.path);
-            report.asked = wanted.asked;
+            report.requested_at = wanted.requested_at;
             report.system = Some(wanted.path.clone());
             report.generation = generation;
             report.message = Default::default();

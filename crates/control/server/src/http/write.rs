@@ -58,7 +58,7 @@ impl<S: Send + Sync> FromRequest<S> for Write {
         let key = request.headers().get(KEY).cloned();
         let key = key.ok_or_else(|| ApiError::invalid("a write request needs an idempotency key"))?;
         // Another user with the same key must not get a response that is not theirs.
-        let user = author.as_ref().map(|author: &Author| author.who.as_bytes());
+        let user = author.as_ref().map(|author: &Author| author.actor.as_bytes());
         let key = Fingerprint::of(iter::once(key.as_bytes()).chain(user));
         let body = Bytes::from_request(request, app).await;
         let body = body.map_err(|rejection| ApiError::invalid(rejection.body_text()))?;

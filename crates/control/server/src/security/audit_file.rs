@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(last_number(&path), 0);
         let facts = AuditRecord {
             at: Timestamp::from_millis(1),
-            who: "user anna".into(),
+            actor: "user anna".into(),
             from: "::1".into(),
             operation: "apply".into(),
             subject: "/v1/apply".into(),

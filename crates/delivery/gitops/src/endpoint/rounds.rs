@@ -40,18 +40,18 @@ async fn start_due(
     rounds: &ConcurrencyLimit<Option<Name>>,
     GitopsSources { now, mut sources, .. }: GitopsSources,
 ) {
-    sources.retain(|status| status.turn.map_or(status.due, |turn| turn.until) <= now);
+    sources.retain(|status| status.ticket.map_or(status.due, |ticket| ticket.until) <= now);
     sources.sort_by_key(|status| status.due);
     for stack in sources.into_iter().map(|status| status.stack) {
         let Some(permit) = rounds.take(stack.as_ref().map(StackName::team).cloned()) else { continue };
-        let Ok(turn) = random().map(|bytes| u64::from_le_bytes(bytes) >> 11) else { return };
+        let Ok(ticket) = random().map(|bytes| u64::from_le_bytes(bytes) >> 11) else { return };
         // Another endpoint may have claimed it first.
-        if endpoint.client.call(StepSync, [], &SyncStep::Claim { stack: stack.clone(), turn }).await.is_err() {
+        if endpoint.client.call(StepSync, [], &SyncStep::Claim { stack: stack.clone(), ticket }).await.is_err() {
             continue;
         }
         match endpoint.start(
             &Principal(None),
-            Task::Sync { stack, turn },
+            Task::Sync { stack, ticket },
             [Stdio::null(), Stdio::null(), Stdio::inherit()],
         ) {
             Ok(session) => drop(tokio::spawn(async move {

@@ -31,10 +31,10 @@ pub fn sync(
     session: &Session,
     build_settings: &BuildSettings,
     stack: Option<&StackName>,
-    turn: u64,
+    ticket: u64,
 ) -> Result<(), CommandError> {
     let server = session.client.clone();
-    let claim = SyncStep::Claim { stack: stack.cloned(), turn };
+    let claim = SyncStep::Claim { stack: stack.cloned(), ticket };
     let claimed = session.wait(server.call(StepSync, [], &claim))?;
     let Some(status) = claimed.status else { return Ok(()) };
     let lease = session.spawn_lease_renewal(move || {
@@ -70,7 +70,7 @@ pub fn sync(
         let lines = error.lines().take(10).chain(output.iter().map(String::as_str));
         round.report.details = lines.map(|line| line.to_owned().into()).collect();
     }
-    let step = SyncStep::Report { stack: stack.cloned(), turn, report: round.report };
+    let step = SyncStep::Report { stack: stack.cloned(), ticket, report: round.report };
     session.wait(session.client.call(StepSync, [], &step))?;
     Ok(())
 }

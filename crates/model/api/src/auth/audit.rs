@@ -8,7 +8,7 @@ pub struct AuditRecord {
     /// The time of the request, in Unix milliseconds.
     pub at: Timestamp,
     /// The caller: `user anna`, `node n1`, `server s1`, `local` in a cluster without TLS, or `anonymous`.
-    pub who: String,
+    pub actor: String,
     /// The client's source address.
     pub from: String,
     /// The ID of the requested operation.
@@ -104,7 +104,7 @@ mod tests {
         let at = Timestamp::from_millis(at);
         AuditRecord {
             at,
-            who: "user anna".into(),
+            actor: "user anna".into(),
             from: "10.0.0.9".into(),
             operation: "apply".into(),
             subject: "/v1/apply".into(),
@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn any_change_is_found_at_its_place() {
         let mut changed = chain(5);
-        changed[2].facts.who = "user eve".into();
+        changed[2].facts.actor = "user eve".into();
         assert_eq!(AuditEntry::verify(&changed), Err(AuditChainError::Changed(3)));
         let mut dropped = chain(5);
         dropped.remove(2);
@@ -145,7 +145,7 @@ mod tests {
         // A change with a recomputed hash is found at the next entry.
         let mut forged = chain(5);
         let mut other = facts(2);
-        other.who = "user eve".into();
+        other.actor = "user eve".into();
         forged[2] = AuditEntry::following(Some(&forged[1].clone()), other);
         assert_eq!(AuditEntry::verify(&forged), Err(AuditChainError::Unlinked { before: 3, number: 4 }));
     }

@@ -64,7 +64,7 @@ pub struct GitopsStatus {
     /// The time of the next sync, in Unix milliseconds.
     pub due: Timestamp,
     /// The lease of the server that is running a sync.
-    pub turn: Option<GitLease>,
+    pub ticket: Option<GitLease>,
     /// The outcome of the last sync.
     pub report: Option<SyncReport>,
 }
@@ -151,14 +151,14 @@ pub enum SyncStep {
         /// The stack.
         stack: Option<StackName>,
         /// The lease ID.
-        turn: u64,
+        ticket: u64,
     },
     /// Finishes a sync.
     Report {
         /// The stack.
         stack: Option<StackName>,
         /// The lease ID.
-        turn: u64,
+        ticket: u64,
         /// The outcome.
         report: SyncReport,
     },

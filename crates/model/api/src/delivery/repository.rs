@@ -23,14 +23,14 @@ pub struct Repository {
     pub queue: Vec<GitLease>,
     /// The branch update whose deployment is still in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub trial: Option<PendingBranchUpdate>,
+    pub pending_update: Option<PendingBranchUpdate>,
 }
 
 /// A commit that is deployed before its branch moves. It lets the leader undo a push that was interrupted in between.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PendingBranchUpdate {
     /// The ID of the push's lease.
-    pub turn: u64,
+    pub ticket: u64,
     /// The branch.
     pub branch: BranchName,
     /// The environment part of the branch's stack name; none for `main`.
@@ -71,7 +71,7 @@ impl GitLease {
 #[serde(deny_unknown_fields)]
 pub struct RepositoryChange {
     /// The ID of the push's lease.
-    pub turn: u64,
+    pub ticket: u64,
     /// The change.
     pub step: RepositoryStep,
 }

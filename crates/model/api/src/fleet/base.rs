@@ -68,8 +68,8 @@ pub struct SystemReport {
     /// The desired system: the one last assigned to the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<StorePath>,
-    /// The time when it was assigned to the node; see [`icefield_plan::PlannedSystem::asked`].
-    pub asked: Timestamp,
+    /// The time when it was assigned to the node; see [`icefield_plan::PlannedSystem::requested_at`].
+    pub requested_at: Timestamp,
     /// The node's generation that names this system.
     pub generation: GenerationNumber,
     /// The system that the node runs now.
@@ -95,7 +95,7 @@ pub struct SystemEntry {
     /// The system.
     pub system: StorePath,
     /// The time when it was assigned to the node, in Unix milliseconds.
-    pub asked: Timestamp,
+    pub requested_at: Timestamp,
     /// The time of the outcome, in Unix milliseconds.
     pub at: Timestamp,
     /// The outcome, for which [`SystemState::is_final`] is true.

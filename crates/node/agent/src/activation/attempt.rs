@@ -104,7 +104,7 @@ impl Attempt {
 
     /// True if this attempt is for the same system and request as `desired`, whose other settings may have changed.
     pub(super) fn is_for(&self, desired: &PlannedSystem) -> bool {
-        self.desired.path == desired.path && self.desired.asked == desired.asked
+        self.desired.path == desired.path && self.desired.requested_at == desired.requested_at
     }
 
     /// Returns the action of the current step; `None` if the step only waits, or if the attempt is over.

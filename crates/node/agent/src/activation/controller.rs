@@ -339,7 +339,7 @@ impl Activation {
         if let Some(attempt) = &self.attempt {
             new.state = attempt.step.state();
             new.system = Some(attempt.desired.path.clone());
-            new.asked = attempt.desired.asked;
+            new.requested_at = attempt.desired.requested_at;
             new.generation = attempt.generation;
             new.message = match new.state {
                 SystemState::Confirming => self.confirmation.as_str().into(),

@@ -44,5 +44,5 @@ fn request(Attempt { desired, before, step, .. }: &Attempt) -> Option<String> {
         return None;
     }
     let seconds = desired.confirm.duration().as_secs() + MARGIN;
-    Some(format!("{} {} {seconds} {}\n", before.as_ref()?.system, desired.path, desired.asked.millis()))
+    Some(format!("{} {} {seconds} {}\n", before.as_ref()?.system, desired.path, desired.requested_at.millis()))
 }

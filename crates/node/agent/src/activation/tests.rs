@@ -20,7 +20,7 @@ fn system(letter: char) -> StorePath {
 fn desired(letter: char) -> PlannedSystem {
     PlannedSystem {
         path: system(letter),
-        asked: Timestamp::from_millis(u64::from(letter as u32)),
+        requested_at: Timestamp::from_millis(u64::from(letter as u32)),
         reboot: false,
         drained: false,
         healthy_for: Millis::new(1_000),

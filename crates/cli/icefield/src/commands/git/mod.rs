@@ -110,8 +110,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: GitArgs) -> Result<u8, Comma
             match &session.request.task {
                 Task::Git(request) => Ok(icefield_gitops::push(&session, &settings, request)),
                 Task::Command(words) => ssh::run(&session, &settings, words),
-                Task::Sync { stack, turn } => {
-                    icefield_gitops::sync(&session, &settings, stack.as_ref(), *turn).map(|()| 0)
+                Task::Sync { stack, ticket } => {
+                    icefield_gitops::sync(&session, &settings, stack.as_ref(), *ticket).map(|()| 0)
                 }
             }
         }

@@ -32,14 +32,14 @@ impl BaseView<'_> {
         let report = member.report.filter(|report| report.state.is_final())?;
         let system = report.system.clone()?;
         let last = self.state.systems.get(member.node).and_then(|known| known.back());
-        let is_known = last.is_some_and(|last| (last.asked, last.outcome) == (report.asked, report.state));
+        let is_known = last.is_some_and(|last| (last.requested_at, last.outcome) == (report.requested_at, report.state));
         if is_known || !self.seen.may_record(member.node, self.now) {
             return None;
         }
         let entry = SystemEntry {
             generation: report.generation,
             system,
-            asked: report.asked,
+            requested_at: report.requested_at,
             at: self.now,
             outcome: report.state,
             message: report.message.to_string(),
@@ -71,7 +71,7 @@ impl BaseView<'_> {
 
     /// Returns the next step of a node that was told to run a system. It does not depend on the state of the rollout.
     fn member_step(&self, member: &Member<'_>) -> Option<BaseStep> {
-        let progress = member.asked?.progress;
+        let progress = member.requested_at?.progress;
         if progress.is_ready_long_enough() {
             return None;
         }

@@ -37,7 +37,7 @@ pub(crate) enum NodeProgress {
 pub(crate) struct Member<'a> {
     pub(super) node: &'a Name,
     pub(super) zone: String,
-    pub(super) asked: Option<&'a BaseNode>,
+    pub(super) requested_at: Option<&'a BaseNode>,
     /// The agent's report about the system that the node was told to run last.
     pub(super) report: Option<&'a SystemReport>,
     pub(super) progress: NodeProgress,
@@ -74,17 +74,17 @@ impl<'a> BaseView<'a> {
             let Some((view, of)) = state.nodes.get_key_value(&node.name).filter(|(_, of)| !of.removed) else {
                 continue;
             };
-            let asked = record.nodes.get(view);
+            let requested_at = record.nodes.get(view);
             let observed = seen.node(view.as_str());
             let system = observed.and_then(|observed| observed.system.as_ref());
-            let report = system.filter(|report| asked.is_some_and(|asked| report.asked == asked.asked));
-            let progress = match asked {
+            let report = system.filter(|report| requested_at.is_some_and(|requested_at| report.requested_at == requested_at.requested_at));
+            let progress = match requested_at {
                 _ if observed.is_some() && system.is_none() => NodeProgress::Unsupported,
-                Some(asked) if asked.held => NodeProgress::Held,
-                Some(asked) if asked.system == record.target && asked.progress.is_ready_long_enough() => {
+                Some(requested_at) if requested_at.held => NodeProgress::Held,
+                Some(requested_at) if requested_at.system == record.target && requested_at.progress.is_ready_long_enough() => {
                     NodeProgress::Updated
                 }
-                Some(asked) if asked.system == record.target && asked.asked >= record.rollout.started => {
+                Some(requested_at) if requested_at.system == record.target && requested_at.requested_at >= record.rollout.started => {
                     NodeProgress::InProgress
                 }
                 _ if of.lost => NodeProgress::Lost,
@@ -92,7 +92,7 @@ impl<'a> BaseView<'a> {
                 _ => NodeProgress::Old,
             };
             let zone = state.labels(node).get(ZONE).cloned().unwrap_or_default();
-            members.push(Member { node: view, zone, asked, report, progress });
+            members.push(Member { node: view, zone, requested_at, report, progress });
         }
         Some(Self {
             state,
@@ -196,7 +196,7 @@ impl<'a> BaseView<'a> {
         let time = self.readiness_deadline();
         // The previous leader's clock may have been wrong, so a new leader restarts the node's deadline.
         let led = self.now - self.seen.since();
-        led >= time && member.asked.is_some_and(|asked| self.has_passed(asked.since, time))
+        led >= time && member.requested_at.is_some_and(|requested_at| self.has_passed(requested_at.since, time))
     }
 
     /// Returns true if `duration` has passed since `since`.

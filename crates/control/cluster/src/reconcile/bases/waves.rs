@@ -78,7 +78,7 @@ impl BaseView<'_> {
 
     /// Returns true if a node may be switching systems: its agent reports that, or has not acknowledged the request yet.
     fn may_be_moving(&self, member: &Member<'_>) -> bool {
-        let is_unproven = || member.asked.is_some_and(|asked| !asked.progress.is_ready_long_enough());
+        let is_unproven = || member.requested_at.is_some_and(|requested_at| !requested_at.progress.is_ready_long_enough());
         match member.progress {
             NodeProgress::InProgress => true,
             NodeProgress::Unknown => is_unproven(),

@@ -11,10 +11,10 @@ impl State {
     /// Records the outcome of a node's switch to a system. It replaces an earlier outcome of the same switch.
     pub(in crate::state) fn system(&mut self, at: Timestamp, node: &Name, entry: SystemEntry) -> Effect {
         let known = self.systems.entry(node.clone()).or_default();
-        if known.back().is_some_and(|last| (last.asked, last.outcome) == (entry.asked, entry.outcome)) {
+        if known.back().is_some_and(|last| (last.requested_at, last.outcome) == (entry.requested_at, entry.outcome)) {
             return Effect::Nothing;
         }
-        known.retain(|other| other.asked != entry.asked);
+        known.retain(|other| other.requested_at != entry.requested_at);
         let system = entry.system.clone();
         let reason = entry.message.clone();
         let event = match entry.outcome {

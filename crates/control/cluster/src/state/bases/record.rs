@@ -39,7 +39,7 @@ pub struct BaseNode {
     /// The assigned NixOS system.
     pub system: StorePath,
     /// The time at which the switch was requested.
-    pub asked: Timestamp,
+    pub requested_at: Timestamp,
     /// The time of the node's last step.
     pub since: Timestamp,
     /// The progress of the switch to the system.
@@ -185,7 +185,7 @@ impl BaseRecord {
 
     /// Moves the rollout's start time past all earlier switch requests.
     pub(in crate::state) fn start_after_requests(&mut self) {
-        self.rollout.start_after(self.nodes.values().map(|node| node.asked).max());
+        self.rollout.start_after(self.nodes.values().map(|node| node.requested_at).max());
     }
 
     /// Drops the systems that this record no longer mentions.

@@ -131,9 +131,9 @@ impl State {
 
     /// Revokes the permission to reboot `node`, because it was uncordoned. Returns true if it had that permission.
     pub(in crate::state) fn forbid_restart(&mut self, node: &Name) -> bool {
-        for asked in self.bases.values_mut().filter_map(|record| record.nodes.get_mut(node)) {
-            if let SwitchProgress::MayReboot { uncordon } = asked.progress {
-                asked.progress = SwitchProgress::Draining { uncordon };
+        for requested_at in self.bases.values_mut().filter_map(|record| record.nodes.get_mut(node)) {
+            if let SwitchProgress::MayReboot { uncordon } = requested_at.progress {
+                requested_at.progress = SwitchProgress::Draining { uncordon };
                 return true;
             }
         }
@@ -150,13 +150,13 @@ impl State {
         let spec = self.spec.as_deref()?;
         let name = spec.fleet_node(node.as_str())?.machine.base.clone()?;
         let base = spec.bases.get(&name)?;
-        let asked = self.bases.get(&name)?.nodes.get(node)?;
+        let requested_at = self.bases.get(&name)?.nodes.get(node)?;
         let update = base.update();
         Some(PlannedSystem {
-            path: asked.system.clone(),
-            asked: asked.asked,
+            path: requested_at.system.clone(),
+            requested_at: requested_at.requested_at,
             reboot: base.reboot,
-            drained: asked.progress.may_reboot(),
+            drained: requested_at.progress.may_reboot(),
             healthy_for: update.healthy_for,
             confirm: update.deadline,
             health: base.health.clone(),
@@ -183,16 +183,16 @@ impl State {
             BaseStep::Advance { nodes } => return self.advance_nodes(at, name, nodes),
             BaseStep::Drain { node } => return self.drain_node(at, name, node),
             BaseStep::AllowReboot { node } => {
-                let asked = of(record, &node)?;
-                asked.progress = SwitchProgress::MayReboot { uncordon: asked.progress.uncordons() };
-                asked.since = at;
+                let requested_at = of(record, &node)?;
+                requested_at.progress = SwitchProgress::MayReboot { uncordon: requested_at.progress.uncordons() };
+                requested_at.since = at;
                 self.refresh([&node]);
                 return Ok(Effect::Basis);
             }
             BaseStep::MarkReady { node } => return self.mark_node_ready(at, name, node),
             BaseStep::Skip { node, reason } => return self.skip_node(at, name, node, &reason),
             BaseStep::Reclaim { nodes } => {
-                record.nodes.retain(|node, asked| !(nodes.contains(node) && asked.progress.is_ready_long_enough()));
+                record.nodes.retain(|node, requested_at| !(nodes.contains(node) && requested_at.progress.is_ready_long_enough()));
                 let event = RolloutEvent::Retried { to: RolloutTarget::System(record.target.clone()) };
                 self.refresh(&nodes);
                 event
@@ -241,17 +241,17 @@ impl State {
         }
         for node in &nodes {
             let before = record.nodes.get(node);
-            let asked = BaseNode {
+            let requested_at = BaseNode {
                 system: record.target.clone(),
                 // Request timestamps must increase, even if this leader's clock is behind its predecessor's.
-                asked: before.map_or(at, |before| at.max(before.asked + Millis::new(1))).max(record.rollout.started),
+                requested_at: before.map_or(at, |before| at.max(before.requested_at + Millis::new(1))).max(record.rollout.started),
                 since: at,
                 progress: SwitchProgress::Requested {
                     uncordon: before.is_some_and(|before| before.progress.uncordons()),
                 },
                 held: false,
             };
-            record.nodes.insert(node.clone(), asked);
+            record.nodes.insert(node.clone(), requested_at);
         }
         record.rollout.stepped = at;
         let mut events = EventBatch::new(at);
@@ -266,9 +266,9 @@ impl State {
     fn drain_node(&mut self, at: Timestamp, name: &Name, node: Name) -> Result<Effect, Rejection> {
         let known = self.nodes.get_mut(&node).ok_or_else(|| NotFound::Node(node.clone()))?;
         let record = self.bases.get_mut(name).ok_or_else(|| NotFound::Base(name.clone()))?;
-        let asked = of(record, &node)?;
-        asked.progress = SwitchProgress::Draining { uncordon: asked.progress.uncordons() || !known.draining };
-        asked.since = at;
+        let requested_at = of(record, &node)?;
+        requested_at.progress = SwitchProgress::Draining { uncordon: requested_at.progress.uncordons() || !known.draining };
+        requested_at.since = at;
         known.draining = true;
         self.log(at, system(&node, SystemEvent::Draining));
         Ok(Effect::Basis)
@@ -276,11 +276,11 @@ impl State {
 
     fn mark_node_ready(&mut self, at: Timestamp, name: &Name, node: Name) -> Result<Effect, Rejection> {
         let record = self.bases.get_mut(name).ok_or_else(|| NotFound::Base(name.clone()))?;
-        let asked = of(record, &node)?;
-        let proven = asked.system.clone();
-        let uncordoned = asked.progress.uncordons();
-        asked.progress = SwitchProgress::Ready { rebooted: asked.progress.may_reboot() };
-        asked.since = at;
+        let requested_at = of(record, &node)?;
+        let proven = requested_at.system.clone();
+        let uncordoned = requested_at.progress.uncordons();
+        requested_at.progress = SwitchProgress::Ready { rebooted: requested_at.progress.may_reboot() };
+        requested_at.since = at;
         if let Some(known) = self.nodes.get_mut(&node)
             && uncordoned
         {
@@ -292,11 +292,11 @@ impl State {
 
     fn skip_node(&mut self, at: Timestamp, name: &Name, node: Name, reason: &str) -> Result<Effect, Rejection> {
         let record = self.bases.get_mut(name).ok_or_else(|| NotFound::Base(name.clone()))?;
-        let asked = of(record, &node)?;
-        let uncordon = asked.progress.uncordons();
-        asked.progress = asked.progress.uncordoned();
-        asked.held = true;
-        asked.since = at;
+        let requested_at = of(record, &node)?;
+        let uncordon = requested_at.progress.uncordons();
+        requested_at.progress = requested_at.progress.uncordoned();
+        requested_at.held = true;
+        requested_at.since = at;
         if let Some(known) = self.nodes.get_mut(&node)
             && uncordon
         {
@@ -313,18 +313,18 @@ impl State {
             return Err(NodeRejection::NoSystem { node: node.clone() }.into());
         };
         let mut passed = record.abandoned_revisions();
-        let asked = of(record, node)?;
-        passed.insert(Revision::of(&asked.system));
+        let requested_at = of(record, node)?;
+        passed.insert(Revision::of(&requested_at.system));
         let past = self.systems.get(node).into_iter().flatten().rev();
         let mut well = past.filter(|entry| entry.outcome == icefield_api::SystemState::Active);
         let Some(entry) = well.find(|entry| !passed.contains(&Revision::of(&entry.system))) else {
             return Err(NodeRejection::NoGoodSystem { node: node.clone() }.into());
         };
-        *asked = BaseNode {
+        *requested_at = BaseNode {
             system: entry.system.clone(),
-            asked: at.max(asked.asked + Millis::new(1)),
+            requested_at: at.max(requested_at.requested_at + Millis::new(1)),
             since: at,
-            progress: SwitchProgress::Requested { uncordon: asked.progress.uncordons() },
+            progress: SwitchProgress::Requested { uncordon: requested_at.progress.uncordons() },
             held: true,
         };
         let event = SystemEvent::Returned { system: entry.system.clone(), base: base.clone() };

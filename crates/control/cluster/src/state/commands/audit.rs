@@ -127,9 +127,9 @@ mod tests {
     fn keeps_the_last_ten_thousand_which_are_a_chain() {
         let mut audit = Audit::default();
         for at in 0..10_500 {
-            let [who, from, operation, subject, outcome] =
+            let [actor, from, operation, subject, outcome] =
                 ["user anna", "::1", "apply", "/v1/apply", "done"].map(String::from);
-            audit.add(AuditRecord { at: time(at), who, from, operation, subject, revision: None, outcome });
+            audit.add(AuditRecord { at: time(at), actor, from, operation, subject, revision: None, outcome });
         }
         let numbers = |after| audit.after(after).map(|entry| entry.number).collect::<Vec<u64>>();
         assert_eq!((numbers(0).len(), numbers(0)[0]), (10_000, 501));

@@ -13,7 +13,7 @@ pub struct Author {
     /// The time of the request.
     pub at: Timestamp,
     /// The author's name in the audit log: `user anna`, `node n1`, …
-    pub who: String,
+    pub actor: String,
     /// The address that the request came from.
     pub from: String,
     /// The id of the API operation.
@@ -31,8 +31,8 @@ impl Author {
 
     /// Returns the entry for the audit log.
     pub fn facts(self, revision: Option<Revision>, outcome: String) -> AuditRecord {
-        let Self { at, who, from, operation, subject, .. } = self;
-        AuditRecord { at, who, from, operation, subject, revision, outcome }
+        let Self { at, actor, from, operation, subject, .. } = self;
+        AuditRecord { at, actor, from, operation, subject, revision, outcome }
     }
 
     /// Returns true if this author may change objects in `namespace`; `None` means objects without a namespace.
@@ -48,7 +48,7 @@ impl Author {
         match self.may_change(team) {
             true => Ok(()),
             false => Err(AccessRejection::Team {
-                author: self.who.clone(),
+                author: self.actor.clone(),
                 allowed: self.namespaces.clone(),
                 needed: team.cloned(),
             }),
@@ -62,7 +62,7 @@ impl Author {
     pub fn check_secret(&self, id: &SecretId) -> Result<(), AccessRejection> {
         match self.may_change(id.namespace.as_ref()) {
             true => Ok(()),
-            false => Err(AccessRejection::Secret { author: self.who.clone(), allowed: self.namespaces.clone() }),
+            false => Err(AccessRejection::Secret { author: self.actor.clone(), allowed: self.namespaces.clone() }),
         }
     }
 }
@@ -79,7 +79,7 @@ impl crate::state::State {
             return Ok(());
         }
         let allowed = author.namespaces.iter().filter(|name| !is_environment(name)).cloned().collect();
-        Err(AccessRejection::Team { author: author.who.clone(), allowed, needed: team.cloned() })
+        Err(AccessRejection::Team { author: author.actor.clone(), allowed, needed: team.cloned() })
     }
 
     /// Rejects a command about a service outside its author's namespaces.
@@ -94,7 +94,7 @@ impl crate::state::State {
             return Ok(());
         }
         Err(AccessRejection::Service {
-            author: author.who.clone(),
+            author: author.actor.clone(),
             allowed: author.namespaces.clone(),
             service: service.clone(),
             namespace: namespace.cloned(),
@@ -116,7 +116,7 @@ impl crate::state::State {
         let namespace = declared.and_then(|declared| declared.namespace.as_ref());
         match author.may_change(namespace) {
             true => Ok(()),
-            false => Err(AccessRejection::Job { author: author.who.clone(), allowed: author.namespaces.clone() }),
+            false => Err(AccessRejection::Job { author: author.actor.clone(), allowed: author.namespaces.clone() }),
         }
     }
 
@@ -140,6 +140,6 @@ impl crate::state::State {
         }
         let more = outside.len().saturating_sub(MAX_LISTED) as u64;
         outside.truncate(MAX_LISTED);
-        Err(AccessRejection::Spec { author: author.who.clone(), allowed: author.namespaces.clone(), outside, more })
+        Err(AccessRejection::Spec { author: author.actor.clone(), allowed: author.namespaces.clone(), outside, more })
     }
 }

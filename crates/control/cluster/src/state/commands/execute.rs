@@ -114,10 +114,10 @@ impl State {
         if let Applied::Done(_) = applied {
             self.attribute_events(last, author);
             if let Some(service) = scaled {
-                self.scales.set_author(&service, &author.who);
+                self.scales.set_author(&service, &author.actor);
             }
             if let Some(entry) = self.history.back_mut().filter(|entry| entry.version == version) {
-                entry.by = Some(author.who.clone());
+                entry.by = Some(author.actor.clone());
             }
             let revision = if is_spec { self.history.back().map(|entry| entry.revision) } else { None };
             self.audit.add(author.clone().facts(revision, "done".into()));

@@ -76,7 +76,7 @@ impl State {
     /// Records the author of all events after number `last`.
     pub(in crate::state) fn attribute_events(&mut self, last: u64, author: &Author) {
         for event in self.events.iter_mut().rev().take_while(|event| event.number > last) {
-            event.by = Some(author.who.clone());
+            event.by = Some(author.actor.clone());
             if event.team.is_none() {
                 event.team = author.namespaces.first().cloned();
             }
@@ -234,10 +234,10 @@ mod tests {
         let mut sample = jobs();
         run(&mut sample, "tick", time(1_000), true);
         let drain = |action| {
-            let who = "user anna".to_owned();
+            let actor = "user anna".to_owned();
             let author = Author {
                 at: time(1),
-                who,
+                actor,
                 from: String::new(),
                 operation: "node".into(),
                 subject: String::new(),

@@ -35,7 +35,7 @@ impl State {
             source,
             user,
             due: at,
-            turn: None,
+            ticket: None,
             report: None,
         }));
         self.gitops_sources.sort_by(|a, b| a.stack.cmp(&b.stack));
@@ -49,23 +49,23 @@ impl State {
             SyncStep::Claim { stack, .. } | SyncStep::Report { stack, .. } => status.stack == *stack,
         });
         let status = status.ok_or(GitRejection::LockLost)?;
-        let holder = status.turn.filter(|turn| turn.until > at).map(|turn| turn.id);
+        let holder = status.ticket.filter(|ticket| ticket.until > at).map(|ticket| ticket.id);
         match step {
             SyncStep::Wake { .. } if status.due <= at => return Ok(Effect::Nothing),
             SyncStep::Wake { .. } => status.due = at,
-            SyncStep::Claim { turn, .. } => {
+            SyncStep::Claim { ticket, .. } => {
                 match holder {
-                    Some(holder) if holder == turn => {}
+                    Some(holder) if holder == ticket => {}
                     // Schedule the next sync now, so that a webhook arriving during this one is not lost.
-                    None if status.due <= at || status.turn.is_some() => {
+                    None if status.due <= at || status.ticket.is_some() => {
                         status.due = at + status.source.interval.max(GitopsSource::MIN_INTERVAL)
                     }
                     _ => return Err(GitRejection::LockLost),
                 }
-                status.turn = Some(GitLease { id: turn, until: at + GitLease::LEASE });
+                status.ticket = Some(GitLease { id: ticket, until: at + GitLease::LEASE });
             }
-            SyncStep::Report { turn, report, .. } if holder == Some(turn) => {
-                status.turn = None;
+            SyncStep::Report { ticket, report, .. } if holder == Some(ticket) => {
+                status.ticket = None;
                 status.report = Some(report)
             }
             SyncStep::Report { .. } => return Err(GitRejection::LockLost),
@@ -94,8 +94,8 @@ mod tests {
         sample.done(Command::SetGitopsSource { at: time(0), user: None, change: request });
         let mut works =
             |at, step| !matches!(sample.command(Command::Round { at: time(at), step }), Applied::Rejected(_));
-        let claim = |turn| SyncStep::Claim { stack: None, turn };
-        let report = |turn| {
+        let claim = |ticket| SyncStep::Claim { stack: None, ticket };
+        let report = |ticket| {
             let outcome = SyncOutcome::InSync;
             let details = Vec::new();
             let report = SyncReport {
@@ -108,7 +108,7 @@ mod tests {
                 failures: 0,
                 recommended: None,
             };
-            SyncStep::Report { stack: None, turn, report }
+            SyncStep::Report { stack: None, ticket, report }
         };
         assert!(works(1, claim(1)) && !works(2, claim(2)) && works(3, report(1)));
         assert!(!works(4, claim(2)), "it is not due");

@@ -23,13 +23,13 @@ impl State {
         at: Timestamp,
         name: RepositoryName,
         by: &str,
-        RepositoryChange { turn, step }: RepositoryChange,
+        RepositoryChange { ticket, step }: RepositoryChange,
     ) -> Result<Effect, GitRejection> {
         let before = self.repositories.get(&name).map(|repository| Repository::clone(repository));
         let mut repository = before.clone().unwrap_or_default();
         repository.queue.retain(|waiting| waiting.until > at);
-        let place = repository.queue.iter().position(|waiting| waiting.id == turn);
-        let lease = GitLease { id: turn, until: at + GitLease::LEASE };
+        let place = repository.queue.iter().position(|waiting| waiting.id == ticket);
+        let lease = GitLease { id: ticket, until: at + GitLease::LEASE };
         let policy = self.spec.as_ref().map(|spec| spec.push_policy()).unwrap_or_default();
         match (step, place) {
             (RepositoryStep::Enter | RepositoryStep::Renew, Some(place)) => repository.queue[place] = lease,
@@ -44,16 +44,16 @@ impl State {
                 repository.queue.push(lease);
             }
             (RepositoryStep::Leave, _) => {
-                repository.queue.retain(|waiting| waiting.id != turn);
-                repository.trial.take_if(|trial| trial.turn == turn && !self.is_applied(&name, trial));
+                repository.queue.retain(|waiting| waiting.id != ticket);
+                repository.pending_update.take_if(|pending_update| pending_update.ticket == ticket && !self.is_applied(&name, pending_update));
             }
             (RepositoryStep::Try { branch, environment, to }, Some(0)) => {
-                repository.trial = Some(PendingBranchUpdate { turn, branch, environment, to, since: self.version });
+                repository.pending_update = Some(PendingBranchUpdate { ticket, branch, environment, to, since: self.version });
             }
             (RepositoryStep::Settle, None) => {
-                let trial = repository.trial.take_if(|trial| trial.turn == turn);
-                if let Some(trial) = trial.filter(|trial| self.is_applied(&name, trial)) {
-                    move_branch(&mut repository, trial.branch, trial.to);
+                let pending_update = repository.pending_update.take_if(|pending_update| pending_update.ticket == ticket);
+                if let Some(pending_update) = pending_update.filter(|pending_update| self.is_applied(&name, pending_update)) {
+                    move_branch(&mut repository, pending_update.branch, pending_update.to);
                 }
             }
             (RepositoryStep::Store { path, bytes, replaces, shallow }, Some(0)) => {
@@ -67,7 +67,7 @@ impl State {
                 }
             }
             (RepositoryStep::Move { branch, to }, Some(0)) => {
-                repository.trial = None;
+                repository.pending_update = None;
                 move_branch(&mut repository, branch, to);
                 if repository.branches.len() > MAX_BRANCHES {
                     return Err(GitRejection::Branches { limit: MAX_BRANCHES as u32 });
@@ -85,19 +85,19 @@ impl State {
     }
 
     /// Returns true if a push in progress has applied its commit, or has removed its stack.
-    fn is_applied(&self, name: &RepositoryName, trial: &PendingBranchUpdate) -> bool {
-        match self.releases.of(&stack_of(name, trial)).first() {
-            Some(release) => trial.to.is_some() && release.commit == trial.to && release.entry.version > trial.since,
-            None => trial.to.is_none(),
+    fn is_applied(&self, name: &RepositoryName, pending_update: &PendingBranchUpdate) -> bool {
+        match self.releases.of(&stack_of(name, pending_update)).first() {
+            Some(release) => pending_update.to.is_some() && release.commit == pending_update.to && release.entry.version > pending_update.since,
+            None => pending_update.to.is_none(),
         }
     }
 
     /// Returns the command that rolls back an interrupted push; `None` if that is unnecessary or impossible. Rollbacks and deletions are
     /// not reverted.
-    pub(crate) fn roll_back_push(&self, name: &RepositoryName, trial: &PendingBranchUpdate, at: Timestamp) -> Option<Command> {
-        let stack = stack_of(name, trial);
+    pub(crate) fn roll_back_push(&self, name: &RepositoryName, pending_update: &PendingBranchUpdate, at: Timestamp) -> Option<Command> {
+        let stack = stack_of(name, pending_update);
         let before = self.releases.of(&stack).get(1);
-        if trial.to.is_none() || !self.is_applied(name, trial) || before.is_some_and(|before| before.withdrawn) {
+        if pending_update.to.is_none() || !self.is_applied(name, pending_update) || before.is_some_and(|before| before.withdrawn) {
             return None;
         }
         let nothing = Arc::new(Spec::empty(self.spec.as_ref()?.cluster.clone()));
@@ -131,8 +131,8 @@ impl State {
     }
 }
 
-fn stack_of(repository: &RepositoryName, trial: &PendingBranchUpdate) -> StackName {
-    StackName { repository: repository.clone(), branch: trial.environment.clone() }
+fn stack_of(repository: &RepositoryName, pending_update: &PendingBranchUpdate) -> StackName {
+    StackName { repository: repository.clone(), branch: pending_update.environment.clone() }
 }
 
 fn move_branch(repository: &mut Repository, branch: BranchName, to: Option<CommitId>) {
@@ -145,7 +145,7 @@ fn move_branch(repository: &mut Repository, branch: BranchName, to: Option<Commi
 /// True if a repository has no branch, and no push that could create one.
 fn is_abandoned(repository: &Repository, at: Timestamp) -> bool {
     repository.branches.is_empty()
-        && repository.trial.is_none()
+        && repository.pending_update.is_none()
         && repository.queue.iter().all(|waiting| waiting.until <= at)
 }
 
@@ -161,12 +161,12 @@ mod tests {
         sample: &mut Sample,
         at: u64,
         (name, by): (&str, &str),
-        turn: u64,
+        ticket: u64,
         step: RepositoryStep,
     ) -> Result<(), String> {
         let name = name.parse().unwrap();
         let by = by.to_owned();
-        let change = RepositoryChange { turn, step };
+        let change = RepositoryChange { ticket, step };
         match sample.command(Command::Repository { at: time(at), name, by, change }) {
             Applied::Rejected(refusal) => Err(refusal.to_string()),
             _ => Ok(()),
@@ -189,8 +189,8 @@ mod tests {
     fn only_the_first_push_moves_a_branch_and_a_dead_one_loses_its_place() {
         let sample = &mut Sample::default();
         let shop = ("shop", "user sam");
-        for turn in [1, 2, 3, 1] {
-            step(sample, 0, shop, turn, RepositoryStep::Enter).unwrap();
+        for ticket in [1, 2, 3, 1] {
+            step(sample, 0, shop, ticket, RepositoryStep::Enter).unwrap();
         }
         assert!(step(sample, 1, shop, 2, move_main(Some("2"))).is_err());
         step(sample, 1, shop, 1, move_main(Some("1"))).unwrap();

@@ -386,7 +386,7 @@ mod tests {
             let namespaces: BTreeSet<_> = [name(namespace)].into();
             let author = Author {
                 at: time(5),
-                who: "user anna".into(),
+                actor: "user anna".into(),
                 from: String::new(),
                 operation: "job-run".into(),
                 subject: String::new(),

@@ -193,7 +193,7 @@ fn secrets_of_others_keep_no_deployer_of_a_namespace_from_applying() {
         spec.services.get_mut("api").unwrap().replicas = replicas;
         let author = Author {
             at: time(1),
-            who: "user sam".into(),
+            actor: "user sam".into(),
             from: "::1".into(),
             operation: "apply".into(),
             subject: "/v1/apply".into(),
@@ -218,7 +218,7 @@ fn a_deployer_of_a_namespace_sets_its_secrets_alone() {
     let mut by = |command: Command, namespace: &str| {
         let author = Author {
             at: time(1),
-            who: "user fred".into(),
+            actor: "user fred".into(),
             from: "::1".into(),
             operation: "secret-set".into(),
             subject: "/v1/secrets".into(),

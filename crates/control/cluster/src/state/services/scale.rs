@@ -62,10 +62,10 @@ impl Scales {
         self.0.iter().filter_map(planned).collect()
     }
 
-    /// Records `who` as the author of the scale of `service`.
-    pub(in crate::state) fn set_author(&mut self, service: &ServiceName, who: &str) {
+    /// Records `actor` as the author of the scale of `service`.
+    pub(in crate::state) fn set_author(&mut self, service: &ServiceName, actor: &str) {
         if let Some(scale) = self.0.get_mut(service) {
-            scale.by = Some(who.to_owned());
+            scale.by = Some(actor.to_owned());
         }
     }
 }
@@ -200,7 +200,7 @@ mod tests {
         let mut by = |namespace: &str, command: Command| {
             let author = Author {
                 at: time(1),
-                who: format!("user of-{namespace}"),
+                actor: format!("user of-{namespace}"),
                 from: "::1".into(),
                 operation: "apply".into(),
                 subject: "/v1/apply".into(),

@@ -67,7 +67,7 @@ fn line(now: Timestamp, entry: &HistoryEntry) -> String {
         (1, _) if *more_changed == 0 => format!("service {names} changed"),
         _ => format!("services {names} changed"),
     };
-    let by = by.as_ref().map_or_else(String::new, |who| format!(" by {who}"));
+    let by = by.as_ref().map_or_else(String::new, |actor| format!(" by {actor}"));
     format!("spec {} was applied {ago}{by} (version {version}): {what}", revision.short())
 }
 

@@ -133,7 +133,7 @@ impl State {
                     changed: Vec::new(),
                     more_changed: 0,
                     scaled_to: None,
-                    by: author.map(|author| author.who.clone()),
+                    by: author.map(|author| author.actor.clone()),
                     stack: Some(stack.name.clone()),
                 },
             };

@@ -135,7 +135,7 @@ fn authorize(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) ->
     let caller = Caller::of(&state.trust, &presented, token(&parts.headers), now);
     let author = Author {
         at: now,
-        who: who(&caller, &presented),
+        actor: actor(&caller, &presented),
         from,
         operation: operation.id.to_owned(),
         subject: path.chars().take(Author::SUBJECT).collect(),
@@ -149,7 +149,7 @@ fn authorize(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) ->
 
 /// Returns the caller's name for the audit log. For an unrecognised caller, it includes the identity that its
 /// certificate claims.
-fn who(caller: &Caller, presented: &Credentials) -> String {
+fn actor(caller: &Caller, presented: &Credentials) -> String {
     match (caller, presented) {
         (Caller::Anonymous(_), Credentials::Certificate { identity, .. }) => {
             format!("anonymous (claims to be {identity})")
@@ -162,8 +162,8 @@ fn who(caller: &Caller, presented: &Credentials) -> String {
 pub(crate) fn audit_denial(app: &Arc<App>, rejection: &AuditedDenial, author: Author) {
     // Invalid input has its own budget, or it could hide the same caller's attempts at what is forbidden.
     let (message, budget) = match rejection {
-        AuditedDenial::Forbidden(message) => (message, author.who.clone()),
-        AuditedDenial::Invalid(message) => (message, format!("{}, invalid input", author.who)),
+        AuditedDenial::Forbidden(message) => (message, author.actor.clone()),
+        AuditedDenial::Invalid(message) => (message, format!("{}, invalid input", author.actor)),
     };
     let mut throttle = app.throttle.lock();
     let Some(held_back) = throttle.admit(&budget, &author.operation, author.at) else { return };

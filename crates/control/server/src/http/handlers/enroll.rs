@@ -49,7 +49,7 @@ pub(crate) async fn enroll(
         let chain = issue(&app, &state, &request, &identity, (now, state.trust.earliest_not_before(&identity)))?;
         let step = TrustStep::Join { token: token.id(), request: hash, chain: chain.clone(), facts };
         let author =
-            Author { who: format!("join token {}", token.id()), subject: identity.to_string(), ..sender.author };
+            Author { actor: format!("join token {}", token.id()), subject: identity.to_string(), ..sender.author };
         let command = Command::Trust { at: now, step };
         let applied =
             app.group.try_propose(Proposal { command, request: None, author: Some(author), clock_error: None }).await?;

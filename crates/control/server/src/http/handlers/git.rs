@@ -93,7 +93,7 @@ pub(crate) async fn change(
     app.group.state().await.check_team(Some(&name.team), &sender.author).map_err(Rejection::from)?;
     let change: RepositoryChange = body.parse().await?;
     let is_move = matches!(change.step, RepositoryStep::Move { .. });
-    let command = Command::Repository { at: app.clock.now(), name: name.clone(), by: sender.author.who, change };
+    let command = Command::Repository { at: app.clock.now(), name: name.clone(), by: sender.author.actor, change };
     // Only the moves of branches are worth an entry in the audit log.
     if is_move {
         app.change(&write, command).await?

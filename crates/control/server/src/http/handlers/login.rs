@@ -139,7 +139,7 @@ async fn exchange(app: &App, request: LoginRequest, author: &Author) -> Result<L
     let session = open_session(app, issuer, &identity, permissions, bindings).await?;
     let subject = Line::from(format!("{} at {}", display_name(&claims), issuer.url));
     let author = Author {
-        who: format!("user {}", session.user),
+        actor: format!("user {}", session.user),
         subject: subject.chars().take(Author::SUBJECT).collect(),
         ..author.clone()
     };
@@ -195,14 +195,14 @@ fn no_binding(issuer: TrustedIssuer<'_>, claims: &Value, role: Option<Role>) -> 
     };
     let tested: Vec<String> = issuer.tested_claims(claims).into_iter().map(describe).collect();
     let role = role.map_or_else(|| "role".into(), |role| role.to_string());
-    let mut who = display_name(claims).to_owned();
+    let mut actor = display_name(claims).to_owned();
     let label = Identity::person(claims).label;
-    if label != who {
-        who += &format!(" (unverified: {label})");
+    if label != actor {
+        actor += &format!(" (unverified: {label})");
     }
     let received: Vec<&str> = claims.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
     let message =
-        format!("no {role} binding matches {who}: {}; claims received: {}", tested.join(", "), received.join(" "));
+        format!("no {role} binding matches {actor}: {}; claims received: {}", tested.join(", "), received.join(" "));
     ApiError::new(ErrorCode::Forbidden, Line::from(message))
 }
 

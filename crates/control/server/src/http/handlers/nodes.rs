@@ -116,7 +116,7 @@ pub(crate) async fn plan(
     let watch: Watch = watch::query(&uri)?;
     let known = headers.get(Generation::KNOWN_UNITS).and_then(|known| known.to_str().ok());
     if let Some(after) = known.and(watch.after()) {
-        if !await_config(&app, &node, after, watch.asked().min(watch::MAX_AGENT_WAIT)).await? {
+        if !await_config(&app, &node, after, watch.requested_at().min(watch::MAX_AGENT_WAIT)).await? {
             return Ok(Encoded::nothing());
         }
     } else {

@@ -93,7 +93,7 @@ pub(crate) async fn set(
         return Ok(Json(SecretResponse { schema: SCHEMA, version, changed: false, services, kept }));
     }
     let sealed = key.seal(&id.to_string(), &value).map_err(failure)?;
-    let by = write.author().map_or_else(String::new, |author| author.who);
+    let by = write.author().map_or_else(String::new, |author| author.actor);
     let step = SecretStep::Set { id: id.clone(), sealed, by };
     app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
     let state = app.group.state().await;

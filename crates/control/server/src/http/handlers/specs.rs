@@ -169,7 +169,7 @@ pub(crate) async fn apply(
             continue;
         }
         let version = outcome_to_result(redact(applied, &namespaces))?;
-        let trace = trace.map(|trace| trace.start(&app, revision, write.author().map(|author| author.who)));
+        let trace = trace.map(|trace| trace.start(&app, revision, write.author().map(|author| author.actor)));
         return Ok(Json(ApplyResponse { schema: SCHEMA, revision, version, report: plan, trace }));
     }
 }

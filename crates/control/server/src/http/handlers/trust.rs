@@ -94,7 +94,7 @@ pub(crate) async fn create_join_token(
         role,
         name,
         expires,
-        by: write.author().map_or_else(String::new, |author| author.who),
+        by: write.author().map_or_else(String::new, |author| author.actor),
         used: None,
         pool: pool.map(|pool| PoolGrant { pool, joined: Default::default() }),
     };
@@ -135,7 +135,7 @@ pub(crate) async fn create_token(
         secrets: vec![secret],
         created: now,
         ssh_keys,
-        by: write.author().map_or_else(String::new, |author| author.who),
+        by: write.author().map_or_else(String::new, |author| author.actor),
     };
     change_trust(&app, &write, TrustStep::CreateUser { name, record }).await?;
     Ok(Json(all_tokens(&app, &*app.group.state().await)))
@@ -177,7 +177,7 @@ pub(crate) async fn admin_token(
     let prepare = async |state: Arc<Agreed>| {
         let step = match state.trust.users.get(&name) {
             None => {
-                let by = write.author().map_or_else(String::new, |author| author.who);
+                let by = write.author().map_or_else(String::new, |author| author.actor);
                 let role = Role::Admin;
                 let namespaces = Default::default();
                 let record = UserRecord {

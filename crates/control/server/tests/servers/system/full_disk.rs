@@ -103,11 +103,11 @@ fn a_follower_whose_disk_is_full_keeps_nobody_from_writing() {
     disk.fill();
     // This is many times longer than a follower waits for a silent leader before it starts an election.
     let until = Instant::now() + Duration::from_secs(5);
-    let crowd = (0..32).map(|who: u32| {
+    let crowd = (0..32).map(|actor: u32| {
         let client = client.clone();
         async move {
             while Instant::now() < until {
-                client.note(&format!("{who} says {}", "x".repeat(1000))).await.unwrap();
+                client.note(&format!("{actor} says {}", "x".repeat(1000))).await.unwrap();
             }
         }
     });

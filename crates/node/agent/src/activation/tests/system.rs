@@ -79,10 +79,10 @@ impl FakeHost {
         fs::write(self.path("trouble"), lines).unwrap();
     }
 
-    fn desired(&self, version: &str, asked: u64) -> PlannedSystem {
+    fn desired(&self, version: &str, requested_at: u64) -> PlannedSystem {
         PlannedSystem {
             path: self.system(version),
-            asked: Timestamp::from_millis(asked),
+            requested_at: Timestamp::from_millis(requested_at),
             reboot: false,
             drained: false,
             healthy_for: Millis::new(200),
@@ -228,7 +228,7 @@ async fn any_failure_or_hang_keeps_the_previous_system() {
         host.inject_failure("");
         running.request_activation(host.desired("v2", 2));
         let report =
-            running.until(true, |report| report.asked == Timestamp::from_millis(2) && report.state.is_final()).await;
+            running.until(true, |report| report.requested_at == Timestamp::from_millis(2) && report.state.is_final()).await;
         assert_eq!(report.state, SystemState::Active, "{}", report.message);
         running.end().await;
     }
@@ -269,7 +269,7 @@ async fn an_unhealthy_node_rolls_back() {
     };
     running.request_activation(PlannedSystem { health: Some(health), ..host.desired("v2", 2) });
     let report =
-        running.until(true, |report| report.asked == Timestamp::from_millis(2) && report.state.is_final()).await;
+        running.until(true, |report| report.requested_at == Timestamp::from_millis(2) && report.state.is_final()).await;
     assert!(report.message.ends_with("sh failed with exit status: 3: no clock"), "{}", report.message);
     host.assert_fully_active("v1");
 }
@@ -302,7 +302,7 @@ async fn a_restarted_agent_waits_for_a_detached_switch() {
     assert_eq!(turns(), "begun\ndone\nbegun\ndone\n");
     host.assert_fully_active("v2");
     running.request_activation(host.desired("v1", 2));
-    running.until(true, |report| report.asked == Timestamp::from_millis(2) && report.state.is_final()).await;
+    running.until(true, |report| report.requested_at == Timestamp::from_millis(2) && report.state.is_final()).await;
 
     // A switch that hangs does not get more time because there is a new agent.
     fs::remove_file(host.path("go")).unwrap();

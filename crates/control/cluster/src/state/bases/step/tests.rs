@@ -15,6 +15,6 @@ fn a_retry_requests_the_switch_again_even_if_the_clock_is_behind() {
     let retry = BaseStep::RolloutAction { action: RolloutAction::Retry };
     assert!(matches!(sample.command(step(time(100), retry)), Applied::Done(_)));
     let record = &sample.state.bases["std"];
-    assert!(record.rollout.started > record.nodes["n1"].asked);
+    assert!(record.rollout.started > record.nodes["n1"].requested_at);
     assert_eq!(record.rollout.since, time(100), "the time in a phase counts by the clock of the server that leads");
 }

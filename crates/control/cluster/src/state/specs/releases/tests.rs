@@ -81,11 +81,11 @@ fn a_team_has_its_environments_and_not_those_of_a_team_with_a_longer_name() {
     {
         let wanted = stack.parse::<StackName>().unwrap().namespace().unwrap();
         let namespaces = sample.state.with_environments([name("shop")].into(), Some(&wanted));
-        let who = "user sam".into();
+        let actor = "user sam".into();
         let from = String::new();
         let operation = String::new();
         let subject = String::new();
-        let author = Some(Author { at: time(5), who, from, operation, subject, namespaces });
+        let author = Some(Author { at: time(5), actor, from, operation, subject, namespaces });
         let version = sample.state.version.next();
         let applied = sample
             .state

@@ -11,11 +11,11 @@ fn user_tokens_expire_and_can_be_rotated_and_revoked() {
     let (mut cluster, admin) = Cluster::new();
     let signer = cluster.trust().mark.unwrap().signer;
     let new = || UserToken::generate(signer).unwrap();
-    let who = |cluster: &Cluster, token: &UserToken| {
+    let actor = |cluster: &Cluster, token: &UserToken| {
         cluster.trust().user(token, cluster.now).map(|(name, record)| (name.to_string(), record.role))
     };
-    assert_eq!(who(&cluster, &admin), Ok(("admin".into(), Role::Admin)));
-    assert!(who(&cluster, &new()).is_err());
+    assert_eq!(actor(&cluster, &admin), Ok(("admin".into(), Role::Admin)));
+    assert!(actor(&cluster, &new()).is_err());
     let record = |token: &UserToken, role, namespaces: &[&str], expires| UserRecord {
         ssh_keys: Default::default(),
         role,
@@ -35,12 +35,12 @@ fn user_tokens_expire_and_can_be_rotated_and_revoked() {
     let rotate =
         TrustStep::RotateUser { name: name("vera"), token: secret(&second, None), overlap: Millis::new(HOUR / 2) };
     cluster.done(rotate);
-    assert!(who(&cluster, &first).is_ok() && who(&cluster, &second).is_ok());
+    assert!(actor(&cluster, &first).is_ok() && actor(&cluster, &second).is_ok());
     cluster.now += Millis::new(HOUR / 2);
-    assert_eq!(who(&cluster, &first), Err("this token has expired; ask an admin for a new one"));
-    assert!(who(&cluster, &second).is_ok());
+    assert_eq!(actor(&cluster, &first), Err("this token has expired; ask an admin for a new one"));
+    assert!(actor(&cluster, &second).is_ok());
     cluster.done(TrustStep::RevokeUser { name: name("vera") });
-    assert!(who(&cluster, &second).unwrap_err().contains("unknown token"));
+    assert!(actor(&cluster, &second).unwrap_err().contains("unknown token"));
     cluster.refused(TrustStep::RevokeUser { name: name("vera") }, "has no token");
     cluster.refused(TrustStep::RevokeUser { name: name("admin") }, "the only admin");
 }

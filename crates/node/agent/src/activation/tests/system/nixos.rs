@@ -50,7 +50,7 @@ fn expire_timer(host: &FakeHost) {
 #[tokio::test]
 async fn the_timer_rolls_back_without_an_agent_but_never_a_confirmed_system() {
     let host = FakeHost::with(&["v1", "v2"]);
-    let desired = |asked| PlannedSystem { confirm: Millis::new(50_000), ..host.desired("v2", asked) };
+    let desired = |requested_at| PlannedSystem { confirm: Millis::new(50_000), ..host.desired("v2", requested_at) };
     let mut running = host.start();
     running.request_activation(desired(1));
     running.until(false, |report| report.state == SystemState::Confirming).await;
