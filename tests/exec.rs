@@ -250,7 +250,7 @@ for team in ["shop", "bank"]:
     let audit = cluster.environment.json(["cluster", "audit", "--json"]);
     let entries = audit["entries"].as_array().unwrap();
     let of_sessions: Vec<&Value> = entries.iter().filter(|entry| entry["operation"] == "session").collect();
-    let begun = |entry: &&&Value| entry["who"] == "user sam" && entry["subject"] == "shop/web/0 on n1: exec cat";
+    let begun = |entry: &&&Value| entry["actor"] == "user sam" && entry["subject"] == "shop/web/0 on n1: exec cat";
     assert_eq!(of_sessions.iter().filter(begun).count(), 2, "{audit:#}");
     let denied = of_sessions.iter().filter(|entry| entry["outcome"].as_str().unwrap().starts_with("rejected"));
     assert_eq!(denied.count(), 2, "{audit:#}");

@@ -188,7 +188,7 @@ fn secret_reads_are_audited_and_revoked_users_are_disconnected() {
     let entries = audit["entries"].as_array().unwrap();
     let has = |actor: &str, operation: &str, outcome: &str| {
         let like = |entry: &&Value| {
-            entry["who"] == actor
+            entry["actor"] == actor
                 && entry["operation"] == operation
                 && entry["outcome"].as_str().is_some_and(|text| text.starts_with(outcome))
         };

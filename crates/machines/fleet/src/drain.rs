@@ -45,12 +45,12 @@ pub fn outcome(node: &Name, row: &DrainedReplica) -> String {
             format!("will be down until `icefield node uncordon {node}`: its volumes are on {node}")
         }
         DrainOutcome::Stops { reason: PinReason::Daemon } => "stops: it is this node's daemon replica".to_owned(),
-        DrainOutcome::Stays { blockers } if blockers.is_empty() => {
+        DrainOutcome::Stays { obstacles } if obstacles.is_empty() => {
             "cannot be evicted: there is no other node".to_owned()
         }
-        DrainOutcome::Stays { blockers } => {
-            let blockers: Vec<String> = blockers.iter().map(blocker).collect();
-            format!("cannot be evicted: {}", blockers.join("; "))
+        DrainOutcome::Stays { obstacles } => {
+            let obstacles: Vec<String> = obstacles.iter().map(blocker).collect();
+            format!("cannot be evicted: {}", obstacles.join("; "))
         }
         DrainOutcome::Completes => "runs to completion first".to_owned(),
     }

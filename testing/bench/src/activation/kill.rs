@@ -154,7 +154,7 @@ impl Attempt<'_> {
     fn step(&self) -> Option<String> {
         let record = fs::read(self.host.path("data/activation.json")).ok()?;
         let record: Value = serde_json::from_slice(&record).ok()?;
-        if record["desired"]["asked"] != self.requested_at {
+        if record["desired"]["requested_at"] != self.requested_at {
             return None;
         }
         Some(record["step"].as_str()?.to_owned())

@@ -14,7 +14,7 @@ use icefield_api::{Hardware, NodeStatus, RiskLevel};
 use icefield_cluster::{Applied, Command, State, view};
 use icefield_placement::ReplicaId;
 use icefield_raft::{InitialMembers, Member, Start, seed_elections};
-use icefield_server::{HardwareReports, RiskWatch};
+use icefield_server::{HardwareReports, RiskTracker};
 use icefield_spec::{Bytes, Cpu, Machine, Node, RiskPolicy, Spec, Timestamp};
 use tokio::runtime::Builder;
 use tokio::time::{Instant, sleep};
@@ -115,7 +115,7 @@ pub fn run(scenario: &Scenario, reaction: Reaction) -> Result<Impact, RunError> 
 struct FailingFleet {
     world: World,
     server: Arc<Server>,
-    watch: RiskWatch,
+    watch: RiskTracker,
     hardware: Vec<Hardware>,
     /// The number of each machine's failures that are not repaired yet.
     failures: Vec<u32>,

@@ -122,7 +122,7 @@ fn verdict(node: &str, explanation: &Explanation) -> String {
 fn unschedulable_block(replicas: &[&ExplainedReplica]) -> String {
     let [first, rest @ ..] = replicas else { return String::new() };
     let explanation = &first.explanation;
-    let actor = style(&explanation.replica).bold();
+    let who = style(&explanation.replica).bold();
     let many = explanation.excluded.iter().map(|exclusion| exclusion.nodes).sum();
     let none = style(match many {
         0 => "unschedulable: there is no node".to_owned(),
@@ -131,10 +131,10 @@ fn unschedulable_block(replicas: &[&ExplainedReplica]) -> String {
     })
     .red();
     let mut text = match rest.last() {
-        None => format!("{actor} is {none}\n"),
+        None => format!("{who} is {none}\n"),
         Some(last) => {
             let last = style(&last.explanation.replica).bold();
-            format!("{actor} to {last} ({} replicas) are {none}\n", replicas.len())
+            format!("{who} to {last} ({} replicas) are {none}\n", replicas.len())
         }
     };
     let _ = write!(text, "\n{}", indented(&exclusions(&explanation.excluded, true)));

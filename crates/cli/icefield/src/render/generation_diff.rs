@@ -151,7 +151,7 @@ mod tests {
     /// Returns the lines for two generations whose plans differ by `change`: from the first to the second, and back.
     fn both_ways(change: impl FnOnce(&mut NodeConfig)) -> [String; 2] {
         let plan = r#"{"schema": 1, "cluster": "shop", "node": "n1", "address": "n1", "system": "x86_64-linux",
-            "nixos": {"path": "/nix/store/aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa-nixos", "asked": 1, "healthy_for": "1s", "confirm": "1m"},
+            "nixos": {"path": "/nix/store/aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa-nixos", "requested_at": 1, "healthy_for": "1s", "confirm": "1m"},
             "replicas": {"web/0": {"revision": "REVISION"}}}"#;
         let plan = plan.replace("REVISION", &icefield_spec::Revision::of("web").to_string());
         let old: NodeConfig = serde_json::from_str(&plan).expect("a plan");

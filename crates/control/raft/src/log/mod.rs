@@ -104,7 +104,7 @@ impl LogFiles {
     /// none had to be omitted.
     pub(super) fn read(&self, range: &Range<u64>, bytes: usize) -> Result<(Vec<(Entry, usize)>, bool), LogError> {
         let (found, complete) = self.contents().range(range, bytes);
-        let entries: Result<_, LogError> = found.iter().map(|found| Ok((read(found)?, found.length))).collect();
+        let entries: Result<_, LogError> = found.iter().map(|found| Ok((read_entry(found)?, found.length))).collect();
         Ok((entries?, complete))
     }
 
@@ -114,7 +114,7 @@ impl LogFiles {
             let contents = self.contents();
             (contents.purged, contents.last())
         };
-        let last = last.map(|last| Ok::<LogId, LogError>(read(&last)?.log_id)).transpose()?;
+        let last = last.map(|last| Ok::<LogId, LogError>(read_entry(&last)?.log_id)).transpose()?;
         Ok((purged, last.or(purged)))
     }
 
@@ -253,7 +253,7 @@ fn verified_json(bytes: &[u8]) -> Option<&[u8]> {
     (blake3::hash(json).as_bytes()[..HASH_SIZE] == *seal).then_some(json)
 }
 
-fn read(found: &EntryLocation) -> Result<Entry, LogError> {
+fn read_entry(found: &EntryLocation) -> Result<Entry, LogError> {
     let damaged = |reason| LogError::Damaged { file: name(found.number), reason };
     let mut bytes = vec![0; found.length];
     found.file.read_at(found.at, &mut bytes)?;

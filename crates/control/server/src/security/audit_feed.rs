@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     fn lines(numbers: std::ops::RangeInclusive<u64>) -> String {
-        numbers.map(|number| format!("{{\"number\":{number},\"who\":\"user anna\"}}\n")).collect()
+        numbers.map(|number| format!("{{\"number\":{number},\"actor\":\"user anna\"}}\n")).collect()
     }
 
     fn all(path: &Path, mut position: FeedPosition) -> (String, FeedPosition) {

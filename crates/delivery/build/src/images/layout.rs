@@ -12,7 +12,7 @@ use icefield_command::CommandError;
 use icefield_spec::{ImageFiles, StoredImage};
 use serde::Deserialize;
 
-use super::manifest::{Blobs, Descriptor, MAX_DOCUMENT_SIZE, digest_of, store_image, suits};
+use super::manifest::{Blobs, Descriptor, MAX_DOCUMENT_SIZE, digest_of, store_image, matches_system};
 use super::store::ImageStore;
 
 /// The maximum decompressed size of an archive, in bytes.
@@ -74,7 +74,7 @@ fn read_docker(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredIma
     let pack = |name: &String| store.blob(None, |to| fs::hard_link(file(name)?, to));
     let mut systems = BTreeMap::new();
     for system in store.systems {
-        if suits(&file(&image.config)?, system)? {
+        if matches_system(&file(&image.config)?, system)? {
             let layers = image.layers.iter().map(pack).collect::<io::Result<_>>()?;
             systems.insert(system.clone(), ImageFiles { config: pack(&image.config)?, layers });
         }

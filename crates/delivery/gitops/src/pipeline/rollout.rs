@@ -13,7 +13,7 @@ use icefield_command::CommandError;
 use icefield_command::client::NO_WAIT;
 use icefield_command::exit_code::FAILED;
 use icefield_command::format::shortened;
-use icefield_command::rollout::{Progress, RolloutScope, StatusFollower, service_progress, websites};
+use icefield_command::rollout::{Progress, RolloutScope, StatusFollower, Unfinished, service_progress, websites};
 use icefield_spec::{Revision, ServiceName, Spec, Unit};
 
 use super::Pipeline;

@@ -68,8 +68,8 @@ impl Check<'_> {
         }
     }
 
-    fn report_overflow(&mut self, path: String, actor: &str, verb: &str, resource: &str) {
-        let message = format!("overflow: all {actor} together {verb} too much {resource}");
+    fn report_overflow(&mut self, path: String, who: &str, verb: &str, resource: &str) {
+        let message = format!("overflow: all {who} together {verb} too much {resource}");
         self.report(path, message).help = Some("the sum must be below 2^63; check for an oversized quantity".into());
     }
 }

@@ -52,8 +52,8 @@ async fn an_oom_kill_of_a_child_process_is_reported() {
     }
     assert_eq!((reported.state, reported.oom_kills, reported.restarts), (ReplicaState::Healthy, 1, 0), "{message}");
     let rest = " was OOM-killed: out of memory (limit 32MiB); raise the memory limit";
-    let actor = message.strip_suffix(rest).unwrap_or_else(|| panic!("{message}"));
-    assert!(actor == "a process" || actor.starts_with("process tail ("), "{message}");
+    let who = message.strip_suffix(rest).unwrap_or_else(|| panic!("{message}"));
+    assert!(who == "a process" || who.starts_with("process tail ("), "{message}");
 }
 
 async fn cgroups_are_created_and_removed() {
