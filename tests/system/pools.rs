@@ -273,8 +273,9 @@ fn time_is_accepted_only_from_a_cluster_server_not_expired_at_seed_creation() {
     let cluster = start();
     let now = Timestamp::EPOCH + std::time::UNIX_EPOCH.elapsed().unwrap().into();
     let authority = pool_token(&cluster, "web", "1", "1h").authority();
-    let ask =
-        |authority, earliest| block_on(ClockCheck { servers: vec![cluster.url("s1")], authority, earliest }.server_time());
+    let ask = |authority, earliest| {
+        block_on(ClockCheck { servers: vec![cluster.url("s1")], authority, earliest }.server_time())
+    };
     for earliest in [Timestamp::EPOCH, now] {
         assert!(ask(authority, earliest).unwrap().millis().abs_diff(now.millis()) < 60_000);
     }

@@ -83,8 +83,9 @@ pub(crate) async fn active_scopes(api: &Kubernetes) -> Result<Vec<Scope>, ApiErr
 pub async fn advance(api: &Kubernetes, scope: &Scope) -> Result<Vec<(Rollout, Option<ApiError>)>, ApiError> {
     let rollouts = read(api, scope).await?;
     let now = api.now().await?;
-    let may_start =
-        |rollout: &Rollout, all: &[Rollout]| rollout.record.phase == Phase::Waiting && rollout.pending_dependency(all).is_none();
+    let may_start = |rollout: &Rollout, all: &[Rollout]| {
+        rollout.record.phase == Phase::Waiting && rollout.pending_dependency(all).is_none()
+    };
     // An apply writes dependencies first. Only a list that is newer than the dependent workload is sure to show that.
     let must_recheck = rollouts.iter().any(|own| !own.record.policy.after.is_empty() && may_start(own, &rollouts));
     let newer = if must_recheck { read(api, scope).await? } else { Vec::new() };

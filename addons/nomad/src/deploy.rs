@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use icefield::paint::{one_line, style};
 use icefield::platform::{
-    CHANGES, DeployTask, Intent, OnArgs, Platform, ProgressView, RolloutRequest, Tally, confirm, follow, unknown_service,
-    unsupported,
+    CHANGES, DeployTask, Intent, OnArgs, Platform, ProgressView, RolloutRequest, Tally, confirm, follow,
+    unknown_service, unsupported,
 };
 use icefield::render::Table;
 use icefield::{CommandError, output};
@@ -247,7 +247,8 @@ async fn named(nomad: &Nomad, service: &ServiceName) -> Result<Value, CommandErr
 pub(crate) async fn status(on: &OnArgs, service: Option<&ServiceName>) -> Result<u8, CommandError> {
     let nomad = Nomad::connect(on)?;
     let mut states = Vec::new();
-    let jobs = if let Some(service) = service { vec![named(&nomad, service).await?] } else { managed_jobs(&nomad).await? };
+    let jobs =
+        if let Some(service) = service { vec![named(&nomad, service).await?] } else { managed_jobs(&nomad).await? };
     for listed in &jobs {
         let job = nomad.get(&job_path(text(&listed["ID"]), "")).await?;
         states.push((text(&listed["Meta"][SERVICE]), state(&nomad, &job).await?));

@@ -70,8 +70,7 @@ fn observe(proxy: &Ingress, url: &str, options: &[&str]) -> Value {
     };
     let mut head: Vec<&str> = answer.head.lines().filter(is_compared).collect();
     head.sort_unstable();
-    let mut body =
-        serde_json::from_str(&answer.body).unwrap_or_else(|_| json!((!is_refusal).then_some(&answer.body)));
+    let mut body = serde_json::from_str(&answer.body).unwrap_or_else(|_| json!((!is_refusal).then_some(&answer.body)));
     // Each proxy manages its connections to replicas in its own way.
     if let Some(Value::Object(received)) = body.get_mut("headers") {
         received.remove("connection");

@@ -78,7 +78,10 @@ fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, 
         Phase::Waiting => rollout.pending_dependency(all).map_or("begins".into(), |name| format!("waiting for {name}")),
         Phase::Starting => {
             let healthy = rollout.candidate_counts().map_or(0, |candidates| candidates.healthy_new());
-            return (format!("{healthy}/{} candidate replicas of {target} healthy", record.candidates.unwrap_or(0)), true);
+            return (
+                format!("{healthy}/{} candidate replicas of {target} healthy", record.candidates.unwrap_or(0)),
+                true,
+            );
         }
         Phase::Baking if record.needs_promotion() => {
             format!(
@@ -139,8 +142,10 @@ pub(super) async fn view(
         return ProgressView { progress: Progress::Superseded, table: String::new() };
     }
     tally.awaiting_approval = followed.iter().filter(|own| own.record.needs_promotion()).count();
-    tally.awaiting_dependency =
-        followed.iter().filter(|own| own.record.phase == Phase::Waiting && own.pending_dependency(&all).is_some()).count();
+    tally.awaiting_dependency = followed
+        .iter()
+        .filter(|own| own.record.phase == Phase::Waiting && own.pending_dependency(&all).is_some())
+        .count();
     let rows = rows(api, &followed, &all).await;
     for row in rows.iter().filter(|row| !row.note.is_empty()) {
         let line = format!("{}{}: {}", if row.is_job { "job " } else { "" }, row.name, row.note);

@@ -40,7 +40,9 @@ impl<T> Store<T> {
         let uid = |object: &K| object.meta().uid.clone().unwrap_or_default();
         match (event, &mut self.objects) {
             (Event::Init, _) => self.pending_list.clear(),
-            (Event::InitApply(object), _) => self.pending_list.extend(facts(object, None).map(|facts| (uid(object), facts))),
+            (Event::InitApply(object), _) => {
+                self.pending_list.extend(facts(object, None).map(|facts| (uid(object), facts)))
+            }
             (Event::InitDone, _) => self.objects = Some(std::mem::take(&mut self.pending_list)),
             (Event::Apply(object), Some(objects)) => {
                 let old = objects.remove(&uid(object));
@@ -138,7 +140,8 @@ impl Cache {
 
     /// Records a decision before the watch reports it, so that the next round does not allocate the same capacity twice.
     pub(super) fn assume(&self, uid: &str, chosen: Option<String>) {
-        if let Some(pod) = self.lock().pods.objects.as_mut().and_then(|pods| pods.get_mut(uid)).filter(|pod| pod.is_gated)
+        if let Some(pod) =
+            self.lock().pods.objects.as_mut().and_then(|pods| pods.get_mut(uid)).filter(|pod| pod.is_gated)
         {
             let pod = Arc::make_mut(pod);
             pod.is_gated = false;

@@ -129,8 +129,10 @@ impl Controller {
             pod.is_unschedulable && pod.node.is_none() && pod.chosen.is_some() && pod.is_replaceable()
         };
         let rejected: Vec<_> = snapshot.pods.iter().filter(is_refused).collect();
-        timers.rejected =
-            rejected.iter().map(|pod| (pod.uid.clone(), timers.rejected.get(&pod.uid).copied().unwrap_or(now))).collect();
+        timers.rejected = rejected
+            .iter()
+            .map(|pod| (pod.uid.clone(), timers.rejected.get(&pod.uid).copied().unwrap_or(now)))
+            .collect();
         timers.delegated.retain(|_, since| since.elapsed() < DELEGATION_PERIOD);
         for pod in rejected {
             let timeout =

@@ -189,8 +189,11 @@ impl WorkloadReader<'_, '_> {
         }
         for entry in self.container.at("env").as_list() {
             let name = entry.at("name").as_text();
-            let converted =
-                if is_variable(name) && !self.is_builtin_variable(name) { self.variable(name, entry, &known) } else { None };
+            let converted = if is_variable(name) && !self.is_builtin_variable(name) {
+                self.variable(name, entry, &known)
+            } else {
+                None
+            };
             let Some((source, text)) = converted else {
                 // Icefield sets its own variables anyway.
                 if !name.starts_with("ICEFIELD_") {

@@ -127,8 +127,12 @@ impl WorkloadReader<'_, '_> {
         let annotation = |name: &str| {
             self.workload.template.at("metadata.annotations").get(&format!("prometheus.io/{name}")).map(Yaml::as_text)
         };
-        let port =
-            self.workload.exposure.ports.iter().find(|own| Some(own.container_port.to_string().as_str()) == annotation("port"));
+        let port = self
+            .workload
+            .exposure
+            .ports
+            .iter()
+            .find(|own| Some(own.container_port.to_string().as_str()) == annotation("port"));
         if let Some(port) = port
             && annotation("scrape") == Some("true")
         {

@@ -70,7 +70,9 @@ impl<'a> Exposure<'a> {
     }
 
     fn add(&mut self, descriptions: [&Yaml; 2], container_port: Option<u32>, exposed_port: Option<u32>) {
-        let (Some(container_port), is_udp) = (container_port, descriptions[0].at("protocol").as_text() == "UDP") else { return };
+        let (Some(container_port), is_udp) = (container_port, descriptions[0].at("protocol").as_text() == "UDP") else {
+            return;
+        };
         let names = descriptions.map(|own| own.at("name").as_text());
         let aliases = names
             .into_iter()
@@ -78,7 +80,8 @@ impl<'a> Exposure<'a> {
             .map(str::to_owned)
             .chain(exposed_port.map(|exposed_port| exposed_port.to_string()));
         let is_same = |own: &&mut ImportedPort| {
-            own.is_udp == is_udp && (own.container_port == container_port || exposed_port.is_some() && own.exposed_port == exposed_port)
+            own.is_udp == is_udp
+                && (own.container_port == container_port || exposed_port.is_some() && own.exposed_port == exposed_port)
         };
         if let Some(port) = self.ports.iter_mut().find(is_same) {
             port.exposed_port = port.exposed_port.or(exposed_port);

@@ -149,8 +149,10 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
         let mut publish = SourceList::default();
         let all = &self.workload.exposure.ports;
         for port in all {
-            let fixed = if is_on_host { Some(port.container_port) } else { self.project.fixed_host_port(self.workload, port) };
-            let is_shared = all.iter().any(|other| other.is_udp != port.is_udp && other.exposed_port == port.exposed_port);
+            let fixed =
+                if is_on_host { Some(port.container_port) } else { self.project.fixed_host_port(self.workload, port) };
+            let is_shared =
+                all.iter().any(|other| other.is_udp != port.is_udp && other.exposed_port == port.exposed_port);
             ports.entry(
                 &port.name,
                 match fixed {

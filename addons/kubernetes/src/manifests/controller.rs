@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::rollout::Policy;
-use super::{Compiler, Object, ObjectId, int, keys, seconds, non_empty};
+use super::{Compiler, Object, ObjectId, int, keys, non_empty, seconds};
 
 /// True if replicas need stable identities and at-most-one semantics, which only a StatefulSet provides.
 pub(super) fn is_stateful(service: &Service) -> bool {

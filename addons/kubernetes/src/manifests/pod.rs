@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::controller::{is_stateful, short_hash};
 use super::network::{port_name, protocols, service_ports};
-use super::{Compiler, Object, SecretKind, keys, quantity, seconds, non_empty};
+use super::{Compiler, Object, SecretKind, keys, non_empty, quantity, seconds};
 
 /// The directories of a pod. Those for endpoints and volumes are the same as in a container of Icefield's own.
 pub(super) const DIRECTORIES: Directories = Directories {

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::pod::PodBuilder;
-use super::{Compiler, int, seconds, non_empty};
+use super::{Compiler, int, non_empty, seconds};
 
 impl Compiler<'_> {
     pub(super) fn probes(&mut self, unit: &Unit, variables: &Variables, pod: &mut PodBuilder) {

@@ -158,8 +158,9 @@ impl Record {
         // A pin is safe only while the workload's own pods are all of that revision.
         let is_steady = |before: &&Self| !matches!(before.phase, Phase::Rolling | Phase::RollingBack | Phase::Failed);
         let was_steady = before.iter().find(is_steady).is_some();
-        let is_return =
-            |before: &Self| before.last_good.as_ref().is_none_or(|last_good| revision_of(last_good) == revision_of(&target));
+        let is_return = |before: &Self| {
+            before.last_good.as_ref().is_none_or(|last_good| revision_of(last_good) == revision_of(&target))
+        };
         let mut earlier =
             before.clone().filter(|before| before.has_switched() && !is_return(before) && !policy.is_scaled_to_zero());
         if let Some(Strategy::BlueGreen { keep, .. }) = earlier.as_mut().map(|earlier| &mut earlier.policy.update.kind)
@@ -169,8 +170,11 @@ impl Record {
         let last_good = before.and_then(|before| {
             if before.phase == Phase::Done && !before.is_untested { Some(before.target) } else { before.last_good }
         });
-        let pin =
-            if was_steady && policy.switches() { last_good.as_ref().map(|last_good| revision_of(last_good).to_owned()) } else { None };
+        let pin = if was_steady && policy.switches() {
+            last_good.as_ref().map(|last_good| revision_of(last_good).to_owned())
+        } else {
+            None
+        };
         let pin = earlier.as_ref().map_or(pin, |earlier| earlier.pin.clone());
         let last_good = last_good.filter(|last_good| revision_of(last_good) != revision_of(&target));
         // Without a good revision, there is nothing that could run meanwhile.
@@ -356,7 +360,8 @@ impl Record {
             let phase = if self.runs_target() { Phase::Rolling } else { Phase::Waiting };
             if phase == Phase::Waiting {
                 self.candidates = None;
-                self.pin = self.pin.as_ref().and(self.last_good.as_ref()).map(|last_good| revision_of(last_good).to_owned());
+                self.pin =
+                    self.pin.as_ref().and(self.last_good.as_ref()).map(|last_good| revision_of(last_good).to_owned());
             }
             self.is_promoted = false;
             self.reason = String::new();

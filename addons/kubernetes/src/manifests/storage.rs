@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::controller::short_hash;
 use super::pod::{DIRECTORIES, PodBuilder};
-use super::{Compiler, Object, SecretKind, keys, quantity, non_empty};
+use super::{Compiler, Object, SecretKind, keys, non_empty, quantity};
 
 /// The size of a claim for a volume that declares none.
 const DEFAULT_SIZE: Bytes = Bytes::new(1 << 30);

@@ -122,10 +122,13 @@ impl Constraints {
         }
         let affinity = spec.affinity.clone().unwrap_or_default();
         own.node_affinity(&affinity.node_affinity.unwrap_or_default(), spec);
-        let pod_affinity = affinity.pod_affinity.unwrap_or_default().required_during_scheduling_ignored_during_execution;
+        let pod_affinity =
+            affinity.pod_affinity.unwrap_or_default().required_during_scheduling_ignored_during_execution;
         own.pod_affinity = pod_affinity.iter().flatten().map(|term| own.term(term, namespace)).collect();
         let pod_anti_affinity = affinity.pod_anti_affinity.unwrap_or_default();
-        for term in pod_anti_affinity.required_during_scheduling_ignored_during_execution.iter().flatten().take(MAX_RULES) {
+        for term in
+            pod_anti_affinity.required_during_scheduling_ignored_during_execution.iter().flatten().take(MAX_RULES)
+        {
             let converted = own.term(term, namespace);
             if converted.namespaces.iter().any(|own| own == namespace) && selects(term.label_selector.as_ref(), labels)
             {
@@ -133,7 +136,9 @@ impl Constraints {
             }
             own.pod_anti_affinity.push(converted);
         }
-        for wish in pod_anti_affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten().take(MAX_RULES) {
+        for wish in
+            pod_anti_affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten().take(MAX_RULES)
+        {
             if selects(wish.pod_affinity_term.label_selector.as_ref(), labels) {
                 own.spread(&wish.pod_affinity_term.topology_key);
             }
@@ -199,7 +204,9 @@ impl Constraints {
         let has_other_gates = spec.scheduling_gates.iter().flatten().any(|gate| gate.name != keys::PLACEMENT);
         self.unsupported_if(has_other_gates, "it has other scheduling gates");
         let Rules { require, prefer, spread, .. } = &self.rules;
-        if require.len() + prefer.len() + spread.len() + self.pod_affinity.len() + self.pod_anti_affinity.len() > MAX_RULES {
+        if require.len() + prefer.len() + spread.len() + self.pod_affinity.len() + self.pod_anti_affinity.len()
+            > MAX_RULES
+        {
             *self = Self { unsupported: Some("it has too many rules"), ..Self::default() };
         }
     }

@@ -275,7 +275,11 @@ impl Snapshot {
             others.any(|other| selects(Some(selector), &other.labels) != pod.is_spread_with(other))
         };
         let is_mixed = || {
-            pod.constraints.spread_selectors.iter().any(differs).then_some("its topology spread counts pods of other workloads")
+            pod.constraints
+                .spread_selectors
+                .iter()
+                .any(differs)
+                .then_some("its topology spread counts pods of other workloads")
         };
         pod.constraints.unsupported.or_else(is_mixed)
     }

@@ -63,8 +63,16 @@ pub(super) async fn choose(
     };
     let spec = applied_spec(client).await?;
     let quota = draft.name.namespace().and_then(|namespace| spec.namespaces.get(namespace)?.memory);
-    let mut fitting =
-        ShapeSearch { client, draft, task, nodes, labels, is_label_required: within.is_some(), quota, unplaced_reasons: Vec::new() };
+    let mut fitting = ShapeSearch {
+        client,
+        draft,
+        task,
+        nodes,
+        labels,
+        is_label_required: within.is_some(),
+        quota,
+        unplaced_reasons: Vec::new(),
+    };
     let counts = task.replica_counts(qubits).filter(|count| replicas.is_none_or(|replicas| replicas == *count));
     match fitting.first(qubits, counts).await? {
         Some(found) => Ok(found),

@@ -50,7 +50,10 @@ impl Alias {
                 [at.with("0")].into_iter().chain(members.iter().enumerate().flat_map(term)).collect()
             }
         };
-        at.quote(&format!("§ + {OUT_OF_BOUNDS_OFFSET} * int((§) >= § || (§) < -§)"), &[&inside, index, length, index, length])
+        at.quote(
+            &format!("§ + {OUT_OF_BOUNDS_OFFSET} * int((§) >= § || (§) < -§)"),
+            &[&inside, index, length, index, length],
+        )
     }
 
     /// Returns the part of the register that `ALIAS[index]` stands for, as it is written between brackets.
@@ -150,9 +153,12 @@ impl Lowering<'_> {
     /// Returns the check that an alias has `width` qubits, as an operand that is one qubit only if it does.
     pub(super) fn width_check(&self, alias: &Token, width: &[Token]) -> Result<Vec<Token>, QasmError> {
         match self.aliases.get(&alias.text) {
-            Some(own) => self.without_aliases(
-                alias.quote(&format!("§[{OUT_OF_BOUNDS_OFFSET} * int((§) != §)]"), &[from_ref(alias), width, &own.length]),
-            ),
+            Some(own) => {
+                self.without_aliases(alias.quote(
+                    &format!("§[{OUT_OF_BOUNDS_OFFSET} * int((§) != §)]"),
+                    &[from_ref(alias), width, &own.length],
+                ))
+            }
             None if self.physical.contains_key(&alias.text) => self.without_aliases(vec![alias.clone()]),
             // The slice from the last declared qubit to the last given one.
             None => Ok(alias.quote("§[(§) - 1:-1]", &[from_ref(alias), width])),

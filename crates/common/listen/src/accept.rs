@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::exchange::exchange;
-use crate::handshake::{TlsConnection, Security, secure};
+use crate::handshake::{Security, TlsConnection, secure};
 use crate::handshake_limiter::HandshakeLimiter;
 use crate::limits::SlotLimits;
 use crate::pool::Pool;
@@ -49,8 +49,13 @@ pub async fn serve<H: Host>(
     }
     let (ending, shutdown) = watch::channel(false);
     let pool = Pool::new(SlotLimits::new(limits.connections, matches!(security, Security::Plain)));
-    let listening =
-        Arc::new(ListenerState { security, limits, host, handshakes: HandshakeLimiter::new(), runtime: Handle::current() });
+    let listening = Arc::new(ListenerState {
+        security,
+        limits,
+        host,
+        handshakes: HandshakeLimiter::new(),
+        runtime: Handle::current(),
+    });
     let mut connections = JoinSet::new();
     let mut end = std::pin::pin!(end);
     loop {

@@ -65,7 +65,8 @@ impl EndpointTable {
         // The declared replicas count before they are placed, so that a large apply is not sent to everybody at first.
         let declared =
             state.spec.iter().flat_map(|spec| spec.services.values()).map(|service| service.replicas as usize).sum();
-        let on_demand = state.nodes.len().saturating_mul(state.placed.placement().len().max(declared)) > Self::MAX_BROADCAST_SIZE;
+        let on_demand =
+            state.nodes.len().saturating_mul(state.placed.placement().len().max(declared)) > Self::MAX_BROADCAST_SIZE;
         let names = match self.names.iter().eq(state.services.keys()) {
             true => Arc::clone(&self.names),
             false => Arc::new(state.services.keys().cloned().collect()),

@@ -10,7 +10,7 @@ use icefield_cluster::State;
 use icefield_spec::Timestamp;
 use openraft::EntryPayload;
 
-use super::directory::{METADATA_FILE, DirectoryMetadata, clear_removed};
+use super::directory::{DirectoryMetadata, METADATA_FILE, clear_removed};
 use super::directory_error::DirectoryError;
 use super::disk::Disk;
 use super::group::Group;

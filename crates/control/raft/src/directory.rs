@@ -127,8 +127,10 @@ impl DirectoryMetadata {
     }
 
     fn parse(data: &Path, text: &[u8]) -> Result<Self, DirectoryError> {
-        let damaged =
-            |error: serde_json::Error| DirectoryError::Damaged { path: data.join(METADATA_FILE), reason: error.to_string() };
+        let damaged = |error: serde_json::Error| DirectoryError::Damaged {
+            path: data.join(METADATA_FILE),
+            reason: error.to_string(),
+        };
         // The format is read first, by itself, because other formats may have other fields.
         let value: serde_json::Value = serde_json::from_slice(text).map_err(damaged)?;
         match mismatch(&value, FORMAT_VERSION) {
@@ -188,7 +190,10 @@ mod tests {
         assert!(error.to_string().contains("newer icefield"), "{error}");
         for junk in ["", "\u{0}\u{1}", "{}", "[1]"] {
             fs::write(&label, junk).unwrap();
-            assert!(matches!(DirectoryMetadata::open(&disk, "a", &group), Err(DirectoryError::Damaged { .. })), "{junk:?}");
+            assert!(
+                matches!(DirectoryMetadata::open(&disk, "a", &group), Err(DirectoryError::Damaged { .. })),
+                "{junk:?}"
+            );
         }
     }
 
@@ -200,7 +205,10 @@ mod tests {
             let label = serde_json::json!({ "format": format, "server": "a", "number": 1, "group": "g" });
             fs::write(home.path().join(METADATA_FILE), label.to_string()).unwrap();
             assert!(matches!(check_format(home.path()), Err(DirectoryError::Unreleased { .. })));
-            assert!(matches!(DirectoryMetadata::open(&disk(&home), "a", &form(&["a"])), Err(DirectoryError::Unreleased { .. })));
+            assert!(matches!(
+                DirectoryMetadata::open(&disk(&home), "a", &form(&["a"])),
+                Err(DirectoryError::Unreleased { .. })
+            ));
             assert!(matches!(DirectoryMetadata::read(&disk(&home)), Err(DirectoryError::Unreleased { .. })));
         }
     }
@@ -211,7 +219,10 @@ mod tests {
             let home = tempfile::tempdir().unwrap();
             fs::write(home.path().join(file), "x").unwrap();
             assert!(
-                matches!(DirectoryMetadata::open(&disk(&home), "a", &form(&["a"])), Err(DirectoryError::Damaged { .. })),
+                matches!(
+                    DirectoryMetadata::open(&disk(&home), "a", &form(&["a"])),
+                    Err(DirectoryError::Damaged { .. })
+                ),
                 "{file}"
             );
         }

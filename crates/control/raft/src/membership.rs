@@ -203,7 +203,11 @@ impl Group {
     /// Returns the names of the reachable servers.
     pub async fn alive(&self, member_infos: &[&MemberInfo]) -> Vec<String> {
         let responses = self.probe_alive(member_infos).await;
-        member_infos.iter().zip(responses).filter_map(|(info, response)| response.map(|_| info.member.name.clone())).collect()
+        member_infos
+            .iter()
+            .zip(responses)
+            .filter_map(|(info, response)| response.map(|_| info.member.name.clone()))
+            .collect()
     }
 
     /// Probes the health of all members; `None` stands for an unreachable server.

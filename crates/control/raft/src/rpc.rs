@@ -74,7 +74,12 @@ pub(super) struct SnapshotHead {
 }
 
 /// Processes another server's message and returns the response.
-pub(super) async fn handle_rpc(raft: &Raft, contact: &LeaderContact, rpc: Rpc, body: Bytes) -> Result<Vec<u8>, RpcError> {
+pub(super) async fn handle_rpc(
+    raft: &Raft,
+    contact: &LeaderContact,
+    rpc: Rpc,
+    body: Bytes,
+) -> Result<Vec<u8>, RpcError> {
     match rpc {
         Rpc::Append => {
             let request: AppendEntriesRequest<TypeConfig> = read(&body)?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use icefield_api::{EventKind, Heartbeat};
 use icefield_cluster::observe::Observations;
-use icefield_cluster::reconcile::{Config, Reconciler, heartbeat_interval, lease, grant_singleton_lease};
+use icefield_cluster::reconcile::{Config, Reconciler, grant_singleton_lease, heartbeat_interval, lease};
 use icefield_cluster::{Applied, Command, State};
 use icefield_openmetrics::exposition::Histogram;
 use icefield_raft::{Group, Leader, ProposeError, blocking};
@@ -91,8 +91,9 @@ impl LeaderState {
         let mut seen = self.seen.lock().await;
         let seen = seen.as_mut().ok_or(ProposeError::NotLeader)?;
         let now = self.clock.now();
-        let fence =
-            confirmed.and_then(|confirmed| grant_singleton_lease(&confirmed, seen, &self.config.declared(&confirmed), node, now));
+        let fence = confirmed.and_then(|confirmed| {
+            grant_singleton_lease(&confirmed, seen, &self.config.declared(&confirmed), node, now)
+        });
         let config = self.config.declared(&state);
         let every = heartbeat_interval(seen, &config);
         let every = if has_singletons { every.min(config.singleton_heartbeat_interval()) } else { every };
@@ -200,8 +201,8 @@ impl LeaderState {
     async fn survey(&self) {
         loop {
             let responses = self.group.probe_all().await.into_iter();
-            let responses =
-                responses.filter_map(|(info, answer)| Some((Name::new(&info.member.name).ok()?, info.is_voter, answer)));
+            let responses = responses
+                .filter_map(|(info, answer)| Some((Name::new(&info.member.name).ok()?, info.is_voter, answer)));
             if let Some(seen) = self.seen.lock().await.as_mut() {
                 seen.record_probes(responses, self.clock.now());
             }

@@ -292,7 +292,9 @@ impl Server {
                 tasks.spawn(pin_key(Arc::clone(&group), credential.identity().clone(), client.clone()));
             }
             tasks.spawn(
-                CertRenewer { keyring, directory, client, trust_revisions: mark }.run().instrument(info_span!("certificate_renewal")),
+                CertRenewer { keyring, directory, client, trust_revisions: mark }
+                    .run()
+                    .instrument(info_span!("certificate_renewal")),
             );
             if let Some(unwritten) = unwritten {
                 admin_token = matches!(unwritten, PendingIdentity::Bootstrap(_)).then(|| Bootstrap::admin_token(&data));

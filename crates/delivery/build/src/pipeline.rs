@@ -6,10 +6,10 @@ use std::sync::atomic::AtomicBool;
 use icefield_api::{RegistryLogin, RegistryLoginRequest};
 use icefield_command::CommandError;
 use icefield_command::client::Connector;
-use icefield_command::environment::{user_state_dir, nix_path, own_binary, variable};
+use icefield_command::environment::{nix_path, own_binary, user_state_dir, variable};
 use icefield_nix::{
-    Build, BuildCache, Builder, Built, Event, LockFile, Nix, NixConfig, NixError, Target, Targets, substitute_outputs, is_needed,
-    targets,
+    Build, BuildCache, Builder, Built, Event, LockFile, Nix, NixConfig, NixError, Target, Targets, is_needed,
+    substitute_outputs, targets,
 };
 use icefield_spec::{Millis, Spec};
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use icefield_cache::{Destination, Hash, PublicKey, StoreDir, StorePath};
 use icefield_command::CommandError;
 use icefield_command::client::checked;
-use icefield_command::environment::{user_state_dir, runtime, variable};
+use icefield_command::environment::{runtime, user_state_dir, variable};
 use icefield_command::token_argument::token_or_file;
 use icefield_nix::{ImageRequest, image_target};
 use icefield_provision::image::{Format, RootImage};

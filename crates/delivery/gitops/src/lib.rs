@@ -51,7 +51,7 @@ mod tree;
 mod wire;
 
 pub use directories::{Directories, random_hex, remove_tree};
-pub use endpoint::{Developer, Endpoint, HostKey, call_socket, serve_https, run_sync_loop, serve_socket, serve_ssh};
+pub use endpoint::{Developer, Endpoint, HostKey, call_socket, run_sync_loop, serve_https, serve_socket, serve_ssh};
 pub use error::PushError;
 pub use git::Git;
 pub use pipeline::{

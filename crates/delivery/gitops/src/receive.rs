@@ -51,7 +51,9 @@ impl PushOptions {
                 ["unset", name] => drop(options.variables.insert(name.into(), None)),
                 _ => {
                     let known = "dry-run, no-wait, confirm, set=NAME=VALUE and unset=NAME";
-                    return Err(PushError::rejected(format!("unknown push option {text:?}; valid options are {known}")));
+                    return Err(PushError::rejected(format!(
+                        "unknown push option {text:?}; valid options are {known}"
+                    )));
                 }
             }
         }
@@ -207,7 +209,11 @@ fn stage(session: &Session, input: &mut dyn BufRead, deployer: &dyn Deployer) ->
 fn reject(progress: &Progress, error: &PushError) -> RefStatus {
     let text = error.to_string();
     for (number, line) in text.lines().enumerate() {
-        progress.notify(&format!("{} {}", if number == 0 { "error:" } else { " " }, Line::from(line.to_owned()).as_str()));
+        progress.notify(&format!(
+            "{} {}",
+            if number == 0 { "error:" } else { " " },
+            Line::from(line.to_owned()).as_str()
+        ));
     }
     RefStatus::Rejected(text)
 }
@@ -224,7 +230,8 @@ struct Push<'a> {
 impl Push<'_> {
     /// Returns the status of each ref update. An error fails all of them.
     fn run(&self, request: &UpdateRequest, staged: Option<&Path>) -> Result<Vec<RefStatus>, PushError> {
-        let waiting = |ahead| self.progress.notify(&format!("… waiting for other pushes to {}: {ahead} ahead", self.name));
+        let waiting =
+            |ahead| self.progress.notify(&format!("… waiting for other pushes to {}: {ahead} ahead", self.name));
         let mut locked = LockedRepository::enter(self.session, self.name, waiting)?;
         let objects = match locked.open() {
             // Deleting needs no objects.

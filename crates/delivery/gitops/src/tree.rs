@@ -44,7 +44,10 @@ pub(crate) fn check(git: &Git, commit: &CommitId) -> Result<(), PushError> {
         let size: u64 = size.parse().map_err(|_| corrupt())?;
         bytes += size;
         if bytes > MAX_TOTAL_SIZE {
-            return Err(PushError::rejected(format!("the commit's files exceed {} MiB in total", MAX_TOTAL_SIZE >> 20)));
+            return Err(PushError::rejected(format!(
+                "the commit's files exceed {} MiB in total",
+                MAX_TOTAL_SIZE >> 20
+            )));
         }
         if mode == "120000" {
             // Names that are not UTF-8 could look equal here, and differ on the disk.

@@ -33,7 +33,8 @@ const SYSTEM_PATHS: &str = "/bin /sbin /lib /lib32 /lib64 /usr /dev/random /dev/
     /etc/crypto-policies /etc/gitconfig /etc/ssh/ssh_config /etc/ssh/ssh_config.d /etc/ssh/ssh_known_hosts /etc/nix/nix.conf \
     /etc/nix/nix.custom.conf /etc/nix/registry.json";
 /// Environment variables that point to additional config files.
-const CONFIG_ENV_VARS: [&str; 5] = ["NIX_CONF_DIR", "NIX_SSL_CERT_FILE", "SSL_CERT_FILE", "GIT_SSL_CAINFO", "CURL_CA_BUNDLE"];
+const CONFIG_ENV_VARS: [&str; 5] =
+    ["NIX_CONF_DIR", "NIX_SSL_CERT_FILE", "SSL_CERT_FILE", "GIT_SSL_CAINFO", "CURL_CA_BUNDLE"];
 /// Environment variables that relocate the store.
 const STORE_ENV_VARS: [&str; 3] = ["NIX_STORE_DIR", "NIX_STATE_DIR", "NIX_LOG_DIR"];
 /// Prefixes of the environment variables passed to Nix, in addition to proxy settings.

@@ -85,7 +85,9 @@ impl Evaluation {
         if self.mode == EvaluationMode::Restricted {
             command.args(["--option", "experimental-features", "nix-command"]);
             command.args(["--option", "restrict-eval", "true", "--option", "allowed-uris", ALLOWED_URIS]);
-            for (at, path) in with_symlink_targets(self.readable.iter().map(PathBuf::as_path).chain([directory])).enumerate() {
+            for (at, path) in
+                with_symlink_targets(self.readable.iter().map(PathBuf::as_path).chain([directory])).enumerate()
+            {
                 // Files on the search path may be read. The prefix prevents `<nixpkgs>` from being searched for there.
                 let mut entry = std::ffi::OsString::from(format!("icefield-{at}="));
                 entry.push(path);

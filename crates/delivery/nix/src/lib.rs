@@ -42,4 +42,4 @@ pub use nix::{Nix, NixConfig};
 pub use scope::Scope;
 pub use source::{Copies, referenced_files};
 pub use store::Sources;
-pub use target::{ImageRequest, Kind, Target, Targets, substitute_outputs, image_target, is_needed, targets};
+pub use target::{ImageRequest, Kind, Target, Targets, image_target, is_needed, substitute_outputs, targets};

@@ -52,7 +52,12 @@ impl Scope {
         } else if has_flakes {
             return Some(with_repositories(&self.readable()));
         }
-        Some(self.readable().into_iter().chain(search_path_directories(self.search_path.as_deref().unwrap_or_default())).collect())
+        Some(
+            self.readable()
+                .into_iter()
+                .chain(search_path_directories(self.search_path.as_deref().unwrap_or_default()))
+                .collect(),
+        )
     }
 }
 

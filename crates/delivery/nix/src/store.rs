@@ -121,8 +121,10 @@ impl Nix {
 
     fn path_info<'a>(&self, arguments: impl IntoIterator<Item = &'a str>, what: &str) -> Result<Closure, NixError> {
         let response = Call::new(self.command(arguments), what).run()?;
-        Closure::parse(&response)
-            .ok_or_else(|| NixError::InvalidOutput { what: what.into(), response: response.chars().take(200).collect() })
+        Closure::parse(&response).ok_or_else(|| NixError::InvalidOutput {
+            what: what.into(),
+            response: response.chars().take(200).collect(),
+        })
     }
 
     /// Returns the metadata of a flake, without evaluating it. With `sources`, Nix is confined to them.

@@ -31,7 +31,8 @@ impl Nix {
         let mut command = self.command(["store", "make-content-addressed", "--json"]);
         command.args(paths.iter().map(StorePath::as_str));
         let response = Call::new(command, what).run()?;
-        let unreadable = |_| NixError::InvalidOutput { what: what.into(), response: response.chars().take(200).collect() };
+        let unreadable =
+            |_| NixError::InvalidOutput { what: what.into(), response: response.chars().take(200).collect() };
         let RewriteOutput { rewrites } = serde_json::from_str(&response).map_err(unreadable)?;
         self.copy_to(&rewrites.values().cloned().collect::<Vec<_>>(), &self.cache_url(to))?;
         Ok(rewrites)

@@ -108,7 +108,8 @@ impl Checker<'_> {
             self.errors.push(error(format!("{key} is not allowed in settings")).at(Some(key)).help(help));
         }
         self.credentials(&block.subject, &block.settings);
-        for (key, _) in block.settings.iter().filter(|(_, value)| texts(value).into_iter().any(has_malformed_reference)) {
+        for (key, _) in block.settings.iter().filter(|(_, value)| texts(value).into_iter().any(has_malformed_reference))
+        {
             self.errors.push(malformed_reference(&block.subject).at(Some(key)));
         }
         for (key, reference) in block.references() {

@@ -238,7 +238,9 @@ pub(crate) fn map_strings(value: &Value, change: &mut impl FnMut(&str) -> String
     match value {
         Value::String(text) => change(text).into(),
         Value::Array(items) => items.iter().map(|item| map_strings(item, change)).collect(),
-        Value::Object(entries) => entries.iter().map(|(key, value)| (change(key), map_strings(value, change))).collect(),
+        Value::Object(entries) => {
+            entries.iter().map(|(key, value)| (change(key), map_strings(value, change))).collect()
+        }
         other => other.clone(),
     }
 }

@@ -275,7 +275,9 @@ impl<'a> StateWriter<'a> {
         let mut settings = json!({});
         for (key, value) in &block.settings {
             settings[key] = match key.as_str() {
-                "depends_on" => crate::reference::references(value).iter().flat_map(|one| self.depends_on_targets(one)).collect(),
+                "depends_on" => {
+                    crate::reference::references(value).iter().flat_map(|one| self.depends_on_targets(one)).collect()
+                }
                 _ => self.value(value),
             };
         }

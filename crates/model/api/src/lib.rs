@@ -15,7 +15,7 @@ mod storage;
 mod workloads;
 
 pub use auth::access::Access;
-pub use auth::audit::{AuditChainError, AuditEntry, AuditRecord, AuditLog};
+pub use auth::audit::{AuditChainError, AuditEntry, AuditLog, AuditRecord};
 pub use auth::enroll::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse};
 pub use auth::join_token::{JoinRole, JoinTokenRequest, JoinTokenStatus, JoinTokens, PoolLimit};
 pub use auth::local::{authorize_local, is_local_url};
@@ -43,7 +43,7 @@ pub use delivery::gitops::{
 };
 pub use delivery::package::{FilePart, PackageProgress};
 pub use delivery::repository::{
-    PendingBranchUpdate, GitCredential, GitLease, GitUser, HostKeySeed, Repositories, Repository, RepositoryChange,
+    GitCredential, GitLease, GitUser, HostKeySeed, PendingBranchUpdate, Repositories, Repository, RepositoryChange,
     RepositoryStep, StoredPack,
 };
 pub use fleet::agent_url::{AgentUrl, InvalidAgentUrl};
@@ -61,7 +61,7 @@ pub use fleet::past_generation::PastGeneration;
 pub use fleet::reachability::{Reach, Unreachable, WatchedNode};
 pub use fleet::relay::{LivenessReport, NodeMessage, NodeResponse, RelayBatch, RelayResponse};
 pub use fleet::risk::{FailureSignal, Hardware, Risk, RiskLevel};
-pub use fleet::server::{JoinRequest, JoinResponse, KnownServer, ServerEntry, ServerMove, ServerHealth, Servers};
+pub use fleet::server::{JoinRequest, JoinResponse, KnownServer, ServerEntry, ServerHealth, ServerMove, Servers};
 pub use observability::archived_log::{ArchivedLog, ArchivedLogs};
 pub use observability::condition::{Alert, Condition, ConditionKind};
 pub use observability::counters::{
@@ -106,8 +106,8 @@ pub use scheduling::rebalance::{
 };
 pub use scheduling::sizes::{ResizeReason, Sizing};
 pub use storage::volume::{
-    InvalidVolumeOwner, OrphanReason, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest, VolumeMoveStatus,
-    VolumeOwner, VolumeRelease, VolumeRemoval, VolumeSize, VolumeState, VolumeStatus, Volumes,
+    InvalidVolumeOwner, OrphanReason, VolumeChoice, VolumeDetach, VolumeMovePreview, VolumeMoveRequest,
+    VolumeMoveStatus, VolumeOwner, VolumeRelease, VolumeRemoval, VolumeSize, VolumeState, VolumeStatus, Volumes,
 };
 pub use storage::volume_copy::{CopyFailure, CopyProgress, CopyState, VolumeCopy};
 pub use storage::volume_inventory::{StatefulReplica, StoredVolume, VolumeFault, VolumeInventory, VolumeMetadata};

@@ -12,7 +12,7 @@ use icefield_spec::Spec;
 use schemars::SchemaGenerator;
 
 use crate::Access::{
-    Admin, Anyone, Deployer, ClusterDeployer, Known, Machine, Node, NodeOrAdmin, Server, Viewer, ClusterViewer,
+    Admin, Anyone, ClusterDeployer, ClusterViewer, Deployer, Known, Machine, Node, NodeOrAdmin, Server, Viewer,
 };
 use crate::BodySize::{self, Large};
 use crate::RequestKind::{Compute, Heartbeat as Report, NodeConfig, Read, Session, Stream, Write};

@@ -245,7 +245,8 @@ impl<'c, 'v> Arg<'c, 'v> {
         } else {
             return self.mismatch(expected, None);
         };
-        read.map_err(|error| self.reject::<()>(error.to_string(), format!("{} is {expected}", self.display_name()))).ok()
+        read.map_err(|error| self.reject::<()>(error.to_string(), format!("{} is {expected}", self.display_name())))
+            .ok()
     }
 
     /// True if the value is a list or a tuple.

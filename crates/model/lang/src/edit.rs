@@ -45,7 +45,8 @@ type SpannedToken = (usize, Token, usize);
 pub fn edit(text: &str, change: &Edit) -> Option<String> {
     let codemap = CodeMap::new(String::new(), text.to_owned());
     let tokens: Vec<SpannedToken> = Lexer::new(text, &Dialect::Extended, codemap).collect::<Result<_, _>>().ok()?;
-    let tokens: Vec<SpannedToken> = tokens.into_iter().filter(|(_, token, _)| !matches!(token, Token::Comment(_))).collect();
+    let tokens: Vec<SpannedToken> =
+        tokens.into_iter().filter(|(_, token, _)| !matches!(token, Token::Comment(_))).collect();
     let changes: Vec<(Range<usize>, String)> = match change {
         Edit::Digest { image, digest } => calls(&tokens, "container", image)
             .map(|call| (call[0].0..call[0].2, format!("\"{image}@{digest}\"")))
@@ -73,7 +74,11 @@ pub fn edit(text: &str, change: &Edit) -> Option<String> {
 }
 
 /// Returns the tokens from the first argument on, of each call of `function` whose first argument is the text `first`.
-fn calls<'a>(tokens: &'a [SpannedToken], function: &'a str, first: &'a str) -> impl Iterator<Item = &'a [SpannedToken]> {
+fn calls<'a>(
+    tokens: &'a [SpannedToken],
+    function: &'a str,
+    first: &'a str,
+) -> impl Iterator<Item = &'a [SpannedToken]> {
     tokens.windows(4).enumerate().filter_map(move |(at, window)| {
         match (&window[0].1, &window[1].1, &window[2].1, &window[3].1) {
             (Token::Identifier(name), Token::OpeningRound, Token::String(text), Token::Comma | Token::ClosingRound)

@@ -91,7 +91,7 @@ pub use workload::http_check::{CheckTls, HttpCheck, HttpMethod, InvalidStatus, S
 pub use workload::job::Job;
 pub use workload::probe::{Health, Probe};
 pub use workload::restart_policy::RestartPolicy;
-pub use workload::schedule::{CalendarFields, InvalidSchedule, Schedule, ParsedSchedule};
+pub use workload::schedule::{CalendarFields, InvalidSchedule, ParsedSchedule, Schedule};
 pub use workload::service::Service;
 pub use workload::stop::{Stop, StopSignal, StopTarget};
 pub use workload::unit::Unit;

@@ -99,8 +99,9 @@ impl ReplicaRegistry {
         is_new: bool,
     ) -> Option<Arc<Replica>> {
         let address = self.address_of(host)?;
-        let known =
-            |key: &Key| self.previous_replicas.remove(key).unwrap_or_else(|| Replica::new(key.0, key.1.clone(), is_new).into());
+        let known = |key: &Key| {
+            self.previous_replicas.remove(key).unwrap_or_else(|| Replica::new(key.0, key.1.clone(), is_new).into())
+        };
         Some(Arc::clone(
             self.replicas.entry((SocketAddr::new(address, port), tunnel.cloned())).or_insert_with_key(known),
         ))

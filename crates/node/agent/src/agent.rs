@@ -117,7 +117,8 @@ impl Agent {
             Some(address) => Some(bind(&dirs, address).await?),
             None => None,
         };
-        let collector = MetricsCollector::new(config.node.clone(), dirs, dns.as_ref().map(DnsServer::queries).unwrap_or_default());
+        let collector =
+            MetricsCollector::new(config.node.clone(), dirs, dns.as_ref().map(DnsServer::queries).unwrap_or_default());
         let clock = match config.clock.clone() {
             Some(clock) => Some(icefield_clock::ClockMonitor::start(clock).await),
             None => None,

@@ -34,7 +34,9 @@ pub(crate) struct ClockReading {
 impl ClockReading {
     /// Returns a lower bound on how far the wall clock was stepped since `before`.
     fn step_since(&self, before: &Self) -> Duration {
-        (self.wall + before.monotonic).abs_diff(before.wall + self.monotonic).saturating_sub(self.read_latency + before.read_latency)
+        (self.wall + before.monotonic)
+            .abs_diff(before.wall + self.monotonic)
+            .saturating_sub(self.read_latency + before.read_latency)
     }
 }
 
@@ -154,7 +156,11 @@ mod tests {
         fn take(&mut self, reading: Option<Reading>) -> ClockReport {
             self.seconds += 2;
             let wall = Duration::from_secs((1_000 + self.seconds).saturating_add_signed(self.stepped));
-            let now = ClockReading { wall, monotonic: Duration::from_secs(self.seconds), read_latency: Duration::from_micros(1) };
+            let now = ClockReading {
+                wall,
+                monotonic: Duration::from_secs(self.seconds),
+                read_latency: Duration::from_micros(1),
+            };
             self.estimator.update(reading, now)
         }
 

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::estimator::{Estimator, INTERVAL, ClockReading};
+use crate::estimator::{ClockReading, Estimator, INTERVAL};
 use crate::segment::Segment;
 use crate::{chrony, receiver};
 
@@ -52,7 +52,8 @@ impl ClockMeter {
         let before = monotonic();
         let wall = read(ClockId::Realtime);
         let after = monotonic();
-        self.estimator.update(reading, ClockReading { wall, monotonic: before, read_latency: after.saturating_sub(before) })
+        self.estimator
+            .update(reading, ClockReading { wall, monotonic: before, read_latency: after.saturating_sub(before) })
     }
 }
 

@@ -29,7 +29,9 @@ impl LearnedPolicy {
         let replayer = Replayer { trace: &day, auto, start, fixed: auto.min };
         let [reactive_outcome, trend_outcome] =
             [false, true].map(|follows_trend| replayer.with_policy(&Self { follows_trend, ..reactive.clone() }));
-        let follows_trend = is_known && trend_outcome.lost <= reactive_outcome.lost && trend_outcome.replicas < reactive_outcome.replicas;
+        let follows_trend = is_known
+            && trend_outcome.lost <= reactive_outcome.lost
+            && trend_outcome.replicas < reactive_outcome.replicas;
         Self { start, follows_trend, profile: Profile::fit(past, auto) }
     }
 

@@ -48,7 +48,9 @@ impl Replayer<'_> {
                     }
                     let hour = |profile: &Profile| {
                         let lookahead_offsets = profile.lookahead_offsets((day / 24).saturating_add(self.start));
-                        lookahead_offsets.map(|ahead| profile.baseline(seen.now.saturating_add(ahead))).fold(0.0, f32::max)
+                        lookahead_offsets
+                            .map(|ahead| profile.baseline(seen.now.saturating_add(ahead)))
+                            .fold(0.0, f32::max)
                     };
                     let least = profile.as_ref().map_or(0.0, hour).ceil() as u32;
                     auto.clamp(scaler.decide(auto, &policy, seen).0.max(least)).into()

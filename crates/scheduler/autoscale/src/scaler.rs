@@ -118,7 +118,8 @@ impl Scaler {
         self.accuracy.observe(seen.now, need);
         let Some(profile) = &policy.profile else { return 0 };
         let lead = policy.lead(seen.step);
-        let peak = profile.lookahead_offsets(lead).map(|ahead| profile.expected((seen.now, need), ahead)).fold(0.0, f32::max);
+        let peak =
+            profile.lookahead_offsets(lead).map(|ahead| profile.expected((seen.now, need), ahead)).fold(0.0, f32::max);
         if peak <= need * (1.0 + TOLERANCE) + 0.5 {
             return 0;
         }

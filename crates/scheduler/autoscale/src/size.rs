@@ -90,7 +90,8 @@ pub fn cpu_margin(mut utilization: Vec<Utilization>) -> f32 {
     if utilization.is_empty() {
         return usual;
     }
-    let mut uncovered = utilization.iter().map(|one| f64::from(one.size)).sum::<f64>() * f64::from(1.0 - TARGET_COVERAGE);
+    let mut uncovered =
+        utilization.iter().map(|one| f64::from(one.size)).sum::<f64>() * f64::from(1.0 - TARGET_COVERAGE);
     utilization.retain(|one| one.factor > least);
     utilization.sort_unstable_by(|one, other| other.factor.total_cmp(&one.factor));
     let is_covered = |one: &&Utilization| {

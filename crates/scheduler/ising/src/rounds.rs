@@ -2,7 +2,7 @@ use icefield_optimizer::{Effort, Improved, InvalidProblem, Problem, Progress, Qu
 
 use crate::Sampler;
 use crate::encoding::{Penalties, encode};
-use crate::neighbourhood::{Choice, NeighbourhoodSize, Neighbourhood, Neighbourhoods};
+use crate::neighbourhood::{Choice, Neighbourhood, NeighbourhoodSize, Neighbourhoods};
 use crate::repair::{Repair, relocate_all};
 
 /// The maximum number of threads. Each has a state of its own and they share nothing, so more would only take memory.

@@ -1,6 +1,6 @@
 mod best;
-mod overcommit_penalty;
 mod feasible_nodes;
+mod overcommit_penalty;
 mod rearrange;
 mod smoothing;
 mod steps;
@@ -8,8 +8,8 @@ mod temperature;
 
 use crate::State;
 use crate::annealer::best::Best;
-use crate::annealer::overcommit_penalty::OvercommitPenalty;
 use crate::annealer::feasible_nodes::FeasibleNodes;
+use crate::annealer::overcommit_penalty::OvercommitPenalty;
 use crate::annealer::smoothing::Smoothing;
 use crate::annealer::temperature::{Noise, Temperature};
 use crate::effort::{Effort, Progress};

@@ -48,7 +48,8 @@ impl<'p> Model<'p> {
         let nodes = problem.nodes.len();
         let need: Vec<i64> = problem.kinds.iter().flat_map(|kind| kind.need.iter().copied()).collect();
         let transient = problem.resources.iter().map(|resource| resource.transient).cycle();
-        let non_transient_need = need.iter().zip(transient).map(|(need, transient)| if transient { 0 } else { *need }).collect();
+        let non_transient_need =
+            need.iter().zip(transient).map(|(need, transient)| if transient { 0 } else { *need }).collect();
         let margin = |node: &crate::Node| -> Vec<i64> {
             node.capacity
                 .iter()

@@ -46,8 +46,8 @@ mod report;
 mod resource;
 mod service;
 mod settle;
-mod subset;
 mod state;
+mod subset;
 mod tally;
 mod update;
 mod work_queue;
@@ -59,8 +59,8 @@ pub(crate) use group::Group;
 pub(crate) use id::{DomainId, LabelId, NodeId, QuotaId, ReplicaKey, ResourceId, ServiceId};
 pub use improve::{Cost, Effort, Improvement, Progress, SolverResult};
 use resource::Resources;
-pub(crate) use subset::ReplicaSubset;
 pub(crate) use state::State;
+pub(crate) use subset::ReplicaSubset;
 pub(crate) use world::World;
 
 /// The maximum number of repacking attempts.

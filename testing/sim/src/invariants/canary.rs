@@ -31,7 +31,9 @@ impl Canaries {
             if matches!(rollout.phase, RolloutPhase::Trial | RolloutPhase::Held) {
                 self.trials.insert(name.clone(), rollout.started);
                 if requested_at > share {
-                    return Err(format!("base {name} allows {share} canaries, but {requested_at} nodes were told to switch"));
+                    return Err(format!(
+                        "base {name} allows {share} canaries, but {requested_at} nodes were told to switch"
+                    ));
                 }
             } else if self.trials.remove(name) == Some(rollout.started) && proven < share {
                 return Err(format!("base {name} continued with only {proven} of {share} canaries ready"));
@@ -58,7 +60,11 @@ fn requested_at(record: &BaseRecord) -> usize {
 
 /// Returns the number of nodes that are ready on the system, including those switched by an earlier rollout.
 fn proven(record: &BaseRecord) -> usize {
-    record.nodes.values().filter(|requested_at| requested_at.system == record.target && requested_at.progress.is_ready_long_enough()).count()
+    record
+        .nodes
+        .values()
+        .filter(|requested_at| requested_at.system == record.target && requested_at.progress.is_ready_long_enough())
+        .count()
 }
 
 #[cfg(test)]

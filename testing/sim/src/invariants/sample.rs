@@ -58,7 +58,10 @@ impl Fleet {
 
     /// Returns the state of a node's system while it is changing to the one it was asked for.
     pub(crate) fn changing(&self, at: usize) -> SystemView {
-        let requested_at = self.state.bases["std"].nodes.get(&node_name(at)).map_or(Timestamp::EPOCH, |requested_at| requested_at.requested_at);
+        let requested_at = self.state.bases["std"]
+            .nodes
+            .get(&node_name(at))
+            .map_or(Timestamp::EPOCH, |requested_at| requested_at.requested_at);
         SystemView { is_changing: true, is_settled: false, is_active: false, requested_at, running: system("v0") }
     }
 

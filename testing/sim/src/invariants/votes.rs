@@ -39,8 +39,11 @@ mod tests {
 
     #[test]
     fn detects_non_voters_stale_urls_and_removed_servers() {
-        let seat =
-            |name: &str, is_voter| MemberInfo { number: 1, member: Member::new(name, format!("http://{name}")), is_voter };
+        let seat = |name: &str, is_voter| MemberInfo {
+            number: 1,
+            member: Member::new(name, format!("http://{name}")),
+            is_voter,
+        };
         let members = |names: &[&str]| names.iter().map(|name| ((*name).into(), format!("http://{name}"))).collect();
         let both = [seat("s1", true), seat("s2", true)];
         assert_eq!(check("s1", &both, &members(&["s1", "s2"])), Ok(()));

@@ -29,7 +29,11 @@ impl Waves {
         for (node, view, silence) in systems {
             let Some(machine) = spec.nodes.get(node).map(|node| &node.machine) else { continue };
             let Some(base) = &machine.base else { continue };
-            let requested_at = state.bases.get(base).and_then(|record| record.nodes.get(node)).map(|requested_at| requested_at.requested_at);
+            let requested_at = state
+                .bases
+                .get(base)
+                .and_then(|record| record.nodes.get(node))
+                .map(|requested_at| requested_at.requested_at);
             if state.nodes.get(node).is_none_or(|node| node.lost) || *silence > SILENCE {
                 self.away.insert(node.clone());
             } else if view.is_settled && requested_at.is_none_or(|requested_at| requested_at == view.requested_at) {

@@ -7,7 +7,7 @@ use icefield_build::pool_image::ImageOptions;
 use icefield_build::{BuildOptions, Scope};
 use icefield_cache::PublicKey;
 use icefield_command::CommandError;
-use icefield_nix::{NixConfig, substitute_outputs, is_needed, targets};
+use icefield_nix::{NixConfig, is_needed, substitute_outputs, targets};
 use icefield_spec::{Millis, Spec};
 
 use super::builders::BuildersArgs;

@@ -68,7 +68,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         None => SavedPlan::read(&spec_args.source.file)?,
     };
     let is_saved = saved.is_some();
-    if is_saved && !(spec_args.source.define.is_empty() && spec_args.only.is_empty() && spec_args.part.stack.is_none()) {
+    if is_saved && !(spec_args.source.define.is_empty() && spec_args.only.is_empty() && spec_args.part.stack.is_none())
+    {
         return Err(CommandError::new("-D, --only and --stack cannot be used with a saved plan")
             .hint("create a new plan with `icefield plan FILE … --out PLAN`"));
     }
@@ -82,7 +83,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
         let part = request.part().cloned();
-        let scope = RolloutScope { part: part.as_ref(), only: &spec_args.only, allow_unplaced: arguments.allow_unplaced };
+        let scope =
+            RolloutScope { part: part.as_ref(), only: &spec_args.only, allow_unplaced: arguments.allow_unplaced };
         let report = match report {
             Some(report) => report,
             None => client.plan(&request).await?,

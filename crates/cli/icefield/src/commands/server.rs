@@ -14,7 +14,7 @@ use icefield_spec::Millis;
 
 use crate::args::clock::ChronyArgs;
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::open_files::{set_cloexec_on_inherited_fds, raise_file_limit};
+use crate::open_files::{raise_file_limit, set_cloexec_on_inherited_fds};
 use crate::{connect, output};
 
 /// Runs a control plane server

@@ -47,7 +47,10 @@ pub(crate) enum WaitState {
 impl WaitState {
     /// Returns `Waiting` with what the service waits for.
     pub(crate) fn in_progress(service: &ServiceStatus) -> Self {
-        match service_progress(service, 0) { Some(Unfinished::Waiting(line)) => Self::Waiting(line), _ => Self::Waiting(service.name.to_string()) }
+        match service_progress(service, 0) {
+            Some(Unfinished::Waiting(line)) => Self::Waiting(line),
+            _ => Self::Waiting(service.name.to_string()),
+        }
     }
 }
 

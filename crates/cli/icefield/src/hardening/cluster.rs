@@ -149,8 +149,15 @@ mod tests {
     fn done(operation: &str, at: Timestamp) -> AuditEntry {
         let text = String::new;
         let operation = operation.to_owned();
-        let facts =
-            AuditRecord { at, actor: text(), from: text(), operation, subject: text(), revision: None, outcome: text() };
+        let facts = AuditRecord {
+            at,
+            actor: text(),
+            from: text(),
+            operation,
+            subject: text(),
+            revision: None,
+            outcome: text(),
+        };
         AuditEntry::following(None, facts)
     }
 

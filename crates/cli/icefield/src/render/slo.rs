@@ -15,7 +15,8 @@ pub(crate) fn slos(slos: &SloReport) -> String {
         services.row(service_row(service));
         service.objectives.iter().for_each(|objective| objectives.row(objective_row(service, objective)));
     }
-    let mut text = format!("{}\n{}", style(format!("the last {}", format_duration(slos.window))).dim(), services.render());
+    let mut text =
+        format!("{}\n{}", style(format!("the last {}", format_duration(slos.window))).dim(), services.render());
     if slos.services.iter().any(|service| !service.objectives.is_empty()) {
         text = format!("{text}\n{}", objectives.render());
     }

@@ -208,7 +208,8 @@ impl Unpacker<'_> {
 
     fn finish_directories(self) -> Result<(), ExactUnpackError> {
         for Directory { path, mode, modified_at } in self.directories.into_iter().rev() {
-            let set = fs::set_permissions(&path, Permissions::from_mode(mode)).and_then(|()| set_time(&path, modified_at));
+            let set =
+                fs::set_permissions(&path, Permissions::from_mode(mode)).and_then(|()| set_time(&path, modified_at));
             set.map_err(|source| ExactUnpackError::Write { path: path.display().to_string(), source })?;
         }
         Ok(())

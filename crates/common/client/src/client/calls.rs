@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use icefield_api::PackageProgress;
-use icefield_api::FilePart;
-use icefield_api::operations::SendPackage;
 use bytes::Bytes;
-use icefield_api::operations::GetNodeAddresses;
-use icefield_api::NodeAddresses;
-use icefield_api::operations::GetClosurePeers;
 use icefield_api::ClosurePeers;
+use icefield_api::FilePart;
+use icefield_api::NodeAddresses;
+use icefield_api::PackageProgress;
 use icefield_api::StateVersion;
+use icefield_api::operations::GetClosurePeers;
+use icefield_api::operations::GetNodeAddresses;
+use icefield_api::operations::SendPackage;
 use icefield_api::operations::{
     AddNote, AddServer, Apply, CancelVolumeMove, ControlBaseRollout, ControlNode, ControlRollout, ExplainService,
     GetAllEndpoints, GetBackup, GetDrainReport, GetEndpoints, GetHistory, GetJob, GetNodeConfig, GetNodeGeneration,
@@ -297,5 +297,3 @@ impl Client {
         self.send_json(call.with_part(part)).await
     }
 }
-
-

@@ -338,7 +338,10 @@ mod tests {
     fn without_a_quorum_servers_are_added_but_never_forgotten() {
         let known = servers(&["s1", "s2", "s3"]);
         assert_eq!(merge_servers(&known, &[]), known);
-        assert_eq!(merge_servers(&known, &servers(&["s3'", "s4", "s5"])), servers(&["s1", "s2", "s3", "s3'", "s4", "s5"]));
+        assert_eq!(
+            merge_servers(&known, &servers(&["s3'", "s4", "s5"])),
+            servers(&["s1", "s2", "s3", "s3'", "s4", "s5"])
+        );
         let many: Vec<String> = (0..100).map(|number| format!("t{number}")).collect();
         let many = servers(&many.iter().map(String::as_str).collect::<Vec<_>>());
         let learned = merge_servers(&known, usable(&many));

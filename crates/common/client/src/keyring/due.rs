@@ -33,14 +33,16 @@ pub(super) fn due(
     jitter: f64,
 ) -> KeyringTask {
     let Some(credential) = &content.credential else { return KeyringTask::Nothing };
-    let superseded = trust_revisions.is_some_and(|trust_revisions| credential.chain().authority() != trust_revisions.signer);
+    let superseded =
+        trust_revisions.is_some_and(|trust_revisions| credential.chain().authority() != trust_revisions.signer);
     if superseded || credential.renew_at(jitter) <= now {
         return KeyringTask::Renew;
     }
     let bundle = content.bundle.revision();
     // Before the cluster has announced anything, there is no server to report to.
-    let news = trust_revisions
-        .is_some_and(|trust_revisions| trust_revisions.bundle != bundle || reported != Some(LastExchange { bundle, revoked: trust_revisions.revoked }));
+    let news = trust_revisions.is_some_and(|trust_revisions| {
+        trust_revisions.bundle != bundle || reported != Some(LastExchange { bundle, revoked: trust_revisions.revoked })
+    });
     if news { KeyringTask::Report } else { KeyringTask::Nothing }
 }
 
@@ -70,8 +72,10 @@ mod tests {
         let [old, new] = [(); 2].map(|()| CertificateAuthority::create(&name("shop"), NOW).unwrap());
         let content = content(&old);
         let reported = Some(LastExchange { bundle: content.bundle.revision(), revoked: None });
-        let trust_revisions = TrustRevisions { bundle: content.bundle.revision(), signer: old.fingerprint(), revoked: None };
-        let due = |reported, trust_revisions: &TrustRevisions, now| due(&content, reported, Some(trust_revisions), now, 0.5);
+        let trust_revisions =
+            TrustRevisions { bundle: content.bundle.revision(), signer: old.fingerprint(), revoked: None };
+        let due =
+            |reported, trust_revisions: &TrustRevisions, now| due(&content, reported, Some(trust_revisions), now, 0.5);
         assert_eq!(due(reported, &trust_revisions, NOW), KeyringTask::Nothing);
         assert_eq!(due(reported, &trust_revisions, NOW + DAY * 14), KeyringTask::Nothing);
         assert_eq!(due(reported, &trust_revisions, NOW + DAY * 16), KeyringTask::Renew);

@@ -41,8 +41,9 @@ impl CertRenewer {
             bundle: content.bundle.revision(),
             revoked: (!revoked.is_empty()).then(|| revoked.revision()),
         };
-        let is_urgent =
-            |trust_revisions: &Option<TrustRevisions>| due(&content, Some(own), trust_revisions.as_ref(), now(), 0.0) != KeyringTask::Nothing;
+        let is_urgent = |trust_revisions: &Option<TrustRevisions>| {
+            due(&content, Some(own), trust_revisions.as_ref(), now(), 0.0) != KeyringTask::Nothing
+        };
         tokio::select! {
             () = delay => {}
             () = async { drop(self.trust_revisions.wait_for(is_urgent).await) } => {}

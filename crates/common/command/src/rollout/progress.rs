@@ -90,7 +90,9 @@ impl Tally {
             (true, false) => Progress::Failed(failed),
             // A service or a job that comes after a failed one never begins.
             (false, false) if awaiting_dependency == waiting.len() => Progress::Failed([failed, waiting].concat()),
-            (false, true) if awaiting_approval > 0 && awaiting_approval + awaiting_dependency == waiting.len() => Progress::NeedsApproval(waiting),
+            (false, true) if awaiting_approval > 0 && awaiting_approval + awaiting_dependency == waiting.len() => {
+                Progress::NeedsApproval(waiting)
+            }
             (false, _) => Progress::Waiting([failed, waiting].concat()),
         }
     }
@@ -134,7 +136,11 @@ pub fn service_progress(service: &ServiceStatus, ignored_unschedulable: usize) -
                 return Some(Unfinished::Failed(format!("{name}: rolled back, because {}", rollout.message)));
             }
             RolloutState::RollingBack => {
-                return Some(Unfinished::Waiting(format!("{name}: rolling back, because {}{}", rollout.message, since(rollout))));
+                return Some(Unfinished::Waiting(format!(
+                    "{name}: rolling back, because {}{}",
+                    rollout.message,
+                    since(rollout)
+                )));
             }
             RolloutState::Progressing | RolloutState::Done | RolloutState::Superseded => {}
         }
@@ -181,10 +187,14 @@ fn base_progress(base: &BaseStatus) -> Option<Unfinished> {
     match base.outcome() {
         RolloutState::Done | RolloutState::Superseded if base.pending == 0 => None,
         RolloutState::Failed => Some(Unfinished::Failed(format!("base {name}: {}", rollout.message))),
-        RolloutState::RolledBack => Some(Unfinished::Failed(format!("base {name}: rolled back, because {}", rollout.message))),
-        RolloutState::RollingBack => {
-            Some(Unfinished::Waiting(format!("base {name}: rolling back, because {}{}", rollout.message, since(rollout))))
+        RolloutState::RolledBack => {
+            Some(Unfinished::Failed(format!("base {name}: rolled back, because {}", rollout.message)))
         }
+        RolloutState::RollingBack => Some(Unfinished::Waiting(format!(
+            "base {name}: rolling back, because {}{}",
+            rollout.message,
+            since(rollout)
+        ))),
         RolloutState::Progressing | RolloutState::Done | RolloutState::Superseded => {
             let done = base.updated;
             let all = base.desired;
@@ -208,11 +218,13 @@ fn since(rollout: &RolloutStatus) -> String {
 fn job_progress(job: &JobStatus) -> Unfinished {
     let name = &job.name;
     match (&job.run, &job.last) {
-        (Some(run), _) => Unfinished::Waiting(match (&job.message, run.open().and_then(|attempt| attempt.node.as_ref())) {
-            (Some(message), _) => format!("job {name}: {message}"),
-            (None, Some(node)) => format!("job {name}: runs on {node}"),
-            (None, None) => format!("job {name}: is being scheduled"),
-        }),
+        (Some(run), _) => {
+            Unfinished::Waiting(match (&job.message, run.open().and_then(|attempt| attempt.node.as_ref())) {
+                (Some(message), _) => format!("job {name}: {message}"),
+                (None, Some(node)) => format!("job {name}: runs on {node}"),
+                (None, None) => format!("job {name}: is being scheduled"),
+            })
+        }
         (None, Some(last)) if last.revision == job.revision && last.outcome == Some(RunOutcome::Failed) => {
             Unfinished::Failed(format!("job {name}: {}", last.message))
         }

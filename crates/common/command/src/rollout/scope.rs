@@ -36,7 +36,9 @@ impl RolloutScope<'_> {
         self.restrict(status);
         if let Some(newer) = status.revision.filter(|newer| newer != revision) {
             match client.history().await {
-                Ok(history) if HistoryEntry::only_other_stacks_changed_since(&history.entries, *revision, self.part) => {
+                Ok(history)
+                    if HistoryEntry::only_other_stacks_changed_since(&history.entries, *revision, self.part) =>
+                {
                     *revision = newer
                 }
                 Err(_) if is_shared => return Progress::Waiting(Vec::new()),

@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-use super::{USABLE, VERSIONS, alpn, provider, certificate_error};
+use super::{USABLE, VERSIONS, alpn, certificate_error, provider};
 use crate::{Bundle, Credential, Identity, SharedPolicy};
 
 /// The peer that a client wants to reach.

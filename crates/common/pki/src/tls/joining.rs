@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use super::client::config;
-use super::{provider, certificate_error};
+use super::{certificate_error, provider};
 use crate::{Chain, ExpectedPeer, Fingerprint};
 
 /// Returns the configuration of a client that has nothing but a token. It trusts only the CA with this

@@ -41,7 +41,12 @@ pub(super) fn exceeded_budgets(before: Option<&Spec>, after: &Spec, namespaces: 
     let budgets = [
         ("services, jobs and log sinks", old.workloads, new.workloads, 5_000),
         ("replicas", old.replicas, new.replicas, after.max_replicas() / 10 + u64::from(granted)),
-        ("objectives", old.objectives, new.objectives, Objective::MAX_PER_NAMESPACE.max(Objective::MAX_TOTAL / 4) as u64),
+        (
+            "objectives",
+            old.objectives,
+            new.objectives,
+            Objective::MAX_PER_NAMESPACE.max(Objective::MAX_TOTAL / 4) as u64,
+        ),
         ("uses of fixed ports", old.used_ports, new.used_ports, 20_000),
         // A node has 12,000 dynamic ports, and mesh addresses for 4,096 services.
         ("dynamic ports in one replica", old.dynamic_ports, new.dynamic_ports, 32),

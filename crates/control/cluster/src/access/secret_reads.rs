@@ -80,8 +80,11 @@ mod tests {
     fn only_new_versions_and_addresses_are_audited() {
         let mut reads = SecretReads::default();
         let mut read = |from: &str, versions: &[u64], now| {
-            let new_versions = reads.read(&name("n1"), from, versions.iter().copied().map(SecretVersion::new).collect(), now);
-            new_versions.map(|new_versions| (new_versions.versions.into_iter().map(SecretVersion::get).collect::<Vec<_>>(), new_versions.suppressed))
+            let new_versions =
+                reads.read(&name("n1"), from, versions.iter().copied().map(SecretVersion::new).collect(), now);
+            new_versions.map(|new_versions| {
+                (new_versions.versions.into_iter().map(SecretVersion::get).collect::<Vec<_>>(), new_versions.suppressed)
+            })
         };
         assert_eq!(read("10.0.0.1", &[1, 2], time(0)), Some((vec![1, 2], 0)));
         assert_eq!(read("10.0.0.1", &[1, 2], time(0)), None);

@@ -55,7 +55,11 @@ impl ServerObservation {
 
 impl Observations {
     /// Stores the probe results of all servers as (name, is voter, response). `None` means no response.
-    pub fn record_probes(&mut self, answers: impl IntoIterator<Item = (Name, bool, Option<ServerHealth>)>, now: Timestamp) {
+    pub fn record_probes(
+        &mut self,
+        answers: impl IntoIterator<Item = (Name, bool, Option<ServerHealth>)>,
+        now: Timestamp,
+    ) {
         let mut before = std::mem::take(&mut self.watch.servers);
         let observed = |(name, is_voter, answer): (Name, bool, Option<ServerHealth>)| {
             let before = before.remove(&name);

@@ -55,7 +55,9 @@ impl TrafficAverages {
                     Some(*average)
                 }
                 Some(_) if *average < MIN_RATE / MIN_CHANGE_FACTOR => Some(0.0),
-                Some(before) if *average > before * MIN_CHANGE_FACTOR || *average < before / MIN_CHANGE_FACTOR => Some(*average),
+                Some(before) if *average > before * MIN_CHANGE_FACTOR || *average < before / MIN_CHANGE_FACTOR => {
+                    Some(*average)
+                }
                 _ => None,
             };
             changes.extend(rate.map(|rate| Flow {

@@ -93,7 +93,8 @@ fn clearing_step(state: &State, seen: &Observations, node_condition: &NodeCondit
         return None;
     }
     if let NodeConditionKind::CertificateExpiring { expires: ends } = node_condition.kind {
-        let newest = state.trust.enrolled.get(&node_condition.machine).map_or(Timestamp::EPOCH, Enrollment::certificate_expiry);
+        let newest =
+            state.trust.enrolled.get(&node_condition.machine).map_or(Timestamp::EPOCH, Enrollment::certificate_expiry);
         return Some(if newest > ends { NodeConditionStep::End } else { NodeConditionStep::Forget });
     }
     match &node_condition.machine {
@@ -140,7 +141,10 @@ mod tests {
             self.now += Millis::new(1_000);
             let servers = [("s1", true), ("s2", s2), ("s3", s3)];
             let presence = || ServerHealth { supports: ClusterVersion::FIRST, disk: None };
-            self.seen.record_probes(servers.map(|(server, responds)| (name(server), true, responds.then(presence))), self.now);
+            self.seen.record_probes(
+                servers.map(|(server, responds)| (name(server), true, responds.then(presence))),
+                self.now,
+            );
             let mut reconciler = Reconciler::new();
             for _ in 0..10 {
                 for command in reconciler.reconcile(&self.sample.state, &mut self.seen, &Config::default(), self.now) {

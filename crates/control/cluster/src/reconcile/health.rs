@@ -41,7 +41,9 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, config: &Config, 
         } else if !is_storm && silent.correlated_count(one, config) <= Config::failover_batch_size(silent.count)
             || before.declare_lost.contains_key(node)
         {
-            health.declare_lost.insert(node.clone(), before.declare_lost.get(node).cloned().unwrap_or_else(heartbeat_age));
+            health
+                .declare_lost
+                .insert(node.clone(), before.declare_lost.get(node).cloned().unwrap_or_else(heartbeat_age));
         } else {
             health.held.insert(node.clone(), before.held.get(node).copied().unwrap_or(now));
         }

@@ -54,7 +54,13 @@ fn may_run_elsewhere(seen: &Observations, config: &Config, node: &Name, now: Tim
 ///
 /// `state` must come from a linearizable read after the heartbeat. Otherwise another server may be the leader, and start its fencing wait
 /// earlier.
-pub fn grant_singleton_lease(state: &State, seen: &mut Observations, config: &Config, node: &Name, now: Timestamp) -> Option<Millis> {
+pub fn grant_singleton_lease(
+    state: &State,
+    seen: &mut Observations,
+    config: &Config,
+    node: &Name,
+    now: Timestamp,
+) -> Option<Millis> {
     let record = state.nodes.get(node).filter(|record| !record.lost)?;
     let observed = seen.node(node.as_str()).filter(|observed| observed.generation == record.generation)?;
     if !state.has_singletons(node.as_str()) || may_run_elsewhere(seen, config, node, now) {

@@ -219,7 +219,8 @@ impl Reconciler {
                 if let Some(urgent) = urgent {
                     return (vec![urgent], placing.map(|(_, placing)| placing));
                 }
-                let mut commands = rollouts::due(state, seen, self.planner.desired_replicas(), &mut self.next_rollout, now);
+                let mut commands =
+                    rollouts::due(state, seen, self.planner.desired_replicas(), &mut self.next_rollout, now);
                 commands.extend(jobs::due(state, seen, now));
                 commands.extend(bases::due(state, seen, now));
                 if commands.is_empty() && self.volumes.is_done(state, seen) {

@@ -81,7 +81,8 @@ impl SafeMoves {
             return None;
         }
         let view = ReplicaView::new(state, seen, change.replica.clone(), service.update.healthy_for, now);
-        let allowed = *self.allowed.entry(name.clone()).or_insert_with(|| disruption_budget(state, seen, wanted, name, now));
+        let allowed =
+            *self.allowed.entry(name.clone()).or_insert_with(|| disruption_budget(state, seen, wanted, name, now));
         let serves = match view.health {
             // A replica that does not serve can move at any time.
             ReplicaHealth::Down | ReplicaHealth::Unplaced => false,

@@ -138,7 +138,8 @@ impl GrantRound<'_> {
             if unit.resize_needs_restart(from, to)
                 && ReplicaView::new(state, seen, replica, service.update.healthy_for, now).health != ReplicaHealth::Down
             {
-                let left = restarts.get_or_insert_with(|| disruption_budget(state, seen, self.planner.desired_replicas(), name, now));
+                let left = restarts
+                    .get_or_insert_with(|| disruption_budget(state, seen, self.planner.desired_replicas(), name, now));
                 if is_rolling || *left == 0 {
                     continue;
                 }

@@ -37,7 +37,8 @@ pub(super) fn due(
     if wanted.is_empty() {
         return None;
     }
-    let changes = permitted(state, SafeMoves::new(state, seen, planner.desired_replicas(), &wanted, now).step(state, planner));
+    let changes =
+        permitted(state, SafeMoves::new(state, seen, planner.desired_replicas(), &wanted, now).step(state, planner));
     (!changes.is_empty()).then_some(Command::Place { at: now, seen: state.version, changes })
 }
 

@@ -36,7 +36,10 @@ mod tests {
             ([Some(3), Some(1), Some(3)], 2, "it never falls"),
         ] {
             let servers = [("s1", true, s1), ("s2", true, s2), ("s3", false, learner)];
-            seen.record_probes(servers.map(|(server, is_voter, number)| (name(server), is_voter, number.map(presence))), time(1));
+            seen.record_probes(
+                servers.map(|(server, is_voter, number)| (name(server), is_voter, number.map(presence))),
+                time(1),
+            );
             for command in reconcile(&sample.state, &seen, &Config::default(), time(1)) {
                 sample.done(command);
             }

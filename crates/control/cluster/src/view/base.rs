@@ -61,7 +61,9 @@ fn rollout(view: &BaseView<'_>, record: &BaseRecord) -> RolloutStatus {
             }
             message
         }
-        RolloutState::Done if view.switchable_count() == 0 && view.pending() > 0 => "none of its nodes has joined".into(),
+        RolloutState::Done if view.switchable_count() == 0 && view.pending() > 0 => {
+            "none of its nodes has joined".into()
+        }
         _ => rollout.message.clone(),
     };
     let is_waiting = view.stopped_by().is_some()

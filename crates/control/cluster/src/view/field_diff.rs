@@ -225,7 +225,10 @@ mod tests {
         let change = change("env.LONG", Some(&old), Some(&new));
         let old = change.old.unwrap();
         let new = change.new.unwrap();
-        assert_eq!((old.chars().count(), old.find('X').is_some(), new.find('Y').is_some()), (MAX_WIDTH + 2, true, true));
+        assert_eq!(
+            (old.chars().count(), old.find('X').is_some(), new.find('Y').is_some()),
+            (MAX_WIDTH + 2, true, true)
+        );
         let lines = changed_lines(&format!("a\n{}\nb", long("X")), &format!("a\n{}\nb", long("Y")));
         assert!(lines.len() == 2 && lines[0].contains('X') && lines[1].contains('Y'), "{lines:?}");
         let [old, new] = ["X", "Y"].map(|end| Value::from(vec![long(end)]));

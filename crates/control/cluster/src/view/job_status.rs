@@ -23,7 +23,8 @@ fn job_status(state: &State, seen: Option<&Observations>, name: &ServiceName) ->
     let record = state.jobs.get(name)?;
     let declared = state.spec.as_ref().and_then(|spec| spec.jobs.get(name));
     let pending = record.open().filter(|(_, attempt)| attempt.node.is_none());
-    let pending = pending.and_then(|(_, attempt)| unschedulable_reason(seen?, &ReplicaId::new(name.clone(), attempt.index)));
+    let pending =
+        pending.and_then(|(_, attempt)| unschedulable_reason(seen?, &ReplicaId::new(name.clone(), attempt.index)));
     Some(JobStatus {
         name: name.clone(),
         revision: record.revision,

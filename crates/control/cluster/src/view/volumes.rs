@@ -1,4 +1,6 @@
-use icefield_api::{CopyProgress, CopyState, SCHEMA, VolumeMoveStatus, VolumeOwner, VolumeState, VolumeStatus, Volumes};
+use icefield_api::{
+    CopyProgress, CopyState, SCHEMA, VolumeMoveStatus, VolumeOwner, VolumeState, VolumeStatus, Volumes,
+};
 use icefield_plan::VolumeId;
 
 use crate::State;

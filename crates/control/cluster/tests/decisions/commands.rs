@@ -117,11 +117,8 @@ fn command() -> impl Strategy<Value = Command> {
         RolloutAction::Restart,
         RolloutAction::RestartReplica(ReplicaIndex::new(1)),
     ];
-    let steer = (service_name(), prop::sample::select(actions.to_vec())).prop_map(|(service, action)| Command::RolloutAction {
-        at: at(9),
-        service,
-        action,
-    });
+    let steer = (service_name(), prop::sample::select(actions.to_vec()))
+        .prop_map(|(service, action)| Command::RolloutAction { at: at(9), service, action });
     let scale = (service_name(), prop::option::of(0..5_u32)).prop_map(|(service, replicas)| Command::Scale {
         at: at(10),
         service,

@@ -286,8 +286,12 @@ impl Tables<'_> {
     }
 
     fn trim(&mut self, tier: Tier) -> Result<()> {
-        let oldest =
-            self.blocks.range(tier.since(0))?.nth_back(tier.retained_blocks() - 1).transpose()?.map(|(key, _)| key.value());
+        let oldest = self
+            .blocks
+            .range(tier.since(0))?
+            .nth_back(tier.retained_blocks() - 1)
+            .transpose()?
+            .map(|(key, _)| key.value());
         oldest.map_or(Ok(()), |oldest| self.remove(tier.key(0)..oldest))
     }
 

@@ -162,7 +162,9 @@ impl Trace {
                 Some(Err(message.clone()))
             }
             _ if service.revision != followed.revision => Some(Err("superseded by another revision".into())),
-            _ if now > self.started_at + MAX_TRACE_DURATION => Some(Err(format!("not finished after {MAX_TRACE_DURATION}"))),
+            _ if now > self.started_at + MAX_TRACE_DURATION => {
+                Some(Err(format!("not finished after {MAX_TRACE_DURATION}")))
+            }
             Some((RolloutState::Progressing, _)) => None,
             _ => (service.healthy >= service.desired).then_some(Ok(())),
         };

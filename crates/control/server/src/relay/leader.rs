@@ -56,7 +56,8 @@ pub(crate) async fn leader_reply(app: &App, node: &Name, alive: Alive) -> Option
     let mut seen = app.leader_state.try_lock_observations()?;
     let seen = seen.as_mut()?;
     let intake = BatchContext::new(app, None).await;
-    if heartbeat_interval(seen, &intake.config) > intake.config.heartbeat || intake.state.has_singletons(node.as_str()) {
+    if heartbeat_interval(seen, &intake.config) > intake.config.heartbeat || intake.state.has_singletons(node.as_str())
+    {
         return None;
     }
     let taken = intake.take(seen, node, NodeMessage::Alive(alive));

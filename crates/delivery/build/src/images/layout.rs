@@ -12,7 +12,7 @@ use icefield_command::CommandError;
 use icefield_spec::{ImageFiles, StoredImage};
 use serde::Deserialize;
 
-use super::manifest::{Blobs, Descriptor, MAX_DOCUMENT_SIZE, digest_of, store_image, matches_system};
+use super::manifest::{Blobs, Descriptor, MAX_DOCUMENT_SIZE, digest_of, matches_system, store_image};
 use super::store::ImageStore;
 
 /// The maximum decompressed size of an archive, in bytes.

@@ -92,7 +92,8 @@ fn store_for(
             Err(io::Error::other("image indexes are nested too deeply"))
         }
         Document::Index { manifests } => {
-            let matches_system = |one: &&Descriptor| one.platform.as_ref().is_none_or(|platform| platform.matches_system(system));
+            let matches_system =
+                |one: &&Descriptor| one.platform.as_ref().is_none_or(|platform| platform.matches_system(system));
             let Some(chosen) = manifests.iter().find(matches_system) else { return Ok(None) };
             check(chosen, MAX_DOCUMENT_SIZE)?;
             let inner = blobs.manifest(&chosen.digest)?;

@@ -10,7 +10,7 @@ use icefield_cache::{Hash, MAX_PACKAGE_SIZE, Packages, StorePath};
 use icefield_client::{Http, HttpOptions};
 use icefield_command::CommandError;
 use icefield_command::client::public_http;
-use icefield_command::environment::{user_state_dir, runtime};
+use icefield_command::environment::{runtime, user_state_dir};
 use tokio::time::timeout;
 
 /// The idle timeout of a download.

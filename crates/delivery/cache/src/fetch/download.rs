@@ -186,7 +186,8 @@ impl Download {
         };
         // A partial download can only continue with the same file. If it turns out to be bad, either source may be the
         // cause.
-        progress.partial = progress.partial.take().filter(|partial| file_identity(&partial.info) == file_identity(&info));
+        progress.partial =
+            progress.partial.take().filter(|partial| file_identity(&partial.info) == file_identity(&info));
         if let Some(partial) = &mut progress.partial {
             partial.has_mixed_sources = true;
         }

@@ -96,7 +96,11 @@ impl fmt::Debug for Peers {
 }
 
 /// Returns the ancestors of a node in the tree of a path, nearest first. Each node is given by its name and its zone.
-fn tree_ancestors<'a>(own: (&'a str, &'a str), peers: impl Iterator<Item = (&'a str, &'a str)>, hash: PathHash) -> Vec<&'a str> {
+fn tree_ancestors<'a>(
+    own: (&'a str, &'a str),
+    peers: impl Iterator<Item = (&'a str, &'a str)>,
+    hash: PathHash,
+) -> Vec<&'a str> {
     let place = |name: &str| Hash::of(format!("{hash} {name}").as_bytes());
     let mut nodes: Vec<(Hash, &str, &str)> = peers.chain([own]).map(|(name, zone)| (place(name), name, zone)).collect();
     nodes.sort_unstable();

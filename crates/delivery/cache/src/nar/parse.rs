@@ -124,7 +124,9 @@ impl Parser {
             }
             let wanted = match self.part {
                 TokenPart::Length => 8 - self.text.len() as u64,
-                TokenPart::Text { remaining, .. } | TokenPart::Contents { remaining, .. } | TokenPart::Padding { remaining } => remaining,
+                TokenPart::Text { remaining, .. }
+                | TokenPart::Contents { remaining, .. }
+                | TokenPart::Padding { remaining } => remaining,
             };
             let taken = usize::try_from(wanted).unwrap_or(usize::MAX).min(bytes.len());
             let (now, rest) = bytes.split_at(taken);

@@ -149,7 +149,11 @@ impl Packages {
     ///
     /// # Errors
     /// The directory cannot be read or written.
-    pub fn remove_unreferenced(&self, needed: impl IntoIterator<Item = StorePath>, grace: Duration) -> io::Result<usize> {
+    pub fn remove_unreferenced(
+        &self,
+        needed: impl IntoIterator<Item = StorePath>,
+        grace: Duration,
+    ) -> io::Result<usize> {
         let roots = Some(needed.into_iter().map(|path| path.hash()).collect());
         let removed = self.directory.collect(&GcOptions { roots, older_than: grace, dry_run: false })?.removed;
         self.remove_unfinished(|file| file.modified().is_ok_and(|at| is_older(at, receive::PARTIAL_UPLOAD_TTL)))?;

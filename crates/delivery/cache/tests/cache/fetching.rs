@@ -180,7 +180,10 @@ async fn a_source_cannot_say_afterwards_that_a_path_is_larger() {
         let upstreams = vec![source(&liar.await)];
         let options = FetchOptions { unpack, ..FetchOptions::default() };
         let directory = directory(temp_dir.path(), &StoreDir::default());
-        Fetcher::with_options(options, directory, None, upstreams, trusted.clone()).fetch(path.hash()).await.unwrap_err();
+        Fetcher::with_options(options, directory, None, upstreams, trusted.clone())
+            .fetch(path.hash())
+            .await
+            .unwrap_err();
         assert_eq!(sent.load(Ordering::SeqCst), 0, "nothing is got from there");
     }
 }

@@ -100,7 +100,9 @@ impl ComposeVariables {
         let value = match modifier.trim_start_matches(':').split_at_checked(1) {
             None if modifier.is_empty() => Some(given.unwrap_or_default()),
             Some(("-" | "?", _)) if given.is_some() => given,
-            Some(("-", default)) => Some(self.insert_placeholders(default, depth + 1).map(|marked| self.current(&marked))?),
+            Some(("-", default)) => {
+                Some(self.insert_placeholders(default, depth + 1).map(|marked| self.current(&marked))?)
+            }
             Some(("?", _)) => None,
             Some(("+", other)) if given.is_some() => return self.insert_placeholders(other, depth + 1),
             Some(("+", _)) => return Ok(String::new()),

@@ -195,7 +195,11 @@ fn filter_settings(route: &Route) -> Map<String, Value> {
             add("basic", "basic_auth.v3.BasicAuthPerRoute", json!({"users": {"filename": secret_file(secret)}}))
         }
         Some(RouteAuth::Forward { headers, .. }) => {
-            add("forgeries", "header_mutation.v3.HeaderMutationPerRoute", remove_headers(headers.iter().map(String::as_str)));
+            add(
+                "forgeries",
+                "header_mutation.v3.HeaderMutationPerRoute",
+                remove_headers(headers.iter().map(String::as_str)),
+            );
             add(&format!("auth {}", route.pattern()), "ext_authz.v3.ExtAuthzPerRoute", json!({"check_settings": {}}))
         }
         None => None,

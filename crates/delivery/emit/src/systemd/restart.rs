@@ -25,6 +25,7 @@ pub(super) fn restart_delay(out: &mut String, policy: &RestartPolicy) {
         out.push_str("Restart=no\n");
         return;
     }
-    let restart_delay = if policy.backoff == RestartPolicy::default_backoff() { MIN_RESTART_DELAY } else { policy.backoff };
+    let restart_delay =
+        if policy.backoff == RestartPolicy::default_backoff() { MIN_RESTART_DELAY } else { policy.backoff };
     let _ = writeln!(out, "Restart=always\nRestartSec={restart_delay}");
 }

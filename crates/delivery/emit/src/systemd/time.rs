@@ -19,14 +19,20 @@ fn header_comment(cluster: &Name) -> String {
 
 /// Returns the unit `icefield-<name>.service` with the lines of its two sections.
 fn unit(cluster: &Name, name: &str, unit: &str, service: &str) -> File {
-    let text =
-        format!("{}[Unit]\n{unit}\n[Service]\n{service}\n[Install]\nWantedBy=multi-user.target\n", header_comment(cluster));
+    let text = format!(
+        "{}[Unit]\n{unit}\n[Service]\n{service}\n[Install]\nWantedBy=multi-user.target\n",
+        header_comment(cluster)
+    );
     File::new(format!("systemd/system/icefield-{name}.service"), text)
 }
 
 /// Returns the chrony configuration and time synchronization units for any Linux, keyed by path relative to `/etc`.
 pub fn time_files(cluster: &Name, time: &TimeSync) -> Vec<File> {
-    let config = format!("{}{}driftfile /var/lib/chrony/icefield.drift\nrtcsync\n", header_comment(cluster), chrony_config(time));
+    let config = format!(
+        "{}{}driftfile /var/lib/chrony/icefield.drift\nrtcsync\n",
+        header_comment(cluster),
+        chrony_config(time)
+    );
     // With an ordering dependency, a boot that wants both daemons stops the other one first.
     let others = "chrony.service chronyd.service ntp.service ntpsec.service systemd-timesyncd.service";
     let mut files = vec![

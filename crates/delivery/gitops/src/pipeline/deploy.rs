@@ -72,7 +72,8 @@ impl Deployer for PushDeployer<'_> {
     fn deploy(&self, deploy: &Deploy<'_>) -> Result<(), PushError> {
         let notify = |text: &str| deploy.progress.notify(&safe_for_terminal(text));
         let Self { session, build_settings } = *self;
-        let pipeline = Pipeline { session, build_settings, client: &session.client, lease: deploy.lease, notify: &notify };
+        let pipeline =
+            Pipeline { session, build_settings, client: &session.client, lease: deploy.lease, notify: &notify };
         pipeline.deploy(deploy).map_err(|error| without_hints(&error))
     }
 }
@@ -121,7 +122,11 @@ impl Pipeline<'_> {
                 Ok(())
             }
             (None, false) => self
-                .roll_out(request, releases.first(), WaitOptions { no_wait: options.no_wait, auto_promote: options.confirm })
+                .roll_out(
+                    request,
+                    releases.first(),
+                    WaitOptions { no_wait: options.no_wait, auto_promote: options.confirm },
+                )
                 .map(drop),
         }
     }

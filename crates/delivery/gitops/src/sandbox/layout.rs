@@ -117,7 +117,8 @@ impl Layout {
         }
         let directories =
             std::env::split_paths(search_path).chain(["/usr/sbin", "/usr/bin", "/sbin", "/bin"].map(PathBuf::from));
-        let is_inside = |directory: &PathBuf| SYSTEM_DIRS.iter().chain([&NIX_STORE]).any(|top| directory.starts_with(top));
+        let is_inside =
+            |directory: &PathBuf| SYSTEM_DIRS.iter().chain([&NIX_STORE]).any(|top| directory.starts_with(top));
         let directories: Vec<PathBuf> =
             directories.filter_map(|directory| fs::canonicalize(directory).ok()).filter(is_inside).collect();
         if directories.iter().any(|directory| directory.starts_with(NIX_STORE)) {

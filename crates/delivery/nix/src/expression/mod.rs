@@ -242,5 +242,8 @@ fn absolute(path: &Path) -> Result<String, NixError> {
 
 fn text(path: &Path) -> Result<String, NixError> {
     let text = path.to_str().map(str::to_owned);
-    text.ok_or_else(|| NixError::InvalidSpec { what: path.display().to_string(), reason: "the path is not UTF-8".into() })
+    text.ok_or_else(|| NixError::InvalidSpec {
+        what: path.display().to_string(),
+        reason: "the path is not UTF-8".into(),
+    })
 }

@@ -16,7 +16,9 @@ pub(super) fn expected_replicas(forecast: &Forecast, now: Timestamp, startup_tim
     let planned = forecast
         .changes
         .iter()
-        .filter(|(at, _)| forecast.forecasts != ForecastStatus::Inaccurate && *at <= now + startup_time + forecast.start)
+        .filter(|(at, _)| {
+            forecast.forecasts != ForecastStatus::Inaccurate && *at <= now + startup_time + forecast.start
+        })
         .map(|(_, replicas)| *replicas);
     planned.chain(unmet).map(|replicas| forecast.autoscale.clamp(replicas)).fold(forecast.replicas, u32::max)
 }

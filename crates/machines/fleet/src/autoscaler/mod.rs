@@ -18,7 +18,7 @@ use icefield_api::operations::AddNote;
 use icefield_api::{DrainOutcome, NodeAction, NodeState, NodeStatus, NoteRequest, PinReason, Status};
 use icefield_client::Client;
 use icefield_command::client::{NO_WAIT, applied_spec};
-use icefield_command::environment::{user_state_dir, now};
+use icefield_command::environment::{now, user_state_dir};
 use icefield_command::format::count;
 use icefield_command::private_files::private_directory;
 use icefield_command::{CommandError, Reporter};

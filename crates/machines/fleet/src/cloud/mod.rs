@@ -18,7 +18,7 @@ use icefield_provision::terraform::Terraform;
 use icefield_spec::{Name, Spec};
 
 pub use self::clusters::{Clusters, MemberState, MemberStates};
-pub use self::steps::{ApplyOptions, Applier};
+pub use self::steps::{Applier, ApplyOptions};
 pub use self::survey::{PlanSet, machine_names};
 use crate::kubernetes::infrastructure_directory;
 

@@ -21,7 +21,7 @@ use icefield_provision::terraform::{Action, Completed, Plan};
 use icefield_spec::{Millis, Name};
 
 use super::survey::PlannedState;
-use super::{Clusters, MemberState, MemberStates, Project, PlanSet, names};
+use super::{Clusters, MemberState, MemberStates, PlanSet, Project, names};
 use crate::known_cluster::KnownCluster;
 
 /// The settings of an apply.
@@ -146,8 +146,11 @@ impl<'a> Applier<'a> {
         let mut made = Vec::new();
         let outcome = states.iter().try_for_each(|one| {
             let alone = std::slice::from_ref(one);
-            let treatment =
-                if self.machines(alone, Phase::RollingReplace).is_empty() { Machines::Declared } else { Machines::Held };
+            let treatment = if self.machines(alone, Phase::RollingReplace).is_empty() {
+                Machines::Declared
+            } else {
+                Machines::Held
+            };
             self.apply(one, treatment, &self.machines(alone, Phase::Create), &mut made)
         });
         if let Err(error) = outcome {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use icefield_build::pool_image::PoolImage;
 use icefield_client::Client;
-use icefield_command::environment::{user_state_dir, own_binary, runtime};
+use icefield_command::environment::{own_binary, runtime, user_state_dir};
 use icefield_command::{CommandError, Reporter};
 use icefield_fs::write_private;
 use icefield_provision::install::SERVER_PORT;

@@ -6,7 +6,7 @@ use icefield_api::{NodeState, NodeStatus, ServerEntry};
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::client::NO_WAIT;
-use icefield_provision::install::{HostFacts, PROGRAM, Program, BinaryUpgrade, Shell, SshTarget, Unit};
+use icefield_provision::install::{BinaryUpgrade, HostFacts, PROGRAM, Program, Shell, SshTarget, Unit};
 use icefield_spec::Name;
 use tokio::runtime::Runtime;
 

@@ -189,7 +189,9 @@ impl Boot {
         let outcome = match step {
             BootStep::KeepIdentity => return Ok(false),
             BootStep::Join | BootStep::Rejoin => self.join(&self.data, seed, token).await,
-            BootStep::Replace | BootStep::ReplaceIfAdmitted => self.join(&self.sibling_path("joining"), seed, token).await,
+            BootStep::Replace | BootStep::ReplaceIfAdmitted => {
+                self.join(&self.sibling_path("joining"), seed, token).await
+            }
         };
         match (outcome, step) {
             (Ok(()), _) => self.finish_replacing().map(|()| true).map_err(Into::into),

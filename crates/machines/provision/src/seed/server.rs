@@ -85,7 +85,8 @@ impl SeedServer {
             tracing::warn!("{error}");
         }
         let name = index.names.get(id)?.clone();
-        let seed = self.directory.read(&name).ok()?.filter(|seed| seed.id == id && !self.directory.is_consumed(&name))?;
+        let seed =
+            self.directory.read(&name).ok()?.filter(|seed| seed.id == id && !self.directory.is_consumed(&name))?;
         seed.ends.is_none_or(|ends| now() < ends).then_some((name, seed))
     }
 

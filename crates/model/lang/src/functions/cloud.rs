@@ -68,8 +68,11 @@ pub(crate) static GCP: Function = Function {
         example: "pool(\"web\", count = 3, machine = gcp(type = \"n2-standard-4\", zone = \"europe-west3-a\"))",
     },
     call: |call| {
-        let cloud =
-            Cloud::Gcp { kind: required_string(call, "type"), zone: required_string(call, "zone"), subnet: call.field("subnet", text) };
+        let cloud = Cloud::Gcp {
+            kind: required_string(call, "type"),
+            zone: required_string(call, "zone"),
+            subnet: call.field("subnet", text),
+        };
         machine(call, cloud)
     },
 };

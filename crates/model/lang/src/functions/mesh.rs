@@ -148,7 +148,8 @@ pub(crate) fn complete_mesh(session: &Session<'_>) {
     for UnresolvedRule { service, place, rule, origin } in std::mem::take(&mut declarations.rules) {
         searches += usize::from(!declarations.spec.services.contains_key(&service));
         if searches > MAX_SEARCHES {
-            let report = Report::new(place, format!("more than {MAX_SEARCHES} rules name a service without its namespace"));
+            let report =
+                Report::new(place, format!("more than {MAX_SEARCHES} rules name a service without its namespace"));
             return session.report(report.help("write it like \"shop/web\"".to_owned()));
         }
         let Some(full) = find_in_file(session, declarations, &service, &place) else { continue };

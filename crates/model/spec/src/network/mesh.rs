@@ -114,8 +114,7 @@ impl Allow {
         if caller == service || rules.is_empty() && is_near {
             return Permission::Everything;
         }
-        let permission =
-            |rule: &Self| if rule.is_for_http() { Permission::PerRequest } else { Permission::Everything };
+        let permission = |rule: &Self| if rule.is_for_http() { Permission::PerRequest } else { Permission::Everything };
         rules.iter().filter(|rule| rule.is_for(caller, port)).map(permission).max().unwrap_or(Permission::Nothing)
     }
 

@@ -146,10 +146,9 @@ impl Check<'_> {
             let ports = &service.unit.ports;
             let (message, help) = match (backend.port_of(ports), &backend.port, ports.keys().next()) {
                 _ if service.gateway.is_some() => (format!("{name} is a gateway, so requests could loop"), None),
-                _ if is_udp && found.is_some_and(|found| self.spec.mesh_member(found).is_some()) => (
-                    format!("{name} is in the mesh, which does not support UDP"),
-                    found.map(super::mesh::exclude_hint),
-                ),
+                _ if is_udp && found.is_some_and(|found| self.spec.mesh_member(found).is_some()) => {
+                    (format!("{name} is in the mesh, which does not support UDP"), found.map(super::mesh::exclude_hint))
+                }
                 (Some(Port::Tcp(_)), ..) if is_udp => (format!("that port of {name} is not a UDP port"), None),
                 (Some(Port::Udp(_)), ..) if !is_udp => (format!("that port of {name} is not a TCP port"), None),
                 (Some(_), ..) => continue,

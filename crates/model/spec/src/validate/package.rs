@@ -11,7 +11,8 @@ impl Check<'_> {
             Package::Directory { path, exclude } => {
                 self.project_path(at, path);
                 if exclude.len() > MAX_PATTERNS || exclude.iter().any(|pattern| pattern.len() > MAX_PATTERN_LEN) {
-                    let message = format!("exclude is limited to {MAX_PATTERNS} patterns of {MAX_PATTERN_LEN} bytes each");
+                    let message =
+                        format!("exclude is limited to {MAX_PATTERNS} patterns of {MAX_PATTERN_LEN} bytes each");
                     self.report(at, message);
                 }
             }

@@ -113,7 +113,10 @@ pub(super) enum SendError {
 
 impl SendError {
     /// Converts hyper's error, and gives `request` its body back if nothing was sent.
-    pub(super) fn restore_body(request: &mut Request<RequestBody>, mut error: TrySendError<Request<RequestBody>>) -> Self {
+    pub(super) fn restore_body(
+        request: &mut Request<RequestBody>,
+        mut error: TrySendError<Request<RequestBody>>,
+    ) -> Self {
         let Some(unsent) = error.take_message() else { return Self::Failed };
         *request.body_mut() = unsent.into_body();
         Self::NotSent

@@ -53,7 +53,8 @@ fn by_socket(identities: &Identities, own: SocketAddrV4, peer: SocketAddrV4) -> 
     // A socket that was closed has no inode, and no user either.
     let (user, inode) = socket_owner(peer, own).filter(|(_, inode)| *inode != 0)?;
     only(identities, |identity| identity.local.users.contains(&user)).or_else(|| {
-        let ancestors = std::iter::successors(socket_pid(inode), |process| parent(*process).filter(|parent| *parent > 1));
+        let ancestors =
+            std::iter::successors(socket_pid(inode), |process| parent(*process).filter(|parent| *parent > 1));
         // The outermost one counts, because a replica chooses the arguments of its own processes.
         ancestors.take(64).filter_map(|process| supervised_by(identities, process)).last()
     })

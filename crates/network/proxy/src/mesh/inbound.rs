@@ -125,7 +125,9 @@ impl InboundCall {
         let has_no_rules = |rules: &[Allow]| {
             !rules.iter().any(|rule| rule.is_for(&self.caller, &self.port) && rule.admits(method, path))
         };
-        !mesh.report_only && self.rules(mesh).is_some_and(has_no_rules) && self.permission(mesh) < Permission::Everything
+        !mesh.report_only
+            && self.rules(mesh).is_some_and(has_no_rules)
+            && self.permission(mesh) < Permission::Everything
     }
 
     /// Reports a connection or request that no rule allows. Returns true if it may proceed anyway, in report-only mode.

@@ -91,7 +91,13 @@ impl MeshTable {
             (addresses.first, Target { service: service.clone(), addresses: addresses.clone(), ports: ports.collect() })
         };
         let targets = config.targets.iter().map(target).collect();
-        Self { identities, is_redirected: config.is_redirected, report_only: config.report_only, local_replicas, targets }
+        Self {
+            identities,
+            is_redirected: config.is_redirected,
+            report_only: config.report_only,
+            local_replicas,
+            targets,
+        }
     }
 
     pub(crate) fn identity(&self, service: &ServiceName) -> Option<&Arc<Identity>> {

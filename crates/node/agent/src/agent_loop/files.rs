@@ -115,7 +115,9 @@ impl AgentLoop {
             }
             RenderPurpose::Update { run: number } => {
                 // A newer run has its own files.
-                let Some(run) = self.runs.get_by_run_id(&id, number).filter(|run| run.process.is_some()) else { return };
+                let Some(run) = self.runs.get_by_run_id(&id, number).filter(|run| run.process.is_some()) else {
+                    return;
+                };
                 run.rendered_from = files.is_ok().then_some(rendered_from);
                 match files {
                     Ok(files) => self.write_files(&id, &files),

@@ -49,7 +49,12 @@ impl NodeMesh {
 }
 
 fn published(address_book: Option<&AddressBook>) -> Arc<MeshTargets> {
-    Arc::new(address_book.filter(|address_book| address_book.is_published).map(|address_book| address_book.targets.clone()).unwrap_or_default())
+    Arc::new(
+        address_book
+            .filter(|address_book| address_book.is_published)
+            .map(|address_book| address_book.targets.clone())
+            .unwrap_or_default(),
+    )
 }
 
 /// Returns the TCP ports of a replica. A team may have declared UDP ports before the cluster got its mesh.
@@ -69,7 +74,8 @@ impl AgentLoop {
         let (Some(node_config), dirs) = (self.generation.node_config(), &self.launcher.dirs) else { return };
         let firewall = self.firewall(&node_config.address);
         let address_book = node_config.mesh.as_ref().map(|mesh| {
-            let address_book = self.mesh.address_book.clone().unwrap_or_default().with(&mesh.targets, firewall.is_some());
+            let address_book =
+                self.mesh.address_book.clone().unwrap_or_default().with(&mesh.targets, firewall.is_some());
             AddressBook { is_published: address_book.is_published || self.mesh.state.served.is_some(), ..address_book }
         });
         match &address_book {
@@ -82,16 +88,20 @@ impl AgentLoop {
             None => self.mesh.state = MeshState::default(),
         }
         let proxy = node_config.replicas.keys().find(|id| id.service == *Mesh::NAME);
-        self.mesh.planned = node_config.mesh.as_deref().zip(address_book.as_ref()).map(|(mesh, address_book)| MeshInput {
-            config: self.mesh_config(node_config, mesh, address_book),
-            zone: node_config.zone.clone(),
-            replicas: node_config.replicas.keys().filter(|id| mesh.involves(&id.service)).cloned().collect(),
-            proxy: proxy.map(|id| (id.clone(), self.user_of(node_config, id))),
-            firewall,
-            listeners: self.listeners(node_config, mesh),
-            memory: proxy.and_then(|id| node_config.unit(id)).map(|planned| planned.unit.memory).unwrap_or_default(),
-            is_enforcing: !mesh.permissive && address_book.is_published,
-        });
+        self.mesh.planned =
+            node_config.mesh.as_deref().zip(address_book.as_ref()).map(|(mesh, address_book)| MeshInput {
+                config: self.mesh_config(node_config, mesh, address_book),
+                zone: node_config.zone.clone(),
+                replicas: node_config.replicas.keys().filter(|id| mesh.involves(&id.service)).cloned().collect(),
+                proxy: proxy.map(|id| (id.clone(), self.user_of(node_config, id))),
+                firewall,
+                listeners: self.listeners(node_config, mesh),
+                memory: proxy
+                    .and_then(|id| node_config.unit(id))
+                    .map(|planned| planned.unit.memory)
+                    .unwrap_or_default(),
+                is_enforcing: !mesh.permissive && address_book.is_published,
+            });
         set(&self.mesh.published, published(address_book.as_ref()));
         self.requirements.use_endpoints(node_config, Arc::clone(&self.mesh.published.borrow()));
         self.update_mesh();
@@ -240,7 +250,9 @@ impl AgentLoop {
             return;
         }
         self.mesh.state = state;
-        if self.mesh.state.served.is_some() && self.mesh.address_book.as_ref().is_some_and(|address_book| !address_book.is_published) {
+        if self.mesh.state.served.is_some()
+            && self.mesh.address_book.as_ref().is_some_and(|address_book| !address_book.is_published)
+        {
             self.plan_mesh();
             self.schedule_file_check();
         }

@@ -11,7 +11,7 @@ use super::renderer::RenderPurpose;
 use super::{AgentEvent, AgentLoop, HealthCheckEvent, watch_memory};
 use crate::core::{CheckResult, Event};
 use crate::files::RenderedFile;
-use crate::replica::{TaggedRunEvent, RunEvent, used_ports_from};
+use crate::replica::{RunEvent, TaggedRunEvent, used_ports_from};
 
 impl AgentLoop {
     /// Begins to start a replica: immediately, or after its templates are rendered.
@@ -45,8 +45,11 @@ impl AgentLoop {
         if let Some((replica, planned)) = node_config.replicas.get(id).zip(node_config.unit(id)) {
             self.check_volumes(&planned.unit, replica)?;
         }
-        let parameters =
-            self.runs.next_parameters(self.state.restarts(id), self.state.failures(id), self.collector.state().span(id));
+        let parameters = self.runs.next_parameters(
+            self.state.restarts(id),
+            self.state.failures(id),
+            self.collector.state().span(id),
+        );
         let spec =
             self.launcher.prepare(node_config, id, incarnation, (&self.requirements.secrets, files), parameters)?;
         self.runs.start(spec, self.launcher.dirs.replica(id), rendered_from, &mut self.tasks);
@@ -122,7 +125,8 @@ impl AgentLoop {
 
     /// Fast path for another passing check of a healthy replica. Returns the time of the next check, or `None` for any other event.
     pub(super) fn on_routine_check(&mut self, event: &AgentEvent) -> Option<Instant> {
-        let AgentEvent::HealthChecked(HealthCheckEvent { id, run, kind, result: CheckResult::Passed, health }) = event else {
+        let AgentEvent::HealthChecked(HealthCheckEvent { id, run, kind, result: CheckResult::Passed, health }) = event
+        else {
             return None;
         };
         self.runs.get_by_run_id(id, *run)?;

@@ -19,7 +19,7 @@ use super::{AgentEvent, HealthCheckEvent, Tasks};
 use crate::core::{CheckKind, CheckResult, NodeState};
 use crate::probe::{CheckedReplica, run_check};
 use crate::replica::{
-    TaggedRunEvent, Run, RunEvent, RunParameters, RunWatch, Teams, await_ready, launch, wait_for_exit,
+    Run, RunEvent, RunParameters, RunWatch, TaggedRunEvent, Teams, await_ready, launch, wait_for_exit,
 };
 use crate::volumes::{Mounter, chown_directories};
 use crate::{AgentConfig, systemd};

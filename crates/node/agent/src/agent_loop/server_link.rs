@@ -106,8 +106,12 @@ impl ServerLink {
         configured: Vec<String>,
         servers: &Servers,
     ) {
-        let task =
-            CertRenewer { keyring: keyring.clone(), directory, client: servers.client(), trust_revisions: self.trust.subscribe() };
+        let task = CertRenewer {
+            keyring: keyring.clone(),
+            directory,
+            client: servers.client(),
+            trust_revisions: self.trust.subscribe(),
+        };
         let list = self.server_list.subscribe();
         self.spawn(refresh_server_list(keyring, configured, servers.clone(), list));
         let servers = servers.clone();

@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 
 use super::{AgentEvent, AgentLoop};
 use crate::volumes::{
-    DesiredVolume, NodeVolumes, Oversized, ReplicaVolumes, Scan, OutgoingVolume, VolumeLimit, VolumeStore,
+    DesiredVolume, NodeVolumes, OutgoingVolume, Oversized, ReplicaVolumes, Scan, VolumeLimit, VolumeStore,
 };
 
 /// The interval between scans of a node with volumes. A replica whose disk is mounted late starts after at most this.

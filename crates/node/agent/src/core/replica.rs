@@ -236,7 +236,9 @@ impl Replica {
         match &self.phase {
             Phase::Up { checks, .. } => {
                 let failing = checks.readiness.message().or(checks.liveness.message());
-                failing.map(str::to_owned).or_else(|| ended.map(|exit_reason| format!("restarted after: {exit_reason}")))
+                failing
+                    .map(str::to_owned)
+                    .or_else(|| ended.map(|exit_reason| format!("restarted after: {exit_reason}")))
             }
             _ => ended.map(str::to_owned),
         }
@@ -255,7 +257,8 @@ impl Replica {
                 Some(0) => "restarts are disabled".to_owned(),
                 _ => format!("restart limit reached after {} consecutive failures", self.backoff.failures()),
             };
-            self.last_exit = Some(self.last_exit.take().map_or(why.clone(), |exit_reason| format!("{exit_reason}; {why}")));
+            self.last_exit =
+                Some(self.last_exit.take().map_or(why.clone(), |exit_reason| format!("{exit_reason}; {why}")));
         }
     }
 

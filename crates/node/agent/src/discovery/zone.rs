@@ -176,13 +176,16 @@ impl Discovery {
     /// Returns the next request. In a large cluster, it first drops the endpoints that nobody has asked for lately.
     fn watch(&mut self, used: &BTreeSet<ServiceName>, wait: Duration) -> EndpointWatch {
         let services_to_watch = self.services_to_watch(used);
-        let is_unused = |service: &&ServiceName| self.known.listed.contains(*service) && !services_to_watch.contains(*service);
+        let is_unused =
+            |service: &&ServiceName| self.known.listed.contains(*service) && !services_to_watch.contains(*service);
         for service in self.known.services.keys().filter(is_unused).cloned().collect::<Vec<_>>() {
             self.set(&service, None);
         }
         let known = self.known.services.keys().cloned();
-        let services =
-            services_to_watch.into_iter().chain(known).map(|service| (service.clone(), self.revisions.get(&service).copied()));
+        let services = services_to_watch
+            .into_iter()
+            .chain(known)
+            .map(|service| (service.clone(), self.revisions.get(&service).copied()));
         EndpointWatch { directory: self.directory, services: services.collect(), wait: wait.into() }
     }
 
@@ -309,9 +312,8 @@ mod tests {
             zone: None,
             weight: None,
         };
-        let whole = |count| {
-            EndpointDelta::between(None, &Endpoints::new(ReplicaIndex::first(count).map(endpoint).collect()))
-        };
+        let whole =
+            |count| EndpointDelta::between(None, &Endpoints::new(ReplicaIndex::first(count).map(endpoint).collect()));
         let services: BTreeMap<_, _> = services.iter().map(|(service, count)| (*service, whole(*count))).collect();
         json!({"cluster": "shop", "on_demand": false, "directory": Revision::of(&names), "names": names, "services": services})
     }

@@ -239,7 +239,8 @@ mod tests {
                 .contains("for node n2")
         );
         assert!(
-            expect_rejected(store.offer(changed(&|node_config| node_config.schema = 99)).unwrap()).contains("it has schema 99")
+            expect_rejected(store.offer(changed(&|node_config| node_config.schema = 99)).unwrap())
+                .contains("it has schema 99")
         );
         let unknown = changed(&|node_config| {
             let replica = PlannedReplica {

@@ -77,7 +77,10 @@ impl Checkpoint {
             return (Some((at, known.offset.min(files[at].size))), lost);
         }
         let is_unsent = |file: &LogFile| known.unsent.iter().any(|(unsent, _)| *unsent == file.first_timestamp);
-        let next = files.iter().position(is_unsent).or_else(|| files.iter().position(|file| file.first_timestamp > known.file));
+        let next = files
+            .iter()
+            .position(is_unsent)
+            .or_else(|| files.iter().position(|file| file.first_timestamp > known.file));
         (next.map(|at| (at, 0)), lost)
     }
 }

@@ -23,7 +23,11 @@ pub(super) struct GrpcRequest<'a> {
 }
 
 /// Probes a server's serving status.
-pub(super) async fn probe(target: &Target, probe_request: &GrpcRequest<'_>, authorities: &Path) -> Result<(), CheckFailure> {
+pub(super) async fn probe(
+    target: &Target,
+    probe_request: &GrpcRequest<'_>,
+    authorities: &Path,
+) -> Result<(), CheckFailure> {
     let address = target.to_string();
     let host = probe_request.host.unwrap_or(&address);
     let stream = target.connect().await?;

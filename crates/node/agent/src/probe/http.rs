@@ -47,10 +47,15 @@ pub(super) async fn probe(
         let probe_request = HttpRequest { check, host, path: &path };
         let reply = request(target, &probe_request, authorities).await?;
         let is_redirect = check.follow && (300..400).contains(&reply.status);
-        let next =
-            if is_redirect { reply.location.as_deref().and_then(|location| probe_request.redirected(location)) } else { None };
+        let next = if is_redirect {
+            reply.location.as_deref().and_then(|location| probe_request.redirected(location))
+        } else {
+            None
+        };
         match next {
-            Some(_) if redirects == HttpCheck::MAX_REDIRECTS => return Err(CheckFailure::Redirects(probe_request.describe())),
+            Some(_) if redirects == HttpCheck::MAX_REDIRECTS => {
+                return Err(CheckFailure::Redirects(probe_request.describe()));
+            }
             Some(next) => path = next,
             None => return probe_request.evaluate(&reply),
         }
@@ -58,7 +63,11 @@ pub(super) async fn probe(
     }
 }
 
-async fn request(target: &Target, probe_request: &HttpRequest<'_>, authorities: &Path) -> Result<ProbeResponse, CheckFailure> {
+async fn request(
+    target: &Target,
+    probe_request: &HttpRequest<'_>,
+    authorities: &Path,
+) -> Result<ProbeResponse, CheckFailure> {
     let stream = target.connect().await?;
     if let Some(tls) = probe_request.check.tls {
         let stream = tls::connect_tls(stream, tls, probe_request.host, authorities, "http/1.1").await?;

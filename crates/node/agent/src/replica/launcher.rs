@@ -30,7 +30,7 @@ use super::{past_attempts, port_hijack};
 use crate::LogLimits;
 use crate::core::drain;
 use crate::files::{self, FileData, FileDrafts, FileError, RenderedFile};
-use crate::secrets::{SecretStore, SecretEnv, secret_variables, write_environment};
+use crate::secrets::{SecretEnv, SecretStore, secret_variables, write_environment};
 use crate::volumes::VolumeDirectories;
 
 /// The stop signal for the monitor of a container or virtual machine.

@@ -14,7 +14,7 @@ mod store;
 
 pub(crate) use copies::Copies;
 pub(crate) use directories::VolumeDirectories;
-pub(crate) use holds::{HoldError, NodeVolumes, ReplicaVolumes, OutgoingVolume, VolumeHolds};
+pub(crate) use holds::{HoldError, NodeVolumes, OutgoingVolume, ReplicaVolumes, VolumeHolds};
 pub(crate) use limits::{Oversized, VolumeLimit, watch_limits};
 pub(crate) use mounts::Mounter;
 pub(crate) use owner::chown_directories;

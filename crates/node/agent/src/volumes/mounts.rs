@@ -168,9 +168,10 @@ async fn run(program: &Path, arguments: &[String]) -> Result<(), MountHelperErro
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
     match tokio::time::timeout(MOUNT_TIMEOUT, output).await {
         Ok(Ok(output)) if output.status.success() => Ok(()),
-        Ok(Ok(output)) => {
-            Err(MountHelperError::Failed { command, message: String::from_utf8_lossy(&output.stderr).trim().to_owned() })
-        }
+        Ok(Ok(output)) => Err(MountHelperError::Failed {
+            command,
+            message: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        }),
         Ok(Err(source)) => Err(MountHelperError::Spawn { command, source }),
         Err(_) => Err(MountHelperError::Spawn { command, source: io::ErrorKind::TimedOut.into() }),
     }

@@ -51,7 +51,8 @@ pub struct Accounts {
 impl Accounts {
     /// Loads the user IDs that earlier agents have allocated in `dirs`.
     pub fn open(users: ServiceUsers, dirs: &DataDir) -> Self {
-        let mut accounts = Self { users, uids: Mutex::new(UidAllocator::open(dirs)), dirs: dirs.clone(), access_error: None };
+        let mut accounts =
+            Self { users, uids: Mutex::new(UidAllocator::open(dirs)), dirs: dirs.clone(), access_error: None };
         accounts.access_error = accounts.check_access().err();
         accounts
     }
@@ -189,7 +190,8 @@ impl Accounts {
             return None;
         }
         // A sandbox provides these without root.
-        let missing = if unit.run.is_sandboxed() { String::new() } else { unit.process.root_only_settings().join(", ") };
+        let missing =
+            if unit.run.is_sandboxed() { String::new() } else { unit.process.root_only_settings().join(", ") };
         let how = match &unit.user {
             None if missing.is_empty() => return None,
             None => format!("without its {missing}"),

@@ -29,7 +29,8 @@ impl State<'_> {
             && rules.min_domains.iter().all(|min| {
                 let occupied = self.tallies.occupied(min.tally);
                 let opens = u32::from(within(min.tally, min.label) == Some(0));
-                missing_domains(rules, min, placed + 1, occupied + opens) <= missing_domains(rules, min, placed, occupied)
+                missing_domains(rules, min, placed + 1, occupied + opens)
+                    <= missing_domains(rules, min, placed, occupied)
             })
             && rules.skews.iter().all(|skew| {
                 let histogram = &self.histograms[skew.histogram];

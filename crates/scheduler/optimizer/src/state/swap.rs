@@ -24,7 +24,9 @@ impl State<'_> {
         if !model.allows(kind, two) || !model.allows(other_kind, one) {
             return None;
         }
-        if model.exclusive && !(self.exclusive_keys_free(kind, other_kind, two) && self.exclusive_keys_free(other_kind, kind, one)) {
+        if model.exclusive
+            && !(self.exclusive_keys_free(kind, other_kind, two) && self.exclusive_keys_free(other_kind, kind, one))
+        {
             return None;
         }
         let service = model.service(first);

@@ -37,8 +37,8 @@ pub(super) fn place_all(state: &mut State, missing: &[ReplicaKey], may_move: &[R
     items.sort_by_key(|item| (item.feasible_nodes, Reverse(item.size), name(item), item.key.index));
     let mut steps = STEP_BUDGET;
     // A replica that was placed later may violate a rule of an earlier one, so check all of them.
-    let placed =
-        place_from(state, &items, 0, None, &mut steps) && items.iter().all(|item| satisfies_hard_rules(state, item.key));
+    let placed = place_from(state, &items, 0, None, &mut steps)
+        && items.iter().all(|item| satisfies_hard_rules(state, item.key));
     if !placed {
         state.undo_to(savepoint);
     }

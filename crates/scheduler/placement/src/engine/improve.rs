@@ -223,7 +223,8 @@ pub(super) fn apply(
         }
     }
     let placed = moved.iter().all(|(key, to)| to.is_none_or(|to| put_if_ports_are_free(state, *key, to)));
-    if !placed || !moved.iter().all(|(key, _)| satisfies_hard_rules(state, *key)) || !preserves_affinity(state, &moved) {
+    if !placed || !moved.iter().all(|(key, _)| satisfies_hard_rules(state, *key)) || !preserves_affinity(state, &moved)
+    {
         state.undo_to(savepoint);
         return false;
     }

@@ -70,9 +70,12 @@ impl Service {
     pub(crate) fn count(&self, subset: ReplicaSubset) -> usize {
         match subset {
             ReplicaSubset::All => self.replicas.len(),
-            subset => {
-                self.demands.iter().filter(|demand| subset.counts(demand.beside)).map(|demand| demand.indexes.len()).sum()
-            }
+            subset => self
+                .demands
+                .iter()
+                .filter(|demand| subset.counts(demand.beside))
+                .map(|demand| demand.indexes.len())
+                .sum(),
         }
     }
 

@@ -63,10 +63,12 @@ impl HardRule for Capacity {
         let what = resources.name(self.resource);
         let free = self.free(excluded.state, excluded.node);
         if free > 0 && free >= self.need.unsigned_abs().div_ceil(4).cast_signed() {
-            let text = format!("lower {what} to {} ({node} has that free)", resources.format_floor(self.resource, free));
+            let text =
+                format!("lower {what} to {} ({node} has that free)", resources.format_floor(self.resource, free));
             return Remedy::new(text, NewNodeValue::Excessive);
         }
-        let missing = self.need.saturating_sub(free).saturating_add(self.reserve_deficit(excluded.state, excluded.node));
+        let missing =
+            self.need.saturating_sub(free).saturating_add(self.reserve_deficit(excluded.state, excluded.node));
         let missing = resources.format_ceil(self.resource, missing);
         let text = match self.similar_node(excluded.state, excluded.node) {
             SimilarNode::Admitted => format!("free {missing} {what} on {node}"),

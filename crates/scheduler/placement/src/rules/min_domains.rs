@@ -28,7 +28,8 @@ impl MinDomains {
     /// Returns the most domains that the service can still reach if the next replica goes to a domain that already has one.
     fn reachable_domains(&self, state: &State) -> usize {
         let tally = state.tally(self.service);
-        tally.domains(self.slot) + self.required_domains(state).saturating_sub(tally.subset_total(self.subset) as usize + 1)
+        tally.domains(self.slot)
+            + self.required_domains(state).saturating_sub(tally.subset_total(self.subset) as usize + 1)
     }
 
     fn required_domains(&self, state: &State) -> usize {

@@ -10,7 +10,7 @@ use icefield_cache::certificate_config;
 use icefield_client::{Client, Keyring};
 use icefield_command::CommandError;
 use icefield_fleet::ssh_keys::{read_ssh_keys, read_text};
-use icefield_gitops::{Developer, Endpoint, HostKey, check_tools, serve_https, run_sync_loop, serve_socket, serve_ssh};
+use icefield_gitops::{Developer, Endpoint, HostKey, check_tools, run_sync_loop, serve_https, serve_socket, serve_ssh};
 use icefield_listen::Security;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::JoinSet;
@@ -19,7 +19,7 @@ use super::options::EndpointArgs;
 use crate::args::ClusterArgs;
 use crate::connect;
 use crate::daemon::{die_with_parent, log_to_stderr, shutdown_signal};
-use crate::open_files::{set_cloexec_on_inherited_fds, raise_file_limit};
+use crate::open_files::{raise_file_limit, set_cloexec_on_inherited_fds};
 
 /// Runs the git endpoint of the server on this machine
 ///

@@ -67,7 +67,8 @@ pub(super) fn run(session: &Session, build_settings: &BuildSettings, words: &[St
 
 fn status(session: &Session, only: Option<&StackName>) -> Result<(), CommandError> {
     let status = session.wait(session.client.status(None, connect::NO_WAIT))?;
-    let is_wanted = |name: &&StackName| session.can_access(name.team().as_str()) && only.is_none_or(|only| only == *name);
+    let is_wanted =
+        |name: &&StackName| session.can_access(name.team().as_str()) && only.is_none_or(|only| only == *name);
     let mut shown = BTreeMap::new();
     for name in status.declared_by.values().filter(is_wanted) {
         if shown.contains_key(name) {

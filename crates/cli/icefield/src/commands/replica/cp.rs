@@ -10,7 +10,7 @@ use icefield_command::CommandError;
 use icefield_placement::ReplicaId;
 use tokio::sync::mpsc;
 
-use super::streams::{StreamSource, StreamWriter, session_error, received, text};
+use super::streams::{StreamSource, StreamWriter, received, session_error, text};
 use super::target::choose;
 use crate::args::ClusterArgs;
 use crate::commands::naming::split;

@@ -111,7 +111,8 @@ impl Forwarder {
             };
             // A node that has lost power never closes the connection.
             let connected = tokio::time::timeout(CONNECT_TIMEOUT, session.connect()).await;
-            match connected.unwrap_or_else(|_| Err(SessionError::Rejected("timed out connecting to the replica".into())))
+            match connected
+                .unwrap_or_else(|_| Err(SessionError::Rejected("timed out connecting to the replica".into())))
             {
                 Ok(mut other) => {
                     // Either side may break the connection off at any time.

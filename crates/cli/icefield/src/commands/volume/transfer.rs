@@ -7,7 +7,7 @@ use icefield_client::{Client, ClientError};
 use icefield_command::CommandError;
 use icefield_spec::{Millis, Name};
 
-use super::{require_confirmation, full_owner};
+use super::{full_owner, require_confirmation};
 use crate::render::{LiveText, amount};
 use crate::{connect, output};
 

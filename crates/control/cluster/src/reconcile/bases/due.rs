@@ -32,7 +32,8 @@ impl BaseView<'_> {
         let report = member.report.filter(|report| report.state.is_final())?;
         let system = report.system.clone()?;
         let last = self.state.systems.get(member.node).and_then(|known| known.back());
-        let is_known = last.is_some_and(|last| (last.requested_at, last.outcome) == (report.requested_at, report.state));
+        let is_known =
+            last.is_some_and(|last| (last.requested_at, last.outcome) == (report.requested_at, report.state));
         if is_known || !self.seen.may_record(member.node, self.now) {
             return None;
         }

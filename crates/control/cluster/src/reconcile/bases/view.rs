@@ -77,14 +77,20 @@ impl<'a> BaseView<'a> {
             let requested_at = record.nodes.get(view);
             let observed = seen.node(view.as_str());
             let system = observed.and_then(|observed| observed.system.as_ref());
-            let report = system.filter(|report| requested_at.is_some_and(|requested_at| report.requested_at == requested_at.requested_at));
+            let report = system.filter(|report| {
+                requested_at.is_some_and(|requested_at| report.requested_at == requested_at.requested_at)
+            });
             let progress = match requested_at {
                 _ if observed.is_some() && system.is_none() => NodeProgress::Unsupported,
                 Some(requested_at) if requested_at.held => NodeProgress::Held,
-                Some(requested_at) if requested_at.system == record.target && requested_at.progress.is_ready_long_enough() => {
+                Some(requested_at)
+                    if requested_at.system == record.target && requested_at.progress.is_ready_long_enough() =>
+                {
                     NodeProgress::Updated
                 }
-                Some(requested_at) if requested_at.system == record.target && requested_at.requested_at >= record.rollout.started => {
+                Some(requested_at)
+                    if requested_at.system == record.target && requested_at.requested_at >= record.rollout.started =>
+                {
                     NodeProgress::InProgress
                 }
                 _ if of.lost => NodeProgress::Lost,

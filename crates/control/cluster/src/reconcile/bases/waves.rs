@@ -25,7 +25,8 @@ impl BaseView<'_> {
         // that, or run out of time, before they are asked to switch again.
         let is_few = zones.len() <= 1 && moving.len() <= self.update.max_unavailable as usize;
         let free = old.iter().filter(|member| {
-            self.already_runs_target(member) || (self.may_be_moving(member) && (is_few || self.is_past_deadline(member)))
+            self.already_runs_target(member)
+                || (self.may_be_moving(member) && (is_few || self.is_past_deadline(member)))
         });
         let next: Vec<Name> = free.take(most).map(|member| member.node.clone()).collect();
         if !next.is_empty() || zones.len() > 1 {
@@ -78,7 +79,8 @@ impl BaseView<'_> {
 
     /// Returns true if a node may be switching systems: its agent reports that, or has not acknowledged the request yet.
     fn may_be_moving(&self, member: &Member<'_>) -> bool {
-        let is_unproven = || member.requested_at.is_some_and(|requested_at| !requested_at.progress.is_ready_long_enough());
+        let is_unproven =
+            || member.requested_at.is_some_and(|requested_at| !requested_at.progress.is_ready_long_enough());
         match member.progress {
             NodeProgress::InProgress => true,
             NodeProgress::Unknown => is_unproven(),

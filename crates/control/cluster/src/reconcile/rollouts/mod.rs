@@ -51,7 +51,9 @@ pub(super) fn due(
         let service = name.clone();
         let seen = state.version;
         commands.extend(match view.replicas_to_retry() {
-            Some(index) => Some(Command::RolloutAction { at: now, service, action: RolloutAction::RestartReplica(index) }),
+            Some(index) => {
+                Some(Command::RolloutAction { at: now, service, action: RolloutAction::RestartReplica(index) })
+            }
             None => view.step().map(|step| Command::Rollout { at: now, service, to: record.target, seen, step }),
         });
     }

@@ -192,13 +192,17 @@ impl State {
             BaseStep::MarkReady { node } => return self.mark_node_ready(at, name, node),
             BaseStep::Skip { node, reason } => return self.skip_node(at, name, node, &reason),
             BaseStep::Reclaim { nodes } => {
-                record.nodes.retain(|node, requested_at| !(nodes.contains(node) && requested_at.progress.is_ready_long_enough()));
+                record.nodes.retain(|node, requested_at| {
+                    !(nodes.contains(node) && requested_at.progress.is_ready_long_enough())
+                });
                 let event = RolloutEvent::Retried { to: RolloutTarget::System(record.target.clone()) };
                 self.refresh(&nodes);
                 event
             }
             BaseStep::RolloutAction { action } => {
-                let Some(event) = apply_rollout_action(record, base, name, action, at)? else { return Ok(Effect::Nothing) };
+                let Some(event) = apply_rollout_action(record, base, name, action, at)? else {
+                    return Ok(Effect::Nothing);
+                };
                 if action == RolloutAction::Retry {
                     record.start_after_requests();
                 }
@@ -244,7 +248,9 @@ impl State {
             let requested_at = BaseNode {
                 system: record.target.clone(),
                 // Request timestamps must increase, even if this leader's clock is behind its predecessor's.
-                requested_at: before.map_or(at, |before| at.max(before.requested_at + Millis::new(1))).max(record.rollout.started),
+                requested_at: before
+                    .map_or(at, |before| at.max(before.requested_at + Millis::new(1)))
+                    .max(record.rollout.started),
                 since: at,
                 progress: SwitchProgress::Requested {
                     uncordon: before.is_some_and(|before| before.progress.uncordons()),
@@ -267,7 +273,8 @@ impl State {
         let known = self.nodes.get_mut(&node).ok_or_else(|| NotFound::Node(node.clone()))?;
         let record = self.bases.get_mut(name).ok_or_else(|| NotFound::Base(name.clone()))?;
         let requested_at = of(record, &node)?;
-        requested_at.progress = SwitchProgress::Draining { uncordon: requested_at.progress.uncordons() || !known.draining };
+        requested_at.progress =
+            SwitchProgress::Draining { uncordon: requested_at.progress.uncordons() || !known.draining };
         requested_at.since = at;
         known.draining = true;
         self.log(at, system(&node, SystemEvent::Draining));

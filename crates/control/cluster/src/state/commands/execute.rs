@@ -90,7 +90,9 @@ impl State {
             Command::SetGitopsSource { change, .. } => {
                 self.check_team(change.stack.as_ref().map(StackName::team), author)
             }
-            Command::RolloutAction { service, .. } | Command::Scale { service, .. } => self.check_namespace_of(service, author),
+            Command::RolloutAction { service, .. } | Command::Scale { service, .. } => {
+                self.check_namespace_of(service, author)
+            }
             Command::Job { job, .. } => self.check_job(job, author),
             Command::Secret { step, .. } => step.changes().map_or(Ok(()), |id| author.check_secret(id)),
             _ => Ok(()),

@@ -66,7 +66,9 @@ impl Requests {
     /// Caches the outcome of a request, and evicts expired or excess entries.
     pub(in crate::state) fn remember(&mut self, request: Request, applied: Applied) {
         let Request { key, content, at } = request;
-        let full = |slice: &Arc<Slice>| slice.outcomes.len() >= Self::MAX_SLICE_LEN || at - slice.first >= Self::MAX_SLICE_SPAN;
+        let full = |slice: &Arc<Slice>| {
+            slice.outcomes.len() >= Self::MAX_SLICE_LEN || at - slice.first >= Self::MAX_SLICE_SPAN
+        };
         if self.0.back().is_none_or(full) {
             self.0.push_back(Arc::new(Slice { first: at, last: at, outcomes: HashMap::new() }));
         }

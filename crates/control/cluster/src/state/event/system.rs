@@ -73,7 +73,9 @@ impl SystemEvent {
             Self::RolledBack { system, reason } => {
                 format!("rolled back automatically from {}{}", system.short(), reason_suffix(reason))
             }
-            Self::Failed { system, reason } => format!("could not switch to {}{}", system.short(), reason_suffix(reason)),
+            Self::Failed { system, reason } => {
+                format!("could not switch to {}{}", system.short(), reason_suffix(reason))
+            }
         }
     }
 }

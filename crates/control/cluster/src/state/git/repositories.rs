@@ -5,7 +5,8 @@
 use std::sync::Arc;
 
 use icefield_api::{
-    BranchName, PendingBranchUpdate, CommitId, GitLease, Repository, RepositoryChange, RepositoryStep, Stack, StoredPack,
+    BranchName, CommitId, GitLease, PendingBranchUpdate, Repository, RepositoryChange, RepositoryStep, Stack,
+    StoredPack,
 };
 use icefield_spec::{Bytes, PushPolicy, RepositoryName, Spec, StackName, Timestamp};
 
@@ -45,14 +46,20 @@ impl State {
             }
             (RepositoryStep::Leave, _) => {
                 repository.queue.retain(|waiting| waiting.id != ticket);
-                repository.pending_update.take_if(|pending_update| pending_update.ticket == ticket && !self.is_applied(&name, pending_update));
+                repository.pending_update.take_if(|pending_update| {
+                    pending_update.ticket == ticket && !self.is_applied(&name, pending_update)
+                });
             }
             (RepositoryStep::Try { branch, environment, to }, Some(0)) => {
-                repository.pending_update = Some(PendingBranchUpdate { ticket, branch, environment, to, since: self.version });
+                repository.pending_update =
+                    Some(PendingBranchUpdate { ticket, branch, environment, to, since: self.version });
             }
             (RepositoryStep::Settle, None) => {
-                let pending_update = repository.pending_update.take_if(|pending_update| pending_update.ticket == ticket);
-                if let Some(pending_update) = pending_update.filter(|pending_update| self.is_applied(&name, pending_update)) {
+                let pending_update =
+                    repository.pending_update.take_if(|pending_update| pending_update.ticket == ticket);
+                if let Some(pending_update) =
+                    pending_update.filter(|pending_update| self.is_applied(&name, pending_update))
+                {
                     move_branch(&mut repository, pending_update.branch, pending_update.to);
                 }
             }
@@ -87,17 +94,29 @@ impl State {
     /// Returns true if a push in progress has applied its commit, or has removed its stack.
     fn is_applied(&self, name: &RepositoryName, pending_update: &PendingBranchUpdate) -> bool {
         match self.releases.of(&stack_of(name, pending_update)).first() {
-            Some(release) => pending_update.to.is_some() && release.commit == pending_update.to && release.entry.version > pending_update.since,
+            Some(release) => {
+                pending_update.to.is_some()
+                    && release.commit == pending_update.to
+                    && release.entry.version > pending_update.since
+            }
             None => pending_update.to.is_none(),
         }
     }
 
     /// Returns the command that rolls back an interrupted push; `None` if that is unnecessary or impossible. Rollbacks and deletions are
     /// not reverted.
-    pub(crate) fn roll_back_push(&self, name: &RepositoryName, pending_update: &PendingBranchUpdate, at: Timestamp) -> Option<Command> {
+    pub(crate) fn roll_back_push(
+        &self,
+        name: &RepositoryName,
+        pending_update: &PendingBranchUpdate,
+        at: Timestamp,
+    ) -> Option<Command> {
         let stack = stack_of(name, pending_update);
         let before = self.releases.of(&stack).get(1);
-        if pending_update.to.is_none() || !self.is_applied(name, pending_update) || before.is_some_and(|before| before.withdrawn) {
+        if pending_update.to.is_none()
+            || !self.is_applied(name, pending_update)
+            || before.is_some_and(|before| before.withdrawn)
+        {
             return None;
         }
         let nothing = Arc::new(Spec::empty(self.spec.as_ref()?.cluster.clone()));

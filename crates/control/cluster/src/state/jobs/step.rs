@@ -347,12 +347,16 @@ mod tests {
         assert_eq!(rejection_message(put(&mut sample, "shop/move/1", "n1")), "shop/move/1 is not declared");
         assert!(matches!(put(&mut sample, "shop/move/0", "n1"), Applied::Done(_)));
         assert!(
-            rejection_message(sample.command(step(JobStep::Attempt { run: 1 }))).contains("cannot start another attempt now")
+            rejection_message(sample.command(step(JobStep::Attempt { run: 1 })))
+                .contains("cannot start another attempt now")
         );
         sample.remove("shop/move/0");
         let attempt = &sample.state.jobs["shop/move"].run.as_ref().unwrap().attempts[0];
         assert_eq!((attempt.outcome, attempt.node.as_ref()), (Some(AttemptOutcome::Lost), Some(&name("n1"))));
-        assert_eq!(rejection_message(sample.command(step(JobStep::Attempt { run: 1 }))), "n1 may still run shop/move/0");
+        assert_eq!(
+            rejection_message(sample.command(step(JobStep::Attempt { run: 1 }))),
+            "n1 may still run shop/move/0"
+        );
         let at = 6;
         let reason = "the replica has stopped".into();
         sample.done(Command::Release { at: time(at), replica: replica("shop/move/0"), node: name("n1"), reason });

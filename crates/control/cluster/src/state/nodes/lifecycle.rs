@@ -183,7 +183,10 @@ mod tests {
             sample.done(node_action("n1", NodeAction::Remove));
             assert_eq!(sample.last_message(), "removed");
             assert!(matches!(sample.command(node_action("n1", NodeAction::Remove)), Applied::Unchanged(_)));
-            assert!(rejection_message(sample.command(node_action("n1", NodeAction::Cordon))).contains("restart its agent to rejoin"));
+            assert!(
+                rejection_message(sample.command(node_action("n1", NodeAction::Cordon)))
+                    .contains("restart its agent to rejoin")
+            );
         }
         let mut forced = placed();
         forced.done(node_action("n1", NodeAction::ForceRemove));

@@ -194,7 +194,10 @@ mod tests {
         assert_eq!(sample.last_message(), "aborted with 2 of 2 moves remaining: stopped");
         assert!(rejection_message(start(&mut sample, vec![to_n3("web/1", "n2")])).contains("is on n1, not on n2"));
         let replace = Change { kind: ChangeKind::Replace { to: assignment("n1", "a") }, ..to_n3("web/1", "n1") };
-        assert!(rejection_message(start(&mut sample, vec![replace])).contains("can only move web/1, not change it in place"));
+        assert!(
+            rejection_message(start(&mut sample, vec![replace]))
+                .contains("can only move web/1, not change it in place")
+        );
         let late =
             RebalanceStep::Start { seen: version(1), changes: vec![to_n3("web/1", "n1")], reservations: Vec::new() };
         assert!(

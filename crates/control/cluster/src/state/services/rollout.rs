@@ -366,7 +366,11 @@ mod tests {
         assert_eq!((record.target, record.rollout.state), (revision("c"), RolloutState::Failed));
         assert_eq!(record.desired_revision(ReplicaIndex::new(1), Some(revision("a"))), revision("c"));
         assert_eq!(record.desired_revision(ReplicaIndex::new(0), Some(revision("a"))), revision("a"));
-        assert_eq!(record.desired_revision(ReplicaIndex::new(0), None), revision("a"), "nothing new starts at a failed revision");
+        assert_eq!(
+            record.desired_revision(ReplicaIndex::new(0), None),
+            revision("a"),
+            "nothing new starts at a failed revision"
+        );
     }
 
     #[test]

@@ -267,7 +267,10 @@ mod tests {
             BTreeSet::from([revision("a"), revision("b")])
         );
         sample.step("b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(0)] });
-        assert_eq!(sample.state.services["web"].desired_revision(ReplicaIndex::new(0), Some(revision("a"))), revision("b"));
+        assert_eq!(
+            sample.state.services["web"].desired_revision(ReplicaIndex::new(0), Some(revision("a"))),
+            revision("b")
+        );
     }
 
     #[test]

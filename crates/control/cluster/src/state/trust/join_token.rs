@@ -48,7 +48,12 @@ impl Trust {
     ///
     /// # Errors
     /// The token is not valid.
-    pub fn verify_join_token(&self, token: &JoinToken, request: Revision, now: Timestamp) -> Result<&JoinRecord, TrustRejection> {
+    pub fn verify_join_token(
+        &self,
+        token: &JoinToken,
+        request: Revision,
+        now: Timestamp,
+    ) -> Result<&JoinRecord, TrustRejection> {
         let known = self.join_tokens.get(&token.id()).filter(|record| token.verify(&record.hash));
         let record = known.ok_or(TrustRejection::UnknownJoinToken)?;
         record.check(request, now)?;

@@ -186,7 +186,8 @@ impl VolumeTable {
 
     /// Returns true if `record` is blocked until an operator resolves its conflict with another copy.
     fn is_contested(&self, owner: &VolumeOwner, record: &VolumeRecord) -> bool {
-        (record.usage == Usage::Attached { contested: true } || record.is_new()) && self.conflicting_copy(owner, record).is_some()
+        (record.usage == Usage::Attached { contested: true } || record.is_new())
+            && self.conflicting_copy(owner, record).is_some()
     }
 
     /// Returns the owners with this name: the job, or the replicas of the service.

@@ -140,7 +140,8 @@ impl State {
         let chosen = self.choose(choice)?;
         self.check_not_moving(owner)?;
         let is_chosen = |record: &VolumeRecord| record.node == *node && chosen.contains_key(&record.id);
-        let is_replaced = |record: &VolumeRecord| !is_chosen(record) && self.volumes.conflicting_copy(owner, record).is_none();
+        let is_replaced =
+            |record: &VolumeRecord| !is_chosen(record) && self.volumes.conflicting_copy(owner, record).is_none();
         if self.in_service_on(owner).is_some() && self.volumes.attached(owner).any(is_replaced) {
             return Err(VolumeRejection::HasOthers { owner: owner.clone() }.into());
         }

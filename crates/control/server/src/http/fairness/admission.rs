@@ -5,7 +5,7 @@ use hyper::body::Body as _;
 use icefield_api::{BodySize, RequestKind};
 
 use super::requester::Requester;
-use super::shares::{ShareError, Share, Shares};
+use super::shares::{Share, ShareError, Shares};
 use crate::http::error::ApiError;
 use crate::http::limits::{
     MIN_RESPONSE_CHARGE, RESPONSE_MEMORY, RESPONSE_MEMORY_PER_CLIENT, RequestLimit, body_limit, request_limit,

@@ -33,7 +33,8 @@ pub(crate) async fn peers(
     let node = name(&node)?;
     let PeersQuery { hash } = watch::query(&uri)?;
     if hash.len() != HASH_LEN || !hash.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit()) {
-        let message = format!("invalid store path hash {hash:?}: use the first {HASH_LEN} characters of the path's name");
+        let message =
+            format!("invalid store path hash {hash:?}: use the first {HASH_LEN} characters of the path's name");
         return Err(ApiError::invalid(message));
     }
     let now = app.clock.now();

@@ -182,7 +182,9 @@ async fn open_session(
         ssh_keys: BTreeSet::new(),
     };
     let session = SsoSession { user: user.clone(), identity: identity.hash, record, bindings }.into();
-    outcome_to_result(app.group.propose(Command::Trust { at, step: TrustStep::OpenSession { id: token.id(), session } }).await?)?;
+    outcome_to_result(
+        app.group.propose(Command::Trust { at, step: TrustStep::OpenSession { id: token.id(), session } }).await?,
+    )?;
     Ok(SessionToken { token: token.reveal().into_bytes().into(), user, permissions, expires })
 }
 

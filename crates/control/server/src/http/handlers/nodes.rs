@@ -162,7 +162,8 @@ async fn await_config(app: &App, node: &Name, after: u64, longest: Duration) -> 
     let state = app.group.state().await;
     let is_traced = state.spec.as_ref().is_some_and(|spec| spec.telemetry().export.is_some());
     // Only the leader knows the spans of an apply.
-    if is_traced && current_generation(&state, node) > after && matches!(*app.group.leader().borrow(), Leader::Other(_)) {
+    if is_traced && current_generation(&state, node) > after && matches!(*app.group.leader().borrow(), Leader::Other(_))
+    {
         return Err(ApiError::not_leader());
     }
     Ok(current_generation(&state, node) != after)

@@ -16,7 +16,7 @@ use icefield_spec::{Name, Problems, ResolvedSpec, Revision, Spec, StackName, Tim
 use super::packages::{check_ownership, check_stored, unsent};
 use super::secrets::{check_telemetry, resolved};
 use super::stacks::{is_shared, merged_spec, namespace, own_basis, prepare};
-use crate::http::app::{App, outdated, outcome_to_result};
+use crate::http::app::{App, outcome_to_result, outdated};
 use crate::http::auth::sender::Sender;
 use crate::http::blocking::may_block;
 use crate::http::body::JsonBody;

@@ -141,10 +141,9 @@ fn check_team(state: &Agreed, name: &StackName, spec: &Spec, author: Option<&Aut
 /// Returns the basis of the request's plan. Specs of other stacks since then do not make it outdated.
 pub(crate) fn own_basis(state: &Agreed, request: &ApplyRequest) -> Option<PlanBasis> {
     let mut basis = request.expect?;
-    if basis
-        .spec
-        .is_some_and(|planned| HistoryEntry::only_other_stacks_changed_since(state.history.iter().rev(), planned, request.part()))
-    {
+    if basis.spec.is_some_and(|planned| {
+        HistoryEntry::only_other_stacks_changed_since(state.history.iter().rev(), planned, request.part())
+    }) {
         basis.spec = state.history.back().map(|entry| entry.revision);
     }
     Some(basis)

@@ -57,7 +57,9 @@ impl Transport for HttpTransport {
                 Self::send(http, message, time_limit).await.map_err(|error| chain(&error))
             };
             match &response {
-                Ok(_) if reachability.record_success(&to.name) => tracing::info!("server {} is reachable again", to.name),
+                Ok(_) if reachability.record_success(&to.name) => {
+                    tracing::info!("server {} is reachable again", to.name)
+                }
                 Err(error) if reachability.record_failure(&to.name, Instant::now()) => {
                     tracing::warn!(error, "server {} at {} is unreachable", to.name, to.api);
                 }

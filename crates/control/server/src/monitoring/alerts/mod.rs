@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use self::debounce::{Debounce, AlertDiff};
+use self::debounce::{AlertDiff, Debounce};
 pub(crate) use self::deliver::run_command;
 use self::deliver::{describe, send};
 use self::ledger::AlertLedger;

@@ -37,8 +37,19 @@ pub(crate) struct Autoscaler {
 
 impl Autoscaler {
     pub(super) fn new(service: &Service, auto: &Autoscale) -> Self {
-        let (meter, scaler, lessons, learned, need, proposed, blocker, reported, last_recommendation, unplaced, replica_cap) =
-            Default::default();
+        let (
+            meter,
+            scaler,
+            lessons,
+            learned,
+            need,
+            proposed,
+            blocker,
+            reported,
+            last_recommendation,
+            unplaced,
+            replica_cap,
+        ) = Default::default();
         Self {
             auto: auto.clone(),
             cpu: service.unit.cpu,

@@ -45,7 +45,8 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
         let day = seconds(autoscaler.auto.day);
         let loads = LoadHistory::read(history, (&name, &service, auto), 1, (time, step))?;
         let parts = |from: u32| {
-            (0..BUCKETS_PER_DAY).map(move |part| [part, part + 1].map(|part| from.saturating_add(part * day / BUCKETS_PER_DAY)))
+            (0..BUCKETS_PER_DAY)
+                .map(move |part| [part, part + 1].map(|part| from.saturating_add(part * day / BUCKETS_PER_DAY)))
         };
         // A part that is shorter than a step has the value of the step that it is in.
         let highest = |trace: &Trace, [from, to]: [u32; 2]| {
@@ -133,11 +134,13 @@ pub(crate) async fn replay(app: &App, name: ServiceName, service: Service, days:
     let time = now(app);
     let step = app.monitoring.step.load(Ordering::Relaxed);
     let response = app.monitoring.history.read(move |history| {
-        let LoadHistory { needs, start, .. } = LoadHistory::read(history, (&name, &service, &auto), days, (time, step))?;
+        let LoadHistory { needs, start, .. } =
+            LoadHistory::read(history, (&name, &service, &auto), days, (time, step))?;
         let peak = || auto.clamp(needs.measured().fold(0.0, f32::max).ceil() as u32);
         let fixed = if service.autoscale.is_some() { peak() } else { service.replicas };
         let outcomes = ScalingRule::ALL.map(|rule| Replayer { trace: &needs, auto: &auto, start, fixed }.run(rule));
-        let budget = service.objectives.values().map(Objective::budget).reduce(f64::min).unwrap_or(DEFAULT_ERROR_BUDGET);
+        let budget =
+            service.objectives.values().map(Objective::budget).reduce(f64::min).unwrap_or(DEFAULT_ERROR_BUDGET);
         Ok(Replay {
             schema: SCHEMA,
             service: name,

@@ -227,8 +227,9 @@ async fn any_failure_or_hang_keeps_the_previous_system() {
         // A failed system is retried only on request.
         host.inject_failure("");
         running.request_activation(host.desired("v2", 2));
-        let report =
-            running.until(true, |report| report.requested_at == Timestamp::from_millis(2) && report.state.is_final()).await;
+        let report = running
+            .until(true, |report| report.requested_at == Timestamp::from_millis(2) && report.state.is_final())
+            .await;
         assert_eq!(report.state, SystemState::Active, "{}", report.message);
         running.end().await;
     }

@@ -195,7 +195,11 @@ fn only_consecutive_passing_checks_take_the_fast_path() {
     };
     world.reconcile();
     world.on_event("web/0", started());
-    assert_eq!((world.reconcile(), record_repeat_pass(&mut world)), (vec!["probe web/0".into()], None), "it becomes healthy");
+    assert_eq!(
+        (world.reconcile(), record_repeat_pass(&mut world)),
+        (vec!["probe web/0".into()], None),
+        "it becomes healthy"
+    );
     world.on_event("web/0", good());
     assert_eq!(world.at(1_000), ["probe web/0"]);
     assert_eq!((record_repeat_pass(&mut world), world.due()), (Some(2_000), Some(2_000)));

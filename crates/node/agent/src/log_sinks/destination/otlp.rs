@@ -65,7 +65,9 @@ struct PartialSuccess {
 /// Parses the rejected line count from a partial-success response.
 pub(super) fn parse_rejections(response_body: &[u8]) -> Rejections {
     let response_body = serde_json::from_slice::<ExportResponse>(response_body).ok();
-    let Some(partial) = response_body.and_then(|response_body| response_body.partial_success) else { return Rejections::default() };
+    let Some(partial) = response_body.and_then(|response_body| response_body.partial_success) else {
+        return Rejections::default();
+    };
     let number = &partial.rejected_log_records;
     let lines = number.as_u64().or_else(|| number.as_str()?.parse().ok()).unwrap_or(0);
     Rejections { lines, reason: (lines > 0).then_some(partial.error_message) }
@@ -83,7 +85,8 @@ mod tests {
         };
         assert_eq!(parse_rejections(response_body("3").as_bytes()), rejected(3));
         assert_eq!(parse_rejections(response_body("\"4\"").as_bytes()), rejected(4));
-        for nothing in ["", "{}", "[]", "<html>", r#"{"partialSuccess":{}}"#, &response_body("0"), &response_body("-1")] {
+        for nothing in ["", "{}", "[]", "<html>", r#"{"partialSuccess":{}}"#, &response_body("0"), &response_body("-1")]
+        {
             assert_eq!(parse_rejections(nothing.as_bytes()), rejected(0), "{nothing}");
         }
     }

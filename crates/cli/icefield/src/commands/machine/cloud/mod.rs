@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use icefield_command::CommandError;
 use icefield_command::paint::style;
-use icefield_fleet::cloud::{ApplyOptions, Clusters, MemberStates, Project, Applier, PlanSet};
+use icefield_fleet::cloud::{Applier, ApplyOptions, Clusters, MemberStates, PlanSet, Project};
 use icefield_spec::{Millis, Name};
 
 use super::seed::SshKeyArgs;

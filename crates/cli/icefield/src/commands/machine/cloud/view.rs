@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use icefield_command::paint::style;
-use icefield_fleet::cloud::{MemberState, MemberStates, Project, PlanSet, machine_names, names};
+use icefield_fleet::cloud::{MemberState, MemberStates, PlanSet, Project, machine_names, names};
 use icefield_infra::{MachineAddress, Role};
 use icefield_provision::terraform::{Action, Change};
 use icefield_spec::Name;
