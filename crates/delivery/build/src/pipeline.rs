@@ -327,7 +327,7 @@ pub fn hint_for(failure: &NixError) -> Option<&'static str> {
     } else if failure.is_forbidden() {
         Some("--impure lets Nix read anything that you can read; use it only for files that you trust")
     } else if matches!(failure, NixError::OutOfMemory { .. }) {
-        Some("--impure lifts the limit; use it for files that you trust")
+        Some("--impure lifts the limit on Nix evaluation memory; use it for files that you trust")
     } else if failure.lacks_source() {
         Some(
             "a flake only sees files tracked by git (`git add`); a module only sees files in the config directory that git does \

@@ -161,7 +161,7 @@ impl ImageOptions {
         let trusted: Vec<PublicKey> = key.iter().map(|key| key.public()).chain(self.trusted_key.clone()).collect();
         if cache.is_some() && trusted.is_empty() {
             return Err(CommandError::new("images in a cache must be signed")
-                .hint("--key FILE stores and fetches them, --trusted-key KEY only fetches"));
+                .hint("--key FILE uploads and fetches images, --trusted-key KEY only fetches"));
         }
         let all = image_directory()?;
         fs::create_dir_all(&all)?;
@@ -191,7 +191,7 @@ impl ImageOptions {
             let fetched =
                 cache.as_ref().map(|cache| runtime.block_on(cache.get_directory(&path, &trusted, &scratch, &draft)));
             origin =
-                match fetched.transpose().map_err(|error| failed(&error).hint("omit --cache to build it locally"))? {
+                match fetched.transpose().map_err(|error| failed(&error).hint("omit --cache to build the image locally"))? {
                     Some(true) => ImageOrigin::Fetched,
                     Some(false) | None => {
                         listener.note(&format!("building image {name} …"));

@@ -150,7 +150,7 @@ impl Inputs {
     pub(crate) fn is_full(&mut self) -> bool {
         let full = self.hashes.len() > MAX_FILES || self.bytes > MAX_BYTES;
         if full {
-            self.mark_uncacheable("there are too many files to check".into());
+            self.mark_uncacheable("the Nix expression references too many files to check for changes".into());
         }
         full
     }

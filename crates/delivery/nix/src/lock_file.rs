@@ -27,7 +27,7 @@ impl LockFile {
         let path = directory.join(Self::NAME);
         let read = match path.symlink_metadata() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
-            Ok(metadata) if !metadata.is_file() => Err(io::Error::other("it is not a regular file")),
+            Ok(metadata) if !metadata.is_file() => Err(io::Error::other("the lock file is not a regular file")),
             _ => File::open(&path).and_then(|file| Ok(serde_json::from_str(&io::read_to_string(file.take(1 << 20))?)?)),
         };
         read.map_err(NixError::file("read", path))

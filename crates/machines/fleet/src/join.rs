@@ -61,7 +61,8 @@ pub fn free_names(
         return Err(CommandError::new(format!(
             "pool {pool} has {free} without a machine or a seed, and that is not enough for {wanted}"
         ))
-        .hint("raise its count and apply the file, free a name with `icefield node remove NAME`, or delete seeds that were never used"));
+        .hint("raise the pool's count and apply the file, free a name with `icefield node remove NAME`, or delete seeds that were never \
+         used"));
     }
     free.truncate(wanted);
     Ok(free)

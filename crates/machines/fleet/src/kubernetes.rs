@@ -37,7 +37,7 @@ impl KubernetesSeeder {
                 let token = local_secret(&given.token)?;
                 if !BootstrapToken::is_valid(&token) {
                     return Err(CommandError::new(format!("the secret {} is not a bootstrap token", given.token))
-                        .hint("`kubeadm token create` prints one, like abcdef.0123456789abcdef"));
+                        .hint("`kubeadm token create` prints a bootstrap token, like abcdef.0123456789abcdef"));
                 }
                 (token, given.ca_hash.clone(), None)
             }

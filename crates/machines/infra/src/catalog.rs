@@ -120,7 +120,7 @@ impl MachineSize {
 
     fn listed(list: &'static str, name: &str) -> Result<Self, UnknownMachineType> {
         let words = find_line(list.lines(), name).map_err(|near| UnknownMachineType { near: near.map(Into::into) })?;
-        let number = |at: usize| words[at].parse::<u32>().expect("the catalog has numbers here");
+        let number = |at: usize| words[at].parse::<u32>().expect("machine sizes in the catalog are numeric");
         Ok(Self { cores: number(0), memory_mib: number(1).into(), is_arm: words.len() > 2 })
     }
 

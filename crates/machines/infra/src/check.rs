@@ -128,7 +128,7 @@ impl Checker<'_> {
         {
             let help =
                 format!("pass the seed as cloud-init user data: \"user_data\": each_machine(\"{pool}\").user_data");
-            self.errors.push(error("these machines get no seed, so they could never join".into()).help(help));
+            self.errors.push(error("these machines get no seed (first-boot config), so they could never join".into()).help(help));
         }
     }
 
@@ -179,7 +179,7 @@ impl Checker<'_> {
             Target::Resource(address) if !self.graph.blocks.contains_key(address) => {
                 let all: Vec<String> = self.graph.blocks.keys().map(Address::to_string).collect();
                 let help = nearest(&address.to_string(), all.iter().map(String::as_str))
-                    .map_or("declare it by passing settings to the call".into(), |near| {
+                    .map_or("declare the resource by passing settings to the call".into(), |near| {
                         format!("did you mean {near}?")
                     });
                 Some(error(format!("{address} not found")).help(help))
@@ -205,7 +205,7 @@ impl Checker<'_> {
             let subject = Subject::Provider(at);
             if !seen.insert((&provider.name, provider.settings.get("alias").and_then(Value::as_str))) {
                 let error = InfraError::new(subject.clone(), format!("duplicate provider {}", provider.name));
-                self.errors.push(error.help("set \"alias\" on the second one"));
+                self.errors.push(error.help("set \"alias\" on the second provider"));
             }
             self.credentials(&subject, &provider.settings);
             for (key, value) in &provider.settings {
@@ -242,7 +242,7 @@ impl Checker<'_> {
         self.credentials(&Subject::Backend, &backend.settings);
         if let Some((key, _)) = backend.settings.iter().find(|(_, value)| !references(value).is_empty()) {
             let error = InfraError::new(Subject::Backend, "a backend cannot have references or secrets").at(Some(key));
-            self.errors.push(error.help("it reads credentials from its own environment variables"));
+            self.errors.push(error.help("a backend reads credentials from its own environment variables"));
         }
         // The settings that identify a state in the known backends.
         let places = ["address", "key", "path", "prefix", "schema_name", "secret_suffix", "workspaces"];

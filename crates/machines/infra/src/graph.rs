@@ -41,7 +41,7 @@ impl Graph {
             let block = Block { subject: Subject::Resource(at), settings, pool: None, is_part: false };
             if graph.blocks.insert(address.clone(), block).is_some() {
                 let error = InfraError::new(Subject::Resource(at), format!("{address} is already declared"));
-                errors.push(error.help("rename one of them, or omit the settings to reference the existing one"));
+                errors.push(error.help("rename one of the resources, or omit the settings to reference the existing one"));
             }
         }
         for (name, pool) in &infrastructure.pools {

@@ -147,10 +147,10 @@ impl Infrastructure {
                 report("count", format!("a file may declare at most {} machines", Spec::MAX_NODES), "");
             }
             if spec.pools.contains_key(name) {
-                report("name", format!("pool {name} is already declared"), "rename one of them");
+                report("name", format!("pool {name} is already declared"), "rename one of the two pools");
             }
             if Name::new(&format!("{name}-{}", pool.count)).is_err() {
-                report("name", "the names of its machines would be too long".into(), "");
+                report("name", "the names of the pool's machines would be too long".into(), "");
             }
             let base = pool.base.as_ref().map(|base| (base, spec.bases.get(base)));
             if let Some((base, None)) = base {

@@ -50,8 +50,8 @@ pub(crate) fn run_with(command: &mut Command, input: Stdio) -> io::Result<String
     let program = command.get_program().to_string_lossy().into_owned();
     let child = command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = child.context(format_args!("start {program}"))?;
-    let out = child.stdout.take().expect("it is piped");
-    let messages = child.stderr.take().expect("it is piped");
+    let out = child.stdout.take().expect("the child's stdio is piped");
+    let messages = child.stderr.take().expect("the child's stdio is piped");
     let (out, messages) = std::thread::scope(|scope| {
         let messages = scope.spawn(|| last_bytes(messages));
         (last_bytes(out), messages.join().unwrap_or_default())

@@ -57,7 +57,7 @@ pub(crate) fn pin(spec: &mut Spec, sources: &ImageSources<'_>) -> Result<Vec<Pat
             None => get(container, namespace.as_ref(), &systems, sources, &mut watched),
         };
         let stored = stored.map_err(|error| BuildFailure {
-            error: error.cause(format!("{name} runs this image")),
+            error: error.cause(format!("the image is used by {name}")),
             watched: watched.clone(),
         })?;
         known.push((container.image.clone(), stored.clone()));

@@ -43,11 +43,11 @@ pub(super) fn pack(packages: &Packages, url: &str, sha256: Option<&str>) -> Resu
             return Err(CommandError::new(format!("hash mismatch for {url}"))
                 .cause(format!("expected: sha256 = \"{}\"", declared.hex()))
                 .cause(format!("got:      sha256 = \"{}\"", hash.hex()))
-                .hint("find out why it has changed before you declare the new hash"));
+                .hint("find out why the downloaded file has changed before you declare the new hash"));
         }
         None => {
             return Err(CommandError::new(format!("fetch({url:?}) needs the hash of the file"))
-                .hint(format!("if it is the right file, add sha256 = \"{}\"", hash.hex())));
+                .hint(format!("if the download is the right file, add sha256 = \"{}\"", hash.hex())));
         }
     }
     let files = home.path().join("files");

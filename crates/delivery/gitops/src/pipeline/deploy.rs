@@ -114,10 +114,10 @@ impl Pipeline<'_> {
         let danger = if options.confirm { None } else { confirmation_reason(name, ends, leaves_data) };
         match (danger, options.dry_run) {
             (Some(danger), false) => {
-                Err(CommandError::new(format!("this {danger}; use `git push -o confirm` to proceed")))
+                Err(CommandError::new(format!("this push {danger}; use `git push -o confirm` to proceed")))
             }
             (danger, true) => {
-                let more = danger.map_or_else(String::new, |danger| format!("; it {danger}, so it needs -o confirm"));
+                let more = danger.map_or_else(String::new, |danger| format!("; this push {danger}, so it needs `git push -o confirm`"));
                 (self.notify)(&format!("✓ dry run: nothing was changed{more}"));
                 Ok(())
             }

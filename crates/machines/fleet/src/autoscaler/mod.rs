@@ -101,7 +101,7 @@ impl<'a> Autoscaler<'a> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Pending::default(),
             Err(error) => {
                 return Err(CommandError::caused_by(format!("cannot read {}", state_file.display()), &error)
-                    .hint("delete it, and uncordon any node that was left draining"));
+                    .hint("delete the autoscaler's state file, and uncordon any node that was left draining"));
             }
         };
 
@@ -351,6 +351,6 @@ async fn run_hook(script: &str, node: &Name, token: Option<String>) -> io::Resul
         .kill_on_drop(true);
     let status = tokio::time::timeout(TIMEOUT.duration(), command.status())
         .await
-        .map_err(|_| io::Error::other(format!("the command timed out after {TIMEOUT}")))??;
+        .map_err(|_| io::Error::other(format!("the hook command timed out after {TIMEOUT}")))??;
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("the command failed ({status})"))) }
 }

@@ -185,7 +185,7 @@ impl<'a> Clusters<'a> {
         }
         self.reporter.progress(&format!("draining {}", names(members.iter().map(|(machine, _)| &machine.node))));
         let kept = |error: CommandError| {
-            error.hint("they stay in the cluster; add capacity in a separate apply first, or use --force")
+            error.hint("the machines stay in the cluster; add capacity in a separate apply first, or use --force")
         };
         let mut workers: BTreeMap<_, (Vec<Name>, Vec<Name>)> = BTreeMap::new();
         for (machine, member_state) in members.iter().filter(|(machine, _)| machine.role == Role::Worker) {
@@ -305,7 +305,7 @@ impl<'a> Clusters<'a> {
         let nodes = if own.is_empty() { BTreeMap::new() } else { self.nodes(&self.client()?)? };
         if own.iter().filter_map(|node| nodes.get(node)).any(|node| node.state == NodeState::Undeclared) {
             self.reporter
-                .progress("the cluster does not declare them yet; run `icefield apply` to schedule replicas on them");
+                .progress("the cluster does not declare the new machines yet; run `icefield apply` to schedule replicas on them");
         }
         Ok(())
     }

@@ -45,7 +45,8 @@ impl<'a> Project<'a> {
         if !infrastructure.uses_terraform() && infrastructure.backend.is_none() && !directory.join("terraform").exists()
         {
             return Err(CommandError::new("the file declares no cloud resources").hint(
-                "docs/clouds.md begins with pool(\"web\", machine = hetzner(type = \"cx32\", location = \"fsn1\"))",
+                "declare a cloud pool, such as pool(\"web\", machine = hetzner(type = \"cx32\", location = \"fsn1\")); see \
+                 docs/clouds.md",
             ));
         }
         let layout = Layout::new(spec, infrastructure);
@@ -72,7 +73,7 @@ fn program(given: Option<&Path>) -> Result<PathBuf, CommandError> {
         (Some(found), _) => Ok(std::path::absolute(found)?),
         (None, Some(given)) => Err(CommandError::new(format!("executable {} not found", given.display()))),
         (None, None) => Err(CommandError::new("neither OpenTofu nor Terraform is installed")
-            .hint("install one of them, 1.6 or newer: https://opentofu.org")),
+            .hint("install OpenTofu or Terraform, 1.6 or newer: https://opentofu.org")),
     }
 }
 

@@ -93,10 +93,10 @@ impl<'a> Applier<'a> {
             let which = names(doubled.iter().map(|machine| &machine.node));
             return Err(CommandError::new(format!("already in the cluster, but not in the Terraform state: {which}"))
                 .hint(format!(
-                    "if they were created elsewhere, copy {} from there, or declare terraform_backend()",
+                    "if the machines were created from another computer, copy {} from there, or declare terraform_backend()",
                     self.project.directory.display()
                 ))
-                .hint("to replace them, drain and remove them first"));
+                .hint("to replace these nodes, drain and remove them first"));
         }
         self.clusters.check_seeds(&to_create)?;
         if self.options.force {
@@ -135,7 +135,7 @@ impl<'a> Applier<'a> {
             which => Err(CommandError::new(format!(
                 "{which} may belong to another cluster: this one has none of the machines"
             ))
-            .hint("check the login or the kubeconfig; --force destroys them without a drain")),
+            .hint("check the login or the kubeconfig; --force destroys the machines without a drain")),
         }
     }
 

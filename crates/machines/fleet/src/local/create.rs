@@ -155,7 +155,7 @@ pub async fn wait(
             if machine.process().pid().is_none() {
                 return Err(CommandError::new(format!("{name} is off"))
                     .cause(machine.process().log_tail())
-                    .hint(format!("`icefield machine destroy {name}` deletes it")));
+                    .hint(format!("`icefield machine destroy {name}` deletes the machine")));
             }
             let log = machine.console_log(8 << 10);
             let waits = log

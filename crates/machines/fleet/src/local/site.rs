@@ -81,7 +81,7 @@ impl Site {
     ) -> Result<Self, CommandError> {
         let no_network = |error: std::io::Error| {
             CommandError::caused_by("cannot create the machines' network", &error)
-                .hint("this requires root and `ip` from iproute2")
+                .hint("creating the bridge requires root and `ip` from iproute2")
         };
         let site = match Self::open()? {
             Some(site) => site,

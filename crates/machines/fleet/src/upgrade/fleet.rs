@@ -111,7 +111,7 @@ impl Fleet {
                 "server {} is unreachable, so restarting another one would risk quorum",
                 silent.name
             ))
-            .hint("start it, or remove it with `icefield cluster member remove`"));
+            .hint("start the server, or remove it with `icefield cluster member remove`"));
         }
         let is_known = |name: &&Name| {
             servers.iter().any(|server| server.name == name.as_str()) || nodes.iter().any(|node| node.name == **name)
@@ -154,7 +154,7 @@ impl Fleet {
             let host = node.address.as_deref().unwrap_or_default().trim_matches(['[', ']']);
             let reason = match by_host.get(host).and_then(|machine| machine.node.as_ref()) {
                 _ if node.state == NodeState::Lost => "the node is lost".to_owned(),
-                Some(other) => format!("it has the same address as {other}"),
+                Some(other) => format!("the node has the same address as {other}"),
                 None => {
                     let machine = by_host.entry(host.to_owned()).or_insert_with(|| candidate(node.name.as_str(), host));
                     machine.node = Some(node.name.clone());

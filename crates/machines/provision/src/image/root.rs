@@ -81,13 +81,13 @@ fn hash_of_root(root: &Path) -> io::Result<blake3::Hash> {
             tar.args(["--xattrs", "--xattrs-include=security.capability", "--numeric-owner", "--one-file-system"]);
             tar.arg("-C").arg(root).arg(".");
             let mut tar = tar.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
-            let hash = hash_of(tar.stdout.take().expect("it is piped"));
+            let hash = hash_of(tar.stdout.take().expect("the child's output is piped"));
             if tar.wait()?.success() {
                 hash
             } else {
                 Err(io::Error::other("tar cannot read the entire root file system"))
             }
         }
-        _ => Err(io::Error::other("it is neither an archive nor a directory")),
+        _ => Err(io::Error::other("the root file system is neither an archive nor a directory")),
     }
 }

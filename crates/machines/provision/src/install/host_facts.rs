@@ -30,7 +30,7 @@ impl Program {
     pub fn read(path: &Path) -> io::Result<Self> {
         let hash = || {
             if !path.metadata()?.is_file() {
-                return Err(io::Error::other("it is not a file"));
+                return Err(io::Error::other("the binary is not a file"));
             }
             let mut file = File::open(path)?;
             let mut hash = Context::new(&SHA256);
