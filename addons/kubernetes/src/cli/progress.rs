@@ -95,7 +95,7 @@ fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, 
         Phase::Rolling | Phase::Done if counts.is_job => return ("runs".into(), true),
         Phase::Rolling | Phase::Done if !counts.is_current => "waiting for Kubernetes to observe the change".into(),
         Phase::Rolling | Phase::Done => {
-            return (format!("{}/{} of {target} healthy", counts.healthy_new(), counts.desired), true);
+            return (format!("{}/{} updated to {target}", counts.healthy_new(), counts.desired), true);
         }
         Phase::RollingBack => format!("rolling back, because {}", record.reason),
         Phase::RolledBack => format!("rolled back, because {}", record.reason),

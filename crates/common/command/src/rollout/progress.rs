@@ -152,7 +152,7 @@ pub fn service_progress(service: &ServiceStatus, ignored_unschedulable: usize) -
     if service.updated as usize >= wanted && rolled && service.replicas.len() <= service.desired as usize {
         return None;
     }
-    let mut line = format!("{name}: {}/{} of {} healthy", service.updated, service.desired, service.revision.short());
+    let mut line = format!("{name}: {}/{} updated to {}", service.updated, service.desired, service.revision.short());
     let rollout = service.rollout.as_ref().filter(|rollout| !rollout.message.is_empty());
     let rests = |rollout: &&RolloutStatus| {
         rollout.paused
@@ -205,9 +205,10 @@ fn base_progress(base: &BaseStatus) -> Option<Unfinished> {
     }
 }
 
-/// Returns the time since which a rollout has been waiting, as the end of a line; empty if it is not known.
+/// Returns the ", since TIME" suffix of a progress line. Empty if the time is unknown, or if the rollout is done: its timestamp
+/// then predates whatever is pending, such as a scale-up.
 fn since(rollout: &RolloutStatus) -> String {
-    if rollout.since == Timestamp::EPOCH {
+    if rollout.since == Timestamp::EPOCH || rollout.state == RolloutState::Done {
         String::new()
     } else {
         format!(", since {}", time(rollout.since, "%H:%M:%S"))
