@@ -28,7 +28,7 @@ pub fn extract(file: File, to: &Path, limit: u64) -> io::Result<bool> {
 /// # Errors
 /// As for [`extract`]. Also if it is no archive, or has anything else, such as a device or a path with `..`.
 pub fn extract_files(file: File, to: &Path, limit: u64) -> io::Result<()> {
-    /// The maximum number of files in such an archive.
+    /// The maximum number of files that [`extract_files`] accepts in an archive.
     const MAX_FILES: usize = 10_000;
     let mut archive = open(file, limit)?.ok_or_else(|| io::Error::other("not a tar archive"))?;
     let mut entries = EntryReader::new(&mut archive)?;

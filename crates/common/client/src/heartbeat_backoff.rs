@@ -9,11 +9,11 @@ use icefield_api::HeartbeatReply;
 /// lost their server together do not reconnect together.
 #[derive(Debug, Clone, Default)]
 pub struct HeartbeatBackoff {
-    /// The lease of the last response.
+    /// The node's lease duration, from the last heartbeat response.
     lease: Option<Duration>,
-    /// True if heartbeats are as frequent as in a small fleet.
+    /// True if the servers request a short heartbeat interval, which indicates a small fleet.
     is_small_fleet: bool,
-    /// The part of the lease that is left when a heartbeat is due.
+    /// The time left on the node's lease when the next heartbeat is due.
     slack: Duration,
     /// The number of consecutive attempts that failed due to server overload.
     overload_count: u32,
@@ -29,7 +29,7 @@ impl HeartbeatBackoff {
     /// The backoff after the first failure.
     const MIN_BACKOFF: Duration = Duration::from_millis(500);
 
-    /// Returns true if heartbeats that are `interval` apart are those of a small fleet.
+    /// Returns true if the heartbeat `interval` is short enough to indicate a small fleet.
     pub fn is_frequent(interval: Duration) -> bool {
         interval <= Self::MIN_BACKOFF
     }

@@ -45,7 +45,7 @@ pub struct ConnectionSlot {
 enum Owner {
     /// A client whose connections are never evicted.
     Trusted,
-    /// A client whose connections count together.
+    /// A client whose connections count towards one fair share, keyed by its name.
     Named(Arc<str>),
 }
 

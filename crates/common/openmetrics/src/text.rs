@@ -24,9 +24,9 @@ pub struct Reading<'a> {
     pub name: &'a str,
     /// The metric family name, a prefix of `name`.
     pub family: &'a str,
-    /// The type of its metric.
+    /// The type of the sample's metric family.
     pub kind: MetricKind,
-    /// The labels.
+    /// The sample's label names and values.
     pub labels: Vec<(&'a str, Cow<'a, str>)>,
     /// The sample value.
     pub value: f64,

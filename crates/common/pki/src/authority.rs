@@ -21,7 +21,7 @@ use crate::{CaCertificate, Chain, Fingerprint, Identity, KeyPair, PkiError, Sign
 #[serde(try_from = "Record", into = "Record")]
 pub struct CertificateAuthority {
     certificate: CaCertificate,
-    /// PEM text.
+    /// The PEM-encoded private key of the CA.
     key: String,
 }
 
@@ -110,7 +110,7 @@ impl CertificateAuthority {
         Ok(params.signed_by(&public_key, &issuer).map_err(unwritable)?.der().clone())
     }
 
-    /// Returns its certificate.
+    /// Returns the CA's self-signed certificate.
     pub fn certificate(&self) -> &CaCertificate {
         &self.certificate
     }
@@ -120,7 +120,7 @@ impl CertificateAuthority {
         &self.key
     }
 
-    /// Returns the fingerprint of its certificate, for tokens to pin.
+    /// Returns the fingerprint of the CA certificate, which tokens pin.
     pub fn fingerprint(&self) -> Fingerprint {
         self.certificate.fingerprint()
     }

@@ -58,7 +58,7 @@ impl CaCertificate {
         Fingerprint::of(&self.der)
     }
 
-    /// Returns the time when it expires. Rotate the CA well before.
+    /// Returns the expiry time of the CA certificate. Rotate the CA well before.
     pub fn expires(&self) -> Timestamp {
         Timestamp::from_millis(u64::try_from(self.validity[1]).unwrap_or(0).saturating_mul(1000))
     }

@@ -15,11 +15,11 @@ use x509_parser::time::ASN1Time;
 pub struct SiteCertificate {
     /// The chain and the key, for rustls.
     pub key: Arc<CertifiedKey>,
-    /// The DNS names of its first certificate, in lower case.
+    /// The DNS names of the leaf certificate, in lower case.
     pub names: Vec<String>,
-    /// The start of its validity.
+    /// The start of the certificate's validity period.
     pub not_before: Timestamp,
-    /// The end of its validity.
+    /// The end of the certificate's validity period.
     pub not_after: Timestamp,
 }
 
@@ -69,7 +69,7 @@ impl SiteCertificate {
         })
     }
 
-    /// Checks that it is valid at `now`.
+    /// Checks that the certificate is valid at `now`.
     ///
     /// # Errors
     /// It has expired, or is not valid yet.

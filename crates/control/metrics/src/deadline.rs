@@ -5,7 +5,8 @@ use icefield_api::{ServiceSample, ServiceStatus, Status};
 use icefield_openmetrics::summary::within;
 use icefield_spec::{Millis, Timestamp};
 
-/// Returns the names of the columns with the messages that have met a deadline for certain, and with those that may have.
+/// Returns the names of two history columns: messages that certainly met the latency deadline, and messages that may have, given clock
+/// error.
 pub(crate) fn columns(deadline: Millis) -> [String; 2] {
     ["met", "indeterminate"].map(|response| format!("{response}_{}ms_total", deadline.get()))
 }

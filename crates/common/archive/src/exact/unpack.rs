@@ -23,7 +23,7 @@ const MAX_DIRECTORY_PATH_BYTES: usize = 256 << 20;
 pub struct UnpackedExactly {
     /// The size of all files, in bytes.
     pub bytes: u64,
-    /// True if the archive has a checksum. Those of other programs have none.
+    /// True if the archive has an Icefield checksum entry, which other tar tools do not write.
     pub has_checksum: bool,
 }
 
@@ -41,7 +41,7 @@ pub enum ExactUnpackError {
     Unexpected {
         /// The path in the archive.
         path: String,
-        /// The names of the directories.
+        /// The top-level directories that the archive may contain.
         expected: Vec<String>,
     },
     /// A file cannot be written.

@@ -145,7 +145,7 @@ impl Client {
         self.call(ReleaseVolumes, [], &VolumeRelease { owner: owner.clone() }).await
     }
 
-    /// Chooses the copies on one node as the data of their owner.
+    /// Selects which node's copy of a replica's or job's volumes is authoritative.
     pub async fn use_volumes(&self, volumes: &VolumeChoice) -> Result<Volumes, ClientError> {
         self.call(UseVolumes, [], volumes).await
     }

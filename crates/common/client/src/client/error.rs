@@ -21,7 +21,7 @@ pub enum ClientError {
     /// A server's response does not follow the API.
     #[error("invalid API response from {server}: {reason}")]
     InvalidResponse {
-        /// The server.
+        /// The server that sent the invalid response.
         server: String,
         /// A description of the protocol violation.
         reason: String,

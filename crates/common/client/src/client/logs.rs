@@ -47,7 +47,7 @@ pub struct LogStream {
 pub struct LogLines {
     /// The lines, oldest first.
     pub lines: VecDeque<LogLine>,
-    /// True if there were no more lines when these were sent.
+    /// True if this batch caught up with the end of the log.
     pub paused: bool,
 }
 

@@ -42,7 +42,7 @@ pub struct Client {
     token: Option<Arc<str>>,
     /// The keyring that is kept up to date with the trust settings from responses.
     trust_keyring: Option<Keyring>,
-    /// The CA that the token names, if removed servers must be recognised without a keyring.
+    /// The CA fingerprint from the user's token, used to detect removed servers when there is no keyring.
     authority: Option<Fingerprint>,
     /// The seed server URLs that the user configured; see [`Keyring::discover`].
     seed_urls: Arc<[String]>,

@@ -41,7 +41,7 @@ pub(super) struct Request {
     header: Option<(&'static str, String)>,
     /// The timeout of each attempt.
     timeout: Option<Duration>,
-    /// The rest of the last attempt's body, if that is a stream.
+    /// The write half of the latest attempt's streaming request body.
     stream: Option<Mutex<Option<DuplexStream>>>,
 }
 
@@ -180,7 +180,7 @@ impl Request {
         request.send().await
     }
 
-    /// Returns the writer for the rest of the last attempt's body, once.
+    /// Takes the write half of the latest attempt's streaming request body.
     pub(super) fn take_stream(&self) -> Option<DuplexStream> {
         self.stream.as_ref()?.lock().take()
     }

@@ -29,7 +29,7 @@ pub enum MetricsOf<'a> {
     Replica(&'a ReplicaId),
 }
 
-/// A node's generation, and the spans in which its replicas are to start.
+/// A generation of a node's config, with the parent trace span for starting each replica.
 pub type TracedGeneration = (Generation, BTreeMap<ReplicaId, TraceParent>);
 
 impl Client {
@@ -65,12 +65,12 @@ impl Client {
         self.send_json(self.prepare(GetReplay, [service], &())?.query("days", days)).await
     }
 
-    /// Lists the blocks of a server's history: all, or the `recent` ones.
+    /// Lists the blocks of a server's metrics history: all, or only the `recent` ones.
     pub async fn blocks(&self, recent: bool) -> Result<HistoryBlocks, ClientError> {
         self.send_json(self.prepare(ListBlocks, [], &())?.query("recent", recent)).await
     }
 
-    /// Returns the subjects after `from` in a block of a server's history.
+    /// Fetches one page of a metrics history block, starting after the series `from`.
     pub async fn block(&self, key: u64, from: &str) -> Result<BlockPage, ClientError> {
         self.send_json(self.prepare(GetBlock, [&key], &())?.query("from", from)).await
     }
@@ -84,8 +84,8 @@ impl Client {
         self.send_json(self.prepare(Apply, [], request)?.with_placement_timeout(&request.spec).within(parent)).await
     }
 
-    /// Like [`Self::node_config`], and also returns the spans of the replicas. The generation lacks the units that `known` names; see
-    /// [`Generation::known_units`]. It is `None` if there is no other one than `after`.
+    /// Like [`Self::node_config`], but also returns each replica's trace span. Units listed in `known` are omitted; see
+    /// [`Generation::known_units`]. Returns `None` if generation `after` is still current.
     pub async fn traced_plan(
         &self,
         node: &Name,

@@ -22,7 +22,7 @@ pub enum IdentityError {
     /// A file cannot be read or written.
     #[error("cannot access {path}: {source}")]
     Io {
-        /// The file.
+        /// The path of the identity file.
         path: PathBuf,
         /// The cause.
         #[source]
@@ -33,7 +33,7 @@ pub enum IdentityError {
         "cannot load {path}: {source}; move it aside and join again with a new token (`icefield auth join-token create`)"
     )]
     Corrupt {
-        /// The file.
+        /// The path of the identity file.
         path: PathBuf,
         /// The parse error.
         #[source]

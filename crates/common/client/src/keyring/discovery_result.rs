@@ -42,7 +42,7 @@ pub struct DiscoveryResult {
     pub responders: Vec<String>,
     /// True if a quorum responded: either of the known servers, or of one member list that they all reported.
     pub has_quorum: bool,
-    /// The servers that this majority names. If fewer have responded, the servers that all responses name.
+    /// The member list that the quorum agrees on; without a quorum, the servers listed in every response.
     pub servers: Vec<KnownServer>,
     /// The log index of the last change of servers that `servers` includes.
     pub as_of: LogIndex,

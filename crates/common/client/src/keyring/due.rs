@@ -3,10 +3,10 @@ use icefield_spec::{Revision, Timestamp};
 
 use super::KeyringContent;
 
-/// A machine's next task for its certificate and its bundle.
+/// The next maintenance action for a machine's certificate and CA trust bundle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum KeyringTask {
-    /// Nothing is due.
+    /// Neither a renewal nor a trust bundle report is due.
     Nothing,
     /// Report which bundle the machine has, and get the current one.
     Report,
@@ -14,7 +14,7 @@ pub(super) enum KeyringTask {
     Renew,
 }
 
-/// The state of the last exchange between a machine and its cluster.
+/// The trust bundle and revocation list revisions at a machine's last sync with the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LastExchange {
     /// The revision of the bundle that the machine has reported.

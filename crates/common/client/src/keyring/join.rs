@@ -16,7 +16,7 @@ pub enum JoinError {
     /// The directory belongs to another machine, or to another role of this one.
     #[error("{path} belongs to {found}, but this is {identity}; give each a separate data directory")]
     Foreign {
-        /// The directory.
+        /// The path of the identity directory.
         path: PathBuf,
         /// The identity stored in the directory.
         found: Identity,
@@ -48,7 +48,7 @@ pub enum JoinError {
 pub struct JoiningMachine {
     /// The identity that it asks for; `None` for the next free name of its token's pool.
     pub identity: Option<Identity>,
-    /// The machine's facts.
+    /// The facts that the machine reports about its own hardware and location.
     pub facts: Option<MachineFacts>,
 }
 

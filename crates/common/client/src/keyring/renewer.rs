@@ -16,7 +16,7 @@ use crate::Client;
 pub struct CertRenewer {
     /// The keyring to keep up to date.
     pub keyring: Keyring,
-    /// The directory where it is stored.
+    /// The directory where the keyring is persisted.
     pub directory: IdentityDirectory,
     /// A client that authenticates as this machine.
     pub client: Client,

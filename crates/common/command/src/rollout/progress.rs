@@ -10,7 +10,7 @@ use crate::format::time;
 pub enum Progress {
     /// The cluster has converged, except for unschedulable replicas.
     Done {
-        /// The number of those replicas; 0 unless they are allowed.
+        /// The number of unschedulable replicas; 0 without `--allow-unplaced`.
         unplaceable: usize,
     },
     /// The cluster is still changing. A line for each service, base or job says what it waits for, or why it has failed.
@@ -70,13 +70,13 @@ pub fn progress(status: &Status, revision: &Revision, allow_unplaced: bool) -> P
 /// The services, bases and jobs that have not converged.
 #[derive(Debug, Default)]
 pub struct Tally {
-    /// A line for each that is still changing.
+    /// A progress line for each service, base or job that is still rolling out.
     pub waiting: Vec<String>,
-    /// The number that need manual approval.
+    /// The number of rollouts that need manual approval.
     pub awaiting_approval: usize,
-    /// The number that are waiting for a dependency.
+    /// The number of services and jobs that are waiting for a dependency.
     pub awaiting_dependency: usize,
-    /// A line for each that has failed.
+    /// An error line for each failed service, base or job.
     pub failed: Vec<String>,
 }
 
@@ -112,9 +112,9 @@ fn needs_approval(rollout: &RolloutStatus) -> bool {
 /// The state of a service, base or job that is not up to date, with a line for the user.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Unfinished {
-    /// It is still in progress.
+    /// The rollout or job is still in progress.
     Waiting(String),
-    /// It has failed.
+    /// The rollout or job has failed.
     Failed(String),
 }
 

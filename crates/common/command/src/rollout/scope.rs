@@ -7,7 +7,7 @@ use super::{Progress, progress};
 /// The part of a cluster that a command waits for after it has applied a spec.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RolloutScope<'a> {
-    /// The stack; `None` for the fleet's.
+    /// The stack to wait for; `None` for the fleet's own spec.
     pub part: Option<&'a StackName>,
     /// The services and jobs; empty for the whole stack.
     pub only: &'a [ServiceName],
@@ -16,7 +16,7 @@ pub struct RolloutScope<'a> {
 }
 
 impl RolloutScope<'_> {
-    /// Removes everything else from `status`.
+    /// Removes everything outside this scope from `status`.
     pub fn restrict(&self, status: &mut Status) {
         let owners = &status.declared_by;
         let is_own = |name: &ServiceName| {

@@ -30,7 +30,7 @@ pub use self::points::{Interval, Points, is_count};
 
 /// The chunks, by the key of their block and by their subject.
 const CHUNKS: TableDefinition<'_, (u64, &str), &[u8]> = TableDefinition::new("chunks");
-/// The points that each block has for certain. They are written after its chunks.
+/// The time intervals that each block covers completely. Written after the block's chunks.
 const BLOCKS: TableDefinition<'_, u64, Vec<Interval>> = TableDefinition::new("blocks");
 
 /// The duration of a fine block, and of a coarse point, in seconds.
@@ -114,7 +114,7 @@ impl History {
         Ok(history)
     }
 
-    /// Adds one measurement of all subjects.
+    /// Records one sample for every node, service and replica.
     pub fn record(&self, time: Interval, subjects: impl IntoIterator<Item = (String, Points)>) -> Result<()> {
         self.add(Tier::Step.key(time.0), subjects, &[time])
     }
@@ -223,7 +223,7 @@ impl History {
         Ok(page)
     }
 
-    /// Returns true if it still has the block `key`. A block that has gone while its pages were read may have lost some.
+    /// Returns true if block `key` still exists. If it was removed during a paged read, that read may be incomplete.
     pub fn has(&self, key: u64) -> Result<bool> {
         Ok(self.database.begin_read()?.open_table(BLOCKS)?.get(key)?.is_some())
     }
@@ -268,7 +268,7 @@ impl Tables<'_> {
         }
     }
 
-    /// Replaces the steps of one half hour by their fine block.
+    /// Compacts half an hour of single-sample blocks into one full-resolution block.
     fn fold(&mut self, steps: &[(u64, Vec<Interval>)]) -> Result<()> {
         let fine = Tier::Fine.key(steps[0].0 as u32);
         let keys = u64::from(fine as u32)..u64::from(fine as u32) + u64::from(HALF_HOUR);
