@@ -89,7 +89,7 @@ fn describe(operation: &Operation, generator: &mut SchemaGenerator) -> Value {
 /// Describes a parameter of a path.
 fn path_help(name: &str) -> &'static str {
     match name {
-        "service" | "job" => "Its name: `web`, or `shop.web` in the namespace `shop`.",
-        _ => "Its name or number.",
+        "service" | "job" => "The service or job name: `web`, or `shop.web` in the namespace `shop`.",
+        _ => "The name or number of the resource.",
     }
 }

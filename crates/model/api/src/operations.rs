@@ -118,7 +118,7 @@ operations! {
     GetReleases() -> Releases = get("releases", "/v1/stacks/{stack}", Viewer, Read).query(READ);
     /// Lists the events, oldest first.
     ListEvents() -> Events = get("events", "/v1/events", Viewer, Read).query(&[
-        ("after", "Only events with a greater number; waits for one as long as `wait` allows."),
+        ("after", "Returns only events after this sequence number, long-polling for up to `wait`."),
         ("wait", "The long-poll timeout in milliseconds, at most 60000."),
         STALE,
     ]);
@@ -264,7 +264,7 @@ operations! {
     RecoverAdmin(AdminTokenRequest) -> Done = post("admin-token", "/v1/admin-token", Server, Write);
     /// Lists the audit log: changes and rejected requests, oldest first.
     GetAuditLog() -> AuditLog = get("audit", "/v1/audit", Admin, Read)
-        .query(&[("after", "Only entries with a greater number.")]);
+        .query(&[("after", "Returns only entries after this sequence number.")]);
 
     /// Lists the secrets, without their values.
     ListSecrets() -> SecretList = get("secrets", "/v1/secrets", Viewer, Read).query(READ);
@@ -272,7 +272,7 @@ operations! {
     SetSecret(SecretRequest) -> SecretResponse = post("secret-set", "/v1/secrets", Deployer, Write);
     /// Removes a secret; rejected while services use it.
     RemoveSecret() -> SecretList = delete("secret-remove", "/v1/secrets/{name}", Deployer, Write)
-        .query(&[("namespace", "Its namespace, if it has one."), ("force", "`true` to remove a secret in use.")]);
+        .query(&[("namespace", "The secret's namespace, if it has one."), ("force", "`true` to remove a secret in use.")]);
     /// Returns the credentials for one registry from a pull secret, so that the client can pull an image. It is audited.
     GetRegistryLogin(RegistryLoginRequest) -> RegistryLogin = post("registry-login", "/v1/registry-login", Deployer, Write);
     /// Returns the values of the secrets that the node's config names.
@@ -352,15 +352,15 @@ operations! {
         post("sample", "/v1/nodes/{node}/sample", Node, NodeConfig).body(BodySize::Heartbeat).read_only().relayed();
     /// Returns the measurements of a subject over time.
     GetSeries() -> TimeSeries = get("series", "/v1/series", Viewer, Read).local().max_duration_secs(5).query(&[
-        ("service", "A service. Without it and without `node`, the subject is the cluster."),
-        ("replica", "The index of a replica of that service."),
-        ("node", "A node."),
+        ("service", "The service to query metrics for. Without `service` and `node`, cluster-wide metrics are returned."),
+        ("replica", "The replica index within `service`."),
+        ("node", "The node to query metrics for."),
         ("since", "The lookback window, such as `6h`; one hour by default."),
         ("points", "The maximum number of points; 240 by default, at most 3000."),
     ]);
     /// Returns the SLIs and SLOs of services.
     GetSlos() -> SloReport = get("slos", "/v1/slos", Viewer, Compute).max_duration_secs(60).query(&[
-        ("service", "Only this service."),
+        ("service", "Filters by service."),
         ("since", "The lookback window, such as `7d`; 24 hours by default."),
     ]);
     /// Returns the load forecast of an autoscaled service.
@@ -370,7 +370,7 @@ operations! {
         ("days", "The number of days of history to replay; 7 by default, at most 30."),
     ]);
     /// Lists the blocks of this server's history.
-    ListBlocks() -> HistoryBlocks = get("blocks", "/v1/blocks", Server, Read).local().query(&[("recent", "`true` for only those of the last half hour.")]);
+    ListBlocks() -> HistoryBlocks = get("blocks", "/v1/blocks", Server, Read).local().query(&[("recent", "`true` to return only the metric blocks of the last half hour.")]);
     /// Returns a part of a block of this server's history.
     GetBlock() -> BlockPage =
         get("block", "/v1/blocks/{key}", Server, Read).local().query(&[("from", "Pagination cursor: the last subject of the previous page.")]);

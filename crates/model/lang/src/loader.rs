@@ -44,9 +44,9 @@ impl LoadError {
     pub(crate) fn help(&self) -> Option<&'static str> {
         match self {
             Self::Missing => Some("check the spelling; the path is relative to the file that names it"),
-            Self::Directory => Some("name a file in it"),
+            Self::Directory => Some("specify a file inside the directory"),
             Self::Outside => Some("copy the file into the directory"),
-            Self::TooLarge { .. } => Some("split it, or generate what it lists by a loop"),
+            Self::TooLarge { .. } => Some("split the file, or generate repeated entries with a loop"),
             Self::NotText { .. } => Some("check the path, or save the file as UTF-8"),
             Self::Special | Self::Unreadable(_) => None,
         }

@@ -35,8 +35,8 @@ impl fmt::Display for ScaleReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Load { signal, percent } => write!(f, "the load is at {percent}% of the target for {signal}"),
-            Self::Rising { lead } => write!(f, "the load is rising, and will need them within {lead}"),
-            Self::Expected { lead } => write!(f, "the forecast expects the load to need them within {lead}"),
+            Self::Rising { lead } => write!(f, "the load is rising, and will need the extra replicas within {lead}"),
+            Self::Expected { lead } => write!(f, "the load is forecast to need the extra replicas within {lead}"),
             Self::NoCapacity => f.write_str("not enough node capacity or quota for more"),
         }
     }

@@ -139,7 +139,7 @@ where
     if auto.target.is_some() || auto.scale_down_delay.is_some() || auto.learn.is_some() {
         return arg.reject(
             "target, scale_down_delay and learn of auto() only apply to replicas",
-            "remove them here".to_owned(),
+            "remove these arguments from auto()".to_owned(),
         );
     }
     let read = |name: &str, text: &Option<String>| match text.as_deref().map(T::from_str).transpose() {

@@ -14,7 +14,7 @@ pub(crate) static BASE: Function = Function {
         name: "base",
         summary: "Declares a configuration that nodes are built from: packages, time, NixOS options and modules.",
         parameters: &[
-            positional("name", "\"std\"", "Its name, for base = of nodes and pools."),
+            positional("name", "\"std\"", "The name of the base. Nodes and pools select it with their base argument."),
             optional("packages", "[\"htop\"]", "[]", "Packages of nixpkgs by attribute path."),
             optional(
                 "time",

@@ -28,7 +28,7 @@ pub(crate) static HETZNER: Function = Function {
         summary: "Provisions a pool as Hetzner Cloud servers.",
         parameters: &[
             required("type", "\"cx32\"", "The server type."),
-            required("location", "\"fsn1\"", "The location."),
+            required("location", "\"fsn1\"", "The provider's region or data center."),
             IMAGE,
             SETTINGS,
         ],
@@ -82,8 +82,8 @@ pub(crate) static AZURE: Function = Function {
         name: "azure",
         summary: "Provisions a pool as Azure VMs, each with a network interface.",
         parameters: &[
-            required("type", "\"Standard_D4s_v5\"", "The size."),
-            required("location", "\"westeurope\"", "The location."),
+            required("type", "\"Standard_D4s_v5\"", "The Azure VM size."),
+            required("location", "\"westeurope\"", "The provider's region or data center."),
             required("resource_group", "\"shop\"", "The name of the resource group."),
             required("subnet", "\"/subscriptions/…\"", "The id of the subnet."),
             required("ssh_key", "\"ssh-ed25519 AAAA…\"", "An SSH public key, which Azure requires."),
@@ -108,13 +108,13 @@ pub(crate) static PROXMOX: Function = Function {
         parameters: &[
             required("host", "\"pve\"", "The name of the Proxmox node."),
             required("cores", "4", "The number of cores."),
-            required("memory", "\"8GiB\"", "The memory."),
+            required("memory", "\"8GiB\"", "The memory of each VM."),
             optional("datastore", "\"ceph\"", "\"local-lvm\"", "The storage for disks."),
             optional(
                 "snippets",
                 "\"nfs\"",
                 "\"local\"",
-                "The storage for seeds and images. It must allow snippets and imports.",
+                "The Proxmox storage for cloud-init data and images. It must allow snippets and imports.",
             ),
             optional("bridge", "\"vmbr1\"", "\"vmbr0\"", "The network bridge."),
             IMAGE,

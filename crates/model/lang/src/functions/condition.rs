@@ -35,7 +35,7 @@ pub(crate) static NOT_IN: Function = Function {
     doc: FunctionDoc {
         name: "not_in",
         summary: "Matches nodes where the label is absent or has none of these values. For use in require.",
-        parameters: &[positional("values", "[\"c\"]", "The values.")],
+        parameters: &[positional("values", "[\"c\"]", "The label values to exclude.")],
         example: "require = {\"zone\": not_in([\"c\"])}",
     },
     call: |call| {

@@ -129,7 +129,7 @@ pub(crate) static NODE_PATH: Function = Function {
         name: "node_path",
         summary: "A host path to bind-mount into a container(). Requires user = \"root\" on the service.",
         parameters: &[
-            positional("path", "\"/var/log\"", "Its path on the node."),
+            positional("path", "\"/var/log\"", "The host path to mount."),
             optional("writable", "True", "False", "Mount it read-write."),
         ],
         example: "mounts = {\"/node/log\": node_path(\"/var/log\")}",
@@ -158,7 +158,7 @@ fn container(call: &mut Call<'_, '_>) -> Option<Box<Container>> {
     vm.snapshot = call.field_or("snapshot", false, |arg| arg.flag());
     if !is_vm && vm != VmSettings::default() && call.broken.is_empty() {
         for name in ["vmm", "vcpus", "boot_timeout", "snapshot"] {
-            let help = "add isolation = \"vm\", or remove it";
+            let help = "add isolation = \"vm\", or remove the argument";
             call.field(name, |arg| arg.reject::<()>(format!("{name} only applies to VMs"), help.to_owned()));
         }
     }

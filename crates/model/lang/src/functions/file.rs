@@ -15,7 +15,7 @@ pub(crate) static FILE: Function = Function {
         summary: "A config file provided to each replica. The path is relative to a per-replica directory and is exposed in a variable: \
          $FILE_APP_TOML for \"app.toml\". For containers, use an absolute path (\"/etc/app.toml\").",
         parameters: &[
-            positional("path", "\"app.toml\"", "Its path."),
+            positional("path", "\"app.toml\"", "The path of the config file."),
             required("content", "\"text\"", "The content: a string, template() or secret()."),
             optional(
                 "mode",
@@ -62,7 +62,7 @@ pub(crate) static TEMPLATE: Function = Function {
                   Jinja. It can use ports.http, endpoint.http (the replica's address with that port), volumes.data, \
                   env.NAME, secrets.db_password, endpoints.api.http (a list), address, node, index, service and \
                   cluster; write \"_\" for a \"-\" in a name.",
-        parameters: &[positional("text", "\"{{ ports.http }}\"", "The template.")],
+        parameters: &[positional("text", "\"{{ ports.http }}\"", "The Jinja template source.")],
         example: "template(\"{% for peer in endpoints.api.http %}server {{ peer }};\\n{% endfor %}\")",
     },
     call: |call| {

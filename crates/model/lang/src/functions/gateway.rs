@@ -21,7 +21,7 @@ pub(crate) static GATEWAY: Function = Function {
         summary: "Declares an ingress gateway: a reverse proxy on selected nodes that routes external requests to services. It runs as a \
          service, with its own status and logs.",
         parameters: &[
-            positional("name", "\"public\"", "Its name: a-z, 0-9 and '-'."),
+            positional("name", "\"public\"", "The gateway name: a-z, 0-9 and '-'."),
             required(
                 "routes",
                 "[route(\"shop.example.com\", to = \"front\")]",

@@ -102,7 +102,7 @@ pub(crate) static GRPC: Function = Function {
                 "host",
                 "\"orders.example\"",
                 "None",
-                "The host to name in the request, instead of the node's address.",
+                "The Host header (:authority) of the gRPC request; defaults to the node's address.",
             ),
             TLS,
         ],

@@ -18,7 +18,7 @@ pub(crate) static JOB: Function = Function {
         summary: "Declares a workload that runs to completion; exit code 0 is success. Without a schedule, it runs once per revision. Pass \
          the result to after to depend on it. job(\"name\") alone refers to a job declared elsewhere.",
         parameters: &[
-            positional("name", "\"report\"", "Its name: a-z, 0-9 and '-'. No service may have the same name."),
+            positional("name", "\"report\"", "The job name: a-z, 0-9 and '-'. No service may have the same name."),
             optional(
                 "run",
                 "exec([\"program\", \"argument\"])",

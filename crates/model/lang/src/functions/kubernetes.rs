@@ -51,7 +51,7 @@ pub(crate) static KUBERNETES: Function = Function {
 pub(crate) static CONTROL_PLANE: Function = Function {
     doc: FunctionDoc {
         name: "kubernetes_control_plane",
-        summary: "A NixOS base that runs the control plane of a new Kubernetes cluster, for base = of a pool with one machine.",
+        summary: "A NixOS base that runs the control plane of a new Kubernetes cluster. Pass it as the base of a single-machine pool.",
         parameters: &[
             ENDPOINT,
             optional("base", "\"std\"", "None", "The base to extend."),

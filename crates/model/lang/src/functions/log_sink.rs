@@ -22,7 +22,7 @@ pub(crate) static LOG_SINK: Function = Function {
         name: "log_sink",
         summary: "Ships the logs of services and jobs to an external destination.",
         parameters: &[
-            positional("name", "\"central\"", "Its name: a-z, 0-9 and '-'."),
+            positional("name", "\"central\"", "The log sink name: a-z, 0-9 and '-'."),
             positional(
                 "to",
                 "loki(\"http://10.0.0.9:3100\")",
@@ -61,7 +61,7 @@ pub(crate) static LOKI: Function = Function {
         name: "loki",
         summary: "Grafana Loki, for log_sink().",
         parameters: &[
-            positional("url", "\"http://10.0.0.9:3100\"", "Its URL, with or without /loki/api/v1/push."),
+            positional("url", "\"http://10.0.0.9:3100\"", "The Loki URL, with or without /loki/api/v1/push."),
             HEADERS,
             optional(
                 "labels",
@@ -85,7 +85,7 @@ pub(crate) static OTLP: Function = Function {
         name: "otlp",
         summary: "An OTLP/HTTP endpoint, for log_sink() and telemetry().",
         parameters: &[
-            positional("url", "\"https://otel.example:4318\"", "Its URL. For logs, it may end in /v1/logs."),
+            positional("url", "\"https://otel.example:4318\"", "The collector URL. For logs, it may end in /v1/logs."),
             HEADERS,
         ],
         example: "otlp(\"https://otel.example:4318\", headers = {\"Authorization\": secret(\"otel\")})",
@@ -101,7 +101,7 @@ pub(crate) static SYSLOG: Function = Function {
         name: "syslog",
         summary: "A syslog server that reads RFC 5424, for log_sink().",
         parameters: &[
-            positional("address", "\"10.0.0.9:514\"", "Its host and port."),
+            positional("address", "\"10.0.0.9:514\"", "The host and port of the syslog server."),
             optional("protocol", "\"tls\"", "\"tcp\"", "\"tcp\", \"tls\", or \"udp\", which can drop lines silently."),
         ],
         example: "syslog(\"logs.example:6514\", protocol = \"tls\")",

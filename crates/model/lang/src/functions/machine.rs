@@ -51,7 +51,7 @@ const RESERVE: ParameterDoc = optional(
 );
 const TAINTS: ParameterDoc =
     optional("taints", "[\"gpu\"]", "[]", "Taints, which repel services that do not tolerate them.");
-const BASE: ParameterDoc = optional("base", "\"std\"", "None", "The base it is built from.");
+const BASE: ParameterDoc = optional("base", "\"std\"", "None", "The base (OS configuration) that the node is built from.");
 const LABELS: ParameterDoc = optional(
     "labels",
     "{\"zone\": \"a\"}",
@@ -67,8 +67,8 @@ pub(crate) static NODE: Function = Function {
         name: "node",
         summary: "Declares one machine by name.",
         parameters: &[
-            positional("name", "\"metal-1\"", "Its name: a-z, 0-9 and '-'."),
-            optional("address", "\"10.0.0.11\"", "None", "Its IP address or host name, if it is known in advance."),
+            positional("name", "\"metal-1\"", "The node name: a-z, 0-9 and '-'."),
+            optional("address", "\"10.0.0.11\"", "None", "The node's IP address or host name, if known in advance."),
             CPU,
             MEMORY,
             RESOURCES,
@@ -78,7 +78,7 @@ pub(crate) static NODE: Function = Function {
             BASE,
             PORTS,
             SYSTEM,
-            optional("machine", "wsl()", "None", "wsl() if it is a Windows machine."),
+            optional("machine", "wsl()", "None", "wsl() if the node is a Windows machine."),
         ],
         example: "node(\"metal-1\", address = \"10.0.0.11\", cpu = 16, memory = \"64GiB\", labels = {\"zone\": \"a\"})",
     },
@@ -110,7 +110,7 @@ pub(crate) static POOL: Function = Function {
         name: "pool",
         summary: "Declares a number of identical machines: pool \"workers\" has the nodes workers-1, workers-2, …",
         parameters: &[
-            positional("name", "\"workers\"", "Its name, which its nodes' names start with."),
+            positional("name", "\"workers\"", "The pool name, which prefixes its node names."),
             optional("count", "20", "1", "The number of machines."),
             POOL_CPU,
             POOL_MEMORY,
@@ -118,7 +118,7 @@ pub(crate) static POOL: Function = Function {
             RESERVE,
             TAINTS,
             LABELS,
-            optional("base", "\"std\"", "None", "The base it is built from, or kubernetes_control_plane()."),
+            optional("base", "\"std\"", "None", "The base (OS configuration) of the pool's nodes, or kubernetes_control_plane()."),
             PORTS,
             optional(
                 "system",
@@ -147,7 +147,7 @@ pub(crate) static POOL: Function = Function {
 pub(crate) static WSL: Function = Function {
     doc: FunctionDoc {
         name: "wsl",
-        summary: "A Windows machine that runs the agent in WSL 2, for machine = of a node or a pool.",
+        summary: "A Windows machine that runs the agent in WSL 2. Pass it as the machine argument of node() or pool().",
         parameters: &[optional("distribution", "\"shop\"", "\"icefield\"", "The name of the distribution in WSL.")],
         example: "node(\"desk\", cpu = 4, memory = \"8GiB\", machine = wsl())",
     },

@@ -100,8 +100,8 @@ pub(crate) static ALLOW: Function = Function {
         summary: "Authorizes a service, job or gateway to call a meshed service. A service with any rule denies all other calls. Without \
          rules, it accepts calls from its own namespace and from services without a namespace.",
         parameters: &[
-            positional("caller", "\"front\"", "The caller. One of another namespace is written like \"bank/web\"."),
-            required("to", "\"front\"", "A service of the same file."),
+            positional("caller", "\"front\"", "The calling service, job or gateway. Qualify names from other namespaces, like \"bank/web\"."),
+            required("to", "\"front\"", "The target service, which must be declared in the same file."),
             optional("port", "\"http\"", "None", "Restricts the rule to this port."),
             optional("methods", "[\"GET\"]", "None", "Restricts the rule to these HTTP methods."),
             optional(
@@ -167,7 +167,7 @@ pub(crate) fn complete_mesh(session: &Session<'_>) {
 /// Reads a list of strings. An empty one would look as if it allowed nothing.
 fn non_empty_strings(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
     match arg.items(|item| item.text())? {
-        texts if texts.is_empty() => arg.reject("the list is empty", "remove it to allow all".to_owned()),
+        texts if texts.is_empty() => arg.reject("the list is empty", "omit the argument to allow all values".to_owned()),
         texts => Some(texts),
     }
 }

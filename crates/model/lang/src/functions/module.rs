@@ -32,7 +32,7 @@ pub(crate) static NIX_TEXT: Function = Function {
         name: "nix_text",
         summary: "Inline Nix code: a NixOS module, or a package expression for nix().",
         parameters: &[
-            positional("name", "\"motd\"", "A name for it."),
+            positional("name", "\"motd\"", "A name for the Nix snippet."),
             positional("text", "\"{ … }\"", "The module, or the expression, in Nix."),
             optional("attribute", "\"web\"", "None", "For nix(): the attribute with the package."),
         ],

@@ -41,8 +41,8 @@ pub(crate) static SLO: Function = Function {
         summary: "Declares a service level objective. Errors, slow responses and downtime consume the error budget, and an alert fires if \
          the burn rate is too high.",
         parameters: &[
-            positional("name", "\"checkout\"", "Its name: a-z, 0-9 and '-'."),
-            required("service", "\"front\"", "A service of the same file."),
+            positional("name", "\"checkout\"", "The SLO name: a-z, 0-9 and '-'."),
+            required("service", "\"front\"", "The service that the SLO applies to, declared in the same file."),
             required("objective", "99.9", "The SLO target, in percent."),
             optional(
                 "latency",

@@ -48,7 +48,7 @@ pub(crate) static FETCH: Function = Function {
         summary: "Downloads a tar archive (plain, gzip, xz or Zstandard) or a single executable for exec(). `icefield` downloads it once \
          and distributes it to the nodes. A single top-level directory is stripped.",
         parameters: &[
-            positional("url", "\"https://example.org/tool-1.2.tar.gz\"", "The URL."),
+            positional("url", "\"https://example.org/tool-1.2.tar.gz\"", "The download URL."),
             optional(
                 "sha256",
                 "\"e3b0c44298fc1c14…\"",

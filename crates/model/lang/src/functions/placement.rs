@@ -24,7 +24,7 @@ pub(crate) static PLACEMENT: Function = Function {
                 "balance",
                 "[balance(\"cpu\", \"memory\", \"2GiB\")]",
                 "[]",
-                "Soft: the resources that should be free together on a node.",
+                "Soft constraint: balance() rules that avoid stranded resources on nodes.",
             ),
             optional(
                 "soft_reserve",
@@ -81,11 +81,11 @@ pub(crate) static BALANCE: Function = Function {
          free on the same node.",
         parameters: &[
             positional("resource", "\"cpu\"", "The resource that can become stranded."),
-            positional("needs", "\"memory\"", "The resource that must be free along with it."),
+            positional("needs", "\"memory\"", "The second resource, without which free capacity of the first is stranded."),
             positional(
                 "amount",
                 "\"2GiB\"",
-                "How much of it should be free per free core, GiB or item of the first resource.",
+                "The amount of the second resource to keep free per free core, GiB or item of the first.",
             ),
             optional("weight", "5", "1", "The cost per stranded core, GiB or item, from 0 to 10000."),
         ],

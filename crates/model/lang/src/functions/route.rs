@@ -102,7 +102,7 @@ pub(crate) static REDIRECT: Function = Function {
             positional(
                 "url",
                 "\"https://example.com\"",
-                "The target. One without a path gets the request's path and query.",
+                "The redirect URL. If it has no path, the request's path and query are appended.",
             ),
             optional("status", "302", "308", "The status: 301, 302, 303, 307 or 308."),
         ],
@@ -125,7 +125,7 @@ pub(crate) static PAGE: Function = Function {
                 "\"<h1>Back soon</h1>\"",
                 "The body: HTML if it begins with \"<\", otherwise plain text.",
             ),
-            optional("status", "200", "503", "The status."),
+            optional("status", "200", "503", "The HTTP status code."),
         ],
         example: "route(\"shop.example.com\", to = page(\"<h1>Back soon</h1>\"))",
     },

@@ -14,8 +14,8 @@ pub(crate) static PREFER: Function = Function {
         name: "prefer",
         summary: "A soft rule: prefers nodes whose label has this value.",
         parameters: &[
-            positional("label", "\"zone\"", "The label."),
-            positional("value", "\"a\"", "Its value."),
+            positional("label", "\"zone\"", "The node label key."),
+            positional("value", "\"a\"", "The preferred label value."),
             optional("weight", "10", "1", "The strength, from -100 to 100; negative weights avoid nodes."),
         ],
         example: "prefer = [prefer(\"zone\", \"a\", weight = 10)]",
@@ -70,8 +70,8 @@ pub(crate) static NEAR: Function = Function {
         name: "near",
         summary: "An affinity term: matches a service on any node with the same value of a topology label.",
         parameters: &[
-            positional("service", "\"db\"", "The other service; it may be the same one."),
-            optional_positional("label", "\"zone\"", "\"node\"", "The label; \"node\" means the same node."),
+            positional("service", "\"db\"", "The service to match; a service may name itself."),
+            optional_positional("label", "\"zone\"", "\"node\"", "The topology label; \"node\" means the same node."),
         ],
         example: "affinity = [near(\"db\", \"zone\")]",
     },
@@ -108,7 +108,8 @@ pub(super) const TALKS_TO: ParameterDoc = optional(
     "talks_to",
     "{\"db\": \"20MiB\"}",
     "{}",
-    "Soft: the traffic per second of all replicas with each of these services. Each MiB between nodes costs a point.",
+    "Soft: the expected traffic per second with each listed service, used to co-locate them. Each cross-node MiB adds one point of \
+     scheduling cost.",
 );
 pub(super) const TOLERATE: ParameterDoc = optional("tolerate", "[\"gpu\"]", "[]", "The node taints to tolerate.");
 

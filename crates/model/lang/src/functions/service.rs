@@ -16,7 +16,7 @@ pub(crate) static SERVICE: Function = Function {
         name: "service",
         summary: "Declares a long-running, replicated workload.",
         parameters: &[
-            positional("name", "\"web\"", "Its name: a-z, 0-9 and '-'."),
+            positional("name", "\"web\"", "The service name: a-z, 0-9 and '-'."),
             required(
                 "run",
                 "exec([\"program\", \"argument\"])",
@@ -85,7 +85,7 @@ pub(crate) static SERVICE: Function = Function {
                 "liveness",
                 "tcp(\"http\")",
                 "None",
-                "The liveness check, of the same kinds. A replica that fails it is restarted.",
+                "The liveness check: http(), grpc(), tcp() or command(). A replica that fails it is restarted.",
             ),
             optional(
                 "singleton",
@@ -180,7 +180,7 @@ fn update_strategy(call: &mut Call<'_, '_>, unit: &Unit) -> Update {
             "the update's deadline ({}) is shorter than the health check's grace ({grace}), so a slow start would fail",
             update.deadline
         );
-        let help = "remove deadline, which then follows from grace, or make it longer than grace".to_owned();
+        let help = "set deadline longer than the health check's grace, or omit deadline to have it computed automatically".to_owned();
         call.session.report(Report::new(call.location(call.step("update")), message).help(help));
     }
     update

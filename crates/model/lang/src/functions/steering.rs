@@ -23,7 +23,7 @@ pub(super) const AFTER: ParameterDoc = optional(
     "after",
     "[\"db\", job(\"migrate\")]",
     "[]",
-    "Services and jobs that must be done before it starts, and before each of its rollouts or runs.",
+    "Dependencies: services and jobs to wait for before this workload starts, and before each of its rollouts or runs.",
 );
 
 pub(super) fn priority(call: &mut Call<'_, '_>) -> i32 {

@@ -76,7 +76,7 @@ pub(crate) static PROMETHEUS: Function = Function {
     doc: FunctionDoc {
         name: "prometheus",
         summary: "A Prometheus that scrapes this cluster, for telemetry().",
-        parameters: &[positional("url", "\"http://10.0.0.9:9090\"", "Its URL, without /api/v1."), HEADERS],
+        parameters: &[positional("url", "\"http://10.0.0.9:9090\"", "The Prometheus URL, without /api/v1."), HEADERS],
         example: "prometheus(\"http://10.0.0.9:9090\")",
     },
     call: |call| {
@@ -90,7 +90,7 @@ pub(crate) static WEBHOOK: Function = Function {
         name: "webhook",
         summary: "An HTTP server that gets alerts as JSON, for telemetry(). Slack and Mattermost show their field \"text\".",
         parameters: &[
-            positional("url", "\"https://chat.example.org/hook\"", "Its URL. Every viewer can read it."),
+            positional("url", "\"https://chat.example.org/hook\"", "The webhook URL, which is visible to every user with the viewer role."),
             HEADERS,
         ],
         example: "webhook(\"https://chat.example.org/hook\", headers = {\"Authorization\": secret(\"chat\")})",

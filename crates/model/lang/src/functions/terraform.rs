@@ -19,12 +19,13 @@ pub(crate) static TERRAFORM: Function = Function {
          resource's attributes and can be concatenated with strings.",
         parameters: &[
             positional("type", "\"aws_vpc\"", "The resource's type."),
-            positional("name", "\"main\"", "Its name."),
+            positional("name", "\"main\"", "The name of the Terraform block."),
             optional_positional(
                 "settings",
                 "{\"cidr_block\": \"10.0.0.0/16\"}",
                 "None",
-                "Its arguments and blocks; they may have references and secret(). Without them, the call only refers to the resource.",
+                "The resource's arguments and blocks, which may contain references and secret(). If omitted, the call only refers \
+                 to the resource.",
             ),
         ],
         example: "net = terraform(\"aws_vpc\", \"main\", {\"cidr_block\": \"10.0.0.0/16\"})\n\
@@ -39,12 +40,12 @@ pub(crate) static TERRAFORM_DATA: Function = Function {
         summary: "Declares a Terraform data source and returns a reference to it.",
         parameters: &[
             positional("type", "\"aws_route53_zone\"", "The data source's type."),
-            positional("name", "\"shop\"", "Its name."),
+            positional("name", "\"shop\"", "The name of the Terraform block."),
             optional_positional(
                 "settings",
                 "{\"name\": \"example.com\"}",
                 "None",
-                "Its arguments, as for terraform().",
+                "The data source's arguments, as for terraform().",
             ),
         ],
         example: "zone = terraform_data(\"aws_route53_zone\", \"shop\", {\"name\": \"example.com\"})",
@@ -105,7 +106,7 @@ pub(crate) static TERRAFORM_BACKEND: Function = Function {
             positional(
                 "settings",
                 "{\"bucket\": \"states\", \"key\": \"shop/{state}\"}",
-                "Its arguments. {state} stands for the name of each state.",
+                "The backend's arguments. {state} expands to the name of each Terraform state.",
             ),
         ],
         example: "terraform_backend(\"s3\", {\"bucket\": \"states\", \"key\": \"shop/{state}\", \"use_lockfile\": True})",
@@ -135,9 +136,9 @@ pub(crate) static PROVIDER: Function = Function {
                 "settings",
                 "{\"token\": secret(\"hcloud-token\")}",
                 "{}",
-                "Its arguments. Credentials must be secret().",
+                "The provider's arguments. Credentials must be secret().",
             ),
-            optional("source", "\"hetznercloud/hcloud\"", "None", "Its address in the registry."),
+            optional("source", "\"hetznercloud/hcloud\"", "None", "The provider's source address in the Terraform registry."),
             optional("version", "\"~> 1.52\"", "None", "The version constraint."),
         ],
         example: "provider(\"aws\", {\"region\": \"eu-central-1\"})",
@@ -164,7 +165,7 @@ pub(crate) static EACH_MACHINE: Function = Function {
         name: "each_machine",
         summary: "Refers to one machine of a pool, so that the resource with this reference exists once for each. Besides the \
                   cloud's attributes it has node (its name), number, and for terraform_machine() user_data or user_data_base64.",
-        parameters: &[positional("pool", "\"web\"", "The pool.")],
+        parameters: &[positional("pool", "\"web\"", "The name of the node pool.")],
         example: "address = each_machine(\"web\").private_ip",
     },
     call: |call| reference(call.field("pool", |arg| arg.name()).map(Target::EachMachine)),
@@ -174,7 +175,7 @@ pub(crate) static MACHINES: Function = Function {
     doc: FunctionDoc {
         name: "machines",
         summary: "Refers to all machines of a pool that has at most 500. Each of its attributes is a list.",
-        parameters: &[positional("pool", "\"web\"", "The pool.")],
+        parameters: &[positional("pool", "\"web\"", "The name of the node pool.")],
         example: "addresses = machines(\"web\").public_ip",
     },
     call: |call| reference(call.field("pool", |arg| arg.name()).map(Target::AllMachines)),

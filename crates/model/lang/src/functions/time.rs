@@ -33,10 +33,10 @@ pub(crate) static NTP: Function = Function {
 pub(crate) static PTP: Function = Function {
     doc: FunctionDoc {
         name: "ptp",
-        summary: "Time by the Precision Time Protocol, for time = of a base, or for serve_ptp = of gps().",
+        summary: "Time from the Precision Time Protocol. Pass it as the time argument of base(), or the serve_ptp argument of gps().",
         parameters: &[
             positional("interface", "\"eth0\"", "The network interface."),
-            optional("domain", "24", "0", "The number of the domain."),
+            optional("domain", "24", "0", "The PTP domain number."),
             optional("hardware", "False", "True", "False if the interface has no hardware timestamping."),
             optional(
                 "gptp",
@@ -81,7 +81,7 @@ pub(crate) static GPS: Function = Function {
                 "latency",
                 "\"150ms\"",
                 "\"400ms\"",
-                "The longest time that the receiver takes to report a second. Without pulses, half of it is the error bound.",
+                "The maximum delay of the receiver's time messages. Without PPS, half of this delay is the clock error bound.",
             ),
             optional(
                 "gpsd",

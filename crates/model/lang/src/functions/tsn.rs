@@ -16,7 +16,7 @@ pub(crate) static FLOW: Function = Function {
         summary: "Declares a time-sensitive (TSN) flow: one UDP datagram per period, with a reserved window on every link of its route. \
          `icefield plan` shows the schedule, and `icefield compile` generates the node and switch configuration.",
         parameters: &[
-            positional("name", "\"control\"", "Its name."),
+            positional("name", "\"control\"", "The name in the TSN configuration."),
             required("source", "\"plc\"", "The node or device that sends."),
             required("to", "\"press\"", "The node or device that receives."),
             required("every", "\"10ms\"", "The period, up to 1s."),
@@ -48,8 +48,8 @@ pub(crate) static SWITCH: Function = Function {
         name: "switch",
         summary: "Declares a store-and-forward switch with the gates of IEEE 802.1Qbv, for links.",
         parameters: &[
-            positional("name", "\"cell\"", "Its name."),
-            required("ports", "[\"swp1\", \"swp2\"]", "The names of its ports, in the order of their numbers from 1."),
+            positional("name", "\"cell\"", "The name in the TSN configuration."),
+            required("ports", "[\"swp1\", \"swp2\"]", "The switch's port names, ordered by port number from 1."),
             optional("latency", "\"1.5us\"", "\"2us\"", "The forwarding latency."),
             optional("entries", "256", "1024", "The maximum length of a port's gate control list."),
         ],
@@ -71,7 +71,7 @@ pub(crate) static DEVICE: Function = Function {
     doc: FunctionDoc {
         name: "device",
         summary: "Declares an end station that sends or receives flows but is not a cluster node.",
-        parameters: &[positional("name", "\"drive\"", "Its name.")],
+        parameters: &[positional("name", "\"drive\"", "The name in the TSN configuration.")],
         example: "device(\"drive\")",
     },
     call: |call| {
@@ -89,14 +89,15 @@ pub(crate) static LINK: Function = Function {
         summary: "Declares a cable between two ports of switches, nodes or devices, for flows.",
         parameters: &[
             positional("one", "\"plc:eth2\"", "One end: a name, a colon, and a port or network interface."),
-            positional("other", "\"hall:swp3\"", "The other end."),
-            optional("speed", "\"100Mbit\"", "\"1Gbit\"", "The speed."),
+            positional("other", "\"hall:swp3\"", "The other end of the link, as NAME:PORT."),
+            optional("speed", "\"100Mbit\"", "\"1Gbit\"", "The link speed."),
             optional("delay", "\"1us\"", "\"500ns\"", "The propagation delay."),
             optional(
                 "queues",
                 "7",
                 "4",
-                "The transmit queues of a node's interface, up to 7. Behind gates, each flow takes one, and other traffic another.",
+                "The number of NIC transmit queues, up to 7. With the taprio shaper, each flow uses one and best-effort traffic \
+                 another.",
             ),
             optional(
                 "shaper",

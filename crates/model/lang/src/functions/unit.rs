@@ -25,8 +25,8 @@ pub(super) const USER: ParameterDoc = optional(
     "user",
     "\"postgres\"",
     "None",
-    "The operating system user that it runs as, by name or number. The node's agent must allow it (--allow-user). By \
-     default, each service has a user of its own on each node.",
+    "The host user to run as, by name or UID. The node's agent must allow it (--allow-user). By default, each service has a \
+     dedicated user on each node.",
 );
 pub(super) const PROCESS: ParameterDoc = optional(
     "process",
@@ -77,7 +77,8 @@ pub(super) const USES: ParameterDoc = optional(
     "uses",
     "[\"db\"]",
     "[]",
-    "Services that it connects to. They are discoverable through endpoint files, $DB_HOST and, for fixed ports, $DB_PORT_HTTP.",
+    "The services that this workload connects to. They are discoverable through endpoint files, $DB_HOST and, for fixed ports, \
+     $DB_PORT_HTTP.",
 );
 pub(super) const STOP: ParameterDoc =
     optional("stop", "signal(\"QUIT\")", "None", "The stop signal. By default, all processes receive SIGTERM.");

@@ -14,7 +14,7 @@ pub(crate) static VAR: Function = Function {
         summary: "Reads a variable set with -D NAME=VALUE. It is parsed as a number or boolean if the default is one. Team stacks also get \
          \"namespace\" and \"environment\" (\"production\" or the branch).",
         parameters: &[
-            positional("name", "\"replicas\"", "The name."),
+            positional("name", "\"replicas\"", "The variable name."),
             optional("default", "6", "…", "The default value. Without one, the variable is required."),
         ],
         example: "replicas = var(\"replicas\", default = 6)",
@@ -32,7 +32,7 @@ fn var<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
         (Some(text), default) => match parse(text, default) {
             Ok(outcome) => outcome,
             Err(expected) => {
-                let message = format!("-D {name}={text}: {text:?} is not {expected}, as its default is");
+                let message = format!("-D {name}={text}: {text:?} is not {expected}, the type of the variable's default");
                 call.session
                     .report(Report::new(location, message).help(format!("pass -D {name}={}", example(default))));
                 Outcome::Invalid

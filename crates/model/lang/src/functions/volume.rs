@@ -18,7 +18,7 @@ pub(crate) static VOLUME: Function = Function {
                 "size",
                 "\"10GiB\"",
                 "None",
-                "The part of the node's resource \"disk\" that it takes. It has no effect if no node declares \"disk\".",
+                "The volume size, requested from the node's \"disk\" resource. Ignored if no node declares \"disk\".",
             ),
             optional(
                 "name",
@@ -44,10 +44,10 @@ pub(crate) static NFS: Function = Function {
         summary: "An NFS mount. It does not pin the replica to a node. Unless shared, another node mounts it only once the previous one is \
          known to have released it.",
         parameters: &[
-            positional("server", "\"10.0.0.5\"", "The server."),
+            positional("server", "\"10.0.0.5\"", "The NFS server."),
             positional("path", "\"/export/db\"", "The exported path."),
             optional("options", "\"vers=4.2,hard\"", "\"\"", "Mount options, separated by commas."),
-            optional("shared", "True", "False", "True if several replicas may use it at once."),
+            optional("shared", "True", "False", "True if several replicas may mount the volume at once."),
         ],
         example: "volumes = {\"data\": nfs(\"10.0.0.5\", \"/export/db\")}",
     },
@@ -67,9 +67,9 @@ pub(crate) static RBD: Function = Function {
         summary: "A Ceph RBD volume. It does not pin the replica to a node; another node mounts it only once the previous one is known to \
          have released it.",
         parameters: &[
-            positional("pool", "\"data\"", "The pool."),
+            positional("pool", "\"data\"", "The Ceph pool."),
             positional("image", "\"db\"", "The image. It must exist and have a file system."),
-            optional("filesystem", "\"xfs\"", "\"ext4\"", "The type of its file system."),
+            optional("filesystem", "\"xfs\"", "\"ext4\"", "The file system type of the RBD image."),
         ],
         example: "volumes = {\"data\": rbd(\"data\", \"db\")}",
     },
@@ -114,7 +114,7 @@ pub(super) fn named_volume(call: &Call<'_, '_>, named: Vec<NamedVolume>) -> Opti
     let first = named.next();
     if let (Some(first), Some(second)) = (&first, named.next()) {
         let message = format!("the volumes of a replica stay together, so {:?} needs no name", second.volume.as_str());
-        let help = format!("remove its name; it goes along with {:?}", first.volume.as_str());
+        let help = format!("remove this volume's name; it moves together with the named volume {:?}", first.volume.as_str());
         reject_name(call, message, help);
     }
     first

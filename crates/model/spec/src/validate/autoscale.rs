@@ -78,7 +78,7 @@ impl Check<'_> {
         }
         if cpu.is_some() && service.unit.auto_cpu().is_some() {
             self.report(at, "the cpu target is a fraction of the service's cpu, which auto() changes as well").help =
-                Some("give it a fixed cpu, or another target, such as \"requests\"".into());
+                Some("give the service a fixed cpu, or scale on another target, such as \"requests\"".into());
         }
         if latency.is_some_and(|latency| latency.get() == 0) {
             self.report(at, "the latency target must be greater than 0ms");

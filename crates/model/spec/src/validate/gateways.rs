@@ -149,11 +149,11 @@ impl Check<'_> {
                 _ if is_udp && found.is_some_and(|found| self.spec.mesh_member(found).is_some()) => {
                     (format!("{name} is in the mesh, which does not support UDP"), found.map(super::mesh::exclude_hint))
                 }
-                (Some(Port::Tcp(_)), ..) if is_udp => (format!("that port of {name} is not a UDP port"), None),
-                (Some(Port::Udp(_)), ..) if !is_udp => (format!("that port of {name} is not a TCP port"), None),
+                (Some(Port::Tcp(_)), ..) if is_udp => (format!("the upstream port of {name} is not a UDP port"), None),
+                (Some(Port::Udp(_)), ..) if !is_udp => (format!("the upstream port of {name} is not a TCP port"), None),
                 (Some(_), ..) => continue,
                 (None, _, None) => {
-                    (format!("{name} has no port"), Some("give it ports = {\"http\": dynamic()}".to_owned()))
+                    (format!("{name} has no port"), Some("add ports = {\"http\": dynamic()} to the upstream service".to_owned()))
                 }
                 (None, Some(port), _) => (
                     format!("{name} has no port {:?}", port.as_str()),
@@ -161,7 +161,7 @@ impl Check<'_> {
                 ),
                 (None, None, Some(first)) => (
                     format!("{name} has several ports, and none is called http"),
-                    Some(format!("name one: \"{name}:{first}\"")),
+                    Some(format!("specify the upstream port: \"{name}:{first}\"")),
                 ),
             };
             self.report(at, message).help = help;

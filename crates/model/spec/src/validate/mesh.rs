@@ -44,8 +44,8 @@ impl Check<'_> {
             let help = match &spec.mesh {
                 _ if service.gateway.is_some() => "limit the clients of a gateway in its routes",
                 None => "declare a mesh(), or remove the rule",
-                Some(_) if service.unit.ports.is_empty() => "give it a port, or remove the rule",
-                Some(_) => "see namespaces and exclude of mesh(), or remove the rule",
+                Some(_) if service.unit.ports.is_empty() => "give the service a port, or remove the allow() rule",
+                Some(_) => "check the namespaces and exclude arguments of mesh(), or remove the allow() rule",
             };
             self.report(
                 format!("{path}.allow.0"),
@@ -103,7 +103,7 @@ impl Check<'_> {
             let names_it = |peer: &ServiceRef| self.services.find(peer, caller.namespace()) == Ok(service);
             if is_own(caller) && caller != service && !unit.run.is_proxy() && !unit.peers().iter().any(names_it) {
                 self.report(at, format!("{caller} does not use {service}, so its calls would not reach the mesh"))
-                    .help = Some(format!("give it uses = [\"{service}\"]"));
+                    .help = Some(format!("add uses = [\"{service}\"] to the caller"));
             }
             return;
         }

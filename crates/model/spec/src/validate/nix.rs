@@ -27,7 +27,7 @@ impl Check<'_> {
             refuse("run", "a NixOS container does not run to completion", "use nix(), or a service with a timer");
         }
         if unit.user.is_some() {
-            refuse("user", "a NixOS container has its own users", "declare them in its modules");
+            refuse("user", "a NixOS container has its own users", "declare users in the container's NixOS modules");
         }
         if unit.stop.is_some() {
             refuse(

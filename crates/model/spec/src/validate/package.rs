@@ -21,7 +21,7 @@ impl Check<'_> {
                 let is_web = url.starts_with("https://") || url.starts_with("http://");
                 if !is_web || url.chars().any(|c| c.is_whitespace() || c.is_control()) {
                     self.report(at, format!("invalid URL {url:?}")).help =
-                        Some("write one that begins with https://".into());
+                        Some("use a URL that begins with https://".into());
                 }
                 if let Some(hash) = sha256.as_ref().filter(|hash| !is_sha256(hash)) {
                     self.report(at, format!("{hash:?} is not a SHA-256 hash")).help =

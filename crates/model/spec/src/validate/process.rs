@@ -27,7 +27,7 @@ impl Check<'_> {
             }
             Run::Container { .. } if process.group.is_some() => {
                 self.report(format!("{at}.group"), "a container's primary group comes from its image").help =
-                    Some("add it to groups instead".into());
+                    Some("list the group in process(groups = …) instead".into());
             }
             _ => {}
         }

@@ -80,7 +80,7 @@ impl Check<'_> {
                 "write it like \"10GiB\"",
             ),
             Amount::Count(count) => {
-                (format!("{amount} is in bytes, but nodes have this as a plain number: {count}"), "write it like 1")
+                (format!("{amount} is in bytes, but nodes have this as a plain number: {count}"), "use a count without a unit, like 1")
             }
         };
         self.report(path, message).help = Some(help.into());

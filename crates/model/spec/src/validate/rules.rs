@@ -78,7 +78,7 @@ impl Check<'_> {
             if !service.daemon && replicas > 0 && rule.min_domains.is_some_and(|min| min > replicas) {
                 let min = rule.min_domains.unwrap_or_default();
                 let message = format!("min_domains is {min}, but there are only {replicas} replicas");
-                self.report(&this, message).help = Some(format!("at least {min} replicas are needed for that"));
+                self.report(&this, message).help = Some(format!("lower min_domains, or run at least {min} replicas"));
             }
             if let Some(weight) = rule.weight.filter(|weight| *weight > Spread::MAX_WEIGHT) {
                 self.report(&this, format!("weight {weight} is too high; the limit is {}", Spread::MAX_WEIGHT));

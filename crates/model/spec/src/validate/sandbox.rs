@@ -67,7 +67,7 @@ impl Check<'_> {
         }
         if container.credentials.is_some() && !matches!(container.image, Image::Registry(_)) {
             self.report(at, "credentials only apply to registry images").help =
-                Some("remove them; builds use the credentials from `podman login`".into());
+                Some("remove credentials; builds use those from `podman login`".into());
         }
         container.stored.iter().for_each(|stored| self.stored_image(at, stored));
     }
@@ -102,7 +102,7 @@ impl Check<'_> {
     fn container_mounts(&mut self, at: &str, unit: &Unit, container: &Container) {
         let Container { mounts, tmpfs, devices, .. } = container;
         if mounts.len().max(tmpfs.len()).max(devices.len()) > MAX_MOUNTS {
-            self.report(at, format!("it has more than {MAX_MOUNTS} mounts, tmpfs mounts or devices"));
+            self.report(at, format!("the container has more than {MAX_MOUNTS} mounts, tmpfs mounts or devices"));
             return;
         }
         let mut taken = BTreeSet::new();
@@ -160,7 +160,7 @@ impl Check<'_> {
         }
         if unit.process.privileges().next().is_some() {
             self.report(format!("{path}.process"), "groups and capabilities of the host do not apply in a VM").help =
-                Some("remove them; root has all capabilities there".into());
+                Some("remove groups and capabilities; root has all capabilities inside the VM".into());
         }
         if vm.snapshot && (vm.vmm != Vmm::Qemu || !unit.volumes.is_empty()) {
             self.report(&at, "a snapshot needs QEMU, and a service without volumes").help =
@@ -175,7 +175,7 @@ impl Check<'_> {
         let has_files = machine.kernel.is_some() || machine.initrd.is_some() || machine.root.is_some();
         match (machine.is_nixos(), has_files) {
             (false, false) => {
-                self.report(&at, "at least one module is needed").help = Some("or name a kernel and a root".into());
+                self.report(&at, "at least one module is needed").help = Some("add a NixOS module, or set the kernel and root arguments".into());
             }
             (false, true) if machine.kernel.is_none() || (machine.root.is_none() && machine.initrd.is_none()) => {
                 self.report(&at, "a guest without modules needs a kernel, and a root or an initrd");
@@ -212,7 +212,7 @@ impl Check<'_> {
         if let Some(user) = &unit.user {
             let message = format!("a VM has its own users, so it cannot run as host user {user}");
             self.report(format!("{path}.user"), message).help =
-                Some("remove it, and set the user in the guest's modules or in container()".into());
+                Some("remove the service's user, and set the user in the guest's modules or in container()".into());
         }
         if min_memory(unit) < MIN_VM_MEMORY {
             self.report(format!("{path}.memory"), format!("a VM needs at least {MIN_VM_MEMORY} to boot"));

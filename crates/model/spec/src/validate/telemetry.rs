@@ -125,7 +125,7 @@ impl Check<'_> {
                         .is_some_and(|name| is_word(name) && !name.contains('/') && !name.starts_with('.'))
                     {
                         self.report("telemetry.alerts", "an alert command must be a file name without a directory")
-                            .help = Some("put it into /etc/icefield/alerts on each server".into());
+                            .help = Some("install the executable in /etc/icefield/alerts on each server".into());
                     }
                 }
             }

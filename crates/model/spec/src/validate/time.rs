@@ -109,7 +109,7 @@ impl Check<'_> {
         }
         if self.declared.any && !self.declared.has_time {
             self.report(at, "no node has a time source, so the clock requirement cannot be met").help =
-                Some("give their base one: base(\"timed\", time = ntp([\"10.0.0.1\"]))".into());
+                Some("add a time source to the nodes' base: base(\"timed\", time = ntp([\"10.0.0.1\"]))".into());
         }
     }
 }

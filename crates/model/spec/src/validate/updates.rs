@@ -43,7 +43,7 @@ impl Check<'_> {
         let (what, instead) = match update.kind {
             Strategy::BlueGreen { .. } => ("blue/green", "use rolling() or canary()"),
             Strategy::Rolling | Strategy::Canary { .. } if update.max_unavailable == 0 => {
-                ("max_surge", "remove it, and set max_unavailable = 1")
+                ("max_surge", "remove max_surge, and set max_unavailable = 1")
             }
             Strategy::Rolling | Strategy::Canary { .. } => ("max_surge", "remove max_surge"),
         };
