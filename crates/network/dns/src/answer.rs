@@ -53,7 +53,7 @@ pub(crate) struct QueryContext {
     pub(crate) transport: Transport,
     /// The round-robin offset. It changes with every query, so that clients spread over all replicas.
     pub(crate) rotation: u64,
-    /// True if queries for other names are forwarded.
+    /// True if queries for names outside the cluster are forwarded upstream.
     pub(crate) recursive: bool,
     pub(crate) client: Client,
 }
@@ -167,7 +167,7 @@ fn lower_case<'t>(name: &ParsedName<&[u8]>, text: &'t mut [u8; 255], labels: &mu
     Some(count)
 }
 
-/// Handles a name whose form shows that it cannot be one of ours.
+/// Handles a name that cannot be a service name: NXDOMAIN inside the cluster domain, [`Verdict::Outside`] otherwise.
 fn outside_or_nxdomain(
     zone: &Zone,
     message: &Message<[u8]>,

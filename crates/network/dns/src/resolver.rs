@@ -96,7 +96,7 @@ impl Resolver {
         client: Client,
         out: &mut Vec<u8>,
     ) {
-        /// Shorter than the five seconds after which clients retry.
+        /// The time that a query waits for endpoints. It is shorter than the five seconds after which DNS clients retry.
         const QUERY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
         let (cache_miss, loaded) = {
             let zone = self.zone.read();

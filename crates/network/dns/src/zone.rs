@@ -44,9 +44,9 @@ pub(crate) struct Service {
     only_udp: Vec<Name>,
     /// All endpoints, if at least one of them has a host name instead of an IP address. Otherwise this is empty.
     hostname_endpoints: Vec<Endpoint>,
-    /// True if only its name is known; see [`Zone::list`].
+    /// True if the service's endpoints have not been fetched yet; see [`Zone::list`].
     pub(crate) is_unloaded: bool,
-    /// True if it was queried since the last [`Zone::take_queried`].
+    /// True if the service was queried since the last [`Zone::take_queried`].
     pub(crate) was_queried: AtomicBool,
 }
 

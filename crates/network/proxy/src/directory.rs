@@ -117,7 +117,7 @@ impl ReplicaRegistry {
         self.hosts.iter_mut().for_each(|(name, address)| *address = resolve_host(name).or(*address));
     }
 
-    /// See [`Replica::sweep`].
+    /// Readmits replicas whose ejection has expired, and closes idle upstream connections.
     pub(crate) fn sweep(&self, now: Instant) {
         self.replicas.values().for_each(|replica| replica.sweep(now));
     }

@@ -63,7 +63,7 @@ pub(crate) fn receive(channel: impl AsFd) -> io::Result<Vec<Listener>> {
     }
 }
 
-/// Sends a message without a socket.
+/// Sends a message without a socket, which marks the end of the handover or acknowledges it.
 pub(crate) fn signal(channel: impl AsFd) -> io::Result<()> {
     retry_on_intr(|| rustix::net::send(&channel, b".", SendFlags::NOSIGNAL))?;
     Ok(())

@@ -32,7 +32,7 @@ pub(crate) struct Slot {
     counts: Arc<Mutex<Counts>>,
     /// The address that the permit is counted against.
     pub(crate) address: IpAddr,
-    /// The number of its responses that wait for the client to read them.
+    /// The number of responses on the connection that the client has not read yet.
     pub(crate) unread: Arc<AtomicU32>,
 }
 

@@ -21,7 +21,7 @@ use crate::worker::Proxy;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The unit of per-client memory accounting: the bytes that an incomplete handshake or request head can use.
 const UNIT_BYTES: u64 = 80 << 10;
-/// The cost of an unread response, in units.
+/// The memory attributed to a response that the client has not read, in multiples of [`UNIT_BYTES`].
 const UNREAD_RESPONSE_UNITS: u32 = 4;
 
 /// The connection tasks of a gateway, each with its client and its number of unread responses.

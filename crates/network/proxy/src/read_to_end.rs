@@ -18,7 +18,7 @@ impl<S: Unpin> ReadToEnd<S> {
         Self { stream, failure: None }
     }
 
-    /// True if bytes were dropped.
+    /// True if a write has failed, so that outgoing bytes were discarded.
     pub(crate) const fn has_failed(&self) -> bool {
         self.failure.is_some()
     }

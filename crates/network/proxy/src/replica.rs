@@ -21,7 +21,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 pub(crate) struct Replica {
     pub(crate) address: SocketAddr,
-    /// Its service, if it is reached through the mesh proxy on its node.
+    /// The replica's service, if the replica is reached through the mesh proxy on its node.
     pub(crate) tunnel: Option<ServiceName>,
     pub(crate) pool: Pool,
     /// Limits concurrent tunnel handshakes, because the remote proxy limits them too.
@@ -31,7 +31,7 @@ pub(crate) struct Replica {
     load: AtomicU32,
     /// A lock-free copy of the ejection state in `stats`.
     is_ejected: AtomicBool,
-    /// Set once its machine is known to be gone.
+    /// Set once the replica's node is known to be down.
     pub(crate) node_down: SetOnce<()>,
 }
 
@@ -67,7 +67,7 @@ impl Replica {
         if self.tunnel.is_some() { SocketAddr::new(self.address.ip(), Mesh::PORT) } else { self.address }
     }
 
-    /// Opens a connection to it, or to the proxy on its node. If that fails, the replica is ejected.
+    /// Opens a connection to the replica, or to the mesh proxy on its node. If that fails, the replica is ejected.
     pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
         let result = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(self.next_hop())).await;
         let socket = result.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(|error| self.eject(error))?;

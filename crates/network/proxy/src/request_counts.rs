@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 /// The interval between reports.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Global, so that the counters survive routing table reloads.
+/// The request counters by service. They are global, so that they survive routing table reloads.
 static COUNTERS: Mutex<BTreeMap<ServiceName, Arc<RequestCounter>>> = Mutex::new(BTreeMap::new());
 
 /// The requests for one service since this worker started.

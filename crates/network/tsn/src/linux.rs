@@ -16,7 +16,7 @@ const OFFLOAD_LEAD: u64 = 300_000;
 /// The setup and teardown commands for one node. No argument needs shell quoting.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeSetup {
-    /// The commands that set its flows up.
+    /// The commands that configure the node's interfaces for its flows.
     pub start: Vec<String>,
     /// The teardown commands. Each fails if its target does not exist.
     pub stop: Vec<String>,

@@ -44,7 +44,7 @@ pub struct ScheduledFlow {
     pub launch: Option<Nanos>,
     /// The worst-case end-to-end latency, measured from the start of the first window.
     pub latency: Nanos,
-    /// Its windows, from the sender to the receiver.
+    /// The flow's transmission window on each link, from the sender to the receiver.
     pub hops: Vec<Hop>,
 }
 

@@ -27,13 +27,13 @@ pub struct Reading {
 /// One metric of a [`LoadTarget`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
-    /// [`LoadTarget::cpu`].
+    /// CPU utilization.
     Cpu,
-    /// [`LoadTarget::requests`].
+    /// The request rate.
     Requests,
-    /// [`LoadTarget::latency`].
+    /// Request latency.
     Latency,
-    /// [`LoadTarget::slo`].
+    /// Compliance with a latency SLO.
     Slo,
     /// One of [`LoadTarget::metrics`], by its position.
     Metric(usize),

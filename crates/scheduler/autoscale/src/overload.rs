@@ -8,13 +8,13 @@ use icefield_spec::Cpu;
 
 /// The decay rates of the moving averages, per day: a measurement has 1/e of its weight after half an hour, two hours or eight.
 const MEAN_RATES: [f64; 3] = [48.0, 12.0, 3.0];
-/// The decay rate of their errors. Peaks are rare, so these need most of a day.
+/// The daily decay rate of the moving averages' prediction errors. CPU peaks are rare, so the estimate needs most of a day.
 const ERROR_RATE: f64 = 2.0;
-/// The exponent in the weights of the averages. With it, one whose errors have 7 % more variance gets half the weight.
+/// The exponent for weighting moving averages by accuracy: 7 % more error variance halves an average's weight.
 const WEIGHT_EXPONENT: i32 = 10;
 /// The probability that any replica, however idle so far, spikes by one core.
 const SPIKE_PROBABILITY: f64 = 0.001;
-/// The node size, in cores, below which such spikes are scaled down. Otherwise idle replicas would be moved off small nodes.
+/// The node size, in cores, below which the assumed CPU spikes are scaled down. Otherwise idle replicas would be moved off small nodes.
 const SMALL_NODE: f64 = 3.0;
 /// The minimum standard deviation assumed for a replica, as a fraction of its mean.
 const MIN_DEVIATION: f64 = 0.1;

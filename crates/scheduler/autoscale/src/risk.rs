@@ -21,9 +21,9 @@ const DEDUP_WINDOW_SECS: u32 = 600;
 pub struct Member<'a> {
     /// The node name.
     pub name: &'a Name,
-    /// Its rack.
+    /// The node's rack, if known.
     pub rack: Option<&'a str>,
-    /// Its zone.
+    /// The node's zone, if known.
     pub zone: Option<&'a str>,
 }
 

@@ -1,4 +1,4 @@
-/// A service's need as an evenly sampled time series.
+/// A service's required replica count as an evenly sampled time series.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Trace {
     /// The timestamp of the first sample, in Unix seconds.

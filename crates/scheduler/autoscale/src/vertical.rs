@@ -1,6 +1,6 @@
 //! The CPU recommender of the Kubernetes VPA, as a baseline for replays.
 
-/// The ratio between the bounds of two buckets, and the bound of the first one.
+/// The exponential histogram's bucket growth factor, and the upper bound of its first bucket.
 const BUCKETS: (f64, f64) = (1.05, 0.01);
 /// The quantile that is proposed, and the margin above it.
 const TARGET: (f64, f64) = (0.9, 1.15);

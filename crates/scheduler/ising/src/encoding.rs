@@ -32,7 +32,7 @@ impl Penalties {
     }
 }
 
-/// The effect of moves.
+/// The change in cost and in rule violations that moving replicas causes.
 #[derive(Debug, Clone, Copy, Default)]
 struct Effect {
     /// The change in cost. Differences are taken in integers, since a cost can be too large for the precision of `f64`.

@@ -43,7 +43,7 @@ impl Solver for Bifurcation {
 pub struct Control {
     /// The name under which its results are reported.
     pub name: &'static str,
-    /// The rounds of the solver.
+    /// The neighbourhood search settings, the same as those of the solver under comparison.
     pub rounds: Rounds,
     /// The number of samples that the solver draws in each round.
     pub samples: usize,

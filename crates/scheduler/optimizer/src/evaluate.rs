@@ -22,7 +22,7 @@ pub fn evaluate(problem: &Problem, layout: &[Option<u32>]) -> Result<(Cost, Vec<
     Ok((Cost { unplaced, amount }, violations))
 }
 
-/// A problem with a layout.
+/// A placement problem and one assignment of its replicas, indexed by node and by service.
 struct View<'a> {
     problem: &'a Problem,
     layout: &'a [Option<u32>],

@@ -61,7 +61,7 @@ pub struct Node {
 pub struct Balance {
     /// The resource that is stranded unless `against` is free too.
     pub of: u32,
-    /// The resource that should be free together with it.
+    /// The resource without which free capacity of `of` is stranded.
     pub against: u32,
     /// The number of units of `against` that should be free for each free unit of `of`.
     pub target: i64,
@@ -120,7 +120,7 @@ impl Default for Kind {
 pub struct Gain {
     /// The topology label.
     pub label: u32,
-    /// The domain.
+    /// The index of the preferred topology domain.
     pub domain: u32,
     /// The points that are taken off the cost. Negative points add to it.
     pub points: i64,

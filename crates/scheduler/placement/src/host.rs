@@ -13,7 +13,7 @@ pub struct Host {
     pub memory: Bytes,
     /// The node's other resources, by name.
     pub resources: BTreeMap<String, Amount>,
-    /// The part of these resources that is kept free.
+    /// The part of the node's capacity that is reserved, rather than allocated to replicas.
     pub reserve: Reserve,
     /// The range that dynamic ports are taken from.
     pub ports: PortRange,

@@ -142,11 +142,11 @@ pub(crate) struct Remedy {
 /// The value of adding another node like the one in question, compared with the remedy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NewNodeValue {
-    /// More than is needed: the remedy is enough.
+    /// Adding a node is unnecessary: the suggested fix is enough.
     Excessive,
-    /// As good as the remedy.
+    /// Adding a node is as good as the suggested fix.
     Equal,
-    /// Better than the remedy.
+    /// Adding a node is better than the suggested fix.
     Better,
 }
 

@@ -18,7 +18,7 @@ pub(super) const FORWARDED_USER: HeaderName = HeaderName::from_static("x-forward
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Client {
     pub(super) address: IpAddr,
-    /// True if it uses TLS.
+    /// True if the client connected over TLS.
     pub(super) is_secure: bool,
 }
 

@@ -59,7 +59,7 @@ struct PooledConnection<Sender> {
     sender: Sender,
     /// For a tunnel, the service whose identity it carries. No other service may use it.
     owner: Option<ServiceName>,
-    /// The client that has authenticated it. No other one may use it.
+    /// The client that authenticated this connection with NTLM or Negotiate. No other client may reuse the connection.
     client: Option<ClientId>,
     since: Instant,
 }

@@ -24,7 +24,7 @@ pub(crate) struct Identities {
 pub(crate) struct Identity {
     pub(crate) name: ServiceName,
     pub(super) local: LocalService,
-    /// See [`icefield_spec::DeniedCall::under`].
+    /// The revision of the service's mesh authorization rules, which is reported with each denied call.
     pub(super) rules: Revision,
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,

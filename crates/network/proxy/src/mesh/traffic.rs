@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// The interval between writes of the file.
+/// The interval between writes of the traffic report.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// The time constant of the rate's moving average, in seconds: older traffic decays to 37 % in this time.
 const DECAY_SECS: f64 = 20.0;

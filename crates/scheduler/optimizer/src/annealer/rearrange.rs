@@ -12,7 +12,7 @@ const CANDIDATE_NODES: usize = 64;
 
 /// The conditions for keeping a rearrangement.
 struct AcceptanceCriteria {
-    /// The quality of the layout before.
+    /// The quality of the placement before the rearrangement.
     quality: Quality,
     /// The maximum acceptable cost increase.
     max_rise: f64,

@@ -11,7 +11,7 @@ const FINAL_WIDTH: f64 = 0.005;
 /// The fraction of the search after which smoothing is disabled.
 const END_FRACTION: f64 = 0.9;
 
-/// The number of times in the whole search that the width is set.
+/// The number of times per search that the smoothing width is recomputed.
 const UPDATES: f64 = 200.0;
 
 /// The height of the parabola at the capacity, as a multiple of that at the soft capacity.

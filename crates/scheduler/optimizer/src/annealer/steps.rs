@@ -2,7 +2,7 @@ use super::Annealer;
 use super::smoothing::Smoothing;
 use crate::model::NO_NODE;
 
-/// Each step draws a number below 1024. Below this one, the step considers a chain of two replicas.
+/// The threshold for choosing a chain move, in which one replica displaces another. Each step draws a random number below 1024.
 const CHAIN: usize = 512;
 /// From [`CHAIN`] up to this number, the step considers a swap of two replicas.
 const SWAP: usize = CHAIN + 160;

@@ -30,14 +30,14 @@ pub(crate) struct Flow {
     pub(crate) theirs: i64,
 }
 
-/// The index of a tally, and its label.
+/// A reference to a service's replica counts per domain of one topology label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Tally {
     pub(crate) tally: usize,
     pub(crate) label: u32,
 }
 
-/// An upper or lower bound for a tally.
+/// The limit of a spread constraint: the maximum replicas per topology domain, or the minimum number of domains.
 #[derive(Debug)]
 pub(crate) struct Bound {
     pub(crate) tally: usize,
@@ -69,9 +69,9 @@ pub(crate) struct SkewRule {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Pair {
     pub(crate) label: u32,
-    /// The tally of the service that this pair belongs to.
+    /// The index of this service's per-domain replica counts.
     pub(crate) own: usize,
-    /// The tally of the other service.
+    /// The index of the other service's per-domain replica counts.
     pub(crate) theirs: usize,
     /// The other service.
     pub(crate) service: usize,

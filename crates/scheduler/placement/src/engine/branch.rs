@@ -6,7 +6,7 @@ use super::id_map::IdMap;
 use super::queue::{Ranked, RulesByLevel, Verdict, node_at};
 use super::state::State;
 
-/// A branch of the tree: the candidates that share the labels of all levels above.
+/// A subtree of the node priority queue: the candidate nodes that share the topology labels of all levels above.
 ///
 /// Heap keys are updated lazily. A stale key can only be too high, since placing a replica never raises another node's score. So a key is
 /// refreshed when it reaches the top, and an up-to-date top is the best.

@@ -93,7 +93,7 @@ pub struct SolverResult {
     pub moves: usize,
 }
 
-/// An [`Improvement`] without its changes.
+/// The costs and solver results of an optimization run: an [`Improvement`] without the list of changes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Gain {
     pub(super) before: Cost,

@@ -4,7 +4,7 @@ use icefield_spec::Name;
 
 use crate::Host;
 
-/// A node, which may be known only by name.
+/// A node in the scheduler's index. It may be referenced by name without existing in the cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
     pub(crate) name: Name,

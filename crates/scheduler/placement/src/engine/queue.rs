@@ -144,7 +144,7 @@ fn best_node_by_scan(state: &State, group: &Group) -> Option<NodeId> {
 pub(super) struct RulesByLevel {
     group: Arc<Group>,
     levels: Vec<Level>,
-    /// The soft rules that belong to no level.
+    /// The soft rules that are scored per node rather than per topology domain.
     node_soft: Vec<usize>,
     /// The hard rules whose rejection of a node is final.
     final_rules: Vec<usize>,
@@ -152,7 +152,7 @@ pub(super) struct RulesByLevel {
     retryable: Vec<usize>,
 }
 
-/// A label whose domains change as a whole, with the rules about it.
+/// One level of the node priority queue: a topology label, and the rules that are evaluated once per domain of that label.
 struct Level {
     label: LabelId,
     soft: Vec<usize>,
@@ -220,7 +220,7 @@ impl RulesByLevel {
         gates.iter().all(|at| self.group.hard[*at].admits(state, node_at(state, node)))
     }
 
-    /// Evaluates the hard rules that belong to no level.
+    /// Evaluates the hard rules that are checked per node rather than per topology domain.
     pub(super) fn evaluate_rules(&self, state: &State, node: Reverse<u32>) -> Verdict {
         let node = node_at(state, node);
         let admits = |at: &usize| self.group.hard[*at].admits(state, node);

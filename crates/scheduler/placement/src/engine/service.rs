@@ -19,7 +19,7 @@ pub(crate) struct Service {
     pub(crate) replicas: Vec<Replica>,
     /// The services that its rules reference.
     pub(crate) referenced: Vec<ServiceId>,
-    /// The services whose rules reference it.
+    /// The services whose placement rules reference this service.
     pub(crate) referenced_by: Vec<ServiceId>,
 }
 

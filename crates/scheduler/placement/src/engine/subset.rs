@@ -11,7 +11,7 @@ pub(crate) enum ReplicaSubset {
     All,
     /// The main set, while a parallel set exists.
     Main,
-    /// The parallel set.
+    /// The temporary second set of replicas, as in a blue/green rollout.
     Parallel,
 }
 
