@@ -47,7 +47,7 @@ pub struct BuildOptions {
     pub reserved: Vec<String>,
     /// Files that Nix expressions must not be able to read, such as the user's login.
     pub private_files: Vec<PathBuf>,
-    /// True in the sandbox of a push.
+    /// True if the build runs in the server-side sandbox of a `git push`.
     pub sandboxed: bool,
     /// True to evaluate without building.
     pub evaluate_only: bool,
@@ -67,7 +67,7 @@ pub fn nix_arguments(nix: &NixConfig) -> Vec<OsString> {
 pub struct Scope<'a> {
     /// The directory of the source file.
     pub directory: &'a Path,
-    /// True if bases are built too.
+    /// True if the nodes' base NixOS systems are built too.
     pub bases: bool,
 }
 

@@ -31,9 +31,9 @@ pub struct ImageOptions {
 /// A machine image on the local disk.
 #[derive(Debug, Serialize)]
 pub struct PoolImage {
-    /// Its name: the hash of its derivation, its pool and its format.
+    /// The image name, made of the derivation hash, the pool and the format.
     pub name: String,
-    /// The directory with its files.
+    /// The directory with the image's files.
     pub directory: PathBuf,
     /// Tells if the image was built, reused or fetched.
     pub origin: ImageOrigin,

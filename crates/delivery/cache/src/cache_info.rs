@@ -6,7 +6,7 @@ use crate::store_path::{InvalidStorePath, StoreDir};
 /// The contents of `nix-cache-info`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CacheInfo {
-    /// The store directory of its paths.
+    /// The Nix store directory that the cache serves paths for.
     pub store_dir: StoreDir,
     /// True if clients may query paths in bulk (`WantMassQuery`).
     pub want_mass_query: bool,

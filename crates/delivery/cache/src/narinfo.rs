@@ -15,7 +15,7 @@ pub struct NarInfo {
     pub path: StorePath,
     /// The URL of its NAR file, relative to the cache.
     pub url: String,
-    /// The compression of that file.
+    /// The compression of the NAR file.
     pub compression: Compression,
     /// The hash of the compressed file.
     pub file_hash: Option<Hash>,
@@ -29,7 +29,7 @@ pub struct NarInfo {
     pub references: Vec<StorePath>,
     /// The derivation that built it, without the store directory.
     pub deriver: Option<StorePath>,
-    /// The system that it was built for.
+    /// The Nix system that the store path was built for.
     pub system: Option<String>,
     /// Signatures of the path's fingerprint.
     pub signatures: Vec<Signature>,

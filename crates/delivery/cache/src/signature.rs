@@ -38,7 +38,7 @@ pub enum InvalidKey {
     Bytes {
         /// The kind of key or signature.
         what: &'static str,
-        /// Its name.
+        /// The key name, before the colon.
         name: String,
         /// The required number of bytes.
         bytes: usize,

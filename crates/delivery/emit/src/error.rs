@@ -23,7 +23,7 @@ pub enum EmitError {
     /// The service is a gateway, whose proxy needs an agent.
     #[error("{service} is a gateway, which requires cluster agents; remove it from the file before compiling")]
     Gateway {
-        /// The gateway.
+        /// The name of the gateway service.
         service: ServiceName,
     },
     /// The service has a package, which would not exist on nodes without an agent.

@@ -54,7 +54,7 @@ pub enum NixError {
     TimedOut {
         /// The operation that failed.
         what: String,
-        /// The timeout.
+        /// The timeout that the Nix command exceeded.
         after: Duration,
         /// The last lines of its output.
         output: String,

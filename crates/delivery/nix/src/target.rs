@@ -17,9 +17,9 @@ use crate::{Built, LockFile, Nix, NixError};
 pub enum Kind {
     /// The NixOS system of a base.
     Base,
-    /// A service.
+    /// The build target belongs to a service.
     Service,
-    /// A job.
+    /// The build target belongs to a job.
     Job,
     /// The image of a pool.
     Image,

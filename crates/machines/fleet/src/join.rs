@@ -10,7 +10,7 @@ use icefield_spec::{Millis, Name};
 /// The scope of a join token.
 #[derive(Debug, Clone)]
 pub enum TokenHolder {
-    /// One server.
+    /// The join token is for one server.
     Server,
     /// One node: any new one, or the one of this name, which replaces the machine that has it.
     Node(Option<Name>),

@@ -19,13 +19,13 @@ const MAX_BYTES: usize = 128 << 20;
 pub enum Subject {
     /// A resource or a data source.
     Resource(usize),
-    /// A provider.
+    /// The Terraform provider at this index.
     Provider(usize),
-    /// An output.
+    /// The Terraform output at this index.
     Output(usize),
-    /// The backend.
+    /// The Terraform state backend.
     Backend,
-    /// A pool.
+    /// The machine pool with this name.
     Pool(Name),
 }
 
@@ -38,7 +38,7 @@ pub struct InfraError {
     pub key: Option<String>,
     /// The error message. It never contains credentials.
     pub message: String,
-    /// A hint on how to fix it.
+    /// A hint on how to fix the error.
     pub help: Option<String>,
 }
 

@@ -83,9 +83,9 @@ impl Role {
 /// A resource or a data source.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Resource {
-    /// Its type and name.
+    /// The resource's Terraform address: type and name.
     pub address: Address,
-    /// Its arguments.
+    /// The arguments of the Terraform block.
     pub settings: Settings,
 }
 
@@ -94,11 +94,11 @@ pub struct Resource {
 pub struct Provider {
     /// The provider's local name, which prefixes its resource types.
     pub name: String,
-    /// Its address in a registry, such as `hetznercloud/hcloud`.
+    /// The provider's registry address, such as `hetznercloud/hcloud`.
     pub source: Option<String>,
     /// The version constraint.
     pub version: Option<String>,
-    /// Its arguments.
+    /// The arguments of the Terraform block.
     pub settings: Settings,
 }
 
@@ -128,7 +128,7 @@ pub struct Output {
 }
 
 impl Output {
-    /// Returns the key under which Terraform reports it.
+    /// Returns the key under which Terraform reports this output.
     pub fn key(&self) -> String {
         icefield_spec::ServiceName::new(self.namespace.as_ref(), &self.name).to_string()
     }

@@ -27,9 +27,9 @@ pub(crate) const EACH: &str = "each";
 /// A Terraform state, with its own working directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct State {
-    /// Its name: [`State::MAIN`], or that of its first machine.
+    /// The Terraform state's name: [`State::MAIN`], or that of its first machine.
     pub name: String,
-    /// Its pools, each with the numbers of its machines.
+    /// The pools in this Terraform state, each with its range of machine numbers.
     pub machines: Vec<(Name, RangeInclusive<u32>)>,
 }
 
@@ -48,7 +48,7 @@ impl State {
 /// The policy for existing machines that differ from the config.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Machines {
-    /// Terraform updates or replaces them.
+    /// Terraform updates or replaces machines to match the config.
     Declared,
     /// Terraform leaves them alone, so that they can be drained and replaced a few at a time.
     Held,
@@ -59,9 +59,9 @@ pub enum Machines {
 pub struct MachineAddress {
     /// The machine's name.
     pub node: Name,
-    /// Its pool.
+    /// The machine's pool.
     pub pool: Name,
-    /// Its role.
+    /// The machine's role in its cluster.
     pub role: Role,
     /// False for an auxiliary resource of the machine, such as its network interface.
     pub is_machine: bool,

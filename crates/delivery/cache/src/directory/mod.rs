@@ -87,7 +87,7 @@ pub(crate) enum MissingDependency {
     /// A referenced store path.
     #[error("reference {0} is not in the cache; upload it first")]
     Reference(StorePath),
-    /// Its NAR, which may have been removed since it was uploaded.
+    /// The store path's NAR, which may have been removed since it was uploaded.
     #[error("{0} is no longer in the cache; upload it again")]
     Nar(String),
 }
@@ -100,26 +100,26 @@ pub enum DirectoryError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// The cause.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
     /// The cache belongs to a different store directory.
     #[error("{path} is a cache for store {actual}, not {expected}; use another directory, or specify that store")]
     StoreDirMismatch {
-        /// The directory.
+        /// The path of the cache directory.
         path: PathBuf,
         /// The cache's actual store directory.
         actual: StoreDir,
         /// The expected store directory.
         expected: StoreDir,
     },
-    /// Its `nix-cache-info` cannot be read.
+    /// The cache's `nix-cache-info` file cannot be read.
     #[error("cannot read {path}: {source}")]
     Info {
-        /// The file.
+        /// The path of the `nix-cache-info` file.
         path: PathBuf,
-        /// The cause.
+        /// The underlying error.
         #[source]
         source: crate::InvalidStorePath,
     },

@@ -19,7 +19,7 @@ const CHUNK_SIZE: usize = 256 << 10;
 pub struct Verification {
     /// The number of verified paths.
     pub paths: usize,
-    /// The size of their files, in bytes.
+    /// The total file size of the verified paths, in bytes.
     pub bytes: u64,
     /// The corrupt files.
     pub bad: Vec<CorruptFile>,

@@ -51,7 +51,7 @@ struct Partial {
     verifier: NarVerifier,
     received: u64,
     unpack: bool,
-    /// True if several sources have sent parts of it.
+    /// True if parts of the file came from different sources.
     has_mixed_sources: bool,
 }
 

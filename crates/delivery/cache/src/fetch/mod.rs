@@ -88,7 +88,7 @@ impl Default for FetchOptions {
 
 type Lookup = Shared<BoxFuture<'static, Result<Option<LocatedPath>, FetchError>>>;
 
-/// A path and the source that has it.
+/// A store path and the upstream cache or peer that has it.
 #[derive(Debug, Clone)]
 struct LocatedPath {
     info: Arc<NarInfo>,
@@ -114,7 +114,7 @@ pub enum FetchError {
     Store {
         /// The store path being fetched.
         path: String,
-        /// The cause.
+        /// The underlying I/O error.
         #[source]
         source: Arc<io::Error>,
     },

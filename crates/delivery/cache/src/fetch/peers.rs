@@ -17,7 +17,7 @@ pub struct Peer {
     pub name: String,
     /// The node's zone. Nodes fetch paths within their zone, and only one of them fetches from elsewhere.
     pub zone: String,
-    /// The URL of its cache.
+    /// The URL of the peer's binary cache.
     pub url: String,
 }
 

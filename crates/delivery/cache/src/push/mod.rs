@@ -32,7 +32,7 @@ pub struct Push {
     pub level: Option<i32>,
 }
 
-/// The result for one path.
+/// The result of pushing one store path to a cache.
 #[derive(Debug, Clone)]
 pub enum Pushed {
     /// The cache already had the path.
@@ -55,7 +55,7 @@ pub enum PushError {
     Pack {
         /// The store path being packed.
         path: StorePath,
-        /// The cause.
+        /// The underlying I/O error.
         #[source]
         source: std::io::Error,
     },

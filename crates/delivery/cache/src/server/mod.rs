@@ -37,13 +37,13 @@ pub struct Cache {
     pub info: CacheInfo,
     /// The directory that it serves. It also receives uploads and the paths fetched from other caches.
     pub directory: Option<Arc<Directory>>,
-    /// The Nix store that it serves.
+    /// The Nix store that the cache serves.
     pub store: Option<Arc<NixStore>>,
     /// The pull-through fetcher for paths that are missing locally.
     pub fetcher: Option<Arc<Fetcher>>,
     /// The per-closure fetchers, for requests that name a closure.
     pub closures: Option<Arc<dyn Closures>>,
-    /// The keys that sign every path it serves.
+    /// The keys that sign every store path that the cache serves.
     pub keys: Vec<SecretKey>,
     /// The trusted keys for uploads. If empty, uploads need no signature.
     pub trusted: Vec<PublicKey>,
@@ -99,7 +99,7 @@ impl Server {
         Ok(Self { address: listener.local_addr()?, listener, cache: Arc::new(cache) })
     }
 
-    /// Returns the address that it listens on.
+    /// Returns the server's listen address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }

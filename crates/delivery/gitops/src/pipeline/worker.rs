@@ -39,7 +39,7 @@ pub(super) enum BuildStep {
     Build { spec: Box<Spec>, logins: Vec<(RegistryLoginRequest, RegistryLogin)> },
 }
 
-/// The result of a step. The endpoint trusts nothing in it.
+/// The result of a sandboxed build step, which the git endpoint treats as untrusted.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct BuildResponse {
     pub(super) spec: Spec,

@@ -35,7 +35,7 @@ pub(crate) struct RefUpdate {
     pub(crate) name: String,
     /// The old commit, as seen by the client.
     pub(crate) from: Option<CommitId>,
-    /// The new commit; `None` to delete it.
+    /// The ref's new commit; `None` deletes the ref.
     pub(crate) to: Option<CommitId>,
 }
 

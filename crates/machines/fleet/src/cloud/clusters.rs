@@ -34,7 +34,7 @@ pub enum MemberState {
     Absent,
     /// The machine is a member, but unreachable.
     Lost,
-    /// It is a reachable member.
+    /// The machine is a reachable cluster member.
     Serving,
     /// The machine's cluster is unreachable.
     Unknown,

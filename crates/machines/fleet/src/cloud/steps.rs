@@ -56,11 +56,11 @@ pub struct Applier<'a> {
 /// The apply phase in which a machine changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// It is destroyed in the first apply.
+    /// The machine is destroyed in the first Terraform apply.
     Destroy,
     /// It is created in the first apply, possibly replacing one that is not serving.
     Create,
-    /// It is replaced in a later batch.
+    /// The machine is replaced in a later batch.
     RollingReplace,
 }
 

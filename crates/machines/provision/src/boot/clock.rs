@@ -24,7 +24,7 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_secs(1_800);
 pub struct ClockCheck {
     /// The URLs of the servers.
     pub servers: Vec<String>,
-    /// The fingerprint of the CA that authenticates them.
+    /// The fingerprint of the CA that authenticates the servers.
     pub authority: Fingerprint,
     /// A lower bound on the current time. A server whose certificate had expired by then is not trusted.
     pub earliest: Timestamp,

@@ -61,7 +61,7 @@ pub struct Booted {
 /// The cluster that a machine belongs to after its boot.
 #[derive(Debug, Clone)]
 pub enum JoinedCluster {
-    /// It is a node, and its agent must be started.
+    /// The machine is an Icefield node, and its agent must be started.
     Icefield(Booted),
     /// It is a Kubernetes node with this name, and runs no Icefield agent.
     Kubernetes(Name),

@@ -1,4 +1,4 @@
-//! Seed discovery.
+//! Finds the machine's seed: its first-boot config with the join token.
 
 use std::io;
 use std::path::{Path, PathBuf};

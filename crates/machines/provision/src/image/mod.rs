@@ -22,7 +22,7 @@ impl Format {
     /// The format of QEMU, and of most private clouds.
     pub const QCOW2: Self = Self::with_disk("qcow2", "disk.qcow2");
 
-    /// All formats.
+    /// All machine image formats.
     pub const ALL: [Self; 8] = [
         Self::QCOW2,
         Self::with_disk("raw", "disk.raw"),

@@ -25,8 +25,7 @@ pub struct Program {
 impl Program {
     /// Computes the checksum of the binary at `path`.
     ///
-    /// # Errors
-    /// It cannot be read.
+    /// # Errors The binary cannot be read.
     pub fn read(path: &Path) -> io::Result<Self> {
         let hash = || {
             if !path.metadata()?.is_file() {
@@ -67,7 +66,7 @@ pub struct HostFacts {
     pub addresses: Vec<IpAddr>,
     /// True if its init system is systemd.
     pub has_systemd: bool,
-    /// True if it runs NixOS.
+    /// True if the host runs NixOS.
     pub is_nixos: bool,
     /// The hash of [`PROGRAM`], if it exists.
     pub installed: Option<String>,
@@ -91,7 +90,7 @@ pub struct HostFacts {
     pub node_token: Option<TokenId>,
     /// The CAs that the node trusts.
     pub node_bundle: Option<Bundle>,
-    /// True if it has the `nft` binary.
+    /// True if the host has the `nft` binary.
     pub has_nft: bool,
     /// The unit file hashes of running units whose binary has not been replaced since they started.
     pub(super) running: Vec<String>,

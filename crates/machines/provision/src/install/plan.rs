@@ -17,13 +17,13 @@ pub struct Installation {
     pub name: Name,
     /// The IP address of its server and node.
     pub address: IpAddr,
-    /// True if it runs a server.
+    /// True if the host is to run a server.
     pub server: bool,
     /// True if its server has a git endpoint.
     pub git: bool,
     /// True if the machine runs NixOS.
     pub is_nixos: bool,
-    /// True if it runs an agent.
+    /// True if the host is to run an agent.
     pub agent: bool,
     /// True if its node must join again, because the cluster no longer accepts its certificate.
     pub rejoins: bool,
@@ -44,7 +44,7 @@ pub enum Step {
     CopyBinary,
     /// Creates the server's user.
     CreateUser,
-    /// Writes a unit.
+    /// Writes a systemd unit file.
     WriteUnit(Unit),
     /// Enables and starts the server.
     StartServer,

@@ -69,7 +69,7 @@ const ONLINE: &str = "Wants=network-online.target\nAfter=network-online.target t
 /// A systemd unit for a server, a git endpoint or an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unit {
-    /// Its name, without `.service`.
+    /// The systemd unit's name, without `.service`.
     pub name: &'static str,
     /// The contents of the unit file.
     pub text: String,

@@ -48,8 +48,7 @@ impl Detached {
 
     /// Starts the process, unless it is running.
     ///
-    /// # Errors
-    /// It cannot be started, or exited immediately.
+    /// # Errors The process cannot be started, or exited immediately.
     pub fn start(&self, command: &mut Command) -> io::Result<()> {
         if self.pid().is_some() {
             return Ok(());

@@ -42,7 +42,7 @@ impl SeedForm {
 /// The hardware of a virtual machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineSettings {
-    /// Its pool.
+    /// The VM's pool.
     pub pool: Name,
     /// The directory of its image, which must stay as long as the machine does.
     pub image: PathBuf,
@@ -58,7 +58,7 @@ pub struct MachineSettings {
     pub disk: Bytes,
     /// The seed delivery mechanism.
     pub form: SeedForm,
-    /// True if it is emulated, and does not use KVM.
+    /// True if the VM is emulated, and does not use KVM.
     pub emulated: bool,
     /// Additional arguments for QEMU.
     pub arguments: Vec<String>,
@@ -69,7 +69,7 @@ pub struct MachineSettings {
 pub struct LocalMachine {
     /// The name of its node.
     pub name: Name,
-    /// Its hardware.
+    /// The VM's hardware settings.
     pub settings: MachineSettings,
     pub(super) directory: PathBuf,
 }
@@ -120,8 +120,7 @@ impl LocalMachine {
 
     /// Powers the VM on, unless it is running. `seeds` contains its seed, and `url` is the seed server.
     ///
-    /// # Errors
-    /// Its network or QEMU cannot be started.
+    /// # Errors The VM's network or QEMU cannot be started.
     pub fn start(&self, seeds: &SeedDirectory, url: &str) -> io::Result<()> {
         if self.process().pid().is_some() {
             return Ok(());

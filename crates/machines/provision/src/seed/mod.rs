@@ -77,10 +77,10 @@ pub enum InvalidSeed {
     Syntax {
         /// The line of the first error.
         line: usize,
-        /// Its column.
+        /// The column of the syntax error.
         column: usize,
     },
-    /// Its token is corrupt.
+    /// The seed's join token is corrupt.
     #[error(transparent)]
     Token(#[from] InvalidToken),
     /// A field has an invalid value.
@@ -131,8 +131,7 @@ impl Seed {
 
     /// Parses a seed, and validates every field that is written to the machine's config files.
     ///
-    /// # Errors
-    /// It is not valid.
+    /// # Errors The JSON is not a valid seed.
     pub fn parse(json: &[u8]) -> Result<Self, InvalidSeed> {
         let syntax = |error: serde_json::Error| InvalidSeed::Syntax { line: error.line(), column: error.column() };
         let seed: Self = serde_json::from_slice(json).map_err(syntax)?;
@@ -165,8 +164,7 @@ impl Seed {
 
     /// Parses the join token.
     ///
-    /// # Errors
-    /// It is corrupt.
+    /// # Errors The join token is corrupt.
     pub fn join_token(&self) -> Result<JoinToken, InvalidToken> {
         self.token.parse()
     }

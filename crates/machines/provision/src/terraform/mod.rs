@@ -51,7 +51,7 @@ pub enum TerraformError {
     /// Terraform exited with an error.
     #[error("Terraform cannot {command} the state {state}")]
     Failed {
-        /// Its subcommand.
+        /// The Terraform subcommand that failed.
         command: String,
         /// The name of the Terraform state.
         state: String,

@@ -18,11 +18,11 @@ pub enum Action {
     Keep,
     /// The resource is created.
     Create,
-    /// It is changed in place.
+    /// The resource is updated in place.
     Update,
     /// The resource is destroyed and recreated.
     Replace,
-    /// It is destroyed.
+    /// The resource is destroyed.
     Destroy,
 }
 
@@ -61,7 +61,7 @@ pub struct Change {
 /// The plan of one state.
 #[derive(Debug, Clone, Default)]
 pub struct Plan {
-    /// All resources.
+    /// The planned action for every resource.
     pub changes: Vec<Change>,
     /// True if an output changes.
     pub changes_outputs: bool,
