@@ -213,7 +213,7 @@ async fn state(nomad: &Nomad, job: &Value) -> Result<JobState, CommandError> {
     };
     let wanted = match text(&job["Type"]) {
         "batch" if count("complete") > 0 => return Ok(JobState::Done),
-        "batch" if count("failed") > 0 => return Ok(JobState::Failed("it has failed".into())),
+        "batch" if count("failed") > 0 => return Ok(JobState::Failed("the job has failed".into())),
         "batch" => return Ok(JobState::Waiting("runs".into())),
         "system" => {
             all.iter().filter(|own| own["DesiredStatus"] == "run" && own["ClientStatus"] != "lost").count().max(1)

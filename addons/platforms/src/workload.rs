@@ -283,10 +283,10 @@ pub fn render_for_all(path: &str, text: &str, data: [&TemplateData; 2], findings
 pub fn closure<'r>(run: &'r Run, findings: &mut Findings) -> Option<(&'static str, &'r StorePath)> {
     let closures = run.closures()?;
     let Some((system, path)) = closures.get_key_value(Machine::DEFAULT_SYSTEM).or(closures.iter().next()) else {
-        findings.reject("nix()", "it is not built");
+        findings.reject("nix()", "the Nix package is not built");
         return None;
     };
-    findings.differ([(closures.len() > 1, "nix()", &format!("it runs only on nodes of {system}"))]);
+    findings.differ([(closures.len() > 1, "nix()", &format!("the Nix closure runs only on {system} nodes"))]);
     Some((if system.starts_with("aarch64") { "arm64" } else { "amd64" }, path))
 }
 
@@ -319,9 +319,9 @@ pub fn report_unsupported_features(spec: &Spec, findings: &mut Findings) {
         ),
         (!bases.is_empty(), "base()", "node operating systems are not managed"),
         (lease.is_some(), "lease", "the platform decides when a node is lost"),
-        (*policy != Default::default(), "placement()", "it has no effect"),
+        (*policy != Default::default(), "placement()", "this setting is ignored on the target platform"),
         (!log_sinks.is_empty(), "log_sink()", "output goes only to the platform's own logs"),
-        (push.is_some(), "push()", "it has no effect"),
+        (push.is_some(), "push()", "this setting is ignored on the target platform"),
         (telemetry.is_some(), "telemetry()", "nothing is exported, and no alerts are sent"),
     ]);
 }
@@ -330,9 +330,9 @@ pub fn report_unsupported_features(spec: &Spec, findings: &mut Findings) {
 pub fn report_common(workload: &Workload<'_>, findings: &mut Findings) {
     let Unit { process, autosize, files, .. } = workload.unit;
     findings.differ([
-        (autosize.is_some(), "cpu = auto(), memory = auto()", "replicas keep the size that they start with"),
+        (autosize.is_some(), "cpu = auto(), memory = auto()", "replicas keep their initial CPU and memory"),
         (process.umask.is_some(), "umask", "the image's setting applies"),
-        (process.nice > 0, "nice", "it has no effect"),
+        (process.nice > 0, "nice", "this setting is ignored on the target platform"),
         (files.values().any(|file| file.reload.is_some()), "reload", "changing a file recreates the replicas"),
     ]);
     if let WorkloadKind::Service(service) = workload.kind {

@@ -126,7 +126,7 @@ impl Project<'_> {
             Some(((port, _), count)) if count > 1 => {
                 format!("fixed ports are host ports, so the replicas with port {port} need {count} nodes")
             }
-            _ => "one may be enough".into(),
+            _ => "one node may be enough".into(),
         }
     }
 }

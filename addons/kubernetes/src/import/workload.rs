@@ -218,7 +218,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
                 self.note("unsupported cron schedule");
             }
             if spec.at("suspend").as_text() == "true" {
-                self.note("it was suspended, and WILL RUN here");
+                self.note("the job was suspended on Kubernetes, but WILL RUN on Icefield");
             }
             let zone = zone.map(|zone| format!(", {}", quote(zone))).unwrap_or_default();
             rest.set("schedule", format!("cron({}{zone})", quote(&schedule.cron)));

@@ -229,7 +229,7 @@ impl Compiler<'_> {
             (*learn, "auto(learn)", "scaling is reactive, without forecasts"),
             (is_own, "auto(target)", "request, latency and SLO targets are not supported; CPU is used instead"),
             (!target.metrics.is_empty(), "auto(target)", "custom metrics need an adapter for custom.metrics.k8s.io"),
-            (*min == 0, "auto(min)", "one replica always runs"),
+            (*min == 0, "auto(min)", "scale-to-zero is not supported; one replica always runs"),
             (unit.cpu.millis() == 0, "auto(target)", "CPU utilization cannot be measured without a CPU request"),
         ]);
         let cpu = target.cpu.or((is_own || target.metrics.is_empty()).then_some(Autoscale::CPU)).map(|share| {

@@ -31,11 +31,11 @@ impl Compiler<'_> {
         if matches!(&workload.unit.run, Run::Container(container) if container.host_network) {
             match self.spec.mesh_member(workload.name) {
                 Some(_) => {
-                    self.findings.reject("network = \"host\"", "Istio cannot protect it; exclude it from the mesh")
+                    self.findings.reject("network = \"host\"", "Istio cannot protect hostNetwork pods; exclude the service from the mesh")
                 }
                 None => self
                     .findings
-                    .differs("network = \"host\"", "it has no mesh identity, so services with strict mTLS reject it"),
+                    .differs("network = \"host\"", "the workload has no mesh identity, so services with strict mTLS reject it"),
             }
             return;
         }

@@ -80,7 +80,7 @@ impl Compiler<'_> {
         let is_enforced = !mesh.permissive && !mesh.report_only;
         let has_http_rules = service.allow.iter().any(Allow::is_for_http);
         self.findings.differ([
-            (mesh.locality, "mesh(locality)", "it has no effect"),
+            (mesh.locality, "mesh(locality)", "this setting is ignored on Kubernetes"),
             (!has_istio, "mesh()", "without --istio, calls are NOT ENCRYPTED"),
             (
                 !has_istio && !is_enforced,

@@ -125,7 +125,7 @@ impl Compiler<'_> {
         });
         let versions = non_empty(versions.collect());
         pod.annotations.extend(versions.map(|versions| (keys::SECRET_VERSION.into(), versions.join(","))));
-        let effect = "holds the pod name instead of a number";
+        let effect = "the replica index is the pod name instead of a number";
         self.findings.differ([(!has_index, "$ICEFIELD_INDEX", effect)]);
         let effect = "endpoints list only the Service address, which load-balances connections across replicas";
         self.findings.differ([(!unit.peers().is_empty(), "uses", effect)]);

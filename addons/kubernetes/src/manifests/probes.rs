@@ -59,7 +59,7 @@ impl Compiler<'_> {
                 core::Probe { tcp_socket, ..Default::default() }
             }
             Probe::Grpc { service, host, .. } => {
-                self.findings.differ([(host.is_some(), "grpc(host)", "the request uses the pod IP as its host")]);
+                self.findings.differ([(host.is_some(), "grpc(host)", "the probe sends the pod IP as its Host header")]);
                 let service = (!service.is_empty()).then(|| service.clone());
                 core::Probe { grpc: Some(core::GRPCAction { port, service }), ..Default::default() }
             }

@@ -127,10 +127,10 @@ impl Compiler<'_> {
             (
                 require.contains_key(icefield_spec::CLOCK_LABEL),
                 "require clock",
-                "only nodes that run `icefield kubernetes scheduler clock` have one",
+                "only nodes that run `icefield kubernetes scheduler clock` have a clock accuracy label",
             ),
             (*layout != Layout::Balanced, "layout", needs_scheduler),
-            (!talks_to.is_empty(), "talks_to", "it has no effect"),
+            (!talks_to.is_empty(), "talks_to", "this setting is ignored on Kubernetes"),
             (move_cost.is_some(), "move_cost", needs_scheduler),
             (*gang, "gang", "pods are scheduled individually"),
         ]);

@@ -105,7 +105,7 @@ impl Constraints {
             if rule.when_unsatisfiable == "DoNotSchedule" {
                 spread.max_skew = u32::try_from(rule.max_skew).ok();
                 // With one node left to it, kube-scheduler would see a single domain, and reject the pod.
-                own.unsupported_if(rule.min_domains.is_some(), "it uses minDomains");
+                own.unsupported_if(rule.min_domains.is_some(), "the pod uses minDomains");
                 let mut selector = rule.label_selector.clone().unwrap_or_default();
                 let keys = rule.match_label_keys.iter().flatten().filter_map(|key| labels.get_key_value(key));
                 selector
@@ -175,7 +175,7 @@ impl Constraints {
             [term] => {
                 // Once the gate is removed, the fields are the Icefield scheduler's own choice.
                 let is_gated = spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty());
-                self.unsupported_if(is_gated && term.match_fields.is_some(), "it selects nodes by name");
+                self.unsupported_if(is_gated && term.match_fields.is_some(), "the pod selects nodes by name");
                 for rule in term.match_expressions.iter().flatten() {
                     narrow(self.rules.require.entry(label(&rule.key)).or_default(), rule);
                 }
@@ -199,15 +199,15 @@ impl Constraints {
             spec.volumes.iter().flatten().any(|own| own.persistent_volume_claim.is_some() || own.ephemeral.is_some());
         self.unsupported_if(has_claims, "its volumes constrain where it can run");
         let mut ports = spec.containers.iter().flat_map(|container| container.ports.iter().flatten());
-        self.unsupported_if(ports.any(|port| port.host_port.is_some()), "it uses host ports");
-        self.unsupported_if(spec.resource_claims.is_some(), "it has resource claims");
+        self.unsupported_if(ports.any(|port| port.host_port.is_some()), "the pod uses host ports");
+        self.unsupported_if(spec.resource_claims.is_some(), "the pod has resource claims");
         let has_other_gates = spec.scheduling_gates.iter().flatten().any(|gate| gate.name != keys::PLACEMENT);
-        self.unsupported_if(has_other_gates, "it has other scheduling gates");
+        self.unsupported_if(has_other_gates, "the pod has other scheduling gates");
         let Rules { require, prefer, spread, .. } = &self.rules;
         if require.len() + prefer.len() + spread.len() + self.pod_affinity.len() + self.pod_anti_affinity.len()
             > MAX_RULES
         {
-            *self = Self { unsupported: Some("it has too many rules"), ..Self::default() };
+            *self = Self { unsupported: Some("the pod has too many scheduling rules"), ..Self::default() };
         }
     }
 }

@@ -84,7 +84,7 @@ fn engine_name(text: &str) -> Name {
         let plain =
             text.chars().take(50).map(|own| if own.is_ascii_lowercase() || own.is_ascii_digit() { own } else { '-' });
         let name = format!("{}-{}", plain.collect::<String>(), Revision::of(text).short());
-        Name::new(name.trim_start_matches('-')).expect("it has only letters, digits and inner hyphens")
+        Name::new(name.trim_start_matches('-')).expect("the generated name has only letters, digits and inner hyphens")
     })
 }
 

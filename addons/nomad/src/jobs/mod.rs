@@ -129,7 +129,7 @@ impl JobWriter<'_> {
             WorkloadKind::Service(service) => (self.service(service, &mut group), None),
             WorkloadKind::Job(job) => {
                 self.findings.differ([
-                    (true, "job(deadline)", "runs that exceed it are not stopped"),
+                    (true, "job(deadline)", "job runs that exceed the timeout are not stopped"),
                     (job.schedule.is_some() && !job.after.is_empty(), "after", "scheduled runs ignore dependencies"),
                 ]);
                 let interval =
@@ -180,7 +180,7 @@ impl JobWriter<'_> {
                 "the backoff is constant, and a replica that exhausts its attempts is rescheduled",
             ),
             (service.autoscale.is_some(), "replicas = auto()", "fixed at the minimum replica count"),
-            (service.metrics.is_some(), "metrics", "they are not scraped"),
+            (service.metrics.is_some(), "metrics", "the service's metrics are not scraped"),
             (service.daemon, "update", "Nomad's defaults for system jobs apply"),
             (update.max_surge > 0, "max_surge", "old replicas stop before new ones start"),
         ]);
@@ -201,7 +201,7 @@ impl JobWriter<'_> {
             Some(Wait::Hold(hold)) => hold,
             _ => Millis::new(0),
         };
-        self.findings.differ([(hold.get() > 0, "bake_time", "every new replica must be healthy for that long")]);
+        self.findings.differ([(hold.get() > 0, "bake_time", "every new replica must stay healthy for the whole bake time")]);
         let min_healthy_time = nanos(update.healthy_for + hold);
         let healthy_deadline = nanos(update.deadline + hold).max(min_healthy_time + 1_000_000_000);
         group.update = Some(api::UpdateStrategy {
@@ -248,8 +248,8 @@ impl JobWriter<'_> {
             (!affinity.is_empty() || !anti_affinity.is_empty(), "affinity, anti_affinity", "NOT ENFORCED"),
             (!tolerate.is_empty(), "tolerate", "nodes have no taints"),
             (*layout != Default::default(), "layout", "the cluster's scheduler algorithm applies instead"),
-            (!talks_to.is_empty(), "talks_to", "it has no effect"),
-            (move_cost.is_some(), "move_cost", "it has no effect"),
+            (!talks_to.is_empty(), "talks_to", "this setting is ignored on Nomad"),
+            (move_cost.is_some(), "move_cost", "this setting is ignored on Nomad"),
             (*gang, "gang", "allocations are placed one by one"),
         ]);
     }

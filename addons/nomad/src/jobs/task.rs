@@ -221,7 +221,7 @@ impl JobWriter<'_> {
             (
                 process.read_only_root && !matches!(unit.run, Run::Container(_)),
                 "read_only_root",
-                "it can write to its chroot",
+                "the task can write to its chroot",
             ),
             (
                 unit.stop.as_ref().is_some_and(|stop| stop.to == icefield_spec::StopTarget::All),
@@ -245,7 +245,7 @@ impl JobWriter<'_> {
                 return None;
             }
             Run::Exec { .. } => {
-                self.findings.differs("exec()", "it sees only the directories of the client's chroot_env")
+                self.findings.differs("exec()", "the task sees only the directories of the client's chroot_env")
             }
             Run::Package { package, .. } => {
                 self.package(package, "local/package", task);
@@ -277,7 +277,7 @@ impl JobWriter<'_> {
                     ..Default::default()
                 });
             }
-            _ => self.findings.reject("nixos(), microvm()", "Nomad has no driver for them"),
+            _ => self.findings.reject("nixos(), microvm()", "Nomad has no task driver for NixOS containers or microVMs"),
         }
         let (command, args) = words.split_first()?;
         task.config.extend([("command", json!(command)), ("args", json!(args))]);

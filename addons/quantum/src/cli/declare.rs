@@ -191,7 +191,7 @@ fn stack_of(run: &ServiceName) -> Option<StackName> {
 /// Returns the full name of a run, which may be given without its namespace.
 pub(super) fn find(spec: &Spec, given: &ServiceName) -> Result<ServiceName, CommandError> {
     let is_meant = |name: &&ServiceName| (*name == given || name.name() == given.as_str()) && is_run(spec, name);
-    let missing = || CommandError::new(format!("run {given} not found")).hint("`icefield quantum list` shows them");
+    let missing = || CommandError::new(format!("run {given} not found")).hint("list runs with `icefield quantum list`");
     spec.services.keys().find(is_meant).cloned().ok_or_else(missing)
 }
 

@@ -188,7 +188,7 @@ impl ShapeSearch<'_> {
         Ok(match (fits, task.method()) {
             (0, Method::Mps | Method::TensorNetwork | Method::Sparse) => error.hint("lower --memory or --cpu"),
             (0, _) => error.hint("no capacity for any circuit; lower --cpu, or free up resources"),
-            _ if fits == qubits => error.hint("it fits without --replicas"),
+            _ if fits == qubits => error.hint("the circuit fits without --replicas"),
             (_, Method::Statevector) => error
                 .cause(format!("{} would fit", count(fits as u64, "qubit")))
                 .hint("a circuit with little entanglement may run with --method mps"),

@@ -135,7 +135,7 @@ async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) 
             for part in chunk.split_inclusive(|byte| *byte == b'\n') {
                 line.extend_from_slice(part);
                 if line.len() > MAX_LINE {
-                    return Ok(RunState::Failed("its results are too large".into()));
+                    return Ok(RunState::Failed("the simulation's results are too large".into()));
                 }
                 if part.ends_with(b"\n") {
                     let state: RunState = serde_json::from_slice(&std::mem::take(&mut line))
@@ -175,7 +175,7 @@ async fn replicas(
             let ServiceStatus { replicas, desired, .. } =
                 service.ok_or_else(|| CommandError::new(format!("{run} was stopped")))?;
             if *desired < size {
-                return Ok(RunState::Failed(format!("it needs {size} replicas, and was scaled to {desired}")));
+                return Ok(RunState::Failed(format!("the run needs {size} replicas, and was scaled to {desired}")));
             }
             if let Some(replica) = replicas.iter().find(|replica| replica.restarts >= MAX_RESTARTS) {
                 let index = replica.index;

@@ -110,7 +110,7 @@ struct RunArgs {
 
 fn power_of_two(text: &str) -> Result<u32, &'static str> {
     let count = text.parse::<u32>().ok().filter(|count| count.is_power_of_two() && *count <= Task::MAX_REPLICAS);
-    count.ok_or("it must be a power of two from 1 to 256")
+    count.ok_or("the replica count must be a power of two from 1 to 256")
 }
 
 /// Runs the command line of this process, and returns its exit code.

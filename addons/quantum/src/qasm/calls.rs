@@ -150,7 +150,7 @@ impl Lowering<'_> {
             let Some(subroutine) = self.subroutines.get(&name.text).cloned() else {
                 return Err(name
                     .error(format!("`{}` is extern and cannot be called in a simulation", name.text))
-                    .hint("define it with `def`"));
+                    .hint("define the subroutine with `def`"));
             };
             let call = if at == 0 || !rest[at - 1].is("@") { group(rest, at + 1, "(") } else { None };
             let (inside, end) =

@@ -36,7 +36,7 @@ impl Sources {
     fn text_of(&mut self, path: &Path) -> io::Result<String> {
         // Opening a pipe would wait forever.
         if !fs::metadata(path)?.is_file() {
-            return Err(io::Error::other("it is not a regular file"));
+            return Err(io::Error::other("not a regular file"));
         }
         let mut bytes = Vec::new();
         fs::File::open(path)?.take(self.bytes_left + 1).read_to_end(&mut bytes)?;

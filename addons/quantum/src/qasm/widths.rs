@@ -79,7 +79,7 @@ impl Lowering<'_> {
         let Some((_, angle)) = computed else { return Ok(()) };
         let compares = |pair: &[Token]| pair[1].is_any(&["<", ">"]) || pair[0].is_any(&["=", "!"]) && pair[1].is("=");
         match tokens.windows(2).any(compares) && find(tokens, "->").is_none() {
-            true => Err(angle.error("a computed angle cannot be compared").hint("assign it to an angle first")),
+            true => Err(angle.error("a computed angle cannot be compared").hint("assign the expression to an angle variable first")),
             false => Ok(()),
         }
     }

@@ -46,7 +46,7 @@ fn refers_to(full: &str, name: &str) -> bool {
 }
 
 fn kinds() -> impl TypedValueParser<Value = EventKind> {
-    let kind = |word: String| EventKind::ALL.into_iter().find(|kind| kind.as_str() == word).ok_or("no such kind");
+    let kind = |word: String| EventKind::ALL.into_iter().find(|kind| kind.as_str() == word).ok_or("unknown event kind");
     PossibleValuesParser::new(EventKind::ALL.map(EventKind::as_str)).try_map(kind)
 }
 

@@ -63,7 +63,7 @@ impl SavedPlan {
         }
         let plan: Self = serde_json::from_str(&text).map_err(|error| {
             CommandError::caused_by(format!("{} is not a valid plan file", path.display()), &error)
-                .hint("`icefield plan FILE --out PLAN` writes one")
+                .hint("create a plan file with `icefield plan FILE --out PLAN`")
         })?;
         if plan.icefield_plan != FORMAT_VERSION {
             let form = plan.icefield_plan;

@@ -51,7 +51,7 @@ impl Selection {
         }
         if let Some((name, owner)) = names.iter().find_map(|name| applied.declared_by.get_key_value(name)) {
             return Err(CommandError::new(format!("{name} is in the stack {owner}, and not in the fleet's"))
-                .hint(format!("`icefield apply -s {owner} FILE` changes that one")));
+                .hint(format!("change that stack with `icefield apply -s {owner} FILE`")));
         }
         let base = applied.revision();
         let applied = applied.into_stack(None);
@@ -80,7 +80,7 @@ impl Selection {
         if plan.basis.and_then(|basis| basis.spec).is_none_or(|spec| spec == self.base) {
             return Ok(());
         }
-        Err(CommandError::new("another spec was applied in the meantime; nothing was changed").hint("run it again"))
+        Err(CommandError::new("another spec was applied in the meantime; nothing was changed").hint("run the command again"))
     }
 }
 

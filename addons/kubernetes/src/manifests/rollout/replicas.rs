@@ -36,7 +36,7 @@ impl ReplicaCounts {
                     live.items("/status/conditions").iter().filter(|condition| condition["status"] == "True");
                 let find = |kind: &str| conditions.clone().find(|condition| condition["type"] == kind);
                 let failure =
-                    find("Failed").map(|failed| failed["message"].as_str().unwrap_or("it has failed").to_owned());
+                    find("Failed").map(|failed| failed["message"].as_str().unwrap_or("the job has failed").to_owned());
                 let available = find("Complete").is_some().into();
                 return Self {
                     revision,

@@ -126,7 +126,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         let applied = client.apply_within(&request, parent).await?;
         applied.trace.iter().try_for_each(|trace| output::line(&format!("trace {trace}")))?;
         if arguments.no_wait {
-            output::line(&format!("applied as revision {}", applied.revision.short()))?;
+            output::line(&format!("applied spec {}", applied.revision.short()))?;
             return Ok(0);
         }
         wait_unless_detached(&client, &applied.revision, scope, arguments).await

@@ -48,7 +48,7 @@ pub(crate) fn run(arguments: &DocsArgs, program: &Command) -> Result<u8, Command
                 let error = CommandError::new(format!("unknown function {name:?}"));
                 match icefield_spec::nearest(name, docs.iter().map(|function| function.name)) {
                     Some(near) => error.hint(format!("did you mean {near}?")),
-                    None => error.hint("`icefield docs` lists them"),
+                    None => error.hint("list all functions with `icefield docs`"),
                 }
             })?;
             render::docs_function(function)

@@ -338,7 +338,7 @@ impl InstallArgs {
         match !urls.is_empty() && urls.iter().all(is_word) {
             true => Ok(urls),
             false => {
-                Err(CommandError::new("no server specified").hint("pass one, such as --server https://10.0.0.1:7700"))
+                Err(CommandError::new("no server specified").hint("pass a server URL, such as --server https://10.0.0.1:7700"))
             }
         }
     }

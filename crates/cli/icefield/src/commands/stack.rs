@@ -47,7 +47,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StacksArgs) -> Result<u8, C
             StackCommand::Remove { name, yes } => {
                 if !spec.declared_by.values().any(|owner| owner == name) {
                     return Err(
-                        CommandError::new(format!("stack {name} not found")).hint("`icefield stack list` shows them")
+                        CommandError::new(format!("stack {name} not found")).hint("list stacks with `icefield stack list`")
                     );
                 }
                 let stack = Some(Stack::new(name.clone()));

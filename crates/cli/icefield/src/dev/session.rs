@@ -311,7 +311,7 @@ impl Session<'_> {
         };
         let revision = applied.revision;
         self.cluster.stop_other_nodes(&nodes, &Terminal).await;
-        self.live.note(&format!("{} revision {} is being rolled out", style("…").yellow(), revision.short()))?;
+        self.live.note(&format!("{} rolling out spec {}", style("…").yellow(), revision.short()))?;
         Ok(Some(TrackedApply::new(revision, start)))
     }
 

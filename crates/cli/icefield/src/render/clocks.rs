@@ -67,7 +67,7 @@ pub(crate) fn schedule(schedule: &Schedule) -> String {
     if let Some(port) = schedule.ports.iter().max_by(|one, other| one.load().total_cmp(&other.load())) {
         let percent = (port.load() * 100.0).ceil();
         text += &format!(
-            "Flows take up to {percent}% of a link: {} → {}. `icefield compile` writes their gates.\n",
+            "Flows take up to {percent}% of a link: {} → {}. `icefield compile` writes the TSN gate schedules.\n",
             port.from, port.to
         );
     }

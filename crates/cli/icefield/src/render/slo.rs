@@ -36,7 +36,7 @@ fn service_row(slos: &ServiceSlos) -> [String; 7] {
             .zip(slos.deadline)
             .map(|(met, deadline)| in_time(met, slos.indeterminate, deadline))
             .unwrap_or_default(),
-        start.map(|(mean, most)| format!("{}, at most {}", seconds(mean), seconds(most.max(mean)))).unwrap_or_default(),
+        start.map(|(mean, most)| format!("mean {}, max {}", seconds(mean), seconds(most.max(mean)))).unwrap_or_default(),
         slos.jitter_seconds.map(seconds).unwrap_or_default(),
     ]
 }
@@ -52,7 +52,7 @@ fn objective_row(service: &ServiceSlos, status: &ObjectiveStatus) -> [String; 7]
     let ObjectiveStatus { name, declared, good, budget_left, burn_rate, exhausted_in, alert } = status;
     let within = declared.latency.map(|latency| format!(" within {latency}")).unwrap_or_default();
     let exhausted_in = exhausted_in
-        .map(|exhausted_in| format!(", lasts {}", seconds(exhausted_in.duration().as_secs_f64())))
+        .map(|exhausted_in| format!(", budget exhausted in {}", seconds(exhausted_in.duration().as_secs_f64())))
         .unwrap_or_default();
     [
         name.to_string(),

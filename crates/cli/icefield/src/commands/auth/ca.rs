@@ -55,7 +55,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &CaArgs) -> Result<u8, Comma
                 if !locked_out.is_empty() {
                     let names = locked_out.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                     return Err(CommandError::new(format!("this would lock out {names}"))
-                        .hint("start them and the rotation resumes automatically; --yes continues without them, and they must rejoin"));
+                        .hint("start those machines and the rotation resumes automatically; --yes continues without them, and they must \
+                         rejoin"));
                 }
                 let status = client.rotate_ca(&RotateRequest { finish: *finish, spread: *spread }).await?;
                 if *finish && status.phase.is_some() {

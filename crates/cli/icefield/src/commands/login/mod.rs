@@ -84,7 +84,7 @@ fn prompt_for_token(is_logged_in: bool) -> Result<String, CommandError> {
     // One of the two outputs may be a file.
     let Some(term) = [Term::stderr(), Term::stdout()].into_iter().find(Term::is_term) else {
         return Err(CommandError::new("cannot prompt for the token: the output is not a terminal")
-            .hint("`icefield login URL < FILE` reads it from a file"));
+            .hint("read the token from a file with `icefield login URL < FILE`"));
     };
     let or_none = if is_logged_in { " (Enter keeps the current one)" } else { "" };
     term.write_str(&format!("Token{or_none}: "))?;

@@ -123,7 +123,7 @@ fn read_id_token() -> Result<String, CommandError> {
         std::io::stdin().take(MAX_ID_TOKEN_SIZE).read_to_string(&mut token)?;
     }
     if token.trim().is_empty() {
-        return Err(CommandError::new("no ID token on stdin").hint("pipe it into this command"));
+        return Err(CommandError::new("no ID token on stdin").hint("pipe the ID token into this command"));
     }
     Ok(token.trim().into())
 }

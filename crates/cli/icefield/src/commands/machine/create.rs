@@ -103,7 +103,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
     let count = arguments.count.unwrap_or(pool.count);
     if count > pool.count {
         return Err(CommandError::new(format!("pool {} declares {} machines", arguments.pool, pool.count))
-            .hint("raise its count"));
+            .hint("raise the pool's `count` in the file"));
     }
     if Command::new("qemu-system-x86_64").arg("--version").output().is_err() {
         return Err(

@@ -202,7 +202,7 @@ impl SeedArgs {
         let is_node = !spec.pools.contains_key(name) && spec.fleet_node(name.as_str()).is_some();
         if (is_node || self.shared) && directory.has(name.as_str()) {
             return Err(CommandError::new(format!("{} already has a seed for {name}", self.out.display()))
-                .hint("delete it, or choose another --out"));
+                .hint("delete the existing seed, or choose another --out"));
         }
         if is_node {
             if self.shared || self.count.is_some_and(|count| count > 1) {

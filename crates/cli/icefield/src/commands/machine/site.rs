@@ -24,8 +24,8 @@ pub(super) fn check_cluster(cluster: &ClusterArgs) -> Result<(), CommandError> {
             Some(login) if cluster.server.is_empty() => {
                 let url = login.servers.first().cloned().unwrap_or_default();
                 Err(CommandError::new(format!("you are logged in to the cluster at {url}"))
-                    .hint(format!("--server {url} lets the machines join it"))
-                    .hint("with another ICEFIELD_HOME, they get a cluster of their own"))
+                    .hint(format!("pass --server {url} to join the machines to that cluster"))
+                    .hint("set another ICEFIELD_HOME to create a separate cluster for the machines"))
             }
             _ => Ok(()),
         },
