@@ -56,7 +56,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
         Run::Gateway {} | Run::Mesh {} => Err(EmitError::Gateway { service: service.clone() }),
         Run::Package { .. } => Err(EmitError::PackageRequiresAgent { service: service.clone() }),
         Run::Container(container) => {
-            agents_only(service, sandbox::unsupported_container_setting(container))?;
+            reject_agent_only_setting(service, sandbox::unsupported_container_setting(container))?;
             match sandbox::image(container).chars().find(|c| c.is_control() || c.is_whitespace()) {
                 Some(character) => Err(EmitError::Character {
                     place: format!("the image of service {service}"),
@@ -66,7 +66,7 @@ pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> 
                 None => Ok(()),
             }
         }
-        Run::Microvm(machine) => agents_only(service, sandbox::unsupported_microvm_setting(machine)),
+        Run::Microvm(machine) => reject_agent_only_setting(service, sandbox::unsupported_microvm_setting(machine)),
         Run::Nixos(_) => Ok(()),
     }
 }
@@ -84,7 +84,7 @@ fn unquoted(service: &ServiceName, place: &str, value: &str) -> Result<(), EmitE
     }
 }
 
-fn agents_only(service: &ServiceName, setting: Option<&'static str>) -> Result<(), EmitError> {
+fn reject_agent_only_setting(service: &ServiceName, setting: Option<&'static str>) -> Result<(), EmitError> {
     setting.map_or(Ok(()), |setting| Err(EmitError::AgentsOnly { service: service.clone(), setting }))
 }
 

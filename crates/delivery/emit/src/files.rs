@@ -10,7 +10,7 @@ pub(crate) fn directory(service: &ServiceName, index: ReplicaIndex) -> String {
 }
 
 /// Returns the path of a replica's file within the emitted files. `path` is the file's declared path.
-pub(crate) fn emitted(service: &ServiceName, index: ReplicaIndex, path: &str) -> String {
+pub(crate) fn emitted_path(service: &ServiceName, index: ReplicaIndex, path: &str) -> String {
     format!("{}-{index}/{}", service.file_name(), path.trim_start_matches('/'))
 }
 

@@ -30,7 +30,7 @@ remote() {
 "#;
 
 /// Prints the first commit in `$2` that no allowed signer has signed, or else `signed`. Reads the signers' keys from stdin.
-const VERIFY: &str = r#"set -e
+const VERIFY_SIGNATURES_SCRIPT: &str = r#"set -e
 export GIT_DIR=/work/repository GIT_NO_REPLACE_OBJECTS=1 GNUPGHOME=/tmp/keys
 mkdir -m 700 "$GNUPGHOME"
 cd "$GNUPGHOME"
@@ -179,7 +179,7 @@ impl<'a> Remote<'a> {
             }
         };
         let keys: String = self.source.signers.iter().map(entry).collect();
-        match self.run_sandboxed(VERIFY, &commits, keys.as_bytes(), "verify the signatures")?.trim() {
+        match self.run_sandboxed(VERIFY_SIGNATURES_SCRIPT, &commits, keys.as_bytes(), "verify the signatures")?.trim() {
             "signed" => Ok(()),
             commit => Err(PushError::rejected(format!("commit {commit:.8} is not signed by an allowed signer"))),
         }

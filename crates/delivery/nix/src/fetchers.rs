@@ -16,7 +16,7 @@ const REPOSITORIES: [&str; 4] = ["git", "github", "gitlab", "sourcehut"];
 
 /// Returns the first fetcher in the expression `root` that may give another result next time. Each call is judged by its own arguments. A
 /// fetcher whose arguments are not written out alongside it counts as unpinned.
-pub(crate) fn unpinned(root: &SyntaxNode) -> Option<String> {
+pub(crate) fn find_unpinned_fetcher(root: &SyntaxNode) -> Option<String> {
     let tokens = root.descendants_with_tokens().filter_map(NodeOrToken::into_token);
     let mut fetchers = tokens.filter(|token| token.kind() == TOKEN_IDENT && FETCHERS.contains(&token.text()));
     let found = fetchers.find(|token| !is_binding_or_attr_test(token) && !is_pinned(token))?;
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     fn found(text: &str) -> Option<String> {
-        unpinned(&rnix::Root::parse(text).syntax())
+        find_unpinned_fetcher(&rnix::Root::parse(text).syntax())
     }
 
     #[test]
@@ -134,7 +134,7 @@ mod tests {
         ] {
             assert_eq!(found(pinned), None, "{pinned}");
         }
-        for (unpinned, fetcher) in [
+        for (find_unpinned_fetcher, fetcher) in [
             ("[ (fetchGit { url = x; rev = y; }) (builtins.fetchGit { url = x; }) ]", "fetchGit"),
             ("{ rev = 1; hash = 2; sha256 = 3; src = fetchTarball x; }", "fetchTarball"),
             ("fetchurl { url = x; } { sha256 = y; }", "fetchurl"),
@@ -148,7 +148,7 @@ mod tests {
             ("getFlake \"github:o/r\"", "getFlake"),
             ("fetchGit {", "fetchGit"),
         ] {
-            assert_eq!(found(unpinned).as_deref(), Some(fetcher), "{unpinned}");
+            assert_eq!(found(find_unpinned_fetcher).as_deref(), Some(fetcher), "{find_unpinned_fetcher}");
         }
     }
 }

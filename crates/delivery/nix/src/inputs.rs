@@ -30,7 +30,7 @@ pub(crate) struct Inputs {
 const MAX_FILES: usize = 50_000;
 const MAX_BYTES: u64 = 1 << 30;
 /// Built-in functions whose result depends on the clock or on the environment.
-const IMPURE: [&str; 2] = ["currentTime", "getEnv"];
+const IMPURE_BUILTINS: [&str; 2] = ["currentTime", "getEnv"];
 
 impl Inputs {
     /// Adds a Nix file and everything that it can reach.
@@ -220,10 +220,10 @@ enum Literal {
 fn literals(text: &str) -> (Vec<Literal>, Option<String>) {
     let root = rnix::Root::parse(text).syntax();
     let tokens = tokens(&root);
-    let is_impure = |(kind, name): &&(SyntaxKind, String)| *kind == TOKEN_IDENT && IMPURE.contains(&name.as_str());
+    let is_impure = |(kind, name): &&(SyntaxKind, String)| *kind == TOKEN_IDENT && IMPURE_BUILTINS.contains(&name.as_str());
     let impure = match tokens.iter().find(is_impure) {
         Some((_, name)) => Some(name.clone()),
-        None => fetchers::unpinned(&root),
+        None => fetchers::find_unpinned_fetcher(&root),
     };
     let mut found = Vec::new();
     for (at, (kind, written)) in tokens.iter().enumerate() {

@@ -6,7 +6,7 @@
 //! | `HASH.narinfo`, `HASH.ls` | a path's metadata, and the listing of its files |
 //! | `nar/NAME` | a NAR |
 //! | `log/`, `realisations/`, … | other files that Nix uploads to a cache |
-//! | `.incoming/` | uploads that are not complete yet, or wait for their narinfo |
+//! | `.incoming_path/` | uploads that are not complete yet, or wait for their narinfo |
 //! | `.quarantine/` | files that were found to be corrupt |
 //! | `.lock` | a lock: shared by all that publish paths, exclusive for removing paths |
 
@@ -54,7 +54,7 @@ pub struct Directory {
     verified: Mutex<HashMap<String, FileStamp>>,
     temp_counter: AtomicU64,
     /// Locked while a path is published.
-    publishing: Mutex<()>,
+    publish_lock: Mutex<()>,
 }
 
 /// A narinfo in the directory.
@@ -160,7 +160,7 @@ impl Directory {
             narinfo_cache: Mutex::default(),
             verified: Mutex::default(),
             temp_counter: AtomicU64::default(),
-            publishing: Mutex::default(),
+            publish_lock: Mutex::default(),
         };
         if new {
             directory.write("nix-cache-info", directory.info.to_string().as_bytes()).map_err(failed(&file))?;
@@ -179,8 +179,8 @@ impl Directory {
     /// # Errors
     /// Another process serves the directory, or it cannot be read.
     pub fn sweep(&self) -> io::Result<File> {
-        let incoming = self.path.join(".incoming");
-        let lock = File::options().write(true).create(true).truncate(false).open(incoming.join(".serving"))?;
+        let incoming_path = self.path.join(".incoming");
+        let lock = File::options().write(true).create(true).truncate(false).open(incoming_path.join(".serving"))?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
             rustix::io::Errno::WOULDBLOCK => io::Error::new(
                 io::ErrorKind::ResourceBusy,
@@ -188,7 +188,7 @@ impl Directory {
             ),
             error => error.into(),
         })?;
-        for entry in fs::read_dir(&incoming)? {
+        for entry in fs::read_dir(&incoming_path)? {
             let entry = entry?;
             let name = entry.file_name();
             let Some(name) = name.to_str() else { continue };
@@ -308,7 +308,7 @@ impl Directory {
     }
 
     /// Returns the staging path of an upload whose narinfo has not arrived yet.
-    pub(crate) fn incoming(&self, name: &str) -> PathBuf {
+    pub(crate) fn incoming_path(&self, name: &str) -> PathBuf {
         self.path.join(".incoming").join(name)
     }
 
@@ -352,8 +352,8 @@ impl Directory {
     }
 
     /// Returns a guard that serializes publishing.
-    pub(crate) fn publishing(&self) -> MutexGuard<'_, ()> {
-        self.publishing.lock()
+    pub(crate) fn publish_lock(&self) -> MutexGuard<'_, ()> {
+        self.publish_lock.lock()
     }
 
     /// Publishes a path: moves `nar` into place, if given, then writes the narinfo. Every reference must be in this cache or known to

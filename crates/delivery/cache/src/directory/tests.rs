@@ -14,7 +14,7 @@ NarSize: 208
     .parse()
     .unwrap();
     let hash = info.path.hash();
-    let waiting = directory.incoming("x");
+    let waiting = directory.incoming_path("x");
     for nar in [None, Some(waiting.clone())] {
         let missing = directory.publish(&info, nar, None, &|_| true).unwrap().unwrap_err();
         assert!(missing.to_string().ends_with("upload it again"), "{missing}");
@@ -23,7 +23,7 @@ NarSize: 208
     fs::write(&waiting, "").unwrap();
     // If two clients send the same NAR, the second finds it in its place.
     for nar in [Some(waiting.clone()), Some(waiting), None] {
-        directory.publish(&info, nar, Some(directory.incoming("x.ls")), &|_| true).unwrap().unwrap();
+        directory.publish(&info, nar, Some(directory.incoming_path("x.ls")), &|_| true).unwrap().unwrap();
         assert!(directory.has(hash));
     }
 }

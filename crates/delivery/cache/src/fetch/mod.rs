@@ -31,9 +31,9 @@ use crate::signature::PublicKey;
 use crate::store_path::{PathHash, StoreDir, StorePath};
 
 /// The header that lists the peers that have forwarded a request, for loop detection.
-pub(crate) const VIA: &str = "icefield-via";
+pub(crate) const VIA_HEADER: &str = "icefield-via";
 /// The header with the closure that a requested path belongs to.
-pub(crate) const CLOSURE: &str = "icefield-closure";
+pub(crate) const CLOSURE_HEADER: &str = "icefield-closure";
 /// The timeout for the first bytes of a NAR, after which the requesting peer is told to retry.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(4);
 /// The maximum number of source errors that are retained.
@@ -374,7 +374,7 @@ impl Fetcher {
         via.split(',').any(|name| name == peers.own_name()) || via.split(',').count() >= MAX_HOPS
     }
 
-    /// Returns the value of the `VIA` header for further requests: the peers that the request has passed, and this
+    /// Returns the value of the `VIA_HEADER` header for further requests: the peers that the request has passed, and this
     /// node.
     fn extended_via(&self, via: Option<&str>) -> Option<String> {
         let own = self.peers.as_ref()?.own_name();

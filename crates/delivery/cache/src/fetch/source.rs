@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use reqwest::header::{CONTENT_RANGE, RANGE, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 
-use super::{CLOSURE, VIA};
+use super::{CLOSURE_HEADER, VIA_HEADER};
 use crate::narinfo::{InvalidNarInfo, MAX_NARINFO_SIZE, NarInfo};
 use crate::store_path::PathHash;
 
@@ -140,10 +140,10 @@ impl Source {
         }
         let mut request = self.http.client().get(url);
         if let Some(via) = via {
-            request = request.header(VIA, via);
+            request = request.header(VIA_HEADER, via);
         }
         if let Some(closure) = self.closure {
-            request = request.header(CLOSURE, closure.as_str());
+            request = request.header(CLOSURE_HEADER, closure.as_str());
         }
         if from > 0 {
             request = request.header(RANGE, format!("bytes={from}-"));

@@ -32,7 +32,7 @@ use crate::verifier::{FileHashes, NarVerifier};
 /// The maximum size of a package, in bytes.
 pub const MAX_PACKAGE_SIZE: u64 = 1 << 30;
 /// The disk space, in bytes, that must remain free on a server after storing a package. Other users of the disk take precedence.
-const RESERVE: u64 = 256 << 20;
+const DISK_RESERVE_BYTES: u64 = 256 << 20;
 /// The maximum number of files, directories and symlinks in a package.
 const MAX_ENTRIES: usize = 250_000;
 
@@ -41,7 +41,7 @@ const MAX_ENTRIES: usize = 250_000;
 pub struct Packages {
     directory: Arc<Directory>,
     /// Serializes writes of upload chunks.
-    receiving: Arc<Mutex<()>>,
+    upload_lock: Arc<Mutex<()>>,
 }
 
 impl Packages {
@@ -57,7 +57,7 @@ impl Packages {
 
     /// Wraps an open cache directory, which must hold packages.
     pub fn from_directory(directory: Arc<Directory>) -> Self {
-        Self { directory, receiving: Arc::default() }
+        Self { directory, upload_lock: Arc::default() }
     }
 
     /// Packs a directory, skipping entries for which `include` returns false. The result is reproducible: timestamps, owners and all
@@ -99,7 +99,7 @@ impl Packages {
     ///
     /// # Errors The package cannot be fetched or stored.
     pub async fn fetch(&self, hash: PathHash, sources: Vec<Source>) -> Result<bool, FetchError> {
-        let options = FetchOptions { unpack: true, packages: true, max_concurrent: 1, reserve: RESERVE };
+        let options = FetchOptions { unpack: true, packages: true, max_concurrent: 1, reserve: DISK_RESERVE_BYTES };
         let fetcher = Fetcher::with_options(options, Arc::clone(&self.directory), None, sources, Vec::new());
         Ok(fetcher.fetch(hash).await?.is_some())
     }
@@ -156,7 +156,7 @@ impl Packages {
     }
 
     fn remove_unfinished(&self, is_old: impl Fn(&Metadata) -> bool) -> io::Result<()> {
-        for entry in std::fs::read_dir(self.directory.incoming(""))? {
+        for entry in std::fs::read_dir(self.directory.incoming_path(""))? {
             let entry = entry?;
             let is_part = entry.file_name().to_str().is_some_and(|name| name.ends_with(receive::SUFFIX));
             if is_part && entry.metadata().is_ok_and(|file| is_old(&file)) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use icefield_fs::untrusted::remove_tree;
 
-use super::{MAX_PACKAGE_SIZE, Packages, RESERVE, info};
+use super::{MAX_PACKAGE_SIZE, Packages, DISK_RESERVE_BYTES, info};
 use crate::compression::Compression;
 use crate::directory::check_file;
 use crate::store_path::StorePath;
@@ -26,7 +26,7 @@ pub enum ReceiveError {
     HashMismatch(String),
     /// There is not enough disk space.
     #[error(
-        "not enough disk space for a package of {size} bytes: {free} bytes are free, of which {RESERVE} are reserved"
+        "not enough disk space for a package of {size} bytes: {free} bytes are free, of which {DISK_RESERVE_BYTES} are reserved"
     )]
     Full {
         /// The size of the package.
@@ -62,11 +62,11 @@ impl Packages {
         at: u64,
         part: &[u8],
     ) -> Result<u64, ReceiveError> {
-        let _guard = self.receiving.lock();
+        let _guard = self.upload_lock.lock();
         if size > MAX_PACKAGE_SIZE {
             return Err(ReceiveError::TooLarge(MAX_PACKAGE_SIZE));
         }
-        let name = self.directory.incoming(&format!("{path}{sender}{SUFFIX}"));
+        let name = self.directory.incoming_path(&format!("{path}{sender}{SUFFIX}"));
         let here = fs::metadata(&name).map_or(0, |file| file.len());
         if here >= size {
             // These bytes were never verified, so they must not pass for the package.
@@ -82,7 +82,7 @@ impl Packages {
         }
         // Other packages may have taken the space since the first part.
         let free = self.directory.free()?;
-        if free < (size - here).saturating_add(RESERVE) {
+        if free < (size - here).saturating_add(DISK_RESERVE_BYTES) {
             return Err(ReceiveError::Full { size, free });
         }
         let mut file = File::options().create(true).read(true).append(true).open(&name)?;

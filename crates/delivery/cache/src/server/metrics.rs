@@ -7,7 +7,7 @@ use icefield_openmetrics::exposition::{own_process, write};
 
 use super::route::Target;
 
-const KINDS: [&str; 4] = ["narinfo", "nar", "upload", "other"];
+const REQUEST_KINDS: [&str; 4] = ["narinfo", "nar", "upload", "other"];
 const OUTCOMES: [&str; 4] = ["done", "missing", "refused", "failed"];
 
 /// Request counters, by kind and outcome.
@@ -39,7 +39,7 @@ impl RequestCounts {
         // Writing to a string does not fail.
         let _ = write(&mut text, None, move |out| {
             let mut requests = out.counter("icefield_cache_requests", "Requests served by this cache.")?;
-            for (kind, counts) in KINDS.into_iter().zip(counts) {
+            for (kind, counts) in REQUEST_KINDS.into_iter().zip(counts) {
                 let mut outcomes = OUTCOMES.into_iter().zip(counts);
                 outcomes.try_for_each(|(outcome, count)| {
                     requests.add(&[("kind", kind), ("outcome", outcome)], count as f64)

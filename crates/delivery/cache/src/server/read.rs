@@ -17,7 +17,7 @@ use super::response::{HttpResponse, Rejection, build_response, text};
 use super::route::{Service, Target};
 use crate::blocking_permit::BlockingPermit;
 use crate::directory::{Directory, NarFile, NarInfoResponse};
-use crate::fetch::{CLOSURE, FetchError, Fetcher, VIA};
+use crate::fetch::{CLOSURE_HEADER, FetchError, Fetcher, VIA_HEADER};
 use crate::hash::{Hash, Hasher};
 use crate::narinfo::NarInfo;
 use crate::store_path::PathHash;
@@ -110,7 +110,7 @@ impl Service {
         if let Some(fetcher) = &self.cache.fetcher {
             return Some(Arc::clone(fetcher));
         }
-        let closure = headers.get(CLOSURE)?.to_str().ok()?.parse().ok()?;
+        let closure = headers.get(CLOSURE_HEADER)?.to_str().ok()?.parse().ok()?;
         self.cache.closures.as_ref()?.fetcher(closure).await
     }
 
@@ -331,7 +331,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 
 /// Returns the names of the peers that a request has passed.
 fn via(headers: &HeaderMap) -> Option<&str> {
-    headers.get(VIA).and_then(|via| via.to_str().ok())
+    headers.get(VIA_HEADER).and_then(|via| via.to_str().ok())
 }
 
 pub(super) fn unavailable(error: crate::store::QueryError) -> Rejection {

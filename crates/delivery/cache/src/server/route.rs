@@ -53,7 +53,7 @@ pub(super) enum Target<'a> {
 }
 
 /// The path prefixes of auxiliary files that Nix uploads.
-const EXTRAS: [&str; 4] = ["log/", "realisations/", "build-trace-v2/", "debuginfo/"];
+const EXTRA_FILE_PREFIXES: [&str; 4] = ["log/", "realisations/", "build-trace-v2/", "debuginfo/"];
 
 impl<'a> Target<'a> {
     fn of(path: &'a str, query: Option<&str>) -> Option<Self> {
@@ -75,7 +75,7 @@ impl<'a> Target<'a> {
         if let Some(hash) = name.strip_suffix(".ls") {
             return Some(Self::Listing(hash.parse().ok()?));
         }
-        let rest = EXTRAS.iter().find_map(|directory| name.strip_prefix(directory))?;
+        let rest = EXTRA_FILE_PREFIXES.iter().find_map(|directory| name.strip_prefix(directory))?;
         let parts: Vec<&str> = rest.split('/').collect();
         // The names of realisations contain `!`, `:` or `^`.
         let fits = |part: &&str| is_file_name(&part.replace(['!', ':', '^'], "-"));

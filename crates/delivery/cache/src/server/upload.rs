@@ -112,7 +112,7 @@ impl Service {
     /// True if a NAR is fully uploaded and only its narinfo is pending. Only clients authorized to upload can see this.
     pub(super) fn is_pending_upload(&self, name: &str, headers: &HeaderMap) -> bool {
         let directory = if self.cache.tokens.authorizes(headers) { self.cache.directory.as_ref() } else { None };
-        directory.is_some_and(|directory| directory.incoming(name).exists())
+        directory.is_some_and(|directory| directory.incoming_path(name).exists())
     }
 
     /// Receives a NAR. It stays invisible until its narinfo arrives.
@@ -198,7 +198,7 @@ impl Service {
         let cache = Arc::clone(cache);
         blocking(move || {
             // Two paths may share a NAR, so only one path is published at a time.
-            let _guard = directory.publishing();
+            let _guard = directory.publish_lock();
             let published = match directory.narinfo(hash) {
                 Ok(published) => published,
                 // A new upload replaces a corrupt narinfo.
@@ -226,7 +226,7 @@ impl Service {
             let (nar, listing) = waiting.map_or((None, None), |[nar, listing]| (Some(nar), Some(listing)));
             let published = directory.publish(&info, nar, listing, &elsewhere)?;
             if published.is_ok() {
-                discard(&directory.incoming(&format!("{name}.json")));
+                discard(&directory.incoming_path(&format!("{name}.json")));
             }
             Ok(published.map_err(|missing| invalid(missing.to_string())))
         })
@@ -303,20 +303,20 @@ fn receive(
         return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
     let listing = Arc::into_inner(listing).ok_or_else(cancelled)?;
-    listing.persist(&directory.incoming(&format!("{name}.ls")))?;
+    listing.persist(&directory.incoming_path(&format!("{name}.ls")))?;
     let text = serde_json::to_vec(&hashes)?;
     directory.write(&format!(".incoming/{name}.json"), &text)?;
     // The NAR comes last, so that its listing and its hashes exist whenever it does.
-    nar.persist(&directory.incoming(name))
+    nar.persist(&directory.incoming_path(name))
 }
 
 /// Returns the hashes and sizes of a NAR file. If the NAR is still waiting, also returns the paths of the NAR and of its listing.
 fn find(directory: &Directory, name: &str, info: &NarInfo) -> io::Result<Option<(FileHashes, Option<[PathBuf; 2]>)>> {
-    let waiting = directory.incoming(name);
-    match fs::read(directory.incoming(&format!("{name}.json"))) {
+    let waiting = directory.incoming_path(name);
+    match fs::read(directory.incoming_path(&format!("{name}.json"))) {
         Ok(text) if waiting.exists() => {
             let hashes = serde_json::from_slice(&text)?;
-            return Ok(Some((hashes, Some([waiting, directory.incoming(&format!("{name}.ls"))]))));
+            return Ok(Some((hashes, Some([waiting, directory.incoming_path(&format!("{name}.ls"))]))));
         }
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

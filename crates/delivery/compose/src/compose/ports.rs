@@ -12,7 +12,7 @@ const FIRST_UNPRIVILEGED: u16 = 1024;
 /// The port on which the nodes of `icefield dev` answer DNS.
 const DEV_DNS_PORT: u16 = 8053;
 /// The ports of well-known images: the port, its name, and the last part of each image's name.
-const WELL_KNOWN: [(u16, &str, &[&str]); 14] = [
+const WELL_KNOWN_PORTS: [(u16, &str, &[&str]); 14] = [
     (80, "http", &["nginx", "httpd", "caddy", "wordpress", "nextcloud"]),
     (2181, "zookeeper", &["zookeeper", "cp-zookeeper"]),
     (3000, "http", &["grafana", "gitea"]),
@@ -118,7 +118,7 @@ impl ServiceDraft {
         let mut wanted = self.ports.clone();
         self.ports.truncate(self.published_ports);
         let image = self.image.split('@').next().and_then(|name| name.rsplit('/').next()?.split(':').next());
-        let known = WELL_KNOWN.iter().find(|(.., images)| image.is_some_and(|image| images.contains(&image)));
+        let known = WELL_KNOWN_PORTS.iter().find(|(.., images)| image.is_some_and(|image| images.contains(&image)));
         let guessed = if wanted.is_empty() { known.map(|(port, ..)| port) } else { None };
         let numbers = named.into_iter().flatten().take(MAX_PORTS).chain(guessed);
         let numbers: Vec<_> = numbers.filter(|number| wanted.iter().all(|port| port.inner != **number)).collect();
@@ -151,7 +151,7 @@ impl ServiceDraft {
         let mut names = BTreeSet::new();
         for (index, port) in self.ports.iter().enumerate().filter(|(index, port)| !self.ports[..*index].contains(port))
         {
-            let known = WELL_KNOWN.iter().find(|(number, ..)| *number == port.inner);
+            let known = WELL_KNOWN_PORTS.iter().find(|(number, ..)| *number == port.inner);
             let protocol = if port.is_udp { "udp" } else { "tcp" };
             let mut name =
                 known.map_or_else(|| format!("{protocol}-{}", port.inner), |(_, name, _)| (*name).to_owned());

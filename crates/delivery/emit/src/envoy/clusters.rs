@@ -65,7 +65,7 @@ impl EnvoyGateway<'_> {
     }
 
     /// Returns the weighted clusters of a route. Services without replicas are omitted, unless no service has any.
-    pub(super) fn weighted(&self, backends: &[Backend], is_http2: bool) -> Value {
+    pub(super) fn weighted_clusters(&self, backends: &[Backend], is_http2: bool) -> Value {
         let wanted = backends.iter().filter(|backend| backend.weight > 0);
         let has_replicas = |backend: &&Backend| self.replicas(backend).next().is_some();
         let is_any_up = wanted.clone().any(|backend| has_replicas(&backend));

@@ -31,7 +31,7 @@ impl EnvoyGateway<'_> {
                     listener["listener_filters"] = json!([udp_proxy(name, self.udp_backend(name)?)]);
                 }
                 Some(route) => {
-                    let clusters = self.weighted(&route.to, false);
+                    let clusters = self.weighted_clusters(&route.to, false);
                     let clients = json!({"stat_prefix": name, "rules": rbac_rules(&route.clients)});
                     let proxy = json!({"stat_prefix": name, "max_connect_attempts": 3, "weighted_clusters": clusters});
                     let filters = [

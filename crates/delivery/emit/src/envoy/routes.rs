@@ -123,7 +123,7 @@ impl EnvoyGateway<'_> {
             // Unlike the route timeout, this one stops once the response headers arrive.
             "per_try_timeout": seconds(route.timeout.unwrap_or(Route::TIMEOUT)),
         });
-        json!({"weighted_clusters": self.weighted(backends, is_http2), "timeout": "0s", "retry_policy": retries, "regex_rewrite": rewrite(route)})
+        json!({"weighted_clusters": self.weighted_clusters(backends, is_http2), "timeout": "0s", "retry_policy": retries, "regex_rewrite": rewrite(route)})
     }
 }
 

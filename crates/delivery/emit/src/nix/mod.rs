@@ -94,7 +94,7 @@ impl TargetWriter for Nix<'_> {
         for group in self.fleet.groups(plan)? {
             for (index, planned) in &group.replicas {
                 for (path, text) in Replica::new(plan, group.service, *index, planned).files(self.fleet.render)? {
-                    let path = files::emitted(group.service.service, *index, path);
+                    let path = files::emitted_path(group.service.service, *index, path);
                     written.push(File::new(format!("files/{node}/{path}"), text));
                 }
             }

@@ -58,7 +58,7 @@ pub(super) fn text(fleet: &Fleet<'_>, plan: &NodeConfig, has_flows: bool) -> Res
             if !files.is_empty() {
                 let _ = writeln!(out, "      \"{index}\".files = {{");
                 for (path, _) in files {
-                    let place = files::emitted(group.service.service, *index, path);
+                    let place = files::emitted_path(group.service.service, *index, path);
                     let _ = writeln!(out, "        \"{path}\" = ../files/{}/{place};", plan.node);
                 }
                 out.push_str("      };\n");

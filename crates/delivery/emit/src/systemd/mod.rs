@@ -74,7 +74,7 @@ impl TargetWriter for Systemd<'_> {
                 written.push(File::new(path, text));
                 let service = group.service;
                 for (path, text) in replica.files(self.fleet.render)? {
-                    let path = files::emitted(service.service, *index, path);
+                    let path = files::emitted_path(service.service, *index, path);
                     written.push(File::new(format!("nodes/{node}/files/{path}"), text));
                 }
                 for (directory, source) in volumes::mounted(service.service, *index, service.unit) {

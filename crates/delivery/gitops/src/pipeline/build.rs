@@ -16,7 +16,7 @@ use icefield_command::client::{applied_spec, is_dev_cluster};
 use icefield_nix::{Nix, NixConfig};
 use icefield_spec::{Image, ImageReference, Run, Spec, StackName, StorePath};
 
-use super::worker::{BuildJob, BuildResponse, BuildStep, CLOSURES, VARIABLES, units};
+use super::worker::{BuildJob, BuildResponse, BuildStep, CLOSURES_DIR, VARIABLES, units};
 use super::{Pipeline, open_packages};
 use crate::{Sandbox, team_context};
 
@@ -73,7 +73,7 @@ impl Pipeline<'_> {
             return Err(CommandError::new(format!("package {} was not built from this commit", foreign.short())));
         }
         if !is_dry_run {
-            self.import_closures(&spec, &scratch.join(CLOSURES))?;
+            self.import_closures(&spec, &scratch.join(CLOSURES_DIR))?;
         }
         Ok(spec)
     }

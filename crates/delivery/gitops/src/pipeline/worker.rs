@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Proposal, flake_machine, propose};
 
 /// The binary cache directory under `/tmp` that closures are exported to.
-pub(super) const CLOSURES: &str = "closures";
+pub(super) const CLOSURES_DIR: &str = "closures";
 
 /// A build request for a sandbox.
 #[derive(Debug, Serialize, Deserialize)]
@@ -191,7 +191,7 @@ fn export_systems(spec: &Spec, build: &BuildOptions) -> Result<(), CommandError>
     if built.is_empty() {
         return Ok(());
     }
-    let exported = Nix::find(config).and_then(|nix| nix.export_unchanged(&built, &Path::new("/tmp").join(CLOSURES)));
+    let exported = Nix::find(config).and_then(|nix| nix.export_unchanged(&built, &Path::new("/tmp").join(CLOSURES_DIR)));
     exported.map_err(|error| CommandError::caused_by("cannot export the NixOS systems", &error))
 }
 
@@ -203,7 +203,7 @@ fn export_closures(spec: &mut Spec, build: &BuildOptions) -> Result<(), CommandE
         return Ok(());
     }
     let built: Vec<StorePath> = paths.iter().map(|path| StorePath::clone(path)).collect();
-    let exported = Nix::find(build.nix.clone()).and_then(|nix| nix.export(&built, &Path::new("/tmp").join(CLOSURES)));
+    let exported = Nix::find(build.nix.clone()).and_then(|nix| nix.export(&built, &Path::new("/tmp").join(CLOSURES_DIR)));
     let renamed = exported.map_err(|error| CommandError::caused_by("cannot export the build outputs", &error))?;
     paths.iter_mut().for_each(|path| **path = renamed.get(path).unwrap_or(path).clone());
     Ok(())

@@ -23,9 +23,9 @@ const MAX_METADATA_SIZE: u64 = 16 << 20;
 struct Budget(u64, u64, u64);
 
 /// The limit for decompression. Source code shrinks to a fifth, and zeros to a thousandth.
-const INFLATED: Budget = Budget(100 << 20, 100, 8 << 30);
+const INFLATE_BUDGET: Budget = Budget(100 << 20, 100, 8 << 30);
 /// The limit for delta expansion. A long history of large files expands to a few hundred times its pack size.
-const PATCHED: Budget = Budget(1 << 30, 500, 32 << 30);
+const DELTA_BUDGET: Budget = Budget(1 << 30, 500, 32 << 30);
 
 impl Budget {
     fn allows(&self, expanded: u64, received: u64) -> bool {
@@ -90,7 +90,7 @@ impl PackReader<'_> {
             check_size("a file that is sent as a delta", base.max(result), MAX_DELTA_SIZE)?;
             // Git may have to unpack the base again for each delta.
             self.patched += base.max(result);
-            if !PATCHED.allows(self.patched, self.received) {
+            if !DELTA_BUDGET.allows(self.patched, self.received) {
                 return Err(expansion_error("deltas", self.patched, self.received));
             }
         }
@@ -116,7 +116,7 @@ impl PackReader<'_> {
             self.count(read)?;
             start.extend(&self.buffer[..(written as usize).min(MAX_DELTA_HEADER_LEN - start.len())]);
             self.inflated += written;
-            if !INFLATED.allows(self.inflated, self.received) {
+            if !INFLATE_BUDGET.allows(self.inflated, self.received) {
                 return Err(expansion_error("files", self.inflated, self.received));
             }
             match status {

@@ -52,13 +52,13 @@ impl<'a> Project<'a> {
         let layout = Layout::new(spec, infrastructure);
         let secrets = layout.secrets().into_iter().map(|name| Ok((secret_variable(&name), local_secret(&name)?)));
         let mut variables = secrets.collect::<Result<Vec<_>, CommandError>>()?;
-        variables.push(("seeds".into(), directory.join(Self::SEEDS).to_string_lossy().into_owned()));
+        variables.push(("seeds".into(), directory.join(Self::SEEDS_DIR).to_string_lossy().into_owned()));
         let terraform = Terraform::open(program(executable)?, &directory.join("terraform"), variables)?;
         Ok(Self { spec, infrastructure, layout, terraform, directory })
     }
 
     /// The directory with the user data of machines being created.
-    const SEEDS: &'static str = "seeds";
+    const SEEDS_DIR: &'static str = "seeds";
 }
 
 /// Finds the Terraform executable. The path is absolute, because it runs in other directories.

@@ -223,7 +223,7 @@ impl<'a> Applier<'a> {
             .collect();
         let parts = new.iter().flat_map(|machine| layout.addresses(&machine.pool, &machine.node));
         let replace: Vec<String> = parts.filter(|address| !created.contains(address)).collect();
-        let seeds = directory.join(Project::SEEDS);
+        let seeds = directory.join(Project::SEEDS_DIR);
         let _ = fs::remove_dir_all(&seeds);
         let outcome = self.write_seeds(new).and_then(|()| {
             terraform.configure(name, &layout.configuration(&one.state, treatment), one.shared.as_ref())?;
@@ -241,7 +241,7 @@ impl<'a> Applier<'a> {
         for seed in self.clusters.seeds(machines, self.options.timeout)? {
             let seed = Seed { authorized_keys: self.options.keys.clone(), ..seed };
             let (Some(node), Some(key)) = (&seed.node, &seed.host_key) else { continue };
-            let own = directory.join(Project::SEEDS).join(node.as_str());
+            let own = directory.join(Project::SEEDS_DIR).join(node.as_str());
             DirBuilder::new().recursive(true).mode(0o700).create(&own)?;
             fs::write(own.join("user-data"), seed.cloud_user_data())?;
             hosts.insert(node.to_string(), format!("{node} {}\n", key.public));

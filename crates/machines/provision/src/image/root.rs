@@ -9,7 +9,7 @@ use crate::install::Unit;
 use crate::system::{Context as _, run};
 
 /// The script that turns the inputs into an image.
-const ASSEMBLE: &str = include_str!("assemble.sh");
+const ASSEMBLE_SCRIPT: &str = include_str!("assemble.sh");
 
 /// The inputs for building an image from a root file system.
 #[derive(Debug, Clone, Copy)]
@@ -35,7 +35,7 @@ impl RootImage<'_> {
             File::open(self.program).and_then(hash_of).context(format_args!("read {}", self.program.display()))?;
         let mut all = blake3::Hasher::new();
         all.update(root.as_bytes()).update(program.as_bytes());
-        all.update(format!("{}\0{ASSEMBLE}\0{}", self.format, Unit::for_image().text).as_bytes());
+        all.update(format!("{}\0{ASSEMBLE_SCRIPT}\0{}", self.format, Unit::for_image().text).as_bytes());
         for (path, text) in self.time {
             all.update(format!("\0{path}\0{text}").as_bytes());
         }
@@ -50,7 +50,7 @@ impl RootImage<'_> {
     pub fn build(&self, work: &Path, out: &Path, timeout: Duration) -> io::Result<()> {
         fs::create_dir(out)?;
         fs::write(work.join("icefield-agent.service"), Unit::for_image().text)?;
-        fs::write(work.join("assemble.sh"), ASSEMBLE)?;
+        fs::write(work.join("assemble.sh"), ASSEMBLE_SCRIPT)?;
         for (path, text) in self.time {
             let path = work.join("time").join(path);
             fs::create_dir_all(path.parent().unwrap_or(work))?;

@@ -9,8 +9,8 @@ use icefield_pki::{Bundle, Chain, TokenId};
 use icefield_spec::Timestamp;
 use ring::digest::{Context, SHA256, digest};
 
-use super::replace::TIMER;
-use super::{AGENT_DATA, PACKAGED, PROGRAM, SERVER_DATA, Shell, Unit, nixos};
+use super::replace::ROLLBACK_TIMER;
+use super::{AGENT_DATA, PACKAGED_BINARY, PROGRAM, SERVER_DATA, Shell, Unit, nixos};
 use crate::system::Context as _;
 
 /// The binary that is to be installed.
@@ -117,7 +117,7 @@ impl HostFacts {
             units=/etc/systemd/system
             [ -e /etc/NIXOS ] && units={nixos_units} && echo nixos=
             [ -f {PROGRAM} ] && echo "installed=$(sha256sum < {PROGRAM} | cut -c -64)"
-            [ -f {PACKAGED} ] && echo "packaged=$(sha256sum < {PACKAGED} | cut -c -64)"
+            [ -f {PACKAGED_BINARY} ] && echo "packaged=$(sha256sum < {PACKAGED_BINARY} | cut -c -64)"
             for unit in {server} {agent}; do command_of $unit | grep -q 'path={PROGRAM} ' && echo $unit=; done
             [ -f {SERVER_DATA}/identity.pem ] && echo "server=$(command_of {server} | sed -n 's/.* --name \([a-z0-9-]*\) .*/\1/p')"
             [ -f {SERVER_DATA}/server.json ] && echo state=
@@ -133,7 +133,7 @@ impl HostFacts {
                 [ "$(systemctl show -P NeedDaemonReload $unit)" = no ] &&
                 echo "running-$unit=$(sha256sum < $units/$unit.service | cut -c -64)"
             done
-            systemctl -q is-active {TIMER}.timer 2>/dev/null && echo upgrading=
+            systemctl -q is-active {ROLLBACK_TIMER}.timer 2>/dev/null && echo upgrading=
             true"#, nixos_units = nixos::UNITS, arguments = nixos::arguments_file("$1"),
         ))?;
         let facts: BTreeMap<&str, &str> = output.lines().filter_map(|line| line.split_once('=')).collect();

@@ -18,7 +18,7 @@ pub use self::unit::Unit;
 /// The path of the installed binary.
 pub const PROGRAM: &str = "/usr/local/bin/icefield";
 /// The path of a binary that a package manager has installed.
-const PACKAGED: &str = "/usr/bin/icefield";
+const PACKAGED_BINARY: &str = "/usr/bin/icefield";
 /// The server's data directory.
 pub const SERVER_DATA: &str = "/var/lib/icefield/server";
 /// The agent's data directory.

@@ -5,7 +5,7 @@ use icefield_pki::JoinToken;
 use icefield_spec::Name;
 
 use super::unit::{SERVER_USER, first_start_file};
-use super::{AGENT_DATA, HostFacts, PACKAGED, PROGRAM, Program, SERVER_DATA, Shell, Unit, nixos};
+use super::{AGENT_DATA, HostFacts, PACKAGED_BINARY, PROGRAM, Program, SERVER_DATA, Shell, Unit, nixos};
 
 /// The timeout for a server or agent to join, in seconds.
 const JOIN_TIMEOUT_SECS: u32 = 120;
@@ -68,7 +68,7 @@ impl Installation {
     pub fn steps(&self, facts: &HostFacts) -> Vec<Step> {
         let is_same = |hash: &Option<String>| hash.as_ref() == Some(&self.program.sha256);
         // Use a binary from a package manager in place, so that package upgrades take effect.
-        let path = if is_same(&facts.packaged) && facts.installed.is_none() { PACKAGED } else { PROGRAM };
+        let path = if is_same(&facts.packaged) && facts.installed.is_none() { PACKAGED_BINARY } else { PROGRAM };
         let mut steps = Vec::new();
         if path == PROGRAM && !is_same(&facts.installed) {
             steps.push(Step::CopyBinary);

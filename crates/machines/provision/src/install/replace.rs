@@ -5,7 +5,7 @@ use super::shell::quoted;
 use super::{PROGRAM, Program, Shell};
 
 /// The name of the timer that rolls back an unconfirmed upgrade.
-pub(super) const TIMER: &str = "icefield-upgrade";
+pub(super) const ROLLBACK_TIMER: &str = "icefield-upgrade";
 
 /// An in-place upgrade of the binary on one machine.
 ///
@@ -29,7 +29,7 @@ impl BinaryUpgrade {
         // While the timer of an interrupted upgrade runs, the last good binary is the previous one already.
         self.shell
             .run(&format!(
-                "systemctl -q is-active {TIMER}.timer || [ {PROGRAM} -ef {PROGRAM}.previous ] ||
+                "systemctl -q is-active {ROLLBACK_TIMER}.timer || [ {PROGRAM} -ef {PROGRAM}.previous ] ||
             ln -f {PROGRAM} {PROGRAM}.previous"
             ))
             .map(drop)
@@ -41,8 +41,8 @@ impl BinaryUpgrade {
     /// The machine is unreachable, or a step fails.
     pub fn switch(&self, limit: Duration) -> io::Result<()> {
         let script = format!(
-            "systemctl stop {TIMER}.timer 2>/dev/null || true
-            systemd-run -q --collect --unit {TIMER} --on-active {} --timer-property AccuracySec=1s sh -ec {}
+            "systemctl stop {ROLLBACK_TIMER}.timer 2>/dev/null || true
+            systemd-run -q --collect --unit {ROLLBACK_TIMER} --on-active {} --timer-property AccuracySec=1s sh -ec {}
             mv {PROGRAM}.new {PROGRAM}
             systemctl restart {}",
             limit.as_secs().max(1),
@@ -67,7 +67,7 @@ impl BinaryUpgrade {
     /// The machine is unreachable, or has already rolled back.
     pub fn confirm(&self) -> io::Result<()> {
         let script = format!(
-            "systemctl stop {TIMER}.timer 2>/dev/null || true
+            "systemctl stop {ROLLBACK_TIMER}.timer 2>/dev/null || true
             if [ {PROGRAM} -ef {PROGRAM}.previous ]; then echo 'the upgrade was already rolled back automatically' >&2; exit 1; fi"
         );
         self.shell.run(&script).map(drop)
@@ -78,7 +78,7 @@ impl BinaryUpgrade {
     /// # Errors
     /// The machine is unreachable, or a step fails.
     pub fn roll_back(&self) -> io::Result<()> {
-        self.shell.run(&format!("systemctl stop {TIMER}.timer 2>/dev/null || true\n{}", self.undo())).map(drop)
+        self.shell.run(&format!("systemctl stop {ROLLBACK_TIMER}.timer 2>/dev/null || true\n{}", self.undo())).map(drop)
     }
 
     fn undo(&self) -> String {

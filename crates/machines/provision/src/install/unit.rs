@@ -64,7 +64,7 @@ ProtectSystem=full
 
 const UNITS: &str = "/etc/systemd/system";
 
-const ONLINE: &str = "Wants=network-online.target\nAfter=network-online.target time-sync.target";
+const AFTER_NETWORK_ONLINE: &str = "Wants=network-online.target\nAfter=network-online.target time-sync.target";
 
 /// A systemd unit for a server, a git endpoint or an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,13 +99,13 @@ impl Unit {
         let [server, ssh, https] = [SERVER_PORT, GIT_PORT, GIT_PORT + 1].map(|port| SocketAddr::new(address, port));
         let command =
             format!("{program} git serve --data {SERVER_DATA} --server https://{server} --ssh {ssh} --https {https}");
-        Self::new(Self::GIT, &format!("{ONLINE} {}.service", Self::SERVER), &command, GIT_SETTINGS)
+        Self::new(Self::GIT, &format!("{AFTER_NETWORK_ONLINE} {}.service", Self::SERVER), &command, GIT_SETTINGS)
     }
 
     pub(super) fn for_server(program: &str, name: &Name, address: IpAddr) -> Self {
         let listen = SocketAddr::new(address, SERVER_PORT);
         let command = format!("{program} server --name {name} --listen {listen} --data {SERVER_DATA} $FIRST_START");
-        Self::new(Self::SERVER, ONLINE, &command, &format!("User={SERVER_USER}\n{SERVER_SETTINGS}"))
+        Self::new(Self::SERVER, AFTER_NETWORK_ONLINE, &command, &format!("User={SERVER_USER}\n{SERVER_SETTINGS}"))
     }
 
     /// Creates the unit of an agent. `servers` are URLs without spaces, `%` and `$`.
@@ -114,7 +114,7 @@ impl Unit {
         let command = format!(
             "{program} agent --node {name} --address {address} --data {AGENT_DATA} --manage-host --server {servers}"
         );
-        Self::new(Self::AGENT, ONLINE, &command, AGENT_SETTINGS)
+        Self::new(Self::AGENT, AFTER_NETWORK_ONLINE, &command, AGENT_SETTINGS)
     }
 
     /// Creates the unit of an agent that gets its identity at boot. It waits for the network by itself.

@@ -58,7 +58,7 @@ impl fmt::Display for Interface {
 impl Network {
     /// Returns a copy with the address incremented by `steps`; `None` if the result is outside the subnet, or is the network, broadcast or
     /// gateway address.
-    pub fn shifted(&self, steps: u32) -> Option<Self> {
+    pub fn with_address_offset(&self, steps: u32) -> Option<Self> {
         let address = match self.address.addr() {
             IpAddr::V4(first) => IpAddr::from(first.saturating_add(steps)),
             IpAddr::V6(first) => IpAddr::from(first.saturating_add(u128::from(steps))),
@@ -103,17 +103,17 @@ mod tests {
 
     #[test]
     fn addresses_count_up_within_their_network() {
-        let shifted = |first: &str, steps| {
+        let with_address_offset = |first: &str, steps| {
             let interface = "eth0".parse().unwrap();
             let gateway = "10.0.0.20".parse().ok();
             let network = Network { interface, address: first.parse().unwrap(), gateway, dns: Vec::new() };
-            network.shifted(steps).map(|network| network.address.to_string())
+            network.with_address_offset(steps).map(|network| network.address.to_string())
         };
-        assert_eq!(shifted("10.0.0.10/16", 300).as_deref(), Some("10.0.1.54/16"));
-        assert_eq!(shifted("fd00::1/64", 16).as_deref(), Some("fd00::11/64"));
-        assert_eq!(shifted("10.0.0.10/32", 0).as_deref(), Some("10.0.0.10/32"));
+        assert_eq!(with_address_offset("10.0.0.10/16", 300).as_deref(), Some("10.0.1.54/16"));
+        assert_eq!(with_address_offset("fd00::1/64", 16).as_deref(), Some("fd00::11/64"));
+        assert_eq!(with_address_offset("10.0.0.10/32", 0).as_deref(), Some("10.0.0.10/32"));
         for steps in [10, 245, 246, u32::MAX] {
-            assert_eq!(shifted("10.0.0.10/24", steps), None, "{steps}");
+            assert_eq!(with_address_offset("10.0.0.10/24", steps), None, "{steps}");
         }
     }
 }

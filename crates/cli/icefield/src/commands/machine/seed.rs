@@ -238,7 +238,7 @@ impl SeedArgs {
         }
         let first =
             Network { interface: self.interface.clone(), address, gateway: self.gateway, dns: self.dns.clone() };
-        first.shifted(steps).map(Some).ok_or_else(|| {
+        first.with_address_offset(steps).map(Some).ok_or_else(|| {
             CommandError::new(format!(
                 "counting from {address}, {node} would not get a usable host address in the subnet"
             ))
