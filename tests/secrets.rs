@@ -238,7 +238,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
     });
     let refused = set(&cluster, &["db-password"], "a\0b");
     assert!(refused.stderr.contains("web uses db-password as the environment variable PASSWORD"), "{refused:#?}");
-    let refused = cluster.environment.run(["secret", "rm", "db-password"]);
+    let refused = cluster.environment.run(["secret", "remove", "db-password"]);
     assert!(refused.stderr.contains("secret db-password is used by web"), "{refused:#?}");
 
     // No file, response or command line contains any of the values.

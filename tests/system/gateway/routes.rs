@@ -131,8 +131,8 @@ fn logins(environment: &TestEnvironment, gateway: &Ingress) {
     for path in ["//admin/x", "/%61dmin/x", "/x/../admin/x", "/admin;x/y", "/x%2f..%2fadmin/"] {
         assert_eq!(gateway.curl(&format!("http://a.test{path}"), &[]).status, 400, "{path}");
     }
-    assert!(environment.run(["secret", "rm", "staff"]).stderr.contains("public"));
-    environment.ok(["secret", "rm", "staff", "--force"]);
+    assert!(environment.run(["secret", "remove", "staff"]).stderr.contains("public"));
+    environment.ok(["secret", "remove", "staff", "--force"]);
     wait_for("nobody to get in", || admin("ben:two").status == 401);
 
     let refused = gateway.curl("http://a.test/mine/x", &["-H", "X-User: root"]);

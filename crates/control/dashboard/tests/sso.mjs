@@ -61,7 +61,7 @@ await configure(await icefield("auth", "sso", "show"));
 await assert.rejects(as("bert", [...login, "--device"]), /invalid_client/);
 writeFileSync("secret", `${CLIENT_SECRET}\n`);
 await icefield("secret", "set", "icefield-sso-client-secret", "--file", "secret");
-await assert.rejects(icefield("secret", "rm", "icefield-sso-client-secret"), /--force/);
+await assert.rejects(icefield("secret", "remove", "icefield-sso-client-secret"), /--force/);
 await assert.rejects(as("bert", ["login", server, "--sso"]), /--ca/);
 await assert.rejects(as("bert", ["login", server, "--sso", "--ca", "0".repeat(64)]), /authority/);
 

@@ -57,7 +57,7 @@ pub(crate) struct BuildArgs {
 /// The options that select the Nix executable and store.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct NixArgs {
-    /// The Nix executable [default: nix in PATH]
+    /// The Nix executable
     #[arg(long, env = "ICEFIELD_NIX", value_name = "PROGRAM", default_value = "nix")]
     nix: OsString,
     /// An alternative Nix store, in the syntax of `nix --store`

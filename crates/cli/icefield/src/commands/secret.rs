@@ -42,7 +42,7 @@ enum SecretCommand {
         json: JsonArgs,
     },
     /// Removes a secret that no service uses
-    Rm {
+    Remove {
         /// The secret's name
         name: Name,
         /// The secret's namespace
@@ -87,7 +87,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, C
                     output::print(&render::secrets(&list.secrets))?;
                 }
             }
-            SecretCommand::Rm { name, namespace, force } => {
+            SecretCommand::Remove { name, namespace, force } => {
                 let namespace = resolve_namespace(&client, namespace.clone()).await?;
                 client.remove_secret(name, namespace.as_ref(), *force).await?;
                 output::line(&format!("removed {name}"))?;

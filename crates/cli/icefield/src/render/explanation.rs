@@ -81,7 +81,7 @@ fn comparison(node: &str, explanation: &Explanation) -> String {
     let mut table = Table::with_headings(
         std::iter::once("SCORE".to_owned())
             .chain(aligned(nodes.iter().map(|(name, _)| (*name).to_owned()).collect()))
-            .chain(["FACT".to_owned()]),
+            .chain(["DETAIL".to_owned()]),
     );
     for part in &explanation.score {
         let given = |(_, score): &(&str, &Vec<ScorePart>)| {

@@ -9,6 +9,9 @@ const TIME: &str = "%Y-%m-%d %H:%M:%S";
 
 /// Returns the cluster's CAs, and the progress of a rotation.
 pub(crate) fn authorities(status: &CaStatus) -> String {
+    if status.authorities.is_empty() {
+        return "This cluster has no CA: it runs without TLS.\n".into();
+    }
     let mut table = Table::new(["CA", "STATE", "EXPIRES"]);
     for authority in &status.authorities {
         let state = if authority.signs { style("signing").green() } else { style("trusted").dim() };

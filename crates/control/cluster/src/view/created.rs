@@ -30,7 +30,7 @@ pub(super) fn quota(quota: &Quota) -> String {
     let others = quota.resources.iter().map(|(resource, max)| format!("{resource} {max}"));
     let limits: Vec<String> = limits.into_iter().flatten().chain(others).chain(priority).collect();
     match &quota.team {
-        _ if limits.is_empty() => "without limits".into(),
+        _ if limits.is_empty() => "no quota".into(),
         Some(team) => format!("together with {team}: {}", limits.join(", ")),
         None => limits.join(", "),
     }

@@ -11,7 +11,7 @@ pub enum SecretRejection {
     #[error("the secrets encryption key was just rotated; try again")]
     KeyReplaced,
     /// The maximum number of secrets has been reached.
-    #[error("limit of {limit} secrets reached; remove some (`icefield secret rm NAME`)")]
+    #[error("limit of {limit} secrets reached; remove some (`icefield secret remove NAME`)")]
     TooMany {
         /// The limit.
         limit: u64,

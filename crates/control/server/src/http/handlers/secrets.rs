@@ -130,7 +130,7 @@ fn check_quota(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(),
         return Ok(());
     }
     let message = format!(
-        "the namespace of {id} has reached the limit of {MAX_SECRETS} secrets; remove some (`icefield secret rm NAME`)"
+        "the namespace of {id} has reached the limit of {MAX_SECRETS} secrets; remove some (`icefield secret remove NAME`)"
     );
     Err(ApiError::new(ErrorCode::Conflict, message))
 }
