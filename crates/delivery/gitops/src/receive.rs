@@ -84,7 +84,7 @@ pub trait Deployer {
     ///
     /// # Errors
     /// The cluster is unreachable.
-    fn storage(&self) -> Result<Bytes, PushError>;
+    fn storage_quota(&self) -> Result<Bytes, PushError>;
 
     /// Sends a package in [`Session::packages`] to a quorum of servers.
     ///
@@ -200,7 +200,7 @@ fn stage(session: &Session, input: &mut dyn BufRead, deployer: &dyn Deployer) ->
     let directory = session.new_path("pack");
     fs::create_dir(&directory)?;
     let mut file = BufWriter::with_capacity(256 << 10, File::create(directory.join("incoming.pack"))?);
-    let objects = copy_pack(input, &mut file, deployer.storage()?.min(Bytes::new(MAX_PACKAGE_SIZE)))?;
+    let objects = copy_pack(input, &mut file, deployer.storage_quota()?.min(Bytes::new(MAX_PACKAGE_SIZE)))?;
     file.flush()?;
     Ok((objects > 0).then_some(directory))
 }

@@ -60,7 +60,7 @@ impl Graph {
     }
 
     /// Returns the resource that a reference depends on.
-    fn needed(&self, reference: &Reference) -> Option<&Address> {
+    fn dependency_of(&self, reference: &Reference) -> Option<&Address> {
         match &reference.target {
             Target::Resource(address) => self.blocks.get_key_value(address).map(|(address, _)| address),
             Target::EachMachine(pool) | Target::AllMachines(pool) if !reference.is_identity() => {
@@ -75,7 +75,7 @@ impl Graph {
         let mut waits_for: BTreeMap<&Address, BTreeSet<&Address>> = BTreeMap::new();
         let mut users: BTreeMap<&Address, Vec<&Address>> = BTreeMap::new();
         for (address, block) in &self.blocks {
-            let needed: BTreeSet<&Address> = block.references().filter_map(|(_, one)| self.needed(&one)).collect();
+            let needed: BTreeSet<&Address> = block.references().filter_map(|(_, one)| self.dependency_of(&one)).collect();
             needed.iter().for_each(|other| users.entry(other).or_default().push(address));
             waits_for.insert(address, needed);
         }
@@ -116,7 +116,7 @@ impl Graph {
         names.push(name(&members[0]));
         let first = &self.blocks[members[0]];
         let second = members[1 % members.len()];
-        let key = first.references().find(|(_, one)| self.needed(one) == Some(second)).map(|(key, _)| key);
+        let key = first.references().find(|(_, one)| self.dependency_of(one) == Some(second)).map(|(key, _)| key);
         InfraError::new(first.subject.clone(), format!("dependency cycle: {}", names.join(" → ")))
             .at(key)
             .help("break the cycle by moving one reference into a separate resource, such as a rule or an attachment")

@@ -58,7 +58,7 @@ struct PushDeployer<'a> {
 }
 
 impl Deployer for PushDeployer<'_> {
-    fn storage(&self) -> Result<Bytes, PushError> {
+    fn storage_quota(&self) -> Result<Bytes, PushError> {
         Ok(self.session.wait(self.session.client.spec())?.map(|spec| spec.push_policy()).unwrap_or_default().storage)
     }
 

@@ -55,7 +55,7 @@ pub(super) struct Observation {
     /// The pool's nodes, in the cluster's order.
     pub(super) nodes: Vec<(Name, PoolNode)>,
     /// The desired number of machines for the load.
-    pub(super) needed: usize,
+    pub(super) desired_size: usize,
     /// True if nothing runs on the node of the pending drain any more.
     pub(super) drained: bool,
 }
@@ -96,7 +96,7 @@ pub(super) fn decide(pool: &Observation, pending: &Pending, cooldowns: Cooldowns
 
     let launched = |name: &Name| pending.starts.get(name).is_some_and(|start| start.launched);
     let missing =
-        pool.needed.saturating_sub(pool.usable() + pending.starts.keys().filter(|name| launched(name)).count());
+        pool.desired_size.saturating_sub(pool.usable() + pending.starts.keys().filter(|name| launched(name)).count());
     if let Some(drain) = &pending.drain {
         return continue_drain(pool, drain, missing > 0);
     }
@@ -114,7 +114,7 @@ pub(super) fn decide(pool: &Observation, pending: &Pending, cooldowns: Cooldowns
         return (!free.is_empty()).then_some(ScaleAction::Start(free));
     }
 
-    if pool.needed < pool.usable() && pool.now >= cooldowns.scale_down {
+    if pool.desired_size < pool.usable() && pool.now >= cooldowns.scale_down {
         // Reversed, so that ties go to the highest number.
         let mut candidates: Vec<_> =
             pool.nodes.iter().rev().filter(|(_, node)| node.state == NodeState::Ready && !node.has_volumes).collect();
@@ -161,11 +161,11 @@ mod tests {
         format!("web-{number}").parse().unwrap()
     }
 
-    fn pool(states: &[NodeState], needed: usize) -> Observation {
+    fn pool(states: &[NodeState], desired_size: usize) -> Observation {
         let node = |(number, &state)| {
             (web(number), PoolNode { state, joined: state != Joining, replicas: 0, at_risk: false, has_volumes: false })
         };
-        Observation { now: NOW, nodes: (1..).zip(states).map(node).collect(), needed, drained: false }
+        Observation { now: NOW, nodes: (1..).zip(states).map(node).collect(), desired_size, drained: false }
     }
 
     fn while_draining(pool: &Observation, stopping: bool) -> Option<ScaleAction> {
@@ -208,7 +208,7 @@ mod tests {
         assert_eq!(while_draining(&pool, false), Some(CancelDrain(web(2))));
         pool.drained = true;
         assert_eq!(while_draining(&pool, false), Some(Stop(web(2))));
-        pool.needed = 2;
+        pool.desired_size = 2;
         assert_eq!(while_draining(&pool, false), Some(CancelDrain(web(2))));
     }
 

@@ -155,10 +155,10 @@ impl<'a> Autoscaler<'a> {
 
     async fn cycle(&mut self) -> Result<(), CommandError> {
         let pool = self.observe().await?;
-        if pool.needed >= pool.usable() + self.pending.starts.len() {
+        if pool.desired_size >= pool.usable() + self.pending.starts.len() {
             self.delay_scale_down();
         }
-        let reason = format!("the pool needs {}", count(pool.needed as u64, "machine"));
+        let reason = format!("the pool needs {}", count(pool.desired_size as u64, "machine"));
         match decide(&pool, &self.pending, self.cooldowns) {
             None => {}
             Some(ScaleAction::Start(nodes)) => self.start(&nodes, &reason).await?,
@@ -197,7 +197,7 @@ impl<'a> Autoscaler<'a> {
         let in_pool =
             |name: &Name| spec.fleet_node(name.as_str()).is_some_and(|node| node.pool == Some(&self.config.pool));
         let own: Vec<&NodeStatus> = status.nodes.iter().filter(|node| in_pool(&node.name)).collect();
-        let needed = self.needed(spec.clone(), &status).await? as usize;
+        let needed = self.desired_size(spec.clone(), &status).await? as usize;
 
         let drained = match &self.pending.drain {
             Some(drain) if own.iter().any(|node| node.name == drain.node && node.state == NodeState::Draining) => {
@@ -220,19 +220,19 @@ impl<'a> Autoscaler<'a> {
             has_volumes: with_data.contains(&node.name),
         };
         let nodes = own.iter().map(|node| (node.name.clone(), describe(node))).collect();
-        let mut pool = Observation { now: now(), nodes, needed, drained };
+        let mut pool = Observation { now: now(), nodes, desired_size: needed, drained };
 
         // Free capacity may be more fragmented than in the fresh placement that `needed` assumes.
         if !self.pending.starts.values().any(|start| start.launched)
             && lacks_capacity(&spec, &status, &self.config.pool)
         {
-            pool.needed = needed.max(pool.usable() + usize::from(!any_is_empty(&own, &status)));
+            pool.desired_size = needed.max(pool.usable() + usize::from(!any_is_empty(&own, &status)));
         }
         Ok(pool)
     }
 
     /// Returns the number of machines for the current replicas, and for those forecast before another machine would be ready.
-    async fn needed(&self, mut spec: Spec, status: &Status) -> Result<u32, CommandError> {
+    async fn desired_size(&self, mut spec: Spec, status: &Status) -> Result<u32, CommandError> {
         let max = self.config.max(&spec)?;
         // Add 25% for the poll interval and for slower starts.
         let startup_time = self.measured_startup.unwrap_or(self.config.startup_time) * 5 / 4;
