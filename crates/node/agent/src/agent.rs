@@ -194,7 +194,7 @@ fn prepare(data: &Path) -> io::Result<PathBuf> {
     access::open_to_services(&data)?;
     match data.to_str() {
         Some(_) => Ok(data),
-        None => Err(io::Error::new(io::ErrorKind::InvalidInput, "its path is not UTF-8")),
+        None => Err(io::Error::new(io::ErrorKind::InvalidInput, "the data directory's path is not UTF-8")),
     }
 }
 

@@ -269,7 +269,7 @@ impl Activation {
                 match result {
                     Ok(()) => {
                         let since = *self.healthy_since.get_or_insert(clock.uptime.max(since));
-                        self.confirmation = format!("healthy; must stay so for {}", attempt.desired.healthy_for);
+                        self.confirmation = format!("the node is healthy; must stay so for {}", attempt.desired.healthy_for);
                         let enough = clock.uptime - since >= attempt.desired.healthy_for;
                         attempt.on_health(Ok(enough), &machine, &clock);
                     }
@@ -317,7 +317,7 @@ impl Activation {
         }
         if drift.is_empty() && machine.running.as_ref() != Some(&path) {
             let running = machine.running.as_ref().map_or("an unknown system".to_owned(), ToString::to_string);
-            drift.push(format!("{running} is running instead"));
+            drift.push(format!("{running} is running instead of the desired system"));
             if self.corrected.is_none_or(|corrected| corrected.elapsed() >= DRIFT_CORRECTION_INTERVAL) {
                 self.corrected = Some(Instant::now());
                 let limit = attempt.desired.confirm.duration();
@@ -326,7 +326,7 @@ impl Activation {
                         tracing::warn!("{running} was running instead of the desired system; switched back");
                         drift = vec![format!("{running} was running instead; switched back")];
                     }
-                    Err(error) => drift.push(format!("cannot switch back: {error}")),
+                    Err(error) => drift.push(format!("cannot switch back to the desired system: {error}")),
                 }
             }
         }

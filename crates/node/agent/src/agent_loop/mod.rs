@@ -258,7 +258,7 @@ impl AgentLoop {
             self.extend_deadline(sent + fence);
         }
         if reply.generation <= self.generation.number()
-            && self.generation.accept_quarantined("the servers have no newer one")
+            && self.generation.accept_quarantined("the servers have no newer generation")
         {
             self.apply_generation();
         }

@@ -143,12 +143,12 @@ impl AgentLoop {
             return waits(&fault);
         }
         if planned.preparation.is_some() {
-            return scan.errors.get(&planned.id).map_or_else(|| waits(&"it is being prepared"), |error| waits(error));
+            return scan.errors.get(&planned.id).map_or_else(|| waits(&"the volume is being prepared"), |error| waits(error));
         }
         let lock = self.launcher.dirs.volume(planned.id).lock();
         let mut others = self.runs.iter().filter(|(other, run)| *other != id && run.process.is_some());
         let (other, _) = others.find(|(_, run)| run.spec.locks.contains(&lock))?;
-        waits(&format_args!("{other} still uses it"))
+        waits(&format_args!("{other} still uses the volume"))
     }
 
     /// Checks the volumes of a replica just before its start. The last scan is some seconds old.

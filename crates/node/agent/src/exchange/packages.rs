@@ -70,7 +70,7 @@ impl Exchange {
                 Ok(Ok(())) => {}
                 // The other node gets it from somewhere else.
                 Ok(Err(error)) => tracing::warn!(%path, %error, "cannot pack a package for a peer"),
-                Err(error) => tracing::debug!(%error, "packing was aborted"),
+                Err(error) => tracing::debug!(%error, "archiving the package for a peer was aborted"),
             }
         })
     }

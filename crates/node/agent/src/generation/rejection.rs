@@ -13,16 +13,16 @@ pub(crate) struct GenerationRejection {
 /// The reason why a generation must not be applied.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RejectionReason {
-    #[error("it has schema {0}, but this agent supports {NODE_CONFIG_SCHEMA}")]
+    #[error("the node config has schema {0}, but this agent supports {NODE_CONFIG_SCHEMA}")]
     UnknownSchema(u32),
-    #[error("it is for node {offered}, but this is {own}")]
+    #[error("the node config is for node {offered}, but this is {own}")]
     OtherNode { offered: Name, own: Name },
-    #[error("its hash does not match its node config")]
+    #[error("the generation's hash does not match its node config")]
     WrongHash,
-    #[error("it has no unit for {0}")]
+    #[error("the node config has no unit for {0}")]
     NoUnit(ReplicaId),
     #[error(
-        "it is for cluster {offered}, but this node belongs to {own}; to move the node, give it an empty data directory"
+        "the node config is for cluster {offered}, but this node belongs to {own}; to move the node, give it an empty data directory"
     )]
     OtherCluster { offered: Name, own: Name },
     #[error("this node has already applied generation {0}")]

@@ -119,7 +119,7 @@ impl GenerationSelector {
                 self.crash_guard.clear();
                 false
             }
-            Some(GuardEvent::ServerTimeout) => self.accept_quarantined("no server has reported a newer one"),
+            Some(GuardEvent::ServerTimeout) => self.accept_quarantined("no server has reported a newer generation"),
             None => false,
         }
     }

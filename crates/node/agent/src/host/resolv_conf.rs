@@ -37,7 +37,7 @@ pub(crate) async fn keep_registered(path: PathBuf, own: SocketAddr, events: mpsc
 
 fn register(path: &Path, own: SocketAddr) -> io::Result<()> {
     if own.port() != 53 {
-        return Err(io::Error::other("that needs port 53, so stop any other DNS server there, and restart the agent"));
+        return Err(io::Error::other("the agent's DNS server needs port 53, so stop any other DNS server there, and restart the agent"));
     }
     if !path.is_symlink() && !path.try_exists()? {
         icefield_fs::write_public(path, b"")?;

@@ -67,7 +67,7 @@ fn running(id: &ReplicaId, dirs: &ReplicaDir, spec: &LaunchSpec, record: Process
     let watch = match RunWatch::adopt(shim) {
         Ok(watch) => watch?,
         Err(error) => {
-            tracing::warn!(replica = %id, %error, "cannot watch its supervisor");
+            tracing::warn!(replica = %id, %error, "cannot watch the replica's supervisor process");
             return None;
         }
     };

@@ -60,7 +60,7 @@ pub(crate) async fn await_ready(
 
 async fn launch_supervisor(dirs: &ReplicaDir, run: u64, shim: &[OsString]) -> Result<(Process, RunWatch), StartError> {
     let fail = |message: String| StartError::retryable(format!("cannot start a supervisor: {message}"));
-    let (program, arguments) = shim.split_first().ok_or_else(|| fail("its command is empty".into()))?;
+    let (program, arguments) = shim.split_first().ok_or_else(|| fail("the shim command is empty".into()))?;
     let mut child = Command::new(program)
         .args(arguments)
         .arg("supervise")
@@ -78,7 +78,7 @@ async fn launch_supervisor(dirs: &ReplicaDir, run: u64, shim: &[OsString]) -> Re
     };
     match answer.as_deref() {
         Ok(STARTED) => {}
-        Ok("") => return Err(fail("it exited without output".into())),
+        Ok("") => return Err(fail("the supervisor exited without output".into())),
         Ok(message) => return Err(fail(message.to_owned())),
         Err(_) => {
             let _ = child.kill().await;
@@ -89,7 +89,7 @@ async fn launch_supervisor(dirs: &ReplicaDir, run: u64, shim: &[OsString]) -> Re
         Ok(Some(record)) if record.run == run => Ok((record.process, RunWatch::Own(child))),
         other => {
             let _ = child.kill().await;
-            let reason = other.err().map_or_else(|| "it did not record its PID".into(), |error| error.to_string());
+            let reason = other.err().map_or_else(|| "the supervisor did not record the replica's PID".into(), |error| error.to_string());
             Err(fail(reason))
         }
     }

@@ -55,7 +55,7 @@ pub(crate) fn secret_variables(
 pub(crate) enum SecretVariableError {
     #[error("cannot use the secret {0} as an environment variable: it is not text; pass it as a file")]
     NotText(Name),
-    #[error("its secret variables exceed {limit}; pass large secrets as files")]
+    #[error("the replica's secret variables exceed {limit}; pass large secrets as files")]
     TooLarge { limit: Bytes },
 }
 

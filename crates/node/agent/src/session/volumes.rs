@@ -230,7 +230,7 @@ impl Drop for StagingDir {
             // The import has taken it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                tracing::warn!(directory = %self.directory.display(), %error, "cannot delete; will retry when the agent restarts")
+                tracing::warn!(directory = %self.directory.display(), %error, "cannot delete the staging directory; will retry when the agent restarts")
             }
         }
     }

@@ -82,7 +82,7 @@ async fn send(
     let volume = holds.store().dirs().volume(id);
     // A process that this agent does not manage could still be writing.
     if !sent.is_quiesced || !matches!(lock_holder(&volume.lock()), Ok(None)) {
-        return error_response(ErrorCode::Unavailable, "its replica has not exited yet");
+        return error_response(ErrorCode::Unavailable, "the volume's replica has not exited yet");
     }
     let to = sent.send.to.clone();
     let data = volume.data();

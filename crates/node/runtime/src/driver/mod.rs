@@ -163,7 +163,7 @@ pub(crate) fn built_closure<'a>(unit: &'a Unit, system: &str) -> Result<&'a Stor
 }
 
 fn not_built(system: &str) -> StartError {
-    StartError::permanent(format!("it was not built for {system}; `icefield apply FILE` builds it"))
+    StartError::permanent(format!("the service was not built for {system}; `icefield apply FILE` builds it"))
 }
 
 /// Returns the driver of a run. Programs without a sandbox are all started and entered in the same way.

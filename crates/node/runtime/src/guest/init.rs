@@ -138,7 +138,7 @@ fn reseed_after_restore(seed: &[u8], now: Timestamp) -> io::Result<()> {
 fn mount_root(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     let root = Path::new(ROOT);
     create_directory(root)?;
-    mount("/dev/vda", root, "ext4", MountFlags::NOATIME, c"noinit_itable").context("mount its image")?;
+    mount("/dev/vda", root, "ext4", MountFlags::NOATIME, c"noinit_itable").context("mount the container image")?;
     let _ = fs::remove_dir(root.join("lost+found"));
     // An initrd may have mounted the first.
     let _ = mount_pseudo_fs("devpts", "/dev/pts".as_ref(), c"mode=620,ptmxmode=666");
@@ -180,7 +180,7 @@ fn mount_within(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     program.binds.iter().try_for_each(|(from, to)| bind(from.as_ref(), to.as_ref()))?;
     create_directory(&Path::new("/").join(program.exec_context.workdir().unwrap_or(program.workdir.as_ref())))?;
     if program.read_only_root {
-        mount_remount("/", MountFlags::BIND | MountFlags::RDONLY, c"").context("make its root read-only")?;
+        mount_remount("/", MountFlags::BIND | MountFlags::RDONLY, c"").context("make the root file system read-only")?;
     }
     Ok(())
 }

@@ -161,7 +161,7 @@ pub(crate) fn guest_main(arguments: &[OsString]) -> i32 {
 
 fn read_spec() -> io::Result<GuestSpec> {
     let text =
-        std::fs::read(format!("{IDENTITY}/{SPEC_FILE}")).context("read the identity; `guest setup` unpacks it")?;
+        std::fs::read(format!("{IDENTITY}/{SPEC_FILE}")).context("read the guest's config; `guest setup` unpacks it from the config drive")?;
     Ok(serde_json::from_slice(&Zeroizing::new(text))?)
 }
 

@@ -53,7 +53,7 @@ impl Server {
             runtime.block_on(async { resolver.serve(udp, tcp) })?;
             thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
         }
-        let listener = TcpListener::bind((GUEST_ADDRESS, CHANNEL_PORT)).context("listen for the node")?;
+        let listener = TcpListener::bind((GUEST_ADDRESS, CHANNEL_PORT)).context("listen for requests from the host")?;
         Ok(Self { listener, shared: Arc::new(Shared { spec, program: OnceLock::new() }) })
     }
 

@@ -33,7 +33,7 @@ pub(super) fn set_up_system() -> io::Result<()> {
 /// Unpacks the identity, and sets up the host name and the network.
 pub(super) fn set_up_identity() -> io::Result<GuestSpec> {
     rustix::process::umask(Mode::from_raw_mode(0o022));
-    unpack_files(File::open(identity_disk()?)?).context("read the identity")?;
+    unpack_files(File::open(identity_disk()?)?).context("read the VM's config drive")?;
     let spec = read_spec()?;
     fs::write("/proc/sys/kernel/hostname", &spec.host_name)?;
     // The second server responds if the guest does not run `guest serve`.

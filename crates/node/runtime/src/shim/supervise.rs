@@ -49,7 +49,7 @@ async fn supervise(dirs: &ReplicaDir, shim: &[OsString]) -> io::Result<()> {
         .ok_or_else(|| fail(format!("{} not found", dirs.run().display())))?;
     let mut volume_locks = Vec::new();
     for lock in &spec.locks {
-        let in_use = || fail(format!("its volumes are in use: another process holds {}", lock.display()));
+        let in_use = || fail(format!("the replica's volumes are in use: another process holds {}", lock.display()));
         volume_locks.push(RunLock::take(lock)?.ok_or_else(in_use)?);
     }
     set_child_subreaper(Some(getpid()))?;

@@ -136,7 +136,7 @@ impl<'a> NetworkSetup<'a> {
                 Some(UserNetwork::start(&container.podman.path, pid, Tap::Configured, &self.forwards).await?);
         }
         if let Some(user) = container.systemd_user {
-            delegate_to_container(pid.as_raw_nonzero().get().unsigned_abs(), user).context("delegate its cgroup")?;
+            delegate_to_container(pid.as_raw_nonzero().get().unsigned_abs(), user).context("delegate the container's cgroup")?;
         }
         hook.write_all(b"!")
     }
@@ -157,14 +157,14 @@ fn call_monitor(directory: &Path, is_local: bool) -> io::Result<()> {
     let pid = state["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok());
     let pid = pid.ok_or_else(|| io::Error::other("the OCI runtime reported no PID"))?;
     std::env::set_current_dir(directory)?;
-    let mut monitor = UnixStream::connect(SOCKET).context("reach the monitor")?;
+    let mut monitor = UnixStream::connect(SOCKET).context("connect to the container's monitor process")?;
     let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
         .context("enter the container's network namespace")?;
     if is_local {
         netlink::share_loopback()?
     } else {
-        disable_ipv6().context("disable IPv6 on its interface")?;
+        disable_ipv6().context("disable IPv6 on the container's interface")?;
         netlink::set_up_loopback()?
     }
     let (udp, tcp) = Resolver::bind()?;

@@ -65,7 +65,7 @@ pub(super) async fn run(
     prepare_for_runtime(&spec.groups);
     command.args(limit_options(spec));
     add_variables(&mut command, &container, spec, secrets)?;
-    let terminal = container.systemd_user.map(ConsoleTerminal::open).transpose().context("open its console")?;
+    let terminal = container.systemd_user.map(ConsoleTerminal::open).transpose().context("open the container's console")?;
     command.args(terminal.iter().map(|terminal| format!("--volume={}:/dev/console:dev", terminal.path)));
     command.args(&container.options).args(&container.image);
 

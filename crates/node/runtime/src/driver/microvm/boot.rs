@@ -92,7 +92,7 @@ impl BootFiles {
     fn add_packages(&mut self, host: &DriverHost, machine: &Microvm) -> io::Result<()> {
         let single = |what: &str, package: &Package| {
             let file = only_file(&package_directory(host, package)?)?;
-            file.ok_or_else(|| io::Error::other(format!("its {what} is not a single file")))
+            file.ok_or_else(|| io::Error::other(format!("the VM's {what} is not a single file")))
         };
         self.kernel = single(
             "kernel",
@@ -119,10 +119,10 @@ impl BootFiles {
                 let Ok(target) = fs::read_link(&path) else { break };
                 path = path.with_file_name(host.nix.physical(&target.to_string_lossy()));
             }
-            let path = path.canonicalize().context(format_args!("find the {name} of its system"))?;
+            let path = path.canonicalize().context(format_args!("find the {name} of the guest's NixOS system"))?;
             match path.starts_with(store.canonicalize()?) {
                 true => regular_file(path),
-                false => Err(io::Error::other(format!("the {name} of its system is not in the Nix store"))),
+                false => Err(io::Error::other(format!("the {name} of the guest's NixOS system is not in the Nix store"))),
             }
         };
         self.kernel = file("kernel")?;

@@ -68,7 +68,7 @@ async fn start_qemu(monitor: &mut Monitor, machine: &VmSpec, identity: &Identity
     qemu::confine(&mut command);
     let Some(file) = &machine.snapshot else { return monitor.spawn(&mut command, Stdio::null()) };
     let vmm =
-        monitor.spawn(command.args(["-incoming", "fd:0"]), File::open(file).context("read its snapshot")?.into())?;
+        monitor.spawn(command.args(["-incoming", "fd:0"]), File::open(file).context("read the VM snapshot")?.into())?;
     let deadline = Instant::now() + machine.boot_timeout.duration();
     // The socket is missing at first. If QEMU exits, the caller finds out why.
     while !spawn_blocking(snapshot::resume).await?.unwrap_or(false) && monitor.status(vmm).is_none() {

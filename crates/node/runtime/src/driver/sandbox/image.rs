@@ -66,7 +66,7 @@ impl NodeImage {
 
     pub(crate) fn settings(&self) -> io::Result<ImageSettings> {
         let settings = Option::<ImageSettings>::deserialize(&self.read_config()?["config"]);
-        Ok(settings.context("read the configuration of its image")?.unwrap_or_default())
+        Ok(settings.context("read the container image's configuration")?.unwrap_or_default())
     }
 
     /// Unpacks the image into Podman's storage, unless it is there.
@@ -117,7 +117,7 @@ impl NodeImage {
         let mut text = Vec::new();
         File::open(regular_file(self.config.clone())?)?.take(MAX_CONFIG_BYTES).read_to_end(&mut text)?;
         let config = serde_json::from_slice::<serde_json::Map<String, Value>>(&text);
-        Ok(config.context("read the configuration of its image")?.into())
+        Ok(config.context("read the container image's configuration")?.into())
     }
 
     /// Writes an OCI image layout to `directory`, which is on the disk with `disk`. Returns the id that Podman will give the image.

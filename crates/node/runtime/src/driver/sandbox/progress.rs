@@ -21,7 +21,7 @@ impl RunProgress {
 
     /// Records that the program runs, or that the guest has booted.
     pub(super) fn set_ready(&mut self) -> io::Result<()> {
-        self.ready.write_all(b"ready\n").context("record its start")
+        self.ready.write_all(b"ready\n").context("record that the sandbox is ready")
     }
 
     pub(super) fn set_outcome(&mut self, outcome: &Outcome) -> io::Result<()> {
