@@ -10,16 +10,16 @@ use super::Limits;
 #[derive(Debug)]
 pub(super) struct ClientLimits {
     /// Limits concurrent NAR transfers to this client.
-    pub(super) sending: Arc<Semaphore>,
+    pub(super) nar_transfers: Arc<Semaphore>,
     /// Limits the threads blocked on this client.
-    pub(super) reading: Arc<Semaphore>,
+    pub(super) reader_threads: Arc<Semaphore>,
 }
 
 /// The concurrency limits of connected clients.
 #[derive(Debug)]
 pub(super) struct ClientLimitTable {
-    sending: usize,
-    reading: usize,
+    nar_transfers: usize,
+    reader_threads: usize,
     by_client: Mutex<HashMap<String, Weak<ClientLimits>>>,
 }
 
@@ -27,7 +27,7 @@ impl ClientLimitTable {
     /// Gives each client one of `parts` equal parts of `limits`, but at least one permit of each kind.
     pub(super) fn new(limits: &Limits, parts: usize) -> Self {
         let part = |places: usize| (places / parts).clamp(1, Semaphore::MAX_PERMITS);
-        Self { sending: part(limits.sending), reading: part(limits.reading), by_client: Mutex::default() }
+        Self { nar_transfers: part(limits.nar_transfers), reader_threads: part(limits.reader_threads), by_client: Mutex::default() }
     }
 
     /// Returns the limits that this client's connections share.
@@ -38,7 +38,7 @@ impl ClientLimitTable {
         }
         by_client.retain(|_, client| client.strong_count() > 0);
         let semaphore = |places| Arc::new(Semaphore::new(places));
-        let client = Arc::new(ClientLimits { sending: semaphore(self.sending), reading: semaphore(self.reading) });
+        let client = Arc::new(ClientLimits { nar_transfers: semaphore(self.nar_transfers), reader_threads: semaphore(self.reader_threads) });
         by_client.insert(name.to_owned(), Arc::downgrade(&client));
         client
     }
@@ -50,14 +50,14 @@ mod tests {
 
     #[test]
     fn client_limits_span_all_its_connections() {
-        let clients = ClientLimitTable::new(&Limits { sending: 16, reading: 1, ..Limits::default() }, 4);
+        let clients = ClientLimitTable::new(&Limits { nar_transfers: 16, reader_threads: 1, ..Limits::default() }, 4);
         let first = clients.find("n1");
         let second = clients.find("n1");
         let other = clients.find("n2");
-        let held: Vec<_> = std::iter::from_fn(|| first.sending.try_acquire().ok()).collect();
+        let held: Vec<_> = std::iter::from_fn(|| first.nar_transfers.try_acquire().ok()).collect();
         assert_eq!(held.len(), 4);
-        assert!(second.sending.try_acquire().is_err() && other.sending.try_acquire().is_ok());
-        assert!(first.reading.try_acquire().is_ok());
+        assert!(second.nar_transfers.try_acquire().is_err() && other.nar_transfers.try_acquire().is_ok());
+        assert!(first.reader_threads.try_acquire().is_ok());
         drop(held);
         drop((first, second, other));
         clients.find("n3");

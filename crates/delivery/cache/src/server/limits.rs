@@ -10,10 +10,10 @@ pub struct Limits {
     /// The maximum number of uploads verified concurrently. The rest are queued.
     pub uploads: usize,
     /// The maximum number of concurrent NAR transfers. Further requests are told to retry.
-    pub sending: usize,
+    pub nar_transfers: usize,
     /// The maximum number of reader threads that may block on clients; further requests are queued. Keep it well below the 512 threads of
     /// the blocking pool, because each NAR may need a second thread.
-    pub reading: usize,
+    pub reader_threads: usize,
     /// True if metadata of the store is dropped from memory when the last connection ends. It suits caches that are
     /// rarely used.
     pub clear_when_idle: bool,
@@ -27,8 +27,8 @@ impl Default for Limits {
             max_nar_size: 16 << 30,
             connections: 4096,
             uploads: 4,
-            sending: 1 << 20,
-            reading: 256,
+            nar_transfers: 1 << 20,
+            reader_threads: 256,
             clear_when_idle: false,
             stall_timeout: Duration::from_secs(30),
         }

@@ -62,9 +62,9 @@ impl Service {
             }
             Target::Listing(hash) => self.listing(hash).await,
             Target::Nar(name, hash) => {
-                let permits = [&client.sending, &self.sending].map(|places| Arc::clone(places).try_acquire_owned());
+                let permits = [&client.nar_transfers, &self.nar_transfers].map(|places| Arc::clone(places).try_acquire_owned());
                 let [Ok(own), Ok(permit)] = permits else { return Err(Rejection::busy()) };
-                let ahead = self.sending.available_permits() > self.read_ahead_threshold;
+                let ahead = self.nar_transfers.available_permits() > self.read_ahead_threshold;
                 let response = self.nar(name, hash, headers, ahead, client).await?;
                 Ok(response.map(|body| match body {
                     Body::Whole(_) => body,

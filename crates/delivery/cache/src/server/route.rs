@@ -21,12 +21,12 @@ pub(super) struct Service {
     /// Limits concurrent uploads.
     pub(super) uploads: Semaphore,
     /// Limits concurrent NAR transfers.
-    pub(super) sending: Arc<Semaphore>,
+    pub(super) nar_transfers: Arc<Semaphore>,
     /// Limits the threads blocked on clients.
-    reading: Arc<Semaphore>,
+    reader_threads: Arc<Semaphore>,
     /// The limits of each client.
     pub(super) clients: ClientLimitTable,
-    /// If more permits of `sending` than this are free, fewer NARs are being sent than there are CPUs.
+    /// If more permits of `nar_transfers` than this are free, fewer NARs are being sent than there are CPUs.
     pub(super) read_ahead_threshold: usize,
     pub(super) counts: RequestCounts,
 }
@@ -86,14 +86,14 @@ impl<'a> Target<'a> {
 impl Service {
     pub(super) fn new(cache: Arc<Cache>, clients: ClientLimitTable) -> Self {
         let uploads = Semaphore::new(cache.limits.uploads.max(1));
-        let reading = Arc::new(Semaphore::new(cache.limits.reading.max(1)));
-        let max = cache.limits.sending.clamp(1, Semaphore::MAX_PERMITS);
+        let reader_threads = Arc::new(Semaphore::new(cache.limits.reader_threads.max(1)));
+        let max = cache.limits.nar_transfers.clamp(1, Semaphore::MAX_PERMITS);
         let read_ahead_threshold = max.saturating_sub(std::thread::available_parallelism().map_or(1, usize::from));
         Self {
             cache,
             uploads,
-            sending: Arc::new(Semaphore::new(max)),
-            reading,
+            nar_transfers: Arc::new(Semaphore::new(max)),
+            reader_threads,
             clients,
             read_ahead_threshold,
             counts: RequestCounts::default(),
@@ -107,8 +107,8 @@ impl Service {
     /// Acquires a permit to block a thread on this client.
     pub(super) async fn blocking_permit(&self, client: &ClientLimits) -> Result<BlockingPermit, Rejection> {
         let permits = async {
-            let own = Arc::clone(&client.reading).acquire_owned().await?;
-            Ok::<_, AcquireError>([own, Arc::clone(&self.reading).acquire_owned().await?])
+            let own = Arc::clone(&client.reader_threads).acquire_owned().await?;
+            Ok::<_, AcquireError>([own, Arc::clone(&self.reader_threads).acquire_owned().await?])
         };
         match timeout(PERMIT_TIMEOUT, permits).await {
             Ok(Ok(permits)) => Ok(BlockingPermit::new(permits, self.limits().stall_timeout)),

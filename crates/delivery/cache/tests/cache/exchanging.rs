@@ -190,7 +190,7 @@ async fn unresponsive_peer_is_skipped() {
 #[tokio::test]
 async fn busy_peer_is_retried_without_failover() {
     let (origin, path, trusted, _temp_dir) = origin(8 << 20).await;
-    let limits = Limits { sending: 1, ..Limits::default() };
+    let limits = Limits { nar_transfers: 1, ..Limits::default() };
     let first = Node::limited("n1", &[], &[&origin.url], &trusted, limits).await;
     first.get(&path).await;
     // A client that reads slowly.

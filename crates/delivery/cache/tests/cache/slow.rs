@@ -52,7 +52,7 @@ async fn stalled_stream_holds_no_thread() {
     let security = Security::Certificate(certificate_config(&chain, &key).unwrap());
     let mut served = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
     served.limits.stall_timeout = Duration::from_secs(2);
-    served.limits.reading = 1;
+    served.limits.reader_threads = 1;
     let serving = TestServer::secured(served, security).await;
     // Each request has its own connection.
     let get = async |path: &SamplePath| {
@@ -77,7 +77,7 @@ async fn stalled_stream_holds_no_thread() {
 async fn requests_queue_while_all_reader_threads_are_busy() {
     let (temp_dir, large, small) = filled();
     let mut served = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
-    served.limits.reading = 1;
+    served.limits.reader_threads = 1;
     let serving = TestServer::start(served).await;
     let first = serving.get(&large.info.url).await;
     let url = format!("{}/{}", serving.url, small.info.url);
@@ -92,7 +92,7 @@ async fn requests_queue_while_all_reader_threads_are_busy() {
 async fn stalled_client_holds_only_its_own_threads() {
     let (temp_dir, large, small) = filled();
     let mut served = cache(Some(directory(temp_dir.path(), &StoreDir::default())));
-    served.limits.reading = 4;
+    served.limits.reader_threads = 4;
     served.limits.stall_timeout = Duration::from_secs(3_600);
     let serving = TestServer::start(served).await;
     let address: SocketAddr = serving.url.strip_prefix("http://").unwrap().parse().unwrap();
