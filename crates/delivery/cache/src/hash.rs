@@ -26,7 +26,8 @@ impl Hash {
 
     /// Hashes a reader until EOF.
     ///
-    /// # Errors The reader fails.
+    /// # Errors
+    /// The reader fails.
     pub fn read(mut from: impl Read) -> io::Result<Self> {
         let mut hasher = Hasher::default();
         let mut chunk = vec![0; 256 << 10];

@@ -24,7 +24,8 @@ pub struct Directories {
 impl Directories {
     /// Opens or creates the working directory `root`, accessible only to this user.
     ///
-    /// # Errors The directory cannot be created.
+    /// # Errors
+    /// The directory cannot be created.
     pub fn open(root: &Path) -> io::Result<Self> {
         for directory in ["", "sessions", "caches", "locks"] {
             DirBuilder::new().recursive(true).mode(0o700).create(root.join(directory))?;
@@ -45,7 +46,8 @@ impl Directories {
     /// Returns a team's build cache directory; `None` selects that of the fleet's GitOps source. It is per team, not per repository, so
     /// that failed pushes to new names cannot fill the disk.
     ///
-    /// # Errors The directory cannot be created.
+    /// # Errors
+    /// The directory cannot be created.
     pub fn builds(&self, team: Option<&Name>) -> io::Result<PathBuf> {
         self.cache("builds", team.map_or("", Name::as_str))
     }

@@ -114,7 +114,8 @@ impl<'a> LockedRepository<'a> {
 
     /// Returns true if `branch` can be moved to `commit`: the repository has the commit, or has lost the branch's objects anyway.
     ///
-    /// # Errors The repository's objects cannot be fetched.
+    /// # Errors
+    /// The repository's objects cannot be fetched.
     pub fn can_move(&self, branch: &BranchName, commit: &CommitId) -> Result<bool, PushError> {
         let objects = self.open()?;
         Ok(objects.lost_branches.contains(branch) || !objects.intact_commits([commit])?.is_empty())

@@ -163,7 +163,8 @@ pub struct Session {
 impl Session {
     /// Reads the session request in `directory`. `search_path` is the value of `PATH` for git.
     ///
-    /// # Errors The session request cannot be read.
+    /// # Errors
+    /// The session request cannot be read.
     pub fn open(
         directory: &Path,
         directories: Directories,

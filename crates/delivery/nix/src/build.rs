@@ -70,7 +70,7 @@ impl Builder<'_> {
         let earlier: Vec<Option<Built>> =
             targets.iter().map(|target| if self.evaluate_only { None } else { self.cache.find(target) }).collect();
         let paths: Vec<StorePath> = earlier.iter().flatten().map(|built| built.path.clone()).collect();
-        let existing = self.nix.existing(&paths)?;
+        let existing = self.nix.query_valid_paths(&paths)?;
         let mut waiting = VecDeque::new();
         let mut build = Build::default();
         for (at, (target, built)) in targets.iter().zip(earlier).enumerate() {

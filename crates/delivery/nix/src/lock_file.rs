@@ -21,7 +21,8 @@ impl LockFile {
 
     /// Reads the lock file of `directory`. A missing one is empty.
     ///
-    /// # Errors The lock file cannot be read or parsed.
+    /// # Errors
+    /// The lock file cannot be read or parsed.
     pub fn read(directory: &Path) -> Result<Self, NixError> {
         let path = directory.join(Self::NAME);
         let read = match path.symlink_metadata() {
@@ -34,7 +35,8 @@ impl LockFile {
 
     /// Replaces the lock file of `directory`.
     ///
-    /// # Errors The lock file cannot be written.
+    /// # Errors
+    /// The lock file cannot be written.
     pub fn write(&self, directory: &Path) -> Result<(), NixError> {
         let path = directory.join(Self::NAME);
         let text = serde_json::to_string_pretty(self).expect("a map of strings is valid JSON") + "\n";

@@ -39,7 +39,7 @@ impl NixConfig {
 
     /// Returns the directory on this machine that contains the store's paths.
     pub fn physical_directory(&self) -> PathBuf {
-        let inside = PathBuf::from(self.physical(&format!("{}/x", self.store_directory())));
+        let inside = PathBuf::from(self.physical_path(&format!("{}/x", self.store_directory())));
         inside.parent().map_or_else(PathBuf::new, Path::to_owned)
     }
 
@@ -63,7 +63,7 @@ impl NixConfig {
     }
 
     /// Returns the physical location of a store path. It differs from `path` if the store URL sets another root or directory.
-    pub fn physical(&self, path: &str) -> String {
+    pub fn physical_path(&self, path: &str) -> String {
         let Some(store) = &self.store else { return path.to_owned() };
         let Some((_, parameters)) = store.split_once('?') else {
             let root = if store.starts_with('/') { store.trim_end_matches('/') } else { "" };
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn a_store_below_another_root_is_found() {
         let at = |store: Option<&str>| {
-            NixConfig { store: store.map(str::to_owned), ..NixConfig::default() }.physical("/nix/store/x")
+            NixConfig { store: store.map(str::to_owned), ..NixConfig::default() }.physical_path("/nix/store/x")
         };
         assert_eq!(at(None), "/nix/store/x");
         assert_eq!(at(Some("daemon")), "/nix/store/x");

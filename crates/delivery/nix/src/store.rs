@@ -102,7 +102,7 @@ impl Nix {
     ///
     /// # Errors
     /// Fails if the store cannot be queried.
-    pub fn existing(&self, paths: &[StorePath]) -> Result<Closure, NixError> {
+    pub fn query_valid_paths(&self, paths: &[StorePath]) -> Result<Closure, NixError> {
         if paths.is_empty() {
             return Ok(Closure::default());
         }

@@ -66,7 +66,7 @@ pub async fn publish(
         let bytes = missing.iter().map(|path| manifest.paths[path].nar_size).sum();
         report(&format!("sending {}: {} with {} …", root.short(), count(missing.len() as u64, "path"), size(bytes)));
         let send = async |path: &StorePath| {
-            let source = PathBuf::from(nix.config().physical(path.as_str()));
+            let source = PathBuf::from(nix.config().physical_path(path.as_str()));
             let packer = packages.clone();
             // On this thread, a large path would let the other uploads' connections time out.
             let packed = tokio::task::spawn_blocking(move || packer.pack_store_path(&source)).await;

@@ -6,7 +6,7 @@
 //! | `HASH.narinfo`, `HASH.ls` | a path's metadata, and the listing of its files |
 //! | `nar/NAME` | a NAR |
 //! | `log/`, `realisations/`, … | other files that Nix uploads to a cache |
-//! | `.incoming_path/` | uploads that are not complete yet, or wait for their narinfo |
+//! | `.incoming/` | uploads that are not complete yet, or wait for their narinfo |
 //! | `.quarantine/` | files that were found to be corrupt |
 //! | `.lock` | a lock: shared by all that publish paths, exclusive for removing paths |
 
@@ -286,7 +286,7 @@ impl Directory {
     }
 
     /// Reads an auxiliary file, such as a listing or a build log. Returns `None` if it does not exist.
-    pub(crate) fn extra(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+    pub(crate) fn read_extra_file(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         match fs::read(self.path.join(name)) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
@@ -318,7 +318,7 @@ impl Directory {
     }
 
     /// Returns the number of free bytes on the disk.
-    pub(crate) fn free(&self) -> io::Result<u64> {
+    pub(crate) fn free_disk_bytes(&self) -> io::Result<u64> {
         let disk = rustix::fs::statvfs(&self.path)?;
         Ok(disk.f_bavail * disk.f_frsize)
     }

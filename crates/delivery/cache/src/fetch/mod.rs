@@ -300,7 +300,7 @@ impl Fetcher {
 
     /// Returns a disk-full error if writing `size` bytes would use the reserved space.
     fn check_space(&self, size: u64) -> io::Result<()> {
-        match self.reserve > 0 && self.directory.free()? < size.saturating_add(self.reserve) {
+        match self.reserve > 0 && self.directory.free_disk_bytes()? < size.saturating_add(self.reserve) {
             true => Err(rustix::io::Errno::NOSPC.into()),
             false => Ok(()),
         }

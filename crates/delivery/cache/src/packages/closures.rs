@@ -44,21 +44,24 @@ impl NarInfo {
 impl Packages {
     /// Packs a store path, which may also be a file or a link.
     ///
-    /// # Errors The store path cannot be read or stored, or is too large.
+    /// # Errors
+    /// The store path cannot be read or stored, or is too large.
     pub fn pack_store_path(&self, path: &Path) -> io::Result<StorePath> {
         self.write_nar(|writer| nar::pack(path, writer))
     }
 
     /// Stores a manifest, and returns the name of its package.
     ///
-    /// # Errors The manifest cannot be written.
+    /// # Errors
+    /// The manifest cannot be written.
     pub fn pack_manifest(&self, manifest: &ClosureManifest) -> io::Result<StorePath> {
         self.write_nar(|writer| writer.write(&nar::nar_of(&serde_json::to_vec(manifest)?)))
     }
 
     /// Reads a package that [`Self::pack_manifest`] has made; `None` if it is not in the cache.
     ///
-    /// # Errors The manifest cannot be read.
+    /// # Errors
+    /// The manifest cannot be read.
     pub fn manifest(&self, package: &StorePath) -> io::Result<Option<ClosureManifest>> {
         let Some((mut file, _)) = self.open_nar(package)? else { return Ok(None) };
         let mut nar = Vec::new();

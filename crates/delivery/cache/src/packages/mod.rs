@@ -47,7 +47,8 @@ pub struct Packages {
 impl Packages {
     /// Opens the directory at `path`, or creates it. This process must not be writing to it already.
     ///
-    /// # Errors The package directory cannot be opened.
+    /// # Errors
+    /// The package directory cannot be opened.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, DirectoryError> {
         let directory = Directory::open(path, Some(&StoreDir::packages()))?;
         // Earlier processes may have left partial files. If the cleanup fails, the next process retries it.
@@ -97,7 +98,8 @@ impl Packages {
 
     /// Fetches a package from the first of `sources` that has it, unless it exists locally. Returns false if none has it.
     ///
-    /// # Errors The package cannot be fetched or stored.
+    /// # Errors
+    /// The package cannot be fetched or stored.
     pub async fn fetch(&self, hash: PathHash, sources: Vec<Source>) -> Result<bool, FetchError> {
         let options = FetchOptions { unpack: true, packages: true, max_concurrent: 1, reserve: DISK_RESERVE_BYTES };
         let fetcher = Fetcher::with_options(options, Arc::clone(&self.directory), None, sources, Vec::new());
@@ -119,21 +121,24 @@ impl Packages {
 
     /// Returns the narinfo of a package as text, or `None` if the package is not in the cache.
     ///
-    /// # Errors The package's files cannot be read.
+    /// # Errors
+    /// The package's files cannot be read.
     pub fn narinfo(&self, hash: PathHash) -> io::Result<Option<String>> {
         Ok(self.directory.narinfo(hash)?.map(|kept| kept.info.to_string()))
     }
 
     /// Opens the NAR with this file name, as narinfos have it. Returns it with its size in bytes.
     ///
-    /// # Errors The package's files cannot be read.
+    /// # Errors
+    /// The package's files cannot be read.
     pub fn nar(&self, name: &str) -> io::Result<Option<(File, u64)>> {
         Ok(self.directory.nar(name)?.map(|nar| (nar.file, nar.size)))
     }
 
     /// Opens the NAR of a package. Returns it with its size in bytes, or `None` if the package is not in the cache.
     ///
-    /// # Errors The package's files cannot be read.
+    /// # Errors
+    /// The package's files cannot be read.
     pub fn open_nar(&self, path: &StorePath) -> io::Result<Option<(File, u64)>> {
         let info = self.directory.narinfo(path.hash())?;
         info.and_then(|kept| self.nar(kept.info.file_name()?).transpose()).transpose()

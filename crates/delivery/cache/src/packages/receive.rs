@@ -81,7 +81,7 @@ impl Packages {
             return Err(ReceiveError::TooLarge(size));
         }
         // Other packages may have taken the space since the first part.
-        let free = self.directory.free()?;
+        let free = self.directory.free_disk_bytes()?;
         if free < (size - here).saturating_add(DISK_RESERVE_BYTES) {
             return Err(ReceiveError::Full { size, free });
         }

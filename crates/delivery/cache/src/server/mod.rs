@@ -88,14 +88,14 @@ impl Server {
     /// # Errors
     /// The address cannot be bound.
     pub async fn bind(address: SocketAddr, cache: Cache) -> std::io::Result<Self> {
-        Self::over(tokio::net::TcpListener::bind(address).await?, cache)
+        Self::from_listener(tokio::net::TcpListener::bind(address).await?, cache)
     }
 
     /// Uses a listener that exists already.
     ///
     /// # Errors
     /// The listener has no address.
-    pub fn over(listener: tokio::net::TcpListener, cache: Cache) -> std::io::Result<Self> {
+    pub fn from_listener(listener: tokio::net::TcpListener, cache: Cache) -> std::io::Result<Self> {
         Ok(Self { address: listener.local_addr()?, listener, cache: Arc::new(cache) })
     }
 

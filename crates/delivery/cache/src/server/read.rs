@@ -72,7 +72,7 @@ impl Service {
                 }))
             }
             Target::Extra(name) => {
-                let found = self.cache.directory.as_ref().map_or(Ok(None), |directory| directory.extra(name))?;
+                let found = self.cache.directory.as_ref().map_or(Ok(None), |directory| directory.read_extra_file(name))?;
                 let found = found.ok_or_else(|| Rejection::not_found("file not found"))?;
                 let kind = if name.starts_with("log/") { "text/plain; charset=utf-8" } else { "application/json" };
                 Ok(build_response(StatusCode::OK, kind, Body::Whole(found.into())))
@@ -126,7 +126,7 @@ impl Service {
     async fn listing(&self, hash: PathHash) -> Result<HttpResponse, Rejection> {
         let cache = &self.cache;
         let mut found =
-            cache.directory.as_ref().map_or(Ok(None), |directory| directory.extra(&format!("{hash}.ls")))?;
+            cache.directory.as_ref().map_or(Ok(None), |directory| directory.read_extra_file(&format!("{hash}.ls")))?;
         if let (None, Some(store)) = (&found, &cache.store)
             && let Some(path) = store.narinfo(hash).await.map_err(unavailable)?
         {

@@ -75,7 +75,7 @@ impl Service {
             let message = format!("the body is larger than {max_size} bytes");
             return Err(Rejection::new(StatusCode::PAYLOAD_TOO_LARGE, message));
         }
-        if directory.free()? < announced.saturating_add(MIN_FREE_DISK) {
+        if directory.free_disk_bytes()? < announced.saturating_add(MIN_FREE_DISK) {
             return Err(Rejection::new(StatusCode::INSUFFICIENT_STORAGE, "not enough disk space in the cache"));
         }
         match *target {

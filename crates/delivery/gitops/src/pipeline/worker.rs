@@ -187,7 +187,7 @@ fn needs_network(run: &Run) -> bool {
 fn export_systems(spec: &Spec, build: &BuildOptions) -> Result<(), CommandError> {
     let config = build.nix.clone();
     let systems = spec.bases.values().filter_map(|base| base.system.clone());
-    let built: Vec<StorePath> = systems.filter(|path| Path::new(&config.physical(path.as_str())).exists()).collect();
+    let built: Vec<StorePath> = systems.filter(|path| Path::new(&config.physical_path(path.as_str())).exists()).collect();
     if built.is_empty() {
         return Ok(());
     }

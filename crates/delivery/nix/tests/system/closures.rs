@@ -39,10 +39,10 @@ fn node_substitutes_only_signed_paths_and_adds_a_gc_root() {
     };
     assert!(node.realise(&path, &root, &Sources::default()).is_err(), "it is nowhere");
     assert!(node.realise(&path, &root, &sources(&[])).is_err(), "nobody that is trusted has signed it");
-    assert!(!root.exists() && node.existing(std::slice::from_ref(&path)).unwrap().paths.is_empty());
+    assert!(!root.exists() && node.query_valid_paths(std::slice::from_ref(&path)).unwrap().paths.is_empty());
     node.realise(&path, &root, &sources(&[public])).unwrap();
     assert_eq!(node.closure(&path).unwrap(), project.nix.closure(&path).unwrap());
-    let physical = node.config().physical(path.as_str());
+    let physical = node.config().physical_path(path.as_str());
     assert!(Path::new(&physical).join("bin").symlink_metadata().is_ok(), "{physical}");
     // The path is already in the store, so no source is needed.
     node.realise(&path, &other, &Sources::default()).unwrap();

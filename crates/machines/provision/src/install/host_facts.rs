@@ -25,7 +25,8 @@ pub struct Program {
 impl Program {
     /// Computes the checksum of the binary at `path`.
     ///
-    /// # Errors The binary cannot be read.
+    /// # Errors
+    /// The binary cannot be read.
     pub fn read(path: &Path) -> io::Result<Self> {
         let hash = || {
             if !path.metadata()?.is_file() {

@@ -73,7 +73,8 @@ impl KubernetesCa {
 
     /// Reads the CA in `directory`; `None` if there is none.
     ///
-    /// # Errors The CA's files are corrupt.
+    /// # Errors
+    /// The CA's files are corrupt.
     pub fn read(directory: &Path) -> io::Result<Option<Self>> {
         let path = directory.join("authority.json");
         if !path.exists() {
@@ -85,7 +86,8 @@ impl KubernetesCa {
 
     /// Generates a CA in `directory`, valid for ten years.
     ///
-    /// # Errors A file cannot be written.
+    /// # Errors
+    /// A file cannot be written.
     pub fn create(directory: &Path) -> io::Result<Self> {
         let key = KeyPair::generate().map_err(io::Error::other)?;
         let mut parameters = parameters("kubernetes", 3_650);
@@ -113,7 +115,8 @@ impl KubernetesCa {
 
     /// Writes a kubeconfig for an administrator, valid for a year, and returns its path.
     ///
-    /// # Errors A file cannot be written.
+    /// # Errors
+    /// A file cannot be written.
     pub fn write_kubeconfig(&self, endpoint: &Endpoint) -> io::Result<PathBuf> {
         let mut parameters = parameters("icefield-admin", 365);
         parameters.distinguished_name.push(DnType::OrganizationName, "kubeadm:cluster-admins");

@@ -48,7 +48,8 @@ impl Detached {
 
     /// Starts the process, unless it is running.
     ///
-    /// # Errors The process cannot be started, or exited immediately.
+    /// # Errors
+    /// The process cannot be started, or exited immediately.
     pub fn start(&self, command: &mut Command) -> io::Result<()> {
         if self.pid().is_some() {
             return Ok(());

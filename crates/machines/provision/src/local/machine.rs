@@ -120,7 +120,8 @@ impl LocalMachine {
 
     /// Powers the VM on, unless it is running. `seeds` contains its seed, and `url` is the seed server.
     ///
-    /// # Errors The VM's network or QEMU cannot be started.
+    /// # Errors
+    /// The VM's network or QEMU cannot be started.
     pub fn start(&self, seeds: &SeedDirectory, url: &str) -> io::Result<()> {
         if self.process().pid().is_some() {
             return Ok(());

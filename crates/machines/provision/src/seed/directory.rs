@@ -42,7 +42,8 @@ impl SeedDirectory {
 
     /// Creates the directory, and locks it against concurrent name allocation until the returned file is closed.
     ///
-    /// # Errors The seed directory cannot be created.
+    /// # Errors
+    /// The seed directory cannot be created.
     pub fn lock(&self) -> io::Result<File> {
         let directory =
             DirBuilder::new().recursive(true).mode(0o700).create(&self.path).and_then(|()| File::open(&self.path));
@@ -105,7 +106,8 @@ impl SeedDirectory {
 
     /// Deletes a seed and its line in `known_hosts`, if there is one of this name.
     ///
-    /// # Errors The seed cannot be deleted.
+    /// # Errors
+    /// The seed cannot be deleted.
     pub fn remove(&self, name: &str) -> io::Result<()> {
         let hosts = self.path.join("known_hosts");
         if let Ok(text) = fs::read_to_string(&hosts) {
@@ -117,7 +119,8 @@ impl SeedDirectory {
 
     /// Reads a seed; `None` if there is none of this name.
     ///
-    /// # Errors The seed cannot be read, or is invalid.
+    /// # Errors
+    /// The seed cannot be read, or is invalid.
     pub fn read(&self, name: &str) -> io::Result<Option<Seed>> {
         let path = self.path.join(name).join(Self::JSON);
         let seed = read_small(&path, Seed::MAX_SIZE)?.map(|json| Seed::parse(&json).map_err(io::Error::other));

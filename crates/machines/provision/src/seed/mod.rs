@@ -131,7 +131,8 @@ impl Seed {
 
     /// Parses a seed, and validates every field that is written to the machine's config files.
     ///
-    /// # Errors The JSON is not a valid seed.
+    /// # Errors
+    /// The JSON is not a valid seed.
     pub fn parse(json: &[u8]) -> Result<Self, InvalidSeed> {
         let syntax = |error: serde_json::Error| InvalidSeed::Syntax { line: error.line(), column: error.column() };
         let seed: Self = serde_json::from_slice(json).map_err(syntax)?;
@@ -164,7 +165,8 @@ impl Seed {
 
     /// Parses the join token.
     ///
-    /// # Errors The join token is corrupt.
+    /// # Errors
+    /// The join token is corrupt.
     pub fn join_token(&self) -> Result<JoinToken, InvalidToken> {
         self.token.parse()
     }

@@ -94,7 +94,7 @@ impl ClosureFetcher {
         }
         let mut came_from_peers = false;
         let mut peer_problems = Vec::new();
-        let is_present = Path::new(&self.nix.physical(path.as_str())).exists();
+        let is_present = Path::new(&self.nix.physical_path(path.as_str())).exists();
         if !is_present && let Some(cache) = self.exchange.open(path).await {
             let [first, second] = cache.attempts();
             let mut fetched = self.realise(nix, path, first).await;

@@ -146,7 +146,7 @@ impl Exchange {
         let limits =
             Limits { nar_transfers: MAX_UPLOADS, connections: MAX_CONNECTIONS, clear_when_idle: true, ..Limits::default() };
         let cache = Cache { store, closures: Some(self), ..read_only_cache(info, None, limits) };
-        match Server::over(listener, cache) {
+        match Server::from_listener(listener, cache) {
             Ok(server) => server.run_until(security, std::future::pending()).await,
             Err(error) => tracing::error!(%error, "cannot serve closures to peers"),
         }

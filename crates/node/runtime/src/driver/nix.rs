@@ -16,7 +16,7 @@ impl Driver for NixDriver {
     }
 
     fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
-        let closure = host.nix.physical(built_closure(launch.unit, launch.system)?.as_str());
+        let closure = host.nix.physical_path(built_closure(launch.unit, launch.system)?.as_str());
         let found = program(host, launch, Some(format!("{closure}/bin")), closure.into())?;
         Ok(ProgramSpec { directory: launch.dirs.work(), ..found }.into())
     }

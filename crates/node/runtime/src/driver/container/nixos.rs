@@ -62,7 +62,7 @@ pub(super) fn prepare(host: &DriverHost, closure: &StorePath) -> io::Result<()> 
     }
     fs::set_permissions(roots(host), Permissions::from_mode(0o711))?;
     for path in paths.keys() {
-        let source = host.nix.physical(path.as_str());
+        let source = host.nix.physical_path(path.as_str());
         let target = store.join(path.base_name());
         let kind = fs::symlink_metadata(&source)?.file_type();
         if kind.is_symlink() {
@@ -103,7 +103,7 @@ pub(super) fn root(host: &DriverHost, launch: &Launch<'_>) -> Result<Root, Start
         arguments: std::iter::once(format!("{closure}/init")).chain(variables).collect(),
         options,
         stop_signal: StopSignal::Term,
-        closure: Some(host.nix.physical(closure.as_str()).into()),
+        closure: Some(host.nix.physical_path(closure.as_str()).into()),
     })
 }
 
@@ -113,7 +113,7 @@ fn store_mounts(host: &DriverHost, root: &Path) -> io::Result<Vec<String>> {
         let entry = entry?;
         if !entry.file_type()?.is_symlink() {
             let path = text(&Path::new(host.nix.store_directory()).join(entry.file_name()));
-            options.push(bind(host.nix.physical(&path).as_ref(), &path, "ro"));
+            options.push(bind(host.nix.physical_path(&path).as_ref(), &path, "ro"));
         }
     }
     Ok(options)

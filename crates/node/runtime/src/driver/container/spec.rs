@@ -121,7 +121,7 @@ fn closure_root(
     podman: &Podman,
 ) -> Result<Root, StartError> {
     let closure = built_closure(launch.unit, launch.system)?.as_str();
-    let on_node = PathBuf::from(host.nix.physical(closure));
+    let on_node = PathBuf::from(host.nix.physical_path(closure));
     let mut arguments = ImageSettings::default().arguments(launch, container)?;
     if arguments[0].contains('/') {
         arguments[0] = text(&Path::new(closure).join(&arguments[0]));

@@ -110,14 +110,14 @@ impl BootFiles {
 
     /// Adds the files of a NixOS guest, which `guest.nix` of the crate `nix` names.
     fn add_closure(&mut self, host: &DriverHost, closure: &str) -> io::Result<()> {
-        let directory = PathBuf::from(host.nix.physical(closure));
+        let directory = PathBuf::from(host.nix.physical_path(closure));
         let store = directory.parent().unwrap_or(&directory).to_owned();
         let file = |name: &str| {
             let mut path = directory.join(name);
             // The links name the store as the guest sees it. They must not lead to other files of the node.
             for _ in 0..8 {
                 let Ok(target) = fs::read_link(&path) else { break };
-                path = path.with_file_name(host.nix.physical(&target.to_string_lossy()));
+                path = path.with_file_name(host.nix.physical_path(&target.to_string_lossy()));
             }
             let path = path.canonicalize().context(format_args!("find the {name} of the guest's NixOS system"))?;
             match path.starts_with(store.canonicalize()?) {
