@@ -59,7 +59,7 @@ impl Balancer {
     }
 
     /// Creates a balancer that prefers the replicas on `node`, if there are any, instead of those in the local zone.
-    pub(crate) fn preferring(node: Option<IpAddr>, mut candidates: Vec<Candidate>) -> Self {
+    pub(crate) fn preferring_node(node: Option<IpAddr>, mut candidates: Vec<Candidate>) -> Self {
         let is_there = |candidate: &Candidate| Some(candidate.replica.address.ip()) == node;
         if candidates.iter().any(is_there) {
             candidates.iter_mut().for_each(|candidate| candidate.is_near = is_there(candidate));
@@ -254,13 +254,13 @@ mod tests {
         let own = replica(1, false);
         let now = Instant::now();
         let other = Arc::new(Replica::new(([127, 0, 0, 2], 1).into(), None, false));
-        let preferring = |node| {
+        let preferring_node = |node| {
             let all =
                 [&own, &other].map(|replica| Candidate { replica: Arc::clone(replica), weight: 1, is_near: true });
-            Balancer::preferring(node, all.into())
+            Balancer::preferring_node(node, all.into())
         };
-        assert!((45..55).contains(&share(&preferring(None), &own, now)));
-        let balancer = preferring(Some(own.address.ip()));
+        assert!((45..55).contains(&share(&preferring_node(None), &own, now)));
+        let balancer = preferring_node(Some(own.address.ip()));
         assert_eq!(share(&balancer, &own, now), 100);
         let _busy = [0; BUSY_LOAD as usize].map(|_| Load::of(&own));
         assert_eq!(share(&balancer, &own, now), 0);

@@ -22,7 +22,7 @@ use crate::table::CurrentTable;
 /// The protocol of TLS-ALPN-01 (RFC 8737).
 pub(crate) const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
 /// The file in the working directory that persists the self-signed certificate, so that a browser exception survives restarts.
-const SELF_SIGNED: &str = "self-signed.pem";
+const SELF_SIGNED_CERT_FILE: &str = "self-signed.pem";
 
 /// The certificates and ACME challenge responses of one configuration.
 #[derive(Default)]
@@ -93,7 +93,7 @@ impl Certificates {
 
 /// Returns a self-signed certificate for `names`, reusing the saved one if it covers them all.
 fn self_signed(names: Vec<String>) -> Option<Arc<CertifiedKey>> {
-    let saved = fs::read_to_string(SELF_SIGNED).ok().and_then(|pem| SiteCertificate::from_pem(&pem).ok());
+    let saved = fs::read_to_string(SELF_SIGNED_CERT_FILE).ok().and_then(|pem| SiteCertificate::from_pem(&pem).ok());
     if let Some(saved) = saved.filter(|saved| names.iter().all(|name| saved.names.contains(name))) {
         return Some(saved.key);
     }
@@ -102,7 +102,7 @@ fn self_signed(names: Vec<String>) -> Option<Arc<CertifiedKey>> {
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, "Icefield gateway (self-signed)");
     let pem = parameters.self_signed(&key).ok()?.pem() + &key.serialize_pem();
-    let file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(SELF_SIGNED);
+    let file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(SELF_SIGNED_CERT_FILE);
     if let Err(error) = file.and_then(|mut file| file.write_all(pem.as_bytes())) {
         tracing::warn!("cannot save the self-signed certificate, so it will change on restart: {error}");
     }

@@ -24,7 +24,7 @@ use crate::table::{CurrentTable, Table};
 use crate::{ProxyFiles, certificates, handover, http, mesh, request_counts, stream};
 
 /// The maximum number of concurrent mesh handshakes. An unauthenticated client can make each use 80 KiB.
-const MAX_UNAUTHENTICATED: u32 = 800;
+const MAX_PENDING_HANDSHAKES: u32 = 800;
 /// The maximum number of threads that look for the callers of new connections. A burst of them would otherwise start hundreds, each with a
 /// heap.
 const BLOCKING_THREADS: usize = 4;
@@ -59,7 +59,7 @@ impl Proxy {
     }
 
     /// Spawns the task for a client's connection. It is aborted if the client uses too much memory.
-    pub(crate) fn spawn_for(
+    pub(crate) fn spawn_client_task(
         &self,
         (address, unread): (IpAddr, Arc<AtomicU32>),
         work: impl Future<Output = ()> + Send + 'static,
@@ -201,7 +201,7 @@ pub(crate) fn spawn_connection(
     }
     let slot = match &**port {
         Mesh::NAME => {
-            proxy.unauthenticated.take(peer, &Gateway { connections: MAX_UNAUTHENTICATED, ..Gateway::default() })
+            proxy.unauthenticated.take(peer, &Gateway { connections: MAX_PENDING_HANDSHAKES, ..Gateway::default() })
         }
         _ => proxy.connections.take(peer, &table.gateway),
     }?;
@@ -209,8 +209,8 @@ pub(crate) fn spawn_connection(
     let client = (peer, Arc::clone(&slot.unread));
     Some(match &**port {
         Mesh::NAME => tokio::spawn(mesh::serve_inbound(proxy, socket, slot)),
-        Gateway::HTTP => own.spawn_for(client, http::serve_plain(proxy, socket, slot, Role::Gateway)),
-        Gateway::HTTPS => own.spawn_for(client, http::serve_tls(proxy, socket, slot)),
-        _ => own.spawn_for(client, stream::relay_tcp(proxy, Arc::clone(port), socket, slot)),
+        Gateway::HTTP => own.spawn_client_task(client, http::serve_plain(proxy, socket, slot, Role::Gateway)),
+        Gateway::HTTPS => own.spawn_client_task(client, http::serve_tls(proxy, socket, slot)),
+        _ => own.spawn_client_task(client, stream::relay_tcp(proxy, Arc::clone(port), socket, slot)),
     })
 }

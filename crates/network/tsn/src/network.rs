@@ -97,7 +97,7 @@ pub struct Link {
 impl Link {
     /// Returns the transmission time of a UDP datagram with `bytes` bytes of payload, in nanoseconds.
     pub(crate) fn transmission_time(&self, bytes: u32) -> u64 {
-        let on_wire = u64::from(bytes + PeriodicFlow::OVERHEAD).max(84);
+        let on_wire = u64::from(bytes + PeriodicFlow::FRAME_OVERHEAD_BYTES).max(84);
         (on_wire * 8_000).div_ceil(self.megabits.into())
     }
 }
@@ -131,7 +131,7 @@ pub struct PeriodicFlow {
 
 impl PeriodicFlow {
     /// The per-datagram overhead in bytes: UDP (8), IPv4 (20) and tagged Ethernet (22) headers, preamble (8) and interframe gap (12).
-    pub const OVERHEAD: u32 = 70;
+    pub const FRAME_OVERHEAD_BYTES: u32 = 70;
     /// The maximum payload of one frame, in bytes.
     pub const MAX_BYTES: u32 = 1_472;
 }

@@ -21,7 +21,7 @@ const MIN_DEVIATION: f64 = 0.1;
 /// The highest plausible CPU usage of a replica, in cores.
 const MAX_CORES: f32 = 1_000.0;
 /// The slope of the logistic distribution that stands in for the normal one. Its longer tail allows for errors of the estimates.
-const SLOPE: f64 = 1.9;
+const LOGISTIC_SLOPE: f64 = 1.9;
 /// The minimum gain of a move, as a fraction of one node's time: 90 seconds of overload per day.
 const MIN_GAIN: f64 = 0.001;
 /// The maximum number of replicas considered for a move.
@@ -29,7 +29,7 @@ const MAX_CANDIDATES: usize = 64;
 /// One move per day is allowed for this many replicas.
 const REPLICAS_PER_MOVE: usize = 5;
 /// The percentage of a node's CPU that its replicas do not grow into.
-const HEADROOM: u64 = 10;
+const CPU_HEADROOM_PERCENT: u64 = 10;
 
 /// The predicted CPU usage distribution of a replica or node.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -116,7 +116,7 @@ impl Load {
         let score = (cores - self.mean) / deviation;
         // The normal score of a gamma distribution with this skew (Wilson and Hilferty, 1931). Below the mean, it stays linear.
         let normal = if score > 0.0 { 6.0 / skew * ((1.0 + skew * score / 2.0).cbrt() - 1.0) } else { score };
-        let excess = -SLOPE * (normal + skew / 6.0);
+        let excess = -LOGISTIC_SLOPE * (normal + skew / 6.0);
         excess.max(0.0) + (-excess.abs()).exp().ln_1p()
     }
 }
@@ -222,7 +222,7 @@ pub fn max_daily_moves(replicas: usize) -> usize {
 ///
 /// A tenth stays free for replicas that arrive. Otherwise growth fills all nodes, and no replica can leave an overloaded one.
 pub const fn growth_capacity(total: Cpu, free: Cpu) -> Cpu {
-    Cpu::from_millis(free.millis().saturating_sub(total.millis().saturating_mul(HEADROOM) / 100))
+    Cpu::from_millis(free.millis().saturating_sub(total.millis().saturating_mul(CPU_HEADROOM_PERCENT) / 100))
 }
 
 #[cfg(test)]

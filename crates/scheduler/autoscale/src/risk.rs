@@ -9,8 +9,8 @@ use icefield_api::{FailureSignal, Risk, RiskLevel};
 use icefield_spec::Name;
 
 /// The score thresholds for raised and high risk.
-const RAISED: f32 = 0.25;
-const HIGH: f32 = 0.5;
+const RAISED_RISK_THRESHOLD: f32 = 0.25;
+const HIGH_RISK_THRESHOLD: f32 = 0.5;
 /// A node keeps its risk level until its score falls below this fraction of the threshold.
 const HYSTERESIS: f32 = 0.6;
 /// Repeats of a signal from one node within this many seconds count once.
@@ -76,7 +76,7 @@ impl Risks {
     /// Seeds the scores from the `known` risks, so that they persist for a while after a leader change.
     pub fn resume(known: &BTreeMap<Name, Risk>, now: u32) -> Self {
         let scores = |risk: &Risk| {
-            let value = if risk.level == RiskLevel::High { HIGH } else { RAISED };
+            let value = if risk.level == RiskLevel::High { HIGH_RISK_THRESHOLD } else { RAISED_RISK_THRESHOLD };
             BTreeMap::from([(risk.signal, Score { value, at: now })])
         };
         Self { nodes: known.iter().map(|(node, risk)| (node.clone(), scores(risk))).collect(), ..Self::default() }
@@ -144,8 +144,8 @@ impl Risks {
         for (score, sign, member) in scored {
             let reaches =
                 |level, from: f32| score >= if level_of(member) >= Some(level) { from * HYSTERESIS } else { from };
-            let level = if high > 0 && reaches(RiskLevel::High, HIGH) { RiskLevel::High } else { RiskLevel::Raised };
-            if reaches(RiskLevel::Raised, RAISED) && risks.len() < fleet.len().div_ceil(3) {
+            let level = if high > 0 && reaches(RiskLevel::High, HIGH_RISK_THRESHOLD) { RiskLevel::High } else { RiskLevel::Raised };
+            if reaches(RiskLevel::Raised, RAISED_RISK_THRESHOLD) && risks.len() < fleet.len().div_ceil(3) {
                 high -= usize::from(level == RiskLevel::High);
                 let same = known.get(member.name).filter(|risk| risk.level == level);
                 risks.insert(member.name.clone(), same.copied().unwrap_or(Risk { level, signal: sign }));

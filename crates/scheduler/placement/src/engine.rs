@@ -293,7 +293,7 @@ impl Engine {
         state.begin();
         let key =
             state.world.find_service(&replica.service).map(|service| ReplicaKey { service, index: replica.index });
-        let nodes = key.and_then(|key| explain::equally_good(&mut state, key));
+        let nodes = key.and_then(|key| explain::equally_good_nodes(&mut state, key));
         state.undo();
         self.state = Some(state);
         nodes.unwrap_or_default()

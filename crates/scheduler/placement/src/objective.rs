@@ -38,11 +38,11 @@ pub struct Weight {
 impl Weight {
     /// Returns the cost of `pieces` units.
     pub(crate) fn of(self, pieces: i64) -> i64 {
-        self.of_wide(pieces.into())
+        self.cost_of_i128(pieces.into())
     }
 
     /// Same as [`Self::of`] for amounts that do not fit in 64 bits.
-    pub(crate) fn of_wide(self, pieces: i128) -> i64 {
+    pub(crate) fn cost_of_i128(self, pieces: i128) -> i64 {
         let cost = pieces.saturating_mul(self.factor.into()) >> self.shift.min(62);
         // Costs are limited to half the range, so that the difference of two costs cannot overflow.
         i64::try_from(cost).unwrap_or(i64::MAX).min(i64::MAX / 2)

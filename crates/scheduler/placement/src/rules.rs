@@ -28,7 +28,7 @@ mod taint;
 mod traffic;
 
 use crate::engine::{Group, LabelId, NodeId, ReplicaSubset, State, World};
-pub(crate) use evenness::step_of;
+pub(crate) use evenness::spread_penalty;
 pub(crate) use layout::Fill;
 pub(crate) use pin::Pin;
 pub(crate) use service::ServiceRules;
@@ -263,7 +263,7 @@ pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRul
     let mut soft: Vec<Box<dyn SoftRule>> = Vec::new();
     for (position, rule) in rules.spread.iter().enumerate() {
         let label = state.world.columns.intern(&rule.label, &state.world.nodes);
-        let step = step_of(rule, position);
+        let step = spread_penalty(rule, position);
         if step > 0 {
             let slot = state.count_by(group.service, subset, label);
             soft.push(Box::new(evenness::Evenness::new(group.service, subset, label, slot, step)));

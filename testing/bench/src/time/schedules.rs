@@ -80,7 +80,7 @@ impl TsnScenario {
         }
         for (at, &[source, to, size, every, deadline]) in (0..).zip(&self.flows) {
             let [every, deadline] = [every, deadline].map(Nanos::new);
-            let bytes = size as u32 - PeriodicFlow::OVERHEAD;
+            let bytes = size as u32 - PeriodicFlow::FRAME_OVERHEAD_BYTES;
             network.flows.push(PeriodicFlow {
                 name: name(at)?,
                 source: name(source)?,

@@ -69,7 +69,7 @@ pub(super) async fn check(
                 request.uri().path_and_query().map_or("/", |target| target.as_str()),
             );
             let target = path.parse().map_err(|_| Rejection::BadResponse)?;
-            let question = upstream::request_for(question, target, RequestBody::default(), false)?;
+            let question = upstream::build_request(question, target, RequestBody::default(), false)?;
             let reply = Upstream { balancer, caller: None, timeout: Some(timeout) }.exchange(question).await?;
             if reply.status().is_informational() {
                 return Err(Rejection::BadResponse);

@@ -37,9 +37,9 @@ const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The start of the HTTP/2 connection preface.
 const PREFACE: [u8; 3] = *b"PRI";
 /// The maximum size of a request or response head, in bytes.
-pub(super) const MAX_HEAD: usize = 64 << 10;
+pub(super) const MAX_HEAD_BYTES: usize = 64 << 10;
 /// The number of cancelled requests by which a connection may exceed its completed ones (HTTP/2 Rapid Reset, CVE-2023-44487).
-const MAX_CANCELLED: u32 = 200;
+const MAX_CANCELLED_REQUESTS: u32 = 200;
 
 /// The proxy's role on a connection.
 pub(crate) enum Role {
@@ -111,7 +111,7 @@ impl Connection {
 
     pub(super) fn is_abusive(&self) -> bool {
         // Services cancel calls as a matter of course, and many of them share a tunnel.
-        matches!(self.role, Role::Gateway) && self.cancelled.load(Relaxed) > MAX_CANCELLED
+        matches!(self.role, Role::Gateway) && self.cancelled.load(Relaxed) > MAX_CANCELLED_REQUESTS
     }
 
     async fn serve(self: Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, is_http2: bool) {
@@ -132,7 +132,7 @@ impl Connection {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             // In the mesh, one connection carries all calls of a service, some of which never end.
             let streams = if matches!(self.role, Role::Gateway) { 100 } else { 2_000 };
-            builder.timer(TokioTimer::new()).max_concurrent_streams(streams).max_header_list_size(MAX_HEAD as u32);
+            builder.timer(TokioTimer::new()).max_concurrent_streams(streams).max_header_list_size(MAX_HEAD_BYTES as u32);
             builder
                 .initial_connection_window_size(512 << 10)
                 .initial_stream_window_size(256 << 10)
@@ -141,7 +141,7 @@ impl Connection {
             self.watch(served.as_mut(), true, http2::Connection::graceful_shutdown).await;
         } else {
             let mut builder = http1::Builder::new();
-            builder.max_buf_size(MAX_HEAD).header_read_timeout(None);
+            builder.max_buf_size(MAX_HEAD_BYTES).header_read_timeout(None);
             let own = Arc::clone(&self);
             let stream = Lingering::new(stream, move || own.has_upload.load(Relaxed));
             let served = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
 use super::body::{Polled, RequestBody};
-use super::connection::MAX_HEAD;
+use super::connection::MAX_HEAD_BYTES;
 use super::headers::{has_unknown_coding, tokens};
 use super::pool::{SendError, take_copy};
 use crate::read_to_end::ReadToEnd;
@@ -46,7 +46,7 @@ impl Http1Connection {
     /// Spawns the task that drives a connection over `stream`.
     pub(super) async fn new(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> hyper::Result<Self> {
         let stream = TokioIo::new(ReadToEnd::new(stream));
-        let (sender, connection) = Builder::new().max_buf_size(MAX_HEAD).handshake(stream).await?;
+        let (sender, connection) = Builder::new().max_buf_size(MAX_HEAD_BYTES).handshake(stream).await?;
         let (abandon, abandoned) = oneshot::channel();
         tokio::spawn(async move {
             // Errors reach the caller through the response or its body.

@@ -86,5 +86,5 @@ fn rewrite(request: Request<IncomingBody>, buffer_for_retry: bool) -> Result<Box
         headers::set(&mut head.headers, HOST, authority.as_str());
     }
     let is_http2 = head.version == Version::HTTP_2;
-    upstream::request_for(head, Uri::from(target), RequestBody::new(body, u64::MAX, buffer_for_retry), is_http2)
+    upstream::build_request(head, Uri::from(target), RequestBody::new(body, u64::MAX, buffer_for_retry), is_http2)
 }

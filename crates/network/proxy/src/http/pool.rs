@@ -21,14 +21,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::BoxError;
 use super::body::{Polled, RequestBody};
-use super::connection::MAX_HEAD;
+use super::connection::MAX_HEAD_BYTES;
 use super::http1::Http1Connection;
 use super::incoming::IncomingBody;
 use crate::mesh::{Identity, NotConnected, open_tunnel};
 use crate::replica::{Load, Replica};
 
 /// The maximum number of idle connections to one replica.
-const MAX_IDLE: usize = 1_024;
+const MAX_IDLE_CONNECTIONS: usize = 1_024;
 /// The idle timeout of pooled connections.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -262,7 +262,7 @@ async fn open_http2(
     // A client that does not read holds only its own stream's window, so the connection's must never be the limit.
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder.initial_stream_window_size(256 << 10).initial_connection_window_size(i32::MAX.unsigned_abs());
-    let opened = builder.max_header_list_size(MAX_HEAD as u32).handshake(stream).await;
+    let opened = builder.max_header_list_size(MAX_HEAD_BYTES as u32).handshake(stream).await;
     let (sender, connection) = opened.map_err(|_| NotConnected::Unreachable)?;
     tokio::spawn(connection);
     replica.pool.http2.lock().push(PooledConnection {
@@ -315,10 +315,10 @@ impl Drop for Lease {
             return;
         }
         let mut idle = replica.pool.http1.lock();
-        if idle.len() == MAX_IDLE {
+        if idle.len() == MAX_IDLE_CONNECTIONS {
             idle.retain(|(open, _)| !open.sender.is_closed());
         }
-        if idle.len() < MAX_IDLE {
+        if idle.len() < MAX_IDLE_CONNECTIONS {
             idle.push((open, now));
         }
     }

@@ -282,7 +282,7 @@ fn rewrite(
     let is_grpc =
         head.version == Version::HTTP_2 && (kind == b"application/grpc" || kind.starts_with(b"application/grpc+"));
     let body = RequestBody::new(body, route.max_body.map_or(u64::MAX, Bytes::get), false);
-    upstream::request_for(head, target, body, !is_websocket && (route.http2 || is_grpc))
+    upstream::build_request(head, target, body, !is_websocket && (route.http2 || is_grpc))
 }
 
 impl Drop for Exchange {

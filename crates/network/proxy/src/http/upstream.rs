@@ -43,7 +43,7 @@ pub(super) fn websocket(request: &mut Request<IncomingBody>) -> Option<OnUpgrade
 }
 
 /// Builds the upstream request from a head with rewritten headers, and the path and query `target`.
-pub(super) fn request_for(
+pub(super) fn build_request(
     mut head: Parts,
     target: Uri,
     body: RequestBody,
@@ -193,7 +193,7 @@ fn open_websocket(
     let lease = std::mem::replace(response.body_mut(), Content::Fixed(bytes::Bytes::new()));
     let proxy = Arc::clone(&connection.proxy);
     let owner = (connection.slot.address, Arc::default());
-    proxy.spawn_for(owner, async move {
+    proxy.spawn_client_task(owner, async move {
         if let Ok((client, replica)) = tokio::try_join!(client, replica) {
             let mut client = TokioIo::new(client);
             let mut replica = TokioIo::new(replica);

@@ -85,7 +85,7 @@ impl MeshTable {
                 let all = directory.candidates(&backend, true);
                 let single = all.iter().map(|(index, one)| (addresses.of(*index), Arc::clone(&one.replica))).collect();
                 let all = all.into_iter().map(|(_, one)| one).collect();
-                let any = Balancer::preferring(if addresses.prefers_own_node { own_node } else { None }, all);
+                let any = Balancer::preferring_node(if addresses.prefers_own_node { own_node } else { None }, all);
                 (*number, Replicas { single, any })
             });
             (addresses.first, Target { service: service.clone(), addresses: addresses.clone(), ports: ports.collect() })

@@ -4,10 +4,10 @@ use crate::State;
 const END_FRACTION: f64 = 0.92;
 
 /// The initial penalty for overcommitting by one average resource request, as a multiple of the initial temperature.
-const PRICE: f64 = 0.75;
+const INITIAL_PENALTY_FACTOR: f64 = 0.75;
 
 /// The number of penalty updates per search.
-const CHECKS: f64 = 400.0;
+const PENALTY_UPDATES_PER_SEARCH: f64 = 400.0;
 
 /// The growth factor of the penalty while it is too low.
 const PRICE_GROWTH: f64 = 1.03;
@@ -39,7 +39,7 @@ impl OvercommitPenalty {
 
     /// Enables overcommit.
     pub(super) fn begin(&mut self, state: &mut State<'_>, temperature: f64) {
-        let price = temperature * PRICE;
+        let price = temperature * INITIAL_PENALTY_FACTOR;
         self.price = Some(price);
         state.set_penalty(penalty(state, price));
     }
@@ -58,7 +58,7 @@ impl OvercommitPenalty {
             return true;
         }
         if spent >= self.next_check {
-            self.next_check = spent + 1.0 / CHECKS;
+            self.next_check = spent + 1.0 / PENALTY_UPDATES_PER_SEARCH;
             if !self.was_acceptable {
                 self.price = Some(price * PRICE_GROWTH);
                 state.set_penalty(penalty(state, price * PRICE_GROWTH));

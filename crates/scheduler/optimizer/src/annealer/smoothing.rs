@@ -12,13 +12,13 @@ const FINAL_WIDTH: f64 = 0.005;
 const END_FRACTION: f64 = 0.9;
 
 /// The number of times per search that the smoothing width is recomputed.
-const UPDATES: f64 = 200.0;
+const WIDTH_UPDATES_PER_SEARCH: f64 = 200.0;
 
 /// The height of the parabola at the capacity, as a multiple of that at the soft capacity.
-const BARRIER: f32 = 8.0;
+const CAPACITY_BARRIER_FACTOR: f32 = 8.0;
 
 /// The maximum amount that the parabolas may cover, as a multiple of the load that is left to save. Wider ones would only cause moves.
-const REACH: f64 = 10.0;
+const MAX_SMOOTHED_LOAD_FACTOR: f64 = 10.0;
 
 /// A cost term that smooths the objective's non-differentiable points, for nodes with many small replicas.
 ///
@@ -53,13 +53,13 @@ impl Smoothing {
         if spent < self.next_update {
             return;
         }
-        self.next_update = spent + 1.0 / UPDATES;
+        self.next_update = spent + 1.0 / WIDTH_UPDATES_PER_SEARCH;
         self.parabolas.clear();
         let model = state.model();
         let capacities = || model.problem.nodes.iter().flat_map(|node| node.capacity.iter().zip(&model.weight));
         let whole: f64 = capacities().map(|(capacity, weight)| *capacity as f64 * *weight as f64).sum();
         let share = (INITIAL_WIDTH * (FINAL_WIDTH / INITIAL_WIDTH).powf(spent / END_FRACTION))
-            .min(REACH * state.load_cost() as f64 / whole);
+            .min(MAX_SMOOTHED_LOAD_FACTOR * state.load_cost() as f64 / whole);
         if spent < END_FRACTION && share > 0.0 {
             let parabola = |(capacity, weight): (&i64, &i64)| {
                 let width = (*capacity as f64 * share).max(1.0) as f32;
@@ -96,7 +96,7 @@ impl Smoothing {
             let height = |distance: i64| (width - (distance as f32).abs()).max(0.0).powi(2);
             let at_soft_capacity = height(over[r] + needs[r] - needed[r]) - height(over[r]);
             let at_capacity = height(free[r] - holds[r] + held[r]) - height(free[r]);
-            factor * (at_soft_capacity + BARRIER * at_capacity)
+            factor * (at_soft_capacity + CAPACITY_BARRIER_FACTOR * at_capacity)
         };
         parabolas.iter().enumerate().map(change).sum()
     }

@@ -3,16 +3,16 @@ use super::smoothing::Smoothing;
 use crate::model::NO_NODE;
 
 /// The threshold for choosing a chain move, in which one replica displaces another. Each step draws a random number below 1024.
-const CHAIN: usize = 512;
-/// From [`CHAIN`] up to this number, the step considers a swap of two replicas.
-const SWAP: usize = CHAIN + 160;
-/// From [`SWAP`] up to this number, the step rearranges a node. That is rare, since it takes as long as a hundred other
+const CHAIN_THRESHOLD: usize = 512;
+/// From [`CHAIN_THRESHOLD`] up to this number, the step considers a swap of two replicas.
+const SWAP_THRESHOLD: usize = CHAIN_THRESHOLD + 160;
+/// From [`SWAP_THRESHOLD`] up to this number, the step rearranges a node. That is rare, since it takes as long as a hundred other
 /// steps. From here on, the step considers a shift of one replica.
-const REARRANGE: usize = SWAP + 32;
+const REARRANGE_THRESHOLD: usize = SWAP_THRESHOLD + 32;
 
-/// The same as [`CHAIN`] while capacities may be exceeded. Chains are rarer then, since two shifts have the same effect.
+/// The same as [`CHAIN_THRESHOLD`] while capacities may be exceeded. Chains are rarer then, since two shifts have the same effect.
 const EXCESS_CHAIN: usize = 100;
-/// The same as [`SWAP`] while capacities may be exceeded. From here on, the step considers a shift of one replica.
+/// The same as [`SWAP_THRESHOLD`] while capacities may be exceeded. From here on, the step considers a shift of one replica.
 const EXCESS_SWAP: usize = EXCESS_CHAIN + 400;
 
 /// The sample sizes for choosing a small replica to move, and one to displace.
@@ -33,9 +33,9 @@ impl Annealer<'_, '_> {
             }
         } else {
             match roll {
-                0..CHAIN => self.chain::<true>(replica),
-                CHAIN..SWAP => self.swap::<true>(replica),
-                SWAP..REARRANGE if !self.smoothing.as_ref().is_some_and(Smoothing::is_on) => self.rearrange(replica),
+                0..CHAIN_THRESHOLD => self.chain::<true>(replica),
+                CHAIN_THRESHOLD..SWAP_THRESHOLD => self.swap::<true>(replica),
+                SWAP_THRESHOLD..REARRANGE_THRESHOLD if !self.smoothing.as_ref().is_some_and(Smoothing::is_on) => self.rearrange(replica),
                 _ => self.shift::<true>(replica),
             }
         }
@@ -115,7 +115,7 @@ impl Annealer<'_, '_> {
 
     fn shift<const STRICT: bool>(&mut self, replica: u32) {
         if let Some(node) = self.target(replica)
-            && let Some(cost) = self.state.shift_if::<STRICT>(replica, node)
+            && let Some(cost) = self.state.shift_cost_delta::<STRICT>(replica, node)
             && let from = self.state.places()[replica as usize]
             && self
                 .accepts(cost.saturating_add(self.smoothed([(node, Some(replica), None), (from, None, Some(replica))])))
@@ -129,7 +129,7 @@ impl Annealer<'_, '_> {
             && let Some(two) = self.target(replica)
             && let Some(other) = self.partner(replica, two)
             && self.is_feasible(other, one)
-            && let Some(cost) = self.state.swap_if::<STRICT>(replica, other)
+            && let Some(cost) = self.state.swap_cost_delta::<STRICT>(replica, other)
             && let parts = [(two, Some(replica), Some(other)), (one, Some(other), Some(replica))]
             && self.accepts(cost.saturating_add(self.smoothed(parts)))
         {
@@ -146,7 +146,7 @@ impl Annealer<'_, '_> {
         let returns_to_start = self.has_transient && home != NO_NODE && home != node && self.random.below(8) > 0;
         let to = if returns_to_start { Some(home) } else { self.target(other) };
         if let Some(to) = to
-            && let Some(cost) = self.state.chain_if::<STRICT>(replica, other, to)
+            && let Some(cost) = self.state.chain_cost_delta::<STRICT>(replica, other, to)
             && let from = self.state.places()[replica as usize]
             && let parts = [(node, Some(replica), Some(other)), (to, Some(other), None), (from, None, Some(replica))]
             && self.accepts(cost.saturating_add(self.smoothed(parts)))

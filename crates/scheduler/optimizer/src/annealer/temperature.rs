@@ -2,7 +2,7 @@ use crate::State;
 use crate::random::Random;
 
 /// The initial fraction of the search that is greedy descent.
-const DESCENT: f64 = 0.03;
+const GREEDY_DESCENT_FRACTION: f64 = 0.03;
 
 /// The initial temperature, as a multiple of the average cost of a worsening change.
 const INITIAL_TEMPERATURE: f64 = 12.0;
@@ -12,14 +12,14 @@ const EXCESS_INITIAL_TEMPERATURE: f64 = 4.0;
 
 /// The initial temperature of later cycles, as a share of that of the first. There are later cycles only if the length of the search is
 /// unknown.
-const REHEAT: f64 = 0.3;
+const REHEAT_FACTOR: f64 = 0.3;
 
 /// The temperature down to which a cycle cools slowly, as a share of the average cost of a worsening change. Below it, little changes but
 /// the cheapest moves.
 const SLOW_COOLING_FLOOR: f64 = 5e-3;
 
 /// The share of a cycle in which it cools slowly. In the rest it cools fast, until it is cold.
-const COOLING: f64 = 0.85;
+const SLOW_COOLING_FRACTION: f64 = 0.85;
 
 /// The temperature that has practically no effect, since costs are whole numbers.
 const FINAL_TEMPERATURE: f64 = 0.3;
@@ -69,10 +69,10 @@ impl Temperature {
     /// Updates the temperature. `spent` is the spent fraction of the search, if known. Returns true if a new cycle must begin.
     pub(super) fn update(&mut self, spent: Option<f64>, steps: u64) -> bool {
         let (cycle, within) = match spent {
-            Some(spent) if spent < DESCENT => (0, 0.0),
+            Some(spent) if spent < GREEDY_DESCENT_FRACTION => (0, 0.0),
             Some(spent) => {
                 self.expected = steps as f64 / spent;
-                (1, ((spent - DESCENT) / (1.0 - DESCENT)).min(1.0))
+                (1, ((spent - GREEDY_DESCENT_FRACTION) / (1.0 - GREEDY_DESCENT_FRACTION)).min(1.0))
             }
             None if steps < self.round.0 => {
                 let (end, length) = self.round;
@@ -85,10 +85,10 @@ impl Temperature {
             }
         };
         let cool = (self.mean_uphill_cost * SLOW_COOLING_FLOOR).max(FINAL_TEMPERATURE);
-        let (share, from, to) = if within < COOLING {
-            (within / COOLING, self.top, cool)
+        let (share, from, to) = if within < SLOW_COOLING_FRACTION {
+            (within / SLOW_COOLING_FRACTION, self.top, cool)
         } else {
-            ((within - COOLING) / (1.0 - COOLING), cool, FINAL_TEMPERATURE)
+            ((within - SLOW_COOLING_FRACTION) / (1.0 - SLOW_COOLING_FRACTION), cool, FINAL_TEMPERATURE)
         };
         self.now = if cycle == 0 { 0.0 } else { from * (to / from).min(1.0).powf(share) };
         let begins = cycle != self.cycle;
@@ -121,7 +121,7 @@ impl Temperature {
         }
         self.mean_uphill_cost = if count == 0 { FINAL_TEMPERATURE } else { sum / f64::from(count) };
         let affordable = self.relative_length().powi(2);
-        let again = if self.cycle > 1 { REHEAT } else { 1.0 };
+        let again = if self.cycle > 1 { REHEAT_FACTOR } else { 1.0 };
         let hot = if allows_excess { EXCESS_INITIAL_TEMPERATURE } else { INITIAL_TEMPERATURE };
         self.top = (self.mean_uphill_cost * hot * affordable * again).max(FINAL_TEMPERATURE);
         self.now = self.top;

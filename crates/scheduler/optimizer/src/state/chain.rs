@@ -4,12 +4,12 @@ impl State<'_> {
     /// Returns the change in cost if `first` took the place of `second`, and `second` went on to a third node. Returns `None` if that would
     /// violate a rule, or if a rule binds the services of the two replicas to each other.
     pub fn chain(&self, first: u32, second: u32, to: u32) -> Option<i64> {
-        self.chain_if::<true>(first, second, to)
+        self.chain_cost_delta::<true>(first, second, to)
     }
 
     /// Same as [`Self::chain`]. Unless it is `STRICT`, capacities may be exceeded, and the penalty counts as a cost.
     #[inline]
-    pub(crate) fn chain_if<const STRICT: bool>(&self, first: u32, second: u32, to: u32) -> Option<i64> {
+    pub(crate) fn chain_cost_delta<const STRICT: bool>(&self, first: u32, second: u32, to: u32) -> Option<i64> {
         let model = &*self.model;
         let one = self.place[first as usize];
         let two = self.place[second as usize];

@@ -21,12 +21,12 @@ impl State<'_> {
 
     /// Returns the change in cost if a placed replica went to another node; `None` if that would violate a rule.
     pub fn shift(&self, replica: u32, to: u32) -> Option<i64> {
-        self.shift_if::<true>(replica, to)
+        self.shift_cost_delta::<true>(replica, to)
     }
 
     /// Same as [`Self::shift`]. Unless it is `STRICT`, capacities may be exceeded, and the penalty counts as a cost.
     #[inline]
-    pub(crate) fn shift_if<const STRICT: bool>(&self, replica: u32, to: u32) -> Option<i64> {
+    pub(crate) fn shift_cost_delta<const STRICT: bool>(&self, replica: u32, to: u32) -> Option<i64> {
         let model = &*self.model;
         let from = self.place[replica as usize];
         if from as usize >= model.nodes || from == to || STRICT && !self.fits(replica, to) {

@@ -3,12 +3,12 @@ use super::State;
 impl State<'_> {
     /// Returns the cost delta of swapping two placed replicas; `None` if that would violate a rule, or if a rule links their services.
     pub fn swap(&self, first: u32, second: u32) -> Option<i64> {
-        self.swap_if::<true>(first, second)
+        self.swap_cost_delta::<true>(first, second)
     }
 
     /// Same as [`Self::swap`]. Unless it is `STRICT`, capacities may be exceeded, and the penalty counts as a cost.
     #[inline]
-    pub(crate) fn swap_if<const STRICT: bool>(&self, first: u32, second: u32) -> Option<i64> {
+    pub(crate) fn swap_cost_delta<const STRICT: bool>(&self, first: u32, second: u32) -> Option<i64> {
         let model = &*self.model;
         let one = self.place[first as usize];
         let two = self.place[second as usize];

@@ -119,22 +119,22 @@ proptest! {
             let Some(one) = state.node_of(first) else { continue };
             if one != to {
                 let after = moved(&state, &[(first, to)]);
-                check_lenient(&state, &after, state.shift_if::<false>(first, to), state.shift(first, to));
+                check_lenient(&state, &after, state.shift_cost_delta::<false>(first, to), state.shift(first, to));
                 check_prediction(&state, &after, state.shift(first, to), false);
             }
             let Some(two) = state.node_of(second).filter(|two| *two != one) else { continue };
             let linked = state.model.rules[state.model.service(first)].is_linked_with(state.model.service(second));
             let after = moved(&state, &[(first, two), (second, one)]);
             check_prediction(&state, &after, state.swap(first, second), linked);
-            check_lenient(&state, &after, state.swap_if::<false>(first, second), state.swap(first, second));
+            check_lenient(&state, &after, state.swap_cost_delta::<false>(first, second), state.swap(first, second));
             if to != one && to != two {
                 let after = moved(&state, &[(first, two), (second, to)]);
                 check_prediction(&state, &after, state.chain(first, second, to), linked);
                 let strict = state.chain(first, second, to);
-                check_lenient(&state, &after, state.chain_if::<false>(first, second, to), strict);
+                check_lenient(&state, &after, state.chain_cost_delta::<false>(first, second, to), strict);
             }
             // Go on from the changed layout, so that the test also passes through layouts that exceed capacities.
-            if state.shift_if::<false>(first, to).is_some() {
+            if state.shift_cost_delta::<false>(first, to).is_some() {
                 state = moved(&state, &[(first, to)]);
             }
         }

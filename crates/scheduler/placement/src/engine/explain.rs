@@ -48,7 +48,7 @@ pub(crate) fn explain(state: &mut State, key: ReplicaKey) -> Option<Explanation>
 }
 
 /// Returns the other nodes that would take a placed replica at a loss of less than one point. Leaves `state` unchanged.
-pub(crate) fn equally_good(state: &mut State, key: ReplicaKey) -> Option<Vec<Name>> {
+pub(crate) fn equally_good_nodes(state: &mut State, key: ReplicaKey) -> Option<Vec<Name>> {
     let group = Arc::clone(state.world.group_of(key)?);
     for rule in &group.hard {
         rule.prepare(state);

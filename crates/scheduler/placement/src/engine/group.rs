@@ -158,7 +158,7 @@ impl Group {
 
     /// True if a remedy may be to give a node without `label` a value of its own: users can set the label, and the
     /// service does not require its absence.
-    pub(crate) fn may_label(&self, label: &str) -> bool {
+    pub(crate) fn may_suggest_label(&self, label: &str) -> bool {
         let required = self.demand.rules.require.get(label);
         !IMPLIED_LABELS.contains(&label) && required.is_none_or(|condition| condition.exists != Some(false))
     }

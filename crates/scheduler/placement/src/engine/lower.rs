@@ -8,7 +8,7 @@ use icefield_spec::{PortClaim, Protocols};
 use super::group::Group;
 use super::id::{LabelId, NodeId, ReplicaKey, ResourceId, ServiceId};
 use super::state::State;
-use crate::rules::{POINT, Traffic, step_of};
+use crate::rules::{POINT, Traffic, spread_penalty};
 use crate::{Objective, Weight};
 
 /// An optimizer problem and the current layout, with the mapping back to engine IDs.
@@ -32,7 +32,7 @@ pub(crate) enum Purpose {
 }
 
 /// The units to count costs in, in billionths of a point. Costs too large to be summed are counted in a coarser unit.
-const UNITS: [i64; 4] = [1, 1_000, 1_000_000, POINT];
+const COST_UNITS: [i64; 4] = [1, 1_000, 1_000_000, POINT];
 
 /// The cost of moving a running replica during repacking.
 const DISRUPTION_COST: i64 = 1_000 * POINT;
@@ -40,7 +40,7 @@ const DISRUPTION_COST: i64 = 1_000 * POINT;
 /// Lowers the state to an optimizer problem, in an order that depends only on names. Returns `None` if the costs overflow 64 bits even in
 /// the coarsest unit.
 pub(crate) fn lower(state: &State, purpose: Purpose) -> Option<Lowered> {
-    UNITS.into_iter().map(|unit| Lowering::new(state, purpose, unit).run()).find(|made| made.problem.check().is_ok())
+    COST_UNITS.into_iter().map(|unit| Lowering::new(state, purpose, unit).run()).find(|made| made.problem.check().is_ok())
 }
 
 struct Lowering<'a> {
@@ -263,7 +263,7 @@ impl<'a> Lowering<'a> {
                     domains.sort_unstable();
                     made.max_skew.push(search::Skew { label, skew, domains: domains.into() });
                 }
-                let step = self.cost(step_of(spread, position));
+                let step = self.cost(spread_penalty(spread, position));
                 // All groups of a service have the same spreads, whose costs must be counted once.
                 if at == 0 && step > 0 {
                     made.even.push(search::Even { label, step });

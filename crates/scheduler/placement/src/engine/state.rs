@@ -169,7 +169,7 @@ impl State {
     }
 
     /// True if the free amounts of `node` do not overflow when a replica of `group` is added.
-    pub(crate) fn can_count(&self, group: &Group, node: NodeId) -> bool {
+    pub(crate) fn can_add_without_overflow(&self, group: &Group, node: NodeId) -> bool {
         let all = self.free(node).iter().zip(&group.need);
         all.into_iter().all(|(free, need)| free.checked_sub(*need).is_some_and(|left| left > i64::MIN / 2))
     }

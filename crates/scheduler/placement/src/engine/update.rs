@@ -120,7 +120,7 @@ impl State {
             return;
         };
         let Some(group) = self.world.group_of(key).cloned() else { return };
-        if self.world.node(node).host.is_none() || !self.can_count(&group, node) {
+        if self.world.node(node).host.is_none() || !self.can_add_without_overflow(&group, node) {
             self.work_queue.unplaced.insert(key);
             return;
         }

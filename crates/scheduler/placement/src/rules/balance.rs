@@ -35,7 +35,7 @@ impl BalanceRule {
         let of = left(self.of, less.0);
         let with = left(self.with, less.1);
         let missing = i128::from(self.rule.target) * of - i128::from(self.rule.ratio) * with;
-        self.rule.weight.of_wide(missing.max(0))
+        self.rule.weight.cost_of_i128(missing.max(0))
     }
 }
 

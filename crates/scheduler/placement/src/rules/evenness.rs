@@ -8,11 +8,11 @@ use crate::engine::{LabelId, NodeId, ReplicaSubset, ServiceId, State, World};
 ///
 /// This is more than the most that one `prefer` can give. So a service is spread evenly over the first label, and
 /// preferences decide only within that.
-const STEP: i64 = 128;
+const SPREAD_PENALTY_POINTS: i64 = 128;
 
 /// Returns the cost of each replica in the same domain, in billionths of a point. `position` is that of `spread` in the service's list.
-pub(crate) fn step_of(spread: &Spread, position: usize) -> i64 {
-    let points = spread.weight.map_or(STEP >> position.min(7), |weight| i64::from(weight.min(Spread::MAX_WEIGHT)));
+pub(crate) fn spread_penalty(spread: &Spread, position: usize) -> i64 {
+    let points = spread.weight.map_or(SPREAD_PENALTY_POINTS >> position.min(7), |weight| i64::from(weight.min(Spread::MAX_WEIGHT)));
     points * POINT
 }
 

@@ -72,7 +72,7 @@ impl MaxSkew {
             !named && (domain.is_none() || condition.admits(None))
         };
         let required = if relabelled { excluded.group.demand.rules.require.get(label) } else { None };
-        let never = domain.is_none() && !excluded.group.may_label(label);
+        let never = domain.is_none() && !excluded.group.may_suggest_label(label);
         if never || required.is_some_and(unlabelled) {
             return Some(format!("drop the max_skew of spread {label}"));
         }

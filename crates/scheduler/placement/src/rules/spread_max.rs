@@ -97,7 +97,7 @@ impl HardRule for SpreadMax {
             };
         }
         let text = match needed {
-            _ if !excluded.group.may_label(label) => format!("drop the max of spread {label}"),
+            _ if !excluded.group.may_suggest_label(label) => format!("drop the max of spread {label}"),
             Some(to) => format!("give {node} the label {label} with a new value and {}", raise(to)),
             None => format!("give {node} the label {label} with a new value"),
         };

@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::http::upstream::request_for;
+use crate::http::upstream::build_request;
 
 const GET: &str = "GET / HTTP/1.1\r\n\r\n";
 const CHUNKED_POST: &str = "POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -31,7 +31,7 @@ async fn until(condition: impl Fn() -> bool) {
 
 /// Parses the start of a request as the proxy does. The rest of its body can be written to the returned stream.
 async fn parse(text: &str) -> (Box<Request<RequestBody>>, DuplexStream) {
-    let (near, mut client) = duplex(MAX_HEAD);
+    let (near, mut client) = duplex(MAX_HEAD_BYTES);
     let (sender, mut receiver) = mpsc::unbounded_channel();
     let service = service_fn(move |request: Request<Incoming>| {
         sender.send(request).unwrap();
@@ -42,7 +42,7 @@ async fn parse(text: &str) -> (Box<Request<RequestBody>>, DuplexStream) {
     let (head, body) = receiver.recv().await.unwrap().into_parts();
     let body = RequestBody::new(IncomingBody::new(body, Version::HTTP_11), u64::MAX, false);
     let target = head.uri.clone();
-    (request_for(head, target, body, false).ok().unwrap(), client)
+    (build_request(head, target, body, false).ok().unwrap(), client)
 }
 
 /// Checks that `request` arrives unchanged, and writes `response`.
