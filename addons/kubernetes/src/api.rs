@@ -28,7 +28,7 @@ pub enum ApiError {
     Rejected {
         /// The HTTP status code.
         status: u16,
-        /// The server's reason.
+        /// The error message from the Kubernetes API server.
         message: String,
     },
     /// There was no usable response.

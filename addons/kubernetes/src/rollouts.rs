@@ -32,7 +32,7 @@ impl Scope {
 /// A workload with its rollout.
 #[derive(Debug, Clone)]
 pub struct Rollout {
-    /// The workload.
+    /// The workload object, as read from the API server.
     pub live: Object,
     /// The state of its rollout.
     pub record: Record,

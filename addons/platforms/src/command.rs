@@ -10,7 +10,7 @@ use crate::{Difference, PackageFiles, Rejected, program_files, summary};
 
 /// A spec with its closures built and the files of its programs read.
 pub struct LoadedSpec {
-    /// The spec.
+    /// The resolved spec to compile for the platform.
     pub spec: ResolvedSpec,
     /// The files of its packages.
     pub packages: PackageFiles,

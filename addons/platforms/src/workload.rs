@@ -15,7 +15,7 @@ use crate::difference::Findings;
 pub struct PackageFile {
     /// The path within the package.
     pub path: String,
-    /// The content.
+    /// The file's content.
     pub bytes: Vec<u8>,
     /// True if the file is executable.
     pub is_executable: bool,
@@ -49,9 +49,9 @@ pub struct Workload<'a> {
 /// The declaration of a [`Workload`].
 #[derive(Clone, Copy)]
 pub enum WorkloadKind<'a> {
-    /// A service.
+    /// A long-running service.
     Service(&'a Service),
-    /// A job.
+    /// A batch job, which runs to completion.
     Job(&'a Job),
 }
 

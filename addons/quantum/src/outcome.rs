@@ -69,7 +69,7 @@ pub struct Outcome {
     pub shots: u32,
     /// The names of the registers, in the order in which the keys of the counts have them.
     pub registers: Vec<String>,
-    /// The results.
+    /// The simulation's measurement counts, amplitudes and expectation values.
     pub results: Results,
     /// The elapsed time since the last interruption, in seconds.
     pub seconds: f64,

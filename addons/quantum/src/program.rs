@@ -34,7 +34,7 @@ pub struct Program {
 /// A register of classical bits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Register {
-    /// Its name.
+    /// The register's name.
     pub name: String,
     /// The index of its first bit among all bits of the program.
     pub offset: usize,

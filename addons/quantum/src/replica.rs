@@ -22,7 +22,7 @@ const MAX_INTERRUPTIONS: u32 = 20;
 /// One replica of a run.
 #[derive(Debug)]
 pub struct Replica {
-    /// The task.
+    /// The circuit and settings that this replica simulates.
     pub task: Task,
     /// The replica's state directory, reused across restarts.
     pub directory: PathBuf,

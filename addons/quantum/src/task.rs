@@ -24,7 +24,7 @@ pub enum Method {
 }
 
 impl Method {
-    /// All methods.
+    /// All simulation methods.
     pub const ALL: [Self; 6] =
         [Self::Statevector, Self::Clifford, Self::Mps, Self::TensorNetwork, Self::Sparse, Self::DensityMatrix];
 
@@ -117,7 +117,7 @@ pub enum InvalidTask {
     /// An observable names a qubit that does not exist.
     #[error("{observable:?} names qubit {qubit}, but the circuit has only the qubits 0 to {last}")]
     NoSuchQubit {
-        /// The observable.
+        /// The observable that names the missing qubit.
         observable: String,
         /// The out-of-range qubit index.
         qubit: usize,
@@ -188,17 +188,17 @@ impl Task {
         }
     }
 
-    /// Returns the program.
+    /// Returns the quantum program to simulate.
     pub const fn program(&self) -> &Program {
         &self.program
     }
 
-    /// Returns the settings.
+    /// Returns the simulation settings.
     pub const fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Returns the method.
+    /// Returns the simulation method.
     pub const fn method(&self) -> Method {
         self.method
     }

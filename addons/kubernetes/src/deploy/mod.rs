@@ -56,11 +56,11 @@ pub enum DeployError {
 pub enum Action {
     /// The object is created.
     Create,
-    /// These fields are updated.
+    /// The object is updated. Holds the paths of the changed fields.
     Update(Vec<String>),
-    /// It is deleted.
+    /// The object is deleted.
     Delete,
-    /// It is deleted once the workload that replaces it is healthy.
+    /// The object is deleted once the workload that replaces it is healthy.
     DeleteLater,
 }
 

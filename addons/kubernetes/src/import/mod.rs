@@ -111,7 +111,7 @@ struct Manifest {
 struct Imported<'a> {
     manifest: &'a Manifest,
     template: &'a Yaml,
-    /// Its name, without the namespace.
+    /// The imported workload's name, without the namespace.
     name: String,
     exposure: Exposure<'a>,
 }

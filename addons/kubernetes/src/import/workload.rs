@@ -33,7 +33,7 @@ pub(super) struct WorkloadReader<'r, 'a> {
     pub(super) notes: Vec<String>,
     /// The services that it calls.
     pub(super) uses: Vec<String>,
-    /// True if it needs root on its node.
+    /// True if the workload needs root on its node.
     pub(super) needs_root: bool,
 }
 

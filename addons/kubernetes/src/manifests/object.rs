@@ -21,7 +21,7 @@ pub struct ObjectId {
 }
 
 impl ObjectId {
-    /// Creates an id.
+    /// Creates the ID of a Kubernetes object.
     pub fn new(kind: &str, namespace: &str, name: &str) -> Self {
         Self { kind: kind.to_owned(), namespace: namespace.to_owned(), name: name.to_owned() }
     }

@@ -42,7 +42,7 @@ const MAX_STEPS: u64 = 1_000_000;
 /// The nodes and pods of a cluster at one moment.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
-    /// The nodes.
+    /// The Kubernetes nodes in this snapshot.
     pub nodes: Vec<Arc<NodeInfo>>,
     /// The pods that have not terminated.
     pub pods: Vec<Arc<PodInfo>>,

@@ -24,7 +24,7 @@ pub struct NodeInfo {
 }
 
 impl NodeInfo {
-    /// Reads a node.
+    /// Extracts the scheduling-relevant fields of a Kubernetes Node.
     pub fn of(node: &Node) -> Option<Self> {
         let spec = node.spec.clone().unwrap_or_default();
         let status = node.status.as_ref()?;

@@ -16,7 +16,7 @@ pub(super) type Amounts = BTreeMap<String, u64>;
 pub struct PodInfo {
     /// The kind, the namespace and the name.
     pub id: ObjectId,
-    /// The UID.
+    /// The pod's `metadata.uid`.
     pub uid: String,
     /// The kind and the UID of its controller.
     pub(crate) owner: Option<(String, String)>,
@@ -28,12 +28,12 @@ pub struct PodInfo {
     pub(crate) move_to: Option<String>,
     /// The reason that the Icefield scheduler gave for its node.
     pub reason: Option<String>,
-    /// True while it has the Icefield scheduler's scheduling gate.
+    /// True while the pod has the Icefield scheduler's scheduling gate.
     pub(crate) is_gated: bool,
     pub(crate) is_terminating: bool,
     /// True if kube-scheduler has found no node, and preempts nothing to make room.
     pub(crate) is_unschedulable: bool,
-    /// Its own affinity, which narrowing must keep.
+    /// The pod's own node affinity, which must be preserved when the pod is pinned to a node.
     pub(crate) node_affinity: Option<NodeAffinity>,
     /// The name that it shares with the other replicas of its service.
     pub group: String,
@@ -139,7 +139,7 @@ impl PodInfo {
             && (self.revision == other.revision || has_limit())
     }
 
-    /// True if it is safe to delete, because its controller recreates it.
+    /// True if the pod is safe to delete, because its controller recreates it.
     pub(crate) fn is_replaceable(&self) -> bool {
         self.owner.as_ref().is_some_and(|(kind, _)| kind == "ReplicaSet" || kind == "StatefulSet")
     }

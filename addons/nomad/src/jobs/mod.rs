@@ -21,7 +21,7 @@ pub const SERVICE: &str = "icefield_service";
 /// The jobs of a spec.
 #[derive(Debug, Clone)]
 pub struct Jobs {
-    /// The jobs.
+    /// The Nomad jobs compiled from the spec.
     pub jobs: Vec<DeclaredJob>,
     /// The settings that behave differently.
     pub differences: Vec<Difference>,

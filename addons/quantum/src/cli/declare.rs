@@ -42,7 +42,7 @@ pub(super) struct Shape {
 #[derive(Debug, Clone)]
 pub(super) enum Locality {
     Anywhere,
-    /// Their nodes must share the value of this label.
+    /// All replicas must run on nodes with the same value of this label.
     Within(String),
     /// They prefer this label and value, and go elsewhere if a lost node leaves no capacity there.
     Preferred(String, String),

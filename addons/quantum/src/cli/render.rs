@@ -150,7 +150,7 @@ fn histogram(heading: &str, counts: &BTreeMap<String, u64>) -> String {
     text
 }
 
-/// Lists runs.
+/// Renders the table of simulation runs.
 pub(super) fn runs(runs: &[(&ServiceStatus, Option<Stage>)], spec: &Spec) -> String {
     if runs.is_empty() {
         return "There are no runs. `icefield quantum run FILE.qasm` starts one.\n".into();

@@ -13,7 +13,7 @@ use super::lower::{Lowering, Scope};
 use super::statement::Statement;
 use super::text::WIDTH_CHECK;
 
-/// A `def`.
+/// An OpenQASM subroutine, declared with `def`.
 #[derive(Debug)]
 pub(super) struct Subroutine {
     parameters: Vec<Declaration>,

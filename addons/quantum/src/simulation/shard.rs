@@ -14,7 +14,7 @@ use crate::gang::Links;
 
 /// One replica's part of a state vector: the amplitudes whose highest qubits spell its rank.
 pub(super) enum Shard {
-    /// The whole vector.
+    /// The whole state vector, held by a single replica.
     Whole(Box<StatevectorBackend>),
     Split(Box<DistributedStatevectorBackend>, Arc<Transport>),
 }

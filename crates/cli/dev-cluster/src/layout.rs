@@ -49,9 +49,9 @@ pub struct Running {
     pub data: PathBuf,
     /// True if the data directory is removed on shutdown.
     pub temporary: bool,
-    /// The servers.
+    /// The dev cluster's server processes.
     pub servers: Vec<RunningServer>,
-    /// The agents.
+    /// The dev cluster's agent processes, one per node.
     pub nodes: Vec<RunningNode>,
     /// The git endpoint, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -65,7 +65,7 @@ pub struct RunningServer {
     pub name: String,
     /// The server's URL.
     pub api: String,
-    /// Its PID; `None` while it is being restarted.
+    /// The server's PID; `None` while it is being restarted.
     pub pid: Option<u32>,
 }
 
@@ -74,7 +74,7 @@ pub struct RunningServer {
 pub struct RunningNode {
     /// The node's name.
     pub name: String,
-    /// Its PID; `None` while it is being restarted, or after `kill-node`.
+    /// The agent's PID; `None` while it is being restarted, or after `kill-node`.
     pub pid: Option<u32>,
     /// The address where it serves DNS.
     pub dns: Option<SocketAddr>,

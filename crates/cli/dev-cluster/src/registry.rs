@@ -39,13 +39,13 @@ impl Registry {
         directory.join(format!("data-{}", std::process::id()))
     }
 
-    /// Adds a cluster.
+    /// Registers the dev cluster whose data directory is `data`.
     pub fn add(&self, data: &Path) -> Result<(), CommandError> {
         private_directory(&self.directory)?;
         write_json(&self.entry(data), &Entry { data: data.to_path_buf() })
     }
 
-    /// Removes a cluster.
+    /// Unregisters the dev cluster whose data directory is `data`.
     pub fn remove(&self, data: &Path) {
         // An entry whose cluster is gone does no harm.
         let _ = fs::remove_file(self.entry(data));

@@ -60,7 +60,7 @@ impl Slots {
         Self { network: [64 + byte(0) % 128, byte(2)], servers: BTreeMap::new(), nodes: BTreeMap::new(), dns: None }
     }
 
-    /// Saves the allocations.
+    /// Saves the port allocations in the data directory.
     pub(super) fn save(&self, layout: &Layout) -> Result<(), CommandError> {
         write_json(&layout.slots(), self)
     }

@@ -62,7 +62,7 @@ impl LoginFile {
         })
     }
 
-    /// Writes the file.
+    /// Writes the login file.
     pub(crate) fn save(&self) -> Result<(), CommandError> {
         let path = Self::path()?;
         let failed =

@@ -40,7 +40,7 @@ impl OutputDirectory {
         Ok(Self { directory: directory.to_path_buf(), before, now: BTreeSet::new() })
     }
 
-    /// Returns the directory.
+    /// Returns the path of the output directory.
     pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }

@@ -17,7 +17,7 @@ pub(crate) struct SavedPlan {
     /// The stack, if it is not the fleet's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stack: Option<Stack>,
-    /// True if it adopts services and jobs from other stacks.
+    /// True if the plan adopts services and jobs from other stacks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     take_over: bool,
     /// The changes that the spec would make, and the state of the cluster that they were computed from.

@@ -31,7 +31,7 @@ pub(crate) struct Source {
 /// A source that was evaluated without errors.
 #[derive(Debug)]
 pub(crate) struct Evaluated {
-    /// The spec.
+    /// The spec that the source file evaluates to.
     pub(crate) spec: Spec,
     /// The clouds, the Kubernetes machines and the Windows machines.
     pub(crate) infrastructure: Infrastructure,

@@ -1,4 +1,4 @@
-//! The main loop.
+//! The language server's main loop.
 
 use std::collections::BTreeMap;
 use std::process::Command;

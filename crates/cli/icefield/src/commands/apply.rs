@@ -256,7 +256,7 @@ pub(crate) const ROLLOUT_COMPLETE: &str = "rollout complete";
 
 /// A rollout's progress, with the table to show if it is final.
 pub struct ProgressView {
-    /// The progress.
+    /// The progress of the rollout.
     pub progress: Progress,
     /// The rendered table of services.
     pub table: String,

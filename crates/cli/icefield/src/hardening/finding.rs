@@ -27,7 +27,7 @@ pub(crate) enum Outcome {
     Warn,
     /// The check failed.
     Fail,
-    /// It was not checked; the details say why.
+    /// The check was skipped; the details say why.
     Skipped,
 }
 

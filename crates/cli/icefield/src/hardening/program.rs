@@ -10,9 +10,9 @@ use procfs::{ProcError, ProcResult};
 /// A running server, agent or cache of Icefield on this machine, as the kernel describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Daemon {
-    /// Its PID.
+    /// The daemon's PID.
     pub(crate) pid: i32,
-    /// Its subcommand.
+    /// The subcommand that the daemon runs: server, agent or cache.
     pub(crate) role: Role,
     /// Its command line, without the program's own name, and with the options that its environment sets.
     pub(crate) arguments: Vec<String>,

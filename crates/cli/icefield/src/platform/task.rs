@@ -11,7 +11,7 @@ use crate::cli::Cli;
 /// A built-in command that the add-on of a platform runs.
 #[derive(Debug)]
 pub enum Task<'a> {
-    /// `plan` or `apply`.
+    /// Runs `icefield plan` or `icefield apply` against the platform.
     Deploy(DeployTask<'a>),
     /// `status` or `rollout status`.
     Status {
@@ -33,18 +33,18 @@ pub enum Task<'a> {
         /// The timeout for following the rollout; `None` for `--no-wait`.
         timeout: Option<Duration>,
     },
-    /// `explain`.
+    /// Explains a service's placement (`icefield explain`).
     Explain {
         /// The target cluster.
         on: &'a OnArgs,
-        /// The service.
+        /// The service whose placement is explained.
         service: ServiceName,
         /// The only replica to explain.
         index: Option<ReplicaIndex>,
         /// True for `--json`.
         json: bool,
     },
-    /// `cluster rebalance`.
+    /// Moves replicas to better nodes (`icefield cluster rebalance`).
     Rebalance {
         /// The target cluster.
         on: &'a OnArgs,
@@ -55,9 +55,9 @@ pub enum Task<'a> {
         /// Selects between planning and applying the moves.
         intent: Intent,
     },
-    /// `compile`.
+    /// Writes the platform's manifests (`icefield compile`).
     Compile(CompileTask<'a>),
-    /// `import`.
+    /// Converts the platform's manifests to Starlark (`icefield import`).
     Import(ManifestImport<'a>),
 }
 
@@ -67,7 +67,7 @@ pub(crate) type Delegation<'a> = Option<(Platform, Task<'a>)>;
 /// The options of `plan` and `apply`.
 #[derive(Debug)]
 pub struct DeployTask<'a> {
-    /// The cluster.
+    /// The Kubernetes or Nomad cluster to deploy to.
     pub on: &'a OnArgs,
     /// The file to deploy.
     pub source: SpecSource<'a>,

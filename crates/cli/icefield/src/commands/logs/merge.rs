@@ -106,7 +106,7 @@ impl<E: Send + 'static> LogMerge<E> {
         merge
     }
 
-    /// Adds a log.
+    /// Adds a log stream to the merge.
     pub(crate) fn add(&mut self, lines: Lines<E>) {
         self.reads.push(read(self.sources.len(), lines));
         self.sources.push(LogSource {

@@ -19,7 +19,7 @@ pub(crate) struct LogOrder {
 pub(crate) struct Uncertainty {
     /// The error bound, if known.
     pub(crate) error: Option<Nanos>,
-    /// True if it may have been written before the line above it.
+    /// True if clock error means that this log line may predate the line above it.
     pub(crate) may_be_earlier: bool,
 }
 

@@ -142,7 +142,7 @@ pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
         }
         let removed =
             site::client(&site).and_then(|client| match runtime.block_on(client.node(name, NodeAction::ForceRemove)) {
-                // It has never joined.
+                // The machine never joined the cluster.
                 Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => Ok(()),
                 response => Ok(response.map(drop)?),
             });
