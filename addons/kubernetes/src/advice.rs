@@ -6,12 +6,12 @@ use icefield_spec::ServiceName;
 use serde_json::json;
 
 use crate::manifests::{Object, ObjectId, PAUSE_IMAGE, keys};
-use crate::model::RISK;
+use crate::model::RISK_ANNOTATION;
 use crate::rollouts::{self, Rollout, Scope};
 use crate::{ApiError, Kubernetes};
 
 /// The name of the PriorityClass of placeholders, and the label of their pods.
-const RESERVATION: &str = "icefield-reservation";
+const RESERVATION_NAME: &str = "icefield-reservation";
 /// The placeholder priority: the lowest that still triggers a cluster autoscaler scale-up.
 const PRIORITY: i32 = -10;
 
@@ -29,8 +29,8 @@ pub async fn sync(api: &Kubernetes, scope: &Scope, advice: &Predictions) -> Resu
     let mut changes = Vec::new();
     for node in api.list("Node", "", "").await? {
         let id = node.id();
-        if let Some(risk) = advice.risks.get(&id.name).filter(|risk| **risk != node.annotation(RISK)) {
-            api.patch(&id, &json!({ "metadata": { "annotations": { RISK: risk } } })).await?;
+        if let Some(risk) = advice.risks.get(&id.name).filter(|risk| **risk != node.annotation(RISK_ANNOTATION)) {
+            api.patch(&id, &json!({ "metadata": { "annotations": { RISK_ANNOTATION: risk } } })).await?;
             changes.push(format!("{}: failure risk is {}", id.name, risk.unwrap_or("gone")));
         }
     }
@@ -44,7 +44,7 @@ pub async fn sync(api: &Kubernetes, scope: &Scope, advice: &Predictions) -> Resu
         if live.as_ref().map_or(count == 0, |live| !is_own(live) || live.count("/spec/replicas") == count) {
             continue;
         }
-        let class = json!({ "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": { "name": RESERVATION }, "value": PRIORITY, "preemptionPolicy": "Never" });
+        let class = json!({ "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": { "name": RESERVATION_NAME }, "value": PRIORITY, "preemptionPolicy": "Never" });
         api.apply(&Object(class)).await?;
         api.apply(&desired).await?;
         changes.push(format!("{service}: reserved capacity for {count} more replicas"));
@@ -56,7 +56,7 @@ pub async fn sync(api: &Kubernetes, scope: &Scope, advice: &Predictions) -> Resu
 fn placeholders(rollout: &Rollout, count: u32) -> Object {
     let ObjectId { namespace, name, .. } = rollout.live.id();
     let pod = &rollout.record.target.0["spec"]["template"]["spec"];
-    let labels = json!({ RESERVATION: name, keys::PLACEMENT: keys::ENGINE });
+    let labels = json!({ RESERVATION_NAME: name, keys::PLACEMENT: keys::PLACEMENT_LABEL_VALUE });
     let security = json!({
         "runAsUser": 65535,
         "runAsNonRoot": true,
@@ -66,7 +66,7 @@ fn placeholders(rollout: &Rollout, count: u32) -> Object {
     });
     let resources = &pod["containers"][0]["resources"];
     let spec = json!({
-        "priorityClassName": RESERVATION,
+        "priorityClassName": RESERVATION_NAME,
         "terminationGracePeriodSeconds": 0,
         "automountServiceAccountToken": false,
         "affinity": { "nodeAffinity": pod["affinity"]["nodeAffinity"] },

@@ -10,7 +10,7 @@ use crate::kinds::{KINDS, Kind};
 use crate::manifests::{Object, ObjectId};
 
 /// The field manager name for server-side apply.
-pub(crate) const MANAGER: &str = "icefield";
+pub(crate) const FIELD_MANAGER: &str = "icefield";
 /// The maximum number of in-flight requests per operation.
 pub(crate) const MAX_CONCURRENCY: usize = 16;
 /// The timeout of one request, including retries when the API server throttles it.
@@ -210,20 +210,20 @@ impl Kubernetes {
     }
 
     async fn apply_with(&self, object: &Object, more: &str) -> Result<Object, ApiError> {
-        let path = format!("{}?fieldManager={MANAGER}&force=true&fieldValidation=Strict{more}", path(&object.id())?);
+        let path = format!("{}?fieldManager={FIELD_MANAGER}&force=true&fieldValidation=Strict{more}", path(&object.id())?);
         self.send(Method::PATCH, &path, Some(("application/apply-patch+yaml", &object.0))).await
     }
 
     /// Creates an object. Fails if it already exists.
     pub(crate) async fn create(&self, object: &Object) -> Result<Object, ApiError> {
         let id = object.id();
-        let path = format!("{}?fieldManager={MANAGER}-scheduler", collection(&id.kind, &id.namespace)?);
+        let path = format!("{}?fieldManager={FIELD_MANAGER}-scheduler", collection(&id.kind, &id.namespace)?);
         self.send(Method::POST, &path, Some(("application/json", &object.0))).await
     }
 
     /// Applies a JSON merge patch (RFC 7386).
     pub(crate) async fn patch(&self, id: &ObjectId, patch: &Value) -> Result<Object, ApiError> {
-        let path = format!("{}?fieldManager={MANAGER}-scheduler", path(id)?);
+        let path = format!("{}?fieldManager={FIELD_MANAGER}-scheduler", path(id)?);
         self.send(Method::PATCH, &path, Some(("application/merge-patch+json", patch))).await
     }
 

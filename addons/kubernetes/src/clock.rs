@@ -10,7 +10,7 @@ use crate::manifests::{ObjectId, keys};
 use crate::{ApiError, Kubernetes};
 
 /// The interval at which an unchanged label is rewritten, in case it was removed.
-const REFRESH: Duration = Duration::from_secs(60);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps a node's label in sync with `next_grade` until `end`, then removes it so that it cannot go stale. Kubelet credentials are
 /// sufficient.
@@ -32,7 +32,7 @@ pub async fn maintain_label(
     let keeping = async {
         loop {
             let grade = next_grade().await;
-            if written.is_none_or(|(known, at)| known != grade || at.elapsed() >= REFRESH) {
+            if written.is_none_or(|(known, at)| known != grade || at.elapsed() >= REFRESH_INTERVAL) {
                 written = label(grade).await.inspect_err(|error| tracing::warn!("{error}")).ok();
             }
         }

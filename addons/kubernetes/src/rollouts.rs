@@ -57,7 +57,7 @@ pub async fn read(api: &Kubernetes, scope: &Scope) -> Result<Vec<Rollout>, ApiEr
         let beside = |kind, name: &str| {
             if id.kind == "Deployment" { objects.get(&ObjectId::new(kind, &id.namespace, name)) } else { None }
         };
-        let next = beside("Deployment", &format!("{}-{}", id.name, keys::NEXT));
+        let next = beside("Deployment", &format!("{}-{}", id.name, keys::CANDIDATE_TRACK));
         let next =
             next.filter(|next| next.text("/metadata/ownerReferences/0/uid") == live.text("/metadata/uid")).cloned();
         Some(Rollout { live: live.clone(), record, next, service: beside("Service", &id.name).cloned() })

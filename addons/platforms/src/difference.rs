@@ -18,14 +18,14 @@ pub struct Rejected(pub Vec<Difference>);
 
 /// Returns a line for each kind of difference, with all subjects that have it.
 pub fn summary(differences: &[Difference]) -> Vec<String> {
-    const NAMED: usize = 8;
+    const MAX_NAMES_SHOWN: usize = 8;
     let mut sorted: Vec<&Difference> = differences.iter().collect();
     sorted.sort_by_key(|difference| (difference.setting, &difference.effect, &difference.subject));
     sorted.dedup();
     let line = |same: &[&Difference]| {
         let Difference { setting, effect, subject } = same[0];
-        let names: Vec<&str> = same.iter().take(NAMED).map(|difference| difference.subject.as_str()).collect();
-        match same.len().saturating_sub(NAMED) {
+        let names: Vec<&str> = same.iter().take(MAX_NAMES_SHOWN).map(|difference| difference.subject.as_str()).collect();
+        match same.len().saturating_sub(MAX_NAMES_SHOWN) {
             _ if subject.is_empty() => format!("{setting}: {effect}"),
             0 => format!("{setting} of {}: {effect}", names.join(", ")),
             more => format!("{setting} of {} and {more} more: {effect}", names.join(", ")),

@@ -17,7 +17,7 @@ pub(super) fn read(spec: &Spec) -> Result<PackageFiles, CommandError> {
     for path in paths {
         let name = path.base_name();
         let nar = packages::open()?.open_nar(&name.parse().map_err(io::Error::other)?)?;
-        let Some((nar, _)) = nar.filter(|(_, size)| *size <= PackageFile::MAX_TOTAL) else { continue };
+        let Some((nar, _)) = nar.filter(|(_, size)| *size <= PackageFile::MAX_TOTAL_BYTES) else { continue };
         let directory = tempfile::tempdir()?;
         let unpacked = UnpackedPackages::new(directory.path());
         let mut files = Vec::new();

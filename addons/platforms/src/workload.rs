@@ -26,7 +26,7 @@ pub type PackageFiles = BTreeMap<StorePath, Vec<PackageFile>>;
 
 impl PackageFile {
     /// The maximum size of a package. A ConfigMap holds 1 MiB, including its keys.
-    pub const MAX_TOTAL: u64 = 900 << 10;
+    pub const MAX_TOTAL_BYTES: u64 = 900 << 10;
 }
 
 /// A service or a job.
@@ -244,7 +244,7 @@ impl Workload<'_> {
     pub fn files<'f>(package: &Package, all: &'f PackageFiles, findings: &mut Findings) -> &'f [PackageFile] {
         let files = package.stored().and_then(|path| all.get(path));
         if files.is_none() {
-            let size = PackageFile::MAX_TOTAL >> 10;
+            let size = PackageFile::MAX_TOTAL_BYTES >> 10;
             findings.reject(
                 "directory()",
                 format!("only regular files up to {size} KiB in total can be embedded; put them in an image"),

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use crate::gang::Links;
 
 /// The transfer chunk size in bytes.
-const CHUNK: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// The maximum number of files that a replica reports.
 const MAX_FILES: usize = 1024;
@@ -100,7 +100,7 @@ impl<'a> Checkpoints<'a> {
         let mut file = File::open(self.path(part)).ok();
         let length = file.as_ref().and_then(|file| file.metadata().ok()).map_or(0, |data| data.len());
         self.links.transfer(&[(to, &length.to_le_bytes())], Vec::new())?;
-        let mut buffer = vec![0; CHUNK];
+        let mut buffer = vec![0; CHUNK_BYTES];
         for size in chunks(length) {
             if file.as_mut().is_none_or(|file| file.read_exact(&mut buffer[..size]).is_err()) {
                 buffer.fill(0);
@@ -113,7 +113,7 @@ impl<'a> Checkpoints<'a> {
     fn receive(&self, part: Part, from: usize) -> io::Result<bool> {
         let mut length = [0; 8];
         self.links.transfer(&[], vec![(from, &mut length)])?;
-        let mut buffer = vec![0; CHUNK];
+        let mut buffer = vec![0; CHUNK_BYTES];
         let mut connection = Ok(());
         let written = self.write(part, |file| {
             for size in chunks(u64::from_le_bytes(length)) {
@@ -200,7 +200,7 @@ fn content_length(file: &File) -> io::Result<u64> {
 }
 
 fn chunks(length: u64) -> impl Iterator<Item = usize> {
-    (0..length).step_by(CHUNK).map(move |start| (length - start).min(CHUNK as u64) as usize)
+    (0..length).step_by(CHUNK_BYTES).map(move |start| (length - start).min(CHUNK_BYTES as u64) as usize)
 }
 
 /// Logs the failure of a write, and returns true if there was none.

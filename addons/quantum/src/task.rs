@@ -218,13 +218,13 @@ impl Task {
     /// Returns the bytes that each of `replicas` replicas would need if the task had `qubits` qubits. Saturates at `u128::MAX`.
     pub fn memory(&self, qubits: usize, replicas: u32) -> u128 {
         /// The program itself, its threads, and the buffers of exchanges.
-        const BASE: u64 = 96 << 20;
+        const BASE_MEMORY_BYTES: u64 = 96 << 20;
         /// The syntax tree of an operation, and its copies before and after fusion.
-        const OPERATION: u64 = 1024;
+        const BYTES_PER_OPERATION: u64 = 1024;
         let (results, bytes) = self.size_of_counts();
         let counts = 4 * results * (bytes + 64) + 32 * u64::from(self.settings.shots);
-        let program = 4 * self.program.len() as u64 + OPERATION * self.program.operations as u64;
-        self.state_memory(qubits, replicas).saturating_add(u128::from(BASE + counts + program))
+        let program = 4 * self.program.len() as u64 + BYTES_PER_OPERATION * self.program.operations as u64;
+        self.state_memory(qubits, replicas).saturating_add(u128::from(BASE_MEMORY_BYTES + counts + program))
     }
 
     /// Returns the part of [`Self::memory`] that holds quantum states.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use icefield::paint::style;
 use icefield::platform::{
-    CHANGES, DeployTask, Intent, OnArgs, Platform, Progress, ProgressView, RolloutRequest, confirm, follow,
+    EXIT_CHANGES_PENDING, DeployTask, Intent, OnArgs, Platform, Progress, ProgressView, RolloutRequest, confirm, follow,
     local_secret_bytes, secret_variable, unknown_service,
 };
 use icefield::render::Table;
@@ -94,7 +94,7 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
         }
         output::print(&changes(&plan))?;
     }
-    let Intent::Apply { yes, follow } = intent else { return Ok(if plan.changes.is_empty() { 0 } else { CHANGES }) };
+    let Intent::Apply { yes, follow } = intent else { return Ok(if plan.changes.is_empty() { 0 } else { EXIT_CHANGES_PENDING }) };
     if !plan.changes.is_empty() {
         confirm(yes, &format!("Apply to the namespace {stack} at {}?", api.url()))?;
         plan.apply(&api).await.map_err(|error| {
@@ -147,7 +147,7 @@ async fn request(api: &Kubernetes, task: &DeployTask<'_>, loaded: &LoadedSpec) -
 
 /// Lists the changes. The objects of one name that are made or deleted share a line.
 fn changes(plan: &Plan) -> String {
-    const FIELDS: usize = 5;
+    const MAX_FIELDS_SHOWN: usize = 5;
     if plan.changes.is_empty() {
         return "No changes.\n".into();
     }
@@ -165,8 +165,8 @@ fn changes(plan: &Plan) -> String {
             Action::Delete => (style("-").red(), kinds),
             Action::DeleteLater => (style("-").red(), format!("{kinds}, once all is healthy")),
             Action::Update(fields) => {
-                let more = if fields.len() > FIELDS { ", …" } else { "" };
-                (style("~").yellow(), format!("{kinds}: {}{more}", fields[..fields.len().min(FIELDS)].join(", ")))
+                let more = if fields.len() > MAX_FIELDS_SHOWN { ", …" } else { "" };
+                (style("~").yellow(), format!("{kinds}: {}{more}", fields[..fields.len().min(MAX_FIELDS_SHOWN)].join(", ")))
             }
         };
         table.row([

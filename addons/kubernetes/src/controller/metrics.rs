@@ -9,7 +9,7 @@ pub(super) struct Metrics {
     pub(super) is_leader: Gauge,
     pub(super) gated: Counter,
     pub(super) placed: Counter,
-    pub(super) handed_over: Counter,
+    pub(super) delegated_pods: Counter,
     pub(super) replaced: Counter,
     pub(super) overdue: Counter,
     pub(super) errors: Counter,
@@ -31,7 +31,7 @@ impl Metrics {
         Self {
             gated: counter("pods_gated", "Pods that received a scheduling gate"),
             placed: counter("pods_placed", "Pods assigned to a node"),
-            handed_over: counter("pods_handed_over", "Pods delegated to kube-scheduler"),
+            delegated_pods: counter("pods_handed_over", "Pods delegated to kube-scheduler"),
             replaced: counter("pods_replaced", "Pods deleted because kube-scheduler rejected their assigned node"),
             overdue: counter("pods_overdue", "Pods whose scheduling gate the leader did not remove in time"),
             errors: counter("errors", "Failed API requests and watches"),

@@ -28,7 +28,7 @@ pub(crate) use self::placer::ungate_pods;
 use crate::{ApiError, Kubernetes, rollouts};
 
 /// The label on gated pods, so that they can be listed without a watch.
-const GATED: &str = "icefield.dev/gated";
+const GATED_LABEL: &str = "icefield.dev/gated";
 /// The age in seconds after which any instance removes a scheduling gate.
 const MAX_GATE_WAIT: i64 = 30;
 

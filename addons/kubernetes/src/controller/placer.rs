@@ -8,14 +8,14 @@ use futures_util::{StreamExt as _, stream};
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{Controller, GATED};
-use crate::api::{MANAGER, MAX_CONCURRENCY, path};
+use super::{Controller, GATED_LABEL};
+use crate::api::{FIELD_MANAGER, MAX_CONCURRENCY, path};
 use crate::manifests::{ObjectId, keys};
 use crate::model::{CHOSEN_NODE, Decision, PodInfo, REASON, Snapshot};
 use crate::{ApiError, Kubernetes};
 
 /// The batching window, so that the pods of one rollout are placed together.
-const BATCH: Duration = Duration::from_millis(25);
+const BATCH_DELAY: Duration = Duration::from_millis(25);
 /// The time a pod waits for the target of its pod affinity to appear.
 const AFFINITY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The grace period during which kube-scheduler may reject the chosen node, since capacity may be about to free up.
@@ -41,7 +41,7 @@ impl Controller {
         let mut failures = 0;
         loop {
             let _ = tokio::time::timeout(Duration::from_secs(1), self.cache.gated.notified()).await;
-            tokio::time::sleep(BATCH * (1 << failures.min(6))).await;
+            tokio::time::sleep(BATCH_DELAY * (1 << failures.min(6))).await;
             if let Some(snapshot) = self.cache.snapshot()
                 && self.election.is_leader()
             {
@@ -115,7 +115,7 @@ impl Controller {
                 }
             }
         };
-        if node.is_some() { &self.metrics.placed } else { &self.metrics.handed_over }.inc();
+        if node.is_some() { &self.metrics.placed } else { &self.metrics.delegated_pods }.inc();
         self.cache.assume(&pod.uid, node);
         Ok(())
     }
@@ -189,8 +189,8 @@ async fn remove_gate(
         spec["affinity"] = json!({ "nodeAffinity": affinity });
     }
     let patch =
-        json!({ "metadata": { "uid": uid, "labels": { GATED: null }, "annotations": annotations }, "spec": spec });
-    let path = format!("{}?fieldManager={MANAGER}-scheduler", path(id)?);
+        json!({ "metadata": { "uid": uid, "labels": { GATED_LABEL: null }, "annotations": annotations }, "spec": spec });
+    let path = format!("{}?fieldManager={FIELD_MANAGER}-scheduler", path(id)?);
     match api.send(Method::PATCH, &path, Some(("application/strategic-merge-patch+json", &patch))).await {
         Err(error) if !error.is(404) => Err(error),
         _ => Ok(()),
@@ -199,7 +199,7 @@ async fn remove_gate(
 
 /// Removes the gates of all pods that are at least `age` seconds old, without choosing nodes. Returns their number.
 pub(crate) async fn ungate_pods(api: &Kubernetes, age: i64) -> Result<usize, ApiError> {
-    let mut pods = api.list("Pod", "", GATED).await?;
+    let mut pods = api.list("Pod", "", GATED_LABEL).await?;
     if !pods.is_empty() && age > 0 {
         let now = api.now().await?;
         pods.retain(|pod| {

@@ -16,7 +16,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use super::{Controller, GATED};
+use super::{Controller, GATED_LABEL};
 use crate::install::{NAME, NAMESPACE};
 use crate::manifests::{Object, ObjectId, keys};
 use crate::{ApiError, Kubernetes};
@@ -98,7 +98,7 @@ fn gate(pod: &Value) -> Option<Value> {
     let is_open =
         spec["nodeName"].is_null() && spec["schedulerName"] == "default-scheduler" && spec["schedulingGates"].is_null();
     let mut labels = meta["labels"].as_object().cloned().unwrap_or_default();
-    labels.insert(GATED.into(), "true".into());
+    labels.insert(GATED_LABEL.into(), "true".into());
     (is_open && !is_daemon).then(|| {
         json!([
             { "op": "add", "path": "/spec/schedulingGates", "value": [{ "name": keys::PLACEMENT }] },

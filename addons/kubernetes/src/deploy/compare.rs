@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::manifests::{Object, keys};
 
 /// Server-managed fields, which diffs ignore.
-const IGNORED: [&str; 5] = ["status", "managedFields", "resourceVersion", "generation", keys::ROLLOUT];
+const IGNORED_FIELDS: [&str; 5] = ["status", "managedFields", "resourceVersion", "generation", keys::ROLLOUT];
 
 /// Returns the paths of the fields in which two objects differ. Values are omitted because they may be secret.
 pub(super) fn changed_fields(old: &Object, new: &Object) -> Vec<String> {
@@ -16,7 +16,7 @@ pub(super) fn changed_fields(old: &Object, new: &Object) -> Vec<String> {
 }
 
 fn compare(old: &Value, new: &Value, path: &[&str], fields: &mut BTreeSet<String>) {
-    let is_ignored = |key: &str| IGNORED.contains(&key) && matches!(path, [] | ["metadata", ..]);
+    let is_ignored = |key: &str| IGNORED_FIELDS.contains(&key) && matches!(path, [] | ["metadata", ..]);
     let name = |item: &Value| item["name"].as_str().map(str::to_owned);
     match (old, new) {
         _ if old == new => {}

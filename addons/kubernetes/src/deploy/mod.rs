@@ -198,8 +198,8 @@ async fn compare(
     let policy = policies.get(&id);
     let before = live.as_ref().and_then(Record::of);
     if policy.is_some_and(|policy| policy.update.kind != Strategy::Rolling) {
-        let next = ObjectId { name: format!("{}-{}", id.name, keys::NEXT), ..id.clone() };
-        if api.get(&next).await?.is_some_and(|next| next.label(keys::TRACK) != Some(keys::NEXT)) {
+        let next = ObjectId { name: format!("{}-{}", id.name, keys::CANDIDATE_TRACK), ..id.clone() };
+        if api.get(&next).await?.is_some_and(|next| next.label(keys::TRACK) != Some(keys::CANDIDATE_TRACK)) {
             return Err(DeployError::NameConflict(next));
         }
     }

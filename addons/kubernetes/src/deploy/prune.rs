@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::{Action, DeployError, Plan};
-use crate::api::{MANAGER, MAX_CONCURRENCY};
+use crate::api::{FIELD_MANAGER, MAX_CONCURRENCY};
 use crate::kinds::KINDS;
 use crate::manifests::{Object, ObjectId};
 use crate::{ApiError, Kubernetes};
@@ -30,7 +30,7 @@ impl Plan {
             let is_applied = live
                 .items("/metadata/managedFields")
                 .iter()
-                .any(|by| by["manager"] == MANAGER && by["operation"] == "Apply");
+                .any(|by| by["manager"] == FIELD_MANAGER && by["operation"] == "Apply");
             let is_free = live.items("/metadata/ownerReferences").is_empty()
                 && live.text("/metadata/deletionTimestamp").is_empty();
             is_applied && is_free && !needed.contains(&live.id())

@@ -102,7 +102,7 @@ impl WorkloadReader<'_, '_> {
     }
 
     /// Converts a string without references. The names of Services become `${NAME_HOST}`.
-    fn with_hosts(&mut self, text: &str, variable: &str) -> String {
+    fn rewrite_host_names(&mut self, text: &str, variable: &str) -> String {
         let mut result = String::new();
         for (piece, workload) in self.project.hosts(text, self.namespace(), variable) {
             let Some(workload) = workload else {
@@ -130,7 +130,7 @@ impl WorkloadReader<'_, '_> {
         while let Some((before, after)) = rest.split_once('$')
             && result.len() < MAX_VALUE_LEN
         {
-            result += &self.with_hosts(before, variable);
+            result += &self.rewrite_host_names(before, variable);
             let reference = after.strip_prefix('(').and_then(|inner| inner.split_once(')'));
             let (replacement, after) = match reference.and_then(|(name, after)| Some((name, known.get(name)?, after))) {
                 Some((name, None, after)) if is_argument => {
@@ -152,7 +152,7 @@ impl WorkloadReader<'_, '_> {
             result += &replacement;
             rest = after;
         }
-        result + &self.with_hosts(rest, variable)
+        result + &self.rewrite_host_names(rest, variable)
     }
 
     /// Adds the argument `env`. A ConfigMap that is used as a whole becomes a constant, which services share.
@@ -175,7 +175,7 @@ impl WorkloadReader<'_, '_> {
             for (key, value) in ["data", "stringData"].into_iter().flat_map(|field| object.at(field).as_map()) {
                 let variable = format!("{prefix}{key}");
                 if is_variable(&variable) && !self.is_builtin_variable(&variable) {
-                    let text = (!is_secret).then(|| self.with_hosts(value.as_text(), &variable));
+                    let text = (!is_secret).then(|| self.rewrite_host_names(value.as_text(), &variable));
                     entries.entry(
                         &variable,
                         text.as_deref()
@@ -224,7 +224,7 @@ impl WorkloadReader<'_, '_> {
             return Some((self.project.secret(self.shared, Some(self.namespace()), secret, key), None));
         }
         let text = match (named("configMapKeyRef"), from.at("fieldRef.fieldPath").as_text()) {
-            (Some((map, key)), _) => self.with_hosts(
+            (Some((map, key)), _) => self.rewrite_host_names(
                 self.project.find("ConfigMap", self.namespace(), map)?.at("data").get(key)?.as_text(),
                 name,
             ),

@@ -103,7 +103,7 @@ impl Compiler<'_> {
         template: PodTemplateSpec,
     ) -> apps::Deployment {
         if update.kind != Strategy::Rolling {
-            let next = format!("{}-{}", name.name(), keys::NEXT);
+            let next = format!("{}-{}", name.name(), keys::CANDIDATE_TRACK);
             self.claim(ObjectId::new("Deployment", &self.namespace_of(name), &next));
             self.findings
                 .differs("update", "candidate replicas are added on top, and are replaced again after promotion");

@@ -12,19 +12,19 @@ pub const CLUSTER: &str = "icefield.dev/cluster";
 pub const SERVICE: &str = "icefield.dev/service";
 /// The label of a pod with the hash of its template.
 pub const REVISION: &str = "icefield.dev/revision";
-/// The label that distinguishes stable pods ([`MAIN`]) from candidate pods ([`NEXT`]).
+/// The label that distinguishes stable pods ([`STABLE_TRACK`]) from candidate pods ([`CANDIDATE_TRACK`]).
 pub const TRACK: &str = "icefield.dev/track";
 /// The track of stable pods.
-pub const MAIN: &str = "main";
+pub const STABLE_TRACK: &str = "main";
 /// The track of candidate pods (canaries, or the new blue/green set), and the suffix of their Deployment's name.
-pub const NEXT: &str = "next";
+pub const CANDIDATE_TRACK: &str = "next";
 /// The annotation with a [`Record`](super::rollout::Record), and the label of workloads whose rollout is in progress.
 pub const ROLLOUT: &str = "icefield.dev/rollout";
-/// The label of pods and namespaces that the Icefield scheduler places, with the value [`ENGINE`]. Also the name of its scheduling gate,
+/// The label of pods and namespaces that the Icefield scheduler places, with the value [`PLACEMENT_LABEL_VALUE`]. Also the name of its scheduling gate,
 /// and the annotation with [`PlacementHints`](super::PlacementHints).
 pub const PLACEMENT: &str = "icefield.dev/placement";
 /// The value of the label [`PLACEMENT`].
-pub const ENGINE: &str = "engine";
+pub const PLACEMENT_LABEL_VALUE: &str = "engine";
 /// The key of a secret's value in its Secret.
 pub const SECRET_VALUE: &str = "value";
 /// The annotation of a Secret with its version, and of a pod with the versions of its Secrets.
@@ -68,5 +68,5 @@ pub(super) fn selector(name: &ServiceName) -> BTreeMap<String, String> {
 
 /// Returns the selector for a workload's stable pods.
 pub(super) fn main_selector(name: &ServiceName) -> BTreeMap<String, String> {
-    selector(name).into_iter().chain([(TRACK.to_owned(), MAIN.to_owned())]).collect()
+    selector(name).into_iter().chain([(TRACK.to_owned(), STABLE_TRACK.to_owned())]).collect()
 }

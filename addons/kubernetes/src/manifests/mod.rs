@@ -43,12 +43,12 @@ pub struct Version(u16);
 
 impl Version {
     /// The oldest supported version.
-    pub const OLDEST: Self = Self(28);
+    pub const MIN_SUPPORTED: Self = Self(28);
 }
 
 /// An error parsing a supported [`Version`].
 #[derive(Debug, thiserror::Error)]
-#[error("invalid Kubernetes version {0:?}: must be 1.{oldest} or later", oldest = Version::OLDEST.0)]
+#[error("invalid Kubernetes version {0:?}: must be 1.{oldest} or later", oldest = Version::MIN_SUPPORTED.0)]
 pub struct InvalidVersion(String);
 
 impl FromStr for Version {
@@ -58,7 +58,7 @@ impl FromStr for Version {
     fn from_str(text: &str) -> Result<Self, InvalidVersion> {
         let rest = text.trim_start_matches('v').strip_prefix("1.");
         let minor = rest.and_then(|rest| rest.split(['.', '+']).next()?.parse().ok());
-        minor.map(Self).filter(|version| *version >= Self::OLDEST).ok_or_else(|| InvalidVersion(text.to_owned()))
+        minor.map(Self).filter(|version| *version >= Self::MIN_SUPPORTED).ok_or_else(|| InvalidVersion(text.to_owned()))
     }
 }
 

@@ -139,7 +139,7 @@ impl Compiler<'_> {
                 spread.iter().map(|rule| Spread { label: keys::node_label(&rule.label).into(), ..rule.clone() });
             let layout = (*layout != Layout::Balanced).then_some(*layout);
             let hints = PlacementHints { layout, move_cost: *move_cost, spread: spread.collect() };
-            pod.labels.insert(keys::PLACEMENT.into(), keys::ENGINE.into());
+            pod.labels.insert(keys::PLACEMENT.into(), keys::PLACEMENT_LABEL_VALUE.into());
             if hints != PlacementHints::default() {
                 pod.annotations.insert(keys::PLACEMENT.into(), serde_json::json!(hints).to_string());
             }

@@ -20,7 +20,7 @@ use icefield_spec::{Affinity, Amount, Bytes, Cpu, Name, Prefer, ReplicaIndex, Re
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 
 use self::constraints::{PodTerm, selects, tolerates};
-pub use self::node::{NodeInfo, RISK};
+pub use self::node::{NodeInfo, RISK_ANNOTATION};
 use self::pod::Amounts;
 pub use self::pod::PodInfo;
 use crate::manifests::keys;
@@ -33,7 +33,7 @@ pub(crate) const REASON: &str = "icefield.dev/reason";
 /// The annotation of a pod that is evicted, with the node for its replacement.
 pub(crate) const MOVE_TO: &str = "icefield.dev/move-to";
 /// The engine's label of nodes that are to be avoided.
-const AVOIDED: &str = "at-risk";
+const AT_RISK_LABEL: &str = "at-risk";
 
 /// The optimizer's step budget: per new pod, and in total.
 const STEPS_PER_POD: u64 = 1_000;
@@ -110,7 +110,7 @@ fn host(node: &NodeInfo, may_empty: bool) -> Host {
     let name = engine_name(&node.name);
     let (cpu, memory, resources) = resources(&node.allocatable);
     let labels = node.labels.iter().map(|(key, value)| (constraints::label(key), value.clone()));
-    let own = [("node".to_owned(), name.to_string()), (AVOIDED.to_owned(), node.is_avoided.to_string())];
+    let own = [("node".to_owned(), name.to_string()), (AT_RISK_LABEL.to_owned(), node.is_avoided.to_string())];
     let schedulability = match node {
         NodeInfo { is_failing: true, .. } if may_empty => Schedulability::Evicting,
         NodeInfo { is_failing: false, is_schedulable: true, .. } => Schedulability::Ready,
@@ -157,7 +157,7 @@ impl SnapshotContext<'_> {
                 label: term.label.clone(),
             }));
             rules.prefer.extend(self.has_avoided_nodes.then(|| Prefer {
-                label: AVOIDED.into(),
+                label: AT_RISK_LABEL.into(),
                 value: "true".into(),
                 weight: -100,
             }));

@@ -6,7 +6,7 @@ use super::pod::{Amounts, amounts};
 
 /// The annotation of a node that is likely to fail. With `raised`, new pods prefer other nodes. With `high`, it gets none,
 /// and a rebalancing empties it.
-pub const RISK: &str = "icefield.dev/risk";
+pub const RISK_ANNOTATION: &str = "icefield.dev/risk";
 
 /// The node fields relevant to scheduling.
 #[derive(Debug, Clone, PartialEq)]
@@ -28,7 +28,7 @@ impl NodeInfo {
     pub fn of(node: &Node) -> Option<Self> {
         let spec = node.spec.clone().unwrap_or_default();
         let status = node.status.as_ref()?;
-        let risk = node.metadata.annotations.as_ref().and_then(|all| all.get(RISK)).map(String::as_str);
+        let risk = node.metadata.annotations.as_ref().and_then(|all| all.get(RISK_ANNOTATION)).map(String::as_str);
         let holding = status.conditions.iter().flatten().filter(|condition| condition.status == "True");
         let has = |is_this: &dyn Fn(&str) -> bool| holding.clone().any(|condition| is_this(&condition.type_));
         let (preferences, taints): (Vec<_>, _) =

@@ -80,7 +80,7 @@ fn taints_and_risks_keep_pods_away() {
     let tainted = json!({ "spec": { "taints": [{ "key": "gpu", "value": "a100", "effect": "NoSchedule" }] } });
     let nodes = vec![
         node("n1", "a", &tainted),
-        node("n2", "a", &json!({ "annotations": { RISK: "raised" } })),
+        node("n2", "a", &json!({ "annotations": { RISK_ANNOTATION: "raised" } })),
         node("n3", "a", &json!({})),
     ];
     let tolerant = json!({ "tolerations": [{ "key": "gpu", "operator": "Exists" }] });

@@ -32,7 +32,7 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(30);
 
 /// The grace period after a run's timeout before the client gives up. The first replica enforces the timeout, unless it is hung or
 /// unplaced.
-const GRACE: Duration = Duration::from_secs(30);
+const TIMEOUT_GRACE: Duration = Duration::from_secs(30);
 
 /// The progress display of a run.
 struct Display {
@@ -62,7 +62,7 @@ impl Display {
 }
 
 /// Shows the progress of a run, and returns its final state.
-pub(super) async fn until_finished(client: &Client, run: &ServiceName) -> Result<RunState, CommandError> {
+pub(super) async fn wait_until_finished(client: &Client, run: &ServiceName) -> Result<RunState, CommandError> {
     let display = RefCell::new(Display {
         live: LiveText::new(Term::stderr()),
         state: RunState::Connecting,
@@ -76,7 +76,7 @@ pub(super) async fn until_finished(client: &Client, run: &ServiceName) -> Result
     let size = setting(REPLICAS).unwrap_or(1);
     let timeout = setting(TIMEOUT).unwrap_or(u32::MAX);
     let end = tokio::select! {
-        () = tokio::time::sleep(Duration::from_secs(timeout.into()) + GRACE) => {
+        () = tokio::time::sleep(Duration::from_secs(timeout.into()) + TIMEOUT_GRACE) => {
             Ok(RunState::Failed(format!("the simulation timed out after {timeout} s")))
         }
         end = states(client, run, &display) => end,

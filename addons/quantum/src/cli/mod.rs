@@ -28,7 +28,7 @@ use self::propose::ProposeArgs;
 use crate::{Outcome, RunState, Stage, Task};
 
 /// The exit code after Ctrl-C.
-const INTERRUPTED: u8 = 130;
+const EXIT_INTERRUPTED: u8 = 130;
 
 /// Simulates OpenQASM circuits on the cluster
 #[derive(Debug, Args)]
@@ -132,7 +132,7 @@ fn run(cluster: &ClusterArgs, arguments: QuantumArgs) -> Result<u8, CommandError
         QuantumCommand::Result { run, json } => on_cluster(&|runtime, client| {
             runtime.block_on(async {
                 let run = declare::find(&applied_spec(client).await?, &run)?;
-                let end = follow::until_finished(client, &run).await?;
+                let end = follow::wait_until_finished(client, &run).await?;
                 print_and_remove(client, &run, end, json.json).await
             })
         }),
@@ -208,11 +208,11 @@ async fn start(client: &Client, task: &Task, arguments: &RunArgs) -> Result<u8, 
     }
     let signalled = futures_util::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv())));
     tokio::select! {
-        end = follow::until_finished(client, run) => print_and_remove(client, run, end?, arguments.json.json).await,
+        end = follow::wait_until_finished(client, run) => print_and_remove(client, run, end?, arguments.json.json).await,
         _ = signalled => {
             declare::remove(client, run).await?;
             output::print_to_stderr(&format!("\n{run} is stopped\n"));
-            Ok(INTERRUPTED)
+            Ok(EXIT_INTERRUPTED)
         }
     }
 }

@@ -4,7 +4,7 @@ use prism_q::backend::Backend;
 use prism_q::{Circuit, Gate, StatevectorBackend};
 
 /// The scale of the first angles, in radians. It is the time step of the annealing that they imitate.
-const RAMP: f64 = 0.75;
+const INITIAL_ANGLE_SCALE: f64 = 0.75;
 /// The optimiser's initial step size, in radians.
 const INITIAL_STEP_SIZE: f64 = 0.2;
 
@@ -38,7 +38,7 @@ impl QaoaCircuit {
     /// approximate optimization algorithm").
     pub fn new(layers: u8, trials: u16, shots: u16) -> Self {
         let shares = (0..layers).map(|layer| (f64::from(layer) + 0.5) / f64::from(layers));
-        let angles = shares.map(|share| [RAMP * share, RAMP * (1.0 - share)]).collect();
+        let angles = shares.map(|share| [INITIAL_ANGLE_SCALE * share, INITIAL_ANGLE_SCALE * (1.0 - share)]).collect();
         Self { angles, trials: trials.into(), shots: shots.into() }
     }
 

@@ -154,19 +154,19 @@ impl Lowering<'_> {
     pub(super) fn width_check(&self, alias: &Token, width: &[Token]) -> Result<Vec<Token>, QasmError> {
         match self.aliases.get(&alias.text) {
             Some(own) => {
-                self.without_aliases(alias.quote(
+                self.resolve_aliases(alias.quote(
                     &format!("§[{OUT_OF_BOUNDS_OFFSET} * int((§) != §)]"),
                     &[from_ref(alias), width, &own.length],
                 ))
             }
-            None if self.physical.contains_key(&alias.text) => self.without_aliases(vec![alias.clone()]),
+            None if self.physical.contains_key(&alias.text) => self.resolve_aliases(vec![alias.clone()]),
             // The slice from the last declared qubit to the last given one.
             None => Ok(alias.quote("§[(§) - 1:-1]", &[from_ref(alias), width])),
         }
     }
 
     /// Replaces each alias that the library does not know by its part of a register.
-    pub(super) fn without_aliases(&self, mut tokens: Vec<Token>) -> Result<Vec<Token>, QasmError> {
+    pub(super) fn resolve_aliases(&self, mut tokens: Vec<Token>) -> Result<Vec<Token>, QasmError> {
         // From the end, so that an index has no aliases left when it is copied.
         for at in (0..tokens.len()).rev() {
             let name = &tokens[at];

@@ -116,7 +116,7 @@ impl Lowering<'_> {
         {
             return self.call(&tokens[at + 1], &subroutine, &items(inside), Some(&tokens[..at]), scope).map(drop);
         }
-        let tokens = self.without_calls(tokens, scope)?;
+        let tokens = self.inline_calls(tokens, scope)?;
         self.write_statement(tokens);
         Ok(())
     }
@@ -135,7 +135,7 @@ impl Lowering<'_> {
     }
 
     /// Writes the calls in an expression, and returns it with a variable in the place of each.
-    pub(super) fn without_calls(&mut self, tokens: Vec<Token>, scope: &Scope) -> Result<Vec<Token>, QasmError> {
+    pub(super) fn inline_calls(&mut self, tokens: Vec<Token>, scope: &Scope) -> Result<Vec<Token>, QasmError> {
         let Some(first) = self.first_call(&tokens) else { return Ok(tokens) };
         // The call would take place even if the first operand decides the result.
         if let Some(at) = tokens.windows(2).position(|pair| pair[0].is_any(&["&", "|"]) && pair[1].text == pair[0].text)

@@ -161,7 +161,7 @@ impl Lowering<'_> {
     ) -> Result<(), QasmError> {
         let name = declaration.name.clone();
         if !declaration.kind.is("bit") {
-            declaration.value = declaration.value.map(|value| self.without_calls(value, scope)).transpose()?;
+            declaration.value = declaration.value.map(|value| self.inline_calls(value, scope)).transpose()?;
             if declaration.has("const") && !is_local {
                 self.record_constant(&declaration)?;
             }

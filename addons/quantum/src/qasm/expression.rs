@@ -9,7 +9,7 @@ use super::lower::{Lowering, Scope};
 const ROTATIONS: [&str; 6] = ["rx", "ry", "rz", "p", "phase", "rzz"];
 
 /// The maximum number of bits of a register that is compared with a number.
-const MAX_COMPARED: usize = 1 << 16;
+const MAX_COMPARED_BITS: usize = 1 << 16;
 
 impl Lowering<'_> {
     /// Returns a statement or expression with the new names of local variables, and without what the library lacks.
@@ -18,8 +18,8 @@ impl Lowering<'_> {
             Some(name) if !is_gate_name(tokens, at) => token.with(name.clone()),
             _ => token.clone(),
         };
-        let tokens = self.without_aliases(tokens.iter().enumerate().map(rename).collect())?;
-        let tokens = self.with_widths(with_plain_inverse(tokens));
+        let tokens = self.resolve_aliases(tokens.iter().enumerate().map(rename).collect())?;
+        let tokens = self.insert_width_casts(with_plain_inverse(tokens));
         self.check_angles(&tokens)?;
         let is_assignment = find(&tokens, "=").is_some();
         let mut result = Vec::with_capacity(tokens.len());
@@ -83,7 +83,7 @@ impl Lowering<'_> {
             Some(Symbol::Bits(width)) if is_wide && first.is("=") && second.is("=") && width.len() == 1 => &width[0],
             _ => return Ok(head),
         };
-        let Some(width) = width.text.parse().ok().filter(|width| (1..=MAX_COMPARED).contains(width)) else {
+        let Some(width) = width.text.parse().ok().filter(|width| (1..=MAX_COMPARED_BITS).contains(width)) else {
             return Ok(head);
         };
         let bits = binary(&number.text, width).ok_or_else(|| {

@@ -122,7 +122,7 @@ pub(super) fn scan(text: &str, file: &Rc<str>) -> Result<Vec<Token>, QasmError> 
 }
 
 /// Returns the index after the bracket that closes the one at `open`, or `None` if there is no such pair.
-pub(super) fn after_group(tokens: &[Token], open: usize) -> Option<usize> {
+pub(super) fn index_after_brackets(tokens: &[Token], open: usize) -> Option<usize> {
     let mut depth = 0_usize;
     for (at, token) in tokens.iter().enumerate().skip(open) {
         match &*token.text {
@@ -138,7 +138,7 @@ pub(super) fn after_group(tokens: &[Token], open: usize) -> Option<usize> {
 
 /// Returns the content of the brackets that open with `bracket` at `open`, and the index after them.
 pub(super) fn group<'a>(tokens: &'a [Token], open: usize, bracket: &str) -> Option<(&'a [Token], usize)> {
-    let end = after_group(tokens, open)?;
+    let end = index_after_brackets(tokens, open)?;
     if !tokens[open].is(bracket) {
         return None;
     }
@@ -169,7 +169,7 @@ pub(super) fn find(tokens: &[Token], symbol: &str) -> Option<usize> {
         }) {
             return Some(at);
         }
-        at = after_group(tokens, at).unwrap_or(at + 1);
+        at = index_after_brackets(tokens, at).unwrap_or(at + 1);
     }
     None
 }

@@ -172,7 +172,7 @@ impl Lowering<'_> {
         if keyword.is("while") {
             self.reject_calls(&head, "the condition of a `while`")?;
         }
-        let head = self.without_calls(self.with_wide_comparison(head)?, scope)?;
+        let head = self.inline_calls(self.with_wide_comparison(head)?, scope)?;
         self.write(keyword.quote("§ {", &[&head]));
         for statement in body {
             self.statement(statement, &mut inner)?;
@@ -253,7 +253,7 @@ impl Lowering<'_> {
     /// Generates a unique name. Diagnostics strip the suffix.
     pub(super) fn unique(&mut self, name: &Token) -> Token {
         self.serial += 1;
-        name.with(format!("{}{}{}", name.text, super::text::LOCAL, self.serial))
+        name.with(format!("{}{}{}", name.text, super::text::LOCAL_NAME_MARKER, self.serial))
     }
 
     pub(super) fn write(&mut self, tokens: Vec<Token>) {

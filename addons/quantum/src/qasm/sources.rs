@@ -12,7 +12,7 @@ const MAX_BYTES: u64 = 16 << 20;
 const MAX_DEPTH: usize = 16;
 
 /// The files whose gates are built in.
-const STANDARD: [&str; 2] = ["stdgates.inc", "qelib1.inc"];
+const STANDARD_INCLUDES: [&str; 2] = ["stdgates.inc", "qelib1.inc"];
 
 /// Reads a file as tokens, with those of the included files in the place of each `include`.
 pub(super) fn read(path: &Path) -> Result<Vec<Token>, QasmError> {
@@ -58,7 +58,7 @@ impl Sources {
                 return Err(token.error("invalid include statement").hint("write include \"FILE\";"));
             };
             let name = &name.text[1..name.text.len() - 1];
-            if !STANDARD.contains(&name) {
+            if !STANDARD_INCLUDES.contains(&name) {
                 self.include(&token, &path.with_file_name("").join(name), depth + 1)?;
             }
         }

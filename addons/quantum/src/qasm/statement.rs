@@ -1,5 +1,5 @@
 use super::QasmError;
-use super::lexer::{Token, after_group};
+use super::lexer::{Token, index_after_brackets};
 
 /// The maximum nesting depth of blocks and calls of subroutines.
 pub(super) const MAX_DEPTH: usize = 64;
@@ -52,7 +52,7 @@ fn one<'a>(tokens: &'a [Token], depth: usize, statements: &mut Vec<Statement>) -
         return Ok(&tokens[1..]);
     }
     let head_end = match &*first.text {
-        "if" | "while" | "switch" => after_group(tokens, 1),
+        "if" | "while" | "switch" => index_after_brackets(tokens, 1),
         "for" => end_of_loop_head(tokens),
         "def" | "gate" | "box" | "case" | "default" | "cal" | "defcal" => Some(until(tokens, "{")?),
         "else" => return Err(first.error("`else` without `if`")),
@@ -64,7 +64,7 @@ fn one<'a>(tokens: &'a [Token], depth: usize, statements: &mut Vec<Statement>) -
     };
     let head_end = head_end.ok_or_else(|| first.error(format!("this `{}` is incomplete", first.text)))?;
     if first.is_any(&["cal", "defcal"]) {
-        return Ok(&tokens[after_group(tokens, head_end).ok_or_else(|| unclosed(&tokens[head_end]))?..]);
+        return Ok(&tokens[index_after_brackets(tokens, head_end).ok_or_else(|| unclosed(&tokens[head_end]))?..]);
     }
     let rest = block(tokens, head_end, depth, statements)?;
     match rest.first() {
@@ -85,7 +85,7 @@ fn block<'a>(
     match rest.first() {
         None => return Err(head[0].error(format!("this `{}` has no body", head[0].text))),
         Some(open) if open.is("{") => {
-            let end = after_group(rest, 0).ok_or_else(|| unclosed(open))?;
+            let end = index_after_brackets(rest, 0).ok_or_else(|| unclosed(open))?;
             body = list(&rest[1..end - 1], depth + 1)?;
             rest = &rest[end..];
         }
@@ -99,9 +99,9 @@ fn block<'a>(
 fn end_of_loop_head(tokens: &[Token]) -> Option<usize> {
     let values = tokens.iter().position(|token| token.is_any(&["in", ";"])).filter(|at| tokens[*at].is("in"))? + 1;
     match tokens.get(values)?.is_name() {
-        true if tokens.get(values + 1)?.is("[") => after_group(tokens, values + 1),
+        true if tokens.get(values + 1)?.is("[") => index_after_brackets(tokens, values + 1),
         true => Some(values + 1),
-        false => after_group(tokens, values),
+        false => index_after_brackets(tokens, values),
     }
 }
 
@@ -111,7 +111,7 @@ fn until(tokens: &[Token], end: &str) -> Result<usize, QasmError> {
     while let Some(token) = tokens.get(at) {
         at = match &*token.text {
             text if text == end => return Ok(at),
-            "(" | "[" | "{" => after_group(tokens, at).ok_or_else(|| unclosed(token))?,
+            "(" | "[" | "{" => index_after_brackets(tokens, at).ok_or_else(|| unclosed(token))?,
             ")" | "]" | "}" => return Err(token.error(format!("unmatched `{}`", token.text))),
             _ => at + 1,
         };

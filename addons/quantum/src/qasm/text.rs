@@ -10,7 +10,7 @@ use super::lexer::{Position, Token, to_source};
 use crate::Register;
 
 /// The separator between a local variable's name and its unique suffix.
-pub(super) const LOCAL: &str = "__local";
+pub(super) const LOCAL_NAME_MARKER: &str = "__local";
 
 /// The name of the subroutine that checks the width of an argument.
 pub(super) const WIDTH_CHECK: &str = "width__local";
@@ -162,7 +162,7 @@ fn is_wrong_width(message: &str) -> bool {
 
 /// Strips the generated suffixes from the names in a message.
 fn demangle_names(message: &str) -> String {
-    let mut parts = message.split(LOCAL);
+    let mut parts = message.split(LOCAL_NAME_MARKER);
     let first = parts.next();
     first.into_iter().chain(parts.map(|part| part.trim_start_matches(|c: char| c.is_ascii_digit()))).collect()
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::QasmError;
 use super::declarations::Symbol;
-use super::lexer::{Token, after_group, find, group};
+use super::lexer::{Token, index_after_brackets, find, group};
 use super::lower::Lowering;
 
 /// The tokens that end the right operand of a shift.
@@ -12,7 +12,7 @@ const LOWER_PRECEDENCE: [&str; 13] = ["<", ">", "=", "!", "&", "|", "^", ",", ";
 
 impl Lowering<'_> {
     /// Puts a cast to the operand's type around each `~` and `<<`.
-    pub(super) fn with_widths(&self, tokens: Vec<Token>) -> Vec<Token> {
+    pub(super) fn insert_width_casts(&self, tokens: Vec<Token>) -> Vec<Token> {
         // The casts that open before a token, and the number of those that close before it.
         let mut casts: BTreeMap<usize, (Vec<Token>, usize)> = BTreeMap::new();
         let mut add = |start: usize, end: usize, cast: &[Token]| {
@@ -32,7 +32,7 @@ impl Lowering<'_> {
             {
                 end += 2;
                 while tokens.get(end).is_some_and(|token| !token.is_any(&LOWER_PRECEDENCE)) {
-                    end = after_group(&tokens, end).unwrap_or(end + 1);
+                    end = index_after_brackets(&tokens, end).unwrap_or(end + 1);
                 }
                 if shift == "<" {
                     add(start, end, &cast);
@@ -66,7 +66,7 @@ impl Lowering<'_> {
                 (unsigned(&[first.with(digits.to_string())]), inner + 1)
             }
         };
-        Some((cast, if inner == at { end } else { after_group(tokens, at)? }))
+        Some((cast, if inner == at { end } else { index_after_brackets(tokens, at)? }))
     }
 
     /// Rejects a comparison of a sum, a difference or a multiple of angles. The library would not take it modulo a full turn.

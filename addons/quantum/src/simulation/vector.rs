@@ -14,7 +14,7 @@ use crate::gang::Links;
 use crate::{Amplitude, Expectation, Observable, Results, Task};
 
 /// The probability below which an amplitude is a rounding error.
-const NEGLIGIBLE: f64 = 1e-24;
+const NEGLIGIBLE_PROBABILITY: f64 = 1e-24;
 
 /// The simulation of a circuit whose measurements come last: each step applies some gates, and all shots are drawn at the end.
 pub(super) struct FinalVector<'a> {
@@ -65,7 +65,7 @@ impl<'a> FinalVector<'a> {
         self.shard.read(&mut |block| {
             for probability in block.iter().map(Complex64::norm_sqr) {
                 cumulative += probability;
-                last_possible = if probability > NEGLIGIBLE { index } else { last_possible };
+                last_possible = if probability > NEGLIGIBLE_PROBABILITY { index } else { last_possible };
                 while draws.pop_if(|draw| *draw < cumulative).is_some() {
                     states.push(index);
                 }
@@ -101,7 +101,7 @@ impl<'a> FinalVector<'a> {
             for amplitude in block {
                 let entry = [index, amplitude.re.to_bits(), amplitude.im.to_bits()];
                 let is_large = largest.len() < wanted || largest.peek().is_some_and(|(least, _)| rank(entry) < *least);
-                if is_large && amplitude.norm_sqr() > NEGLIGIBLE {
+                if is_large && amplitude.norm_sqr() > NEGLIGIBLE_PROBABILITY {
                     largest.push((rank(entry), entry));
                     if largest.len() > wanted {
                         largest.pop();

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::RunningGit;
 
 /// The name of the file with the list of running processes.
-const RUNNING: &str = "dev.json";
+const RUNTIME_STATE_FILE: &str = "dev.json";
 /// The name of the file that `icefield dev` locks.
 const LOCK: &str = "dev.lock";
 
@@ -206,7 +206,7 @@ impl Layout {
     pub fn remove(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;
-            if entry.file_name() == LOCK || entry.file_name() == RUNNING {
+            if entry.file_name() == LOCK || entry.file_name() == RUNTIME_STATE_FILE {
                 continue;
             }
             if entry.file_type()?.is_dir() {
@@ -243,12 +243,12 @@ impl Layout {
 
     /// Writes the list of running processes.
     pub fn write_running(&self, running: &Running) -> Result<(), CommandError> {
-        write_json(&self.root.join(RUNNING), running)
+        write_json(&self.root.join(RUNTIME_STATE_FILE), running)
     }
 
     /// Reads the list of running processes, which may be out of date; `None` if another user could have written it.
     pub fn read_running(&self) -> Option<Running> {
-        serde_json::from_slice(&read_private(&self.root.join(RUNNING)).ok()?).ok()
+        serde_json::from_slice(&read_private(&self.root.join(RUNTIME_STATE_FILE)).ok()?).ok()
     }
 }
 

@@ -27,6 +27,6 @@ pub use registry::Registry;
 pub use reserved_port::listen;
 pub use runnable::skip_unrunnable;
 pub use sample::{MAX_AGENTS, nodes_to_start};
-pub use secrets::{DevSecrets, UNSET};
+pub use secrets::{DevSecrets, UNSET_SECRET_PREFIX};
 pub use stop::{remove_leftovers, stop, sweep};
 pub use watched_files::WatchedFiles;

@@ -9,7 +9,7 @@ use icefield_command::CommandError;
 use icefield_spec::{Name, Spec};
 
 /// The start of the line about secrets that got random values. `dev --detach` looks for it in the log.
-pub const UNSET: &str = "no value set for ";
+pub const UNSET_SECRET_PREFIX: &str = "no value set for ";
 
 /// The namespace and the name of a secret.
 type Id = (Option<Name>, Name);

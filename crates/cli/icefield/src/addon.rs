@@ -20,11 +20,11 @@ use icefield_command::environment::{CORE_BINARY, variable};
 use rustix::fs::{Access, access};
 
 use crate::args::ClusterArgs;
-use crate::environment::without_empty_variables;
+use crate::environment::ignore_empty_env_vars;
 use crate::{cli, render};
 
 /// The names and summaries of the add-ons in this repository.
-pub(crate) const KNOWN: [(&str, &str); 3] = [
+pub(crate) const KNOWN_ADDONS: [(&str, &str); 3] = [
     ("kubernetes", "Deploys to Kubernetes, and imports its manifests"),
     ("nomad", "Deploys to Nomad"),
     ("quantum", "Simulates quantum circuits"),
@@ -45,7 +45,7 @@ pub fn main<A: Args>(name: &'static str, run: impl FnOnce(&ClusterArgs, A) -> Re
         .display_name(program_name(name))
         .version(env!("CARGO_PKG_VERSION"))
         .max_term_width(110);
-    let mut command = without_empty_variables(A::augment_args(ClusterArgs::augment_args(command)));
+    let mut command = ignore_empty_env_vars(A::augment_args(ClusterArgs::augment_args(command)));
     let parsed = command
         .try_get_matches_from_mut(std::env::args_os())
         .and_then(|matches| Ok((ClusterArgs::from_arg_matches(&matches)?, A::from_arg_matches(&matches)?)));
@@ -63,7 +63,7 @@ pub fn reference<A: Args>(name: &'static str) -> String {
 
 /// Returns placeholders for the known add-ons, for help, completion and suggestions. [`dispatch`] runs before they could match.
 pub(crate) fn placeholders() -> impl Iterator<Item = Command> {
-    KNOWN.into_iter().map(|(name, about)| Command::new(name).about(about))
+    KNOWN_ADDONS.into_iter().map(|(name, about)| Command::new(name).about(about))
 }
 
 /// Replaces this process with the add-on that its command line names. Returns `Ok` if it names none.
@@ -107,7 +107,7 @@ pub(crate) fn command(name: &str) -> Result<process::Command, CommandError> {
 
 /// Returns true if `name` is one of the add-ons in this repository.
 pub(crate) fn is_known(name: &str) -> bool {
-    KNOWN.iter().any(|(known, _)| *known == name)
+    KNOWN_ADDONS.iter().any(|(known, _)| *known == name)
 }
 
 fn exec(mut command: process::Command, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> CommandError {
@@ -143,7 +143,7 @@ impl Invocation {
     /// Parses `icefield [--server URL] NAME ARGS`; `help NAME ARGS` counts as `NAME ARGS --help`.
     fn parse(command_line: impl IntoIterator<Item = OsString>) -> Option<Self> {
         let parser = ClusterArgs::augment_args(Command::new("icefield")).allow_external_subcommands(true);
-        let matches = without_empty_variables(parser).try_get_matches_from(command_line).ok()?;
+        let matches = ignore_empty_env_vars(parser).try_get_matches_from(command_line).ok()?;
         let (name, rest) = matches.subcommand()?;
         let mut name = name.to_owned();
         let mut arguments: Vec<OsString> = rest.get_many("").into_iter().flatten().cloned().collect();

@@ -4,8 +4,8 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use icefield_command::CommandError;
 
 use crate::args::ClusterArgs;
-use crate::command_groups::with_groups;
-use crate::environment::without_empty_variables;
+use crate::command_groups::group_commands_in_help;
+use crate::environment::ignore_empty_env_vars;
 use crate::platform::Delegation;
 use crate::{addon, commands};
 
@@ -30,7 +30,7 @@ impl Cli {
     /// # Errors
     /// The arguments are wrong, or ask for help or the version. The error prints the message.
     pub(crate) fn from_command_line(command_line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
-        let mut program = with_groups(without_empty_variables(Self::command()));
+        let mut program = group_commands_in_help(ignore_empty_env_vars(Self::command()));
         let mut matches = program.try_get_matches_from_mut(command_line)?;
         Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut program))
     }

@@ -16,7 +16,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
 const DETAILED_GROUPS: usize = 3;
 
 /// Makes the top-level help list the commands by group.
-pub(crate) fn with_groups(program: Command) -> Command {
+pub(crate) fn group_commands_in_help(program: Command) -> Command {
     let styles = program.get_styles();
     let header = *styles.get_header();
     let literal = *styles.get_literal();

@@ -63,13 +63,13 @@ impl Record {
         let id = live.id();
         let mut spec = self.target.0["spec"].clone();
         retrack(&mut spec);
-        let mut labels = json!({ keys::TRACK: keys::NEXT, keys::ROLLOUT: "active" });
+        let mut labels = json!({ keys::TRACK: keys::CANDIDATE_TRACK, keys::ROLLOUT: "active" });
         for key in [keys::STACK, keys::SERVICE] {
             labels[key] = live.label(key).into();
         }
         let owner =
             json!({ "apiVersion": "apps/v1", "kind": id.kind, "name": id.name, "uid": live.text("/metadata/uid") });
-        let name = format!("{}-{}", id.name, keys::NEXT);
+        let name = format!("{}-{}", id.name, keys::CANDIDATE_TRACK);
         let metadata = json!({ "namespace": id.namespace, "name": name, "labels": labels, "ownerReferences": [owner] });
         let mut next = Object(json!({ "apiVersion": "apps/v1", "kind": id.kind, "metadata": metadata, "spec": spec }));
         next.set(&["spec", "replicas"], replicas);
@@ -81,7 +81,7 @@ impl Record {
 fn retrack(value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            fields.entry(keys::TRACK).and_modify(|track| *track = keys::NEXT.into());
+            fields.entry(keys::TRACK).and_modify(|track| *track = keys::CANDIDATE_TRACK.into());
             fields.values_mut().for_each(retrack);
         }
         Value::Array(items) => items.iter_mut().for_each(retrack),

@@ -152,7 +152,7 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
     let clock = Clock::start();
     let failed = |error: &dyn std::error::Error| CommandError::caused_by("cannot start the server", error);
     let refused = |error: StartError| {
-        let code = if matches!(error, StartError::Removed(_)) { REMOVED } else { 1 };
+        let code = if matches!(error, StartError::Removed(_)) { EXIT_SERVER_REMOVED } else { 1 };
         failed(&error).code(code)
     };
     let started = match config.security {
@@ -185,7 +185,7 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
         }
     };
     server.run_until(until).await.map_err(|error| {
-        let code = if matches!(error, ServerError::Removed(_)) { REMOVED } else { 1 };
+        let code = if matches!(error, ServerError::Removed(_)) { EXIT_SERVER_REMOVED } else { 1 };
         CommandError::caused_by("the server stopped", &error).code(code)
     })?;
     Ok(shutdown)
@@ -216,7 +216,7 @@ fn extras(
 }
 
 /// The exit code of a server that was removed from its cluster and should not be restarted.
-const REMOVED: u8 = 5;
+const EXIT_SERVER_REMOVED: u8 = 5;
 
 /// Returns true if the server with the directory `data` has joined its cluster, or was restored from a backup.
 fn is_member(data: &Path) -> bool {

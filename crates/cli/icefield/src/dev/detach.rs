@@ -9,7 +9,7 @@ use console::Term;
 use icefield_client::Client;
 use icefield_command::CommandError;
 use icefield_command::rollout::{RolloutScope, websites};
-use icefield_dev_cluster::{Layout, UNSET, nodes_to_start, skip_unrunnable};
+use icefield_dev_cluster::{Layout, UNSET_SECRET_PREFIX, nodes_to_start, skip_unrunnable};
 use icefield_spec::{Revision, Spec};
 
 use super::local_drivers;
@@ -84,7 +84,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
         follow(&client, &revision, RolloutScope::default(), limit.saturating_sub(start.elapsed()), &mut live)
             .await
             .map_err(|error| error.hint("the cluster keeps running; stop it with `icefield dev --stop`"))?;
-        for line in fs::read_to_string(&log)?.lines().filter(|line| line.starts_with(UNSET)) {
+        for line in fs::read_to_string(&log)?.lines().filter(|line| line.starts_with(UNSET_SECRET_PREFIX)) {
             output::line(line)?;
         }
         output::line("running in the background (stop it with `icefield dev --stop`)")?;

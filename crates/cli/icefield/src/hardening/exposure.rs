@@ -13,7 +13,7 @@ use super::program::Role;
 use super::{Daemon, Finding, Outcome};
 
 /// The ports of SSH and of the cluster, whose clients must authenticate.
-const AUTHENTICATED: [u16; 6] = [22, SERVER_PORT, AGENT_PORT, AGENT_PORT + 1, GIT_PORT, GIT_PORT + 1];
+const AUTHENTICATED_PORTS: [u16; 6] = [22, SERVER_PORT, AGENT_PORT, AGENT_PORT + 1, GIT_PORT, GIT_PORT + 1];
 
 /// The listening TCP sockets of a machine, and the agent's firewall.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Exposure {
             let port = address.port();
             let is_managed =
                 self.managed_ports.as_ref().is_ok_and(|ports| ports.contains(&port) || SERVICE_UIDS.contains(uid));
-            is_public(address.ip()) && !is_managed && !AUTHENTICATED.contains(&port)
+            is_public(address.ip()) && !is_managed && !AUTHENTICATED_PORTS.contains(&port)
         };
         let open =
             self.listeners.iter().filter(is_open).map(|(address, uid)| format!("user {uid} listens on {address}"));

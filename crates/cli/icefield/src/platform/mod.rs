@@ -143,7 +143,7 @@ pub enum Intent {
 }
 
 /// The exit code of a plan with changes.
-pub const CHANGES: u8 = 2;
+pub const EXIT_CHANGES_PENDING: u8 = 2;
 
 /// Asks for confirmation unless `yes`. Fails if the user declines, or stdin is not a terminal.
 pub fn confirm(yes: bool, question: &str) -> Result<(), CommandError> {

@@ -14,7 +14,7 @@ fn is_about_limits(message: &str) -> bool {
 }
 
 /// Returns the message of one node about its limits if no node enforces them. This is usual for `icefield dev` without root.
-fn without_limits(nodes: &[NodeStatus]) -> Option<&str> {
+fn unenforced_limits_warning(nodes: &[NodeStatus]) -> Option<&str> {
     let mut common = None;
     for node in nodes {
         match messages(node).find(|message| is_about_limits(message)) {
@@ -67,7 +67,7 @@ pub(crate) fn nodes(nodes: &[NodeStatus], all: &[Condition]) -> String {
     if nodes.is_empty() {
         return String::new();
     }
-    let without_limits = without_limits(nodes);
+    let unenforced_limits_warning = unenforced_limits_warning(nodes);
     let mut table = Table::new(["NODE", "STATE", "REPLICAS", "CPU", "MEMORY", "ADDRESS", "LABELS", "NOTE"]);
     for node in nodes {
         let full = conditions::find(all, ConditionKind::DiskPressure, "node", node.name.as_str());
@@ -88,10 +88,10 @@ pub(crate) fn nodes(nodes: &[NodeStatus], all: &[Condition]) -> String {
             format!("{} of {}", amount(node.memory_used), amount(node.memory)),
             node.address.clone().unwrap_or_default(),
             labels.join(" "),
-            note(node, all, without_limits.is_some()),
+            note(node, all, unenforced_limits_warning.is_some()),
         ]);
     }
-    let limits = without_limits.map(|limits| format!("{} {limits}; see docs/install.md\n", style("!").yellow()));
+    let limits = unenforced_limits_warning.map(|limits| format!("{} {limits}; see docs/install.md\n", style("!").yellow()));
     table.render() + &limits.unwrap_or_default()
 }
 

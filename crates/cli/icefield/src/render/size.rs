@@ -4,9 +4,9 @@ use super::size;
 
 /// Formats a byte size exactly if that is short (`512MiB`), or else to one decimal place (`23.5GiB`).
 pub(crate) fn amount(bytes: Bytes) -> String {
-    const SHORT: usize = 7;
+    const MAX_EXACT_WIDTH: usize = 7;
     let exact = bytes.to_string();
-    if exact.len() <= SHORT { exact } else { size(bytes.get()).replace(' ', "") }
+    if exact.len() <= MAX_EXACT_WIDTH { exact } else { size(bytes.get()).replace(' ', "") }
 }
 
 #[cfg(test)]

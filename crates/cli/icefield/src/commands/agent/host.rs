@@ -69,7 +69,7 @@ pub(super) fn memory() -> Result<Bytes, CommandError> {
 
 /// Returns the minimal environment that every replica inherits, such as `PATH` and the locale.
 pub(super) fn base_environment() -> BTreeMap<String, String> {
-    const INHERITED: [&str; 10] =
+    const INHERITED_ENV_VARS: [&str; 10] =
         ["PATH", "HOME", "LANG", "LC_ALL", "LOCALE_ARCHIVE", "TZ", "TZDIR", "TMPDIR", "USER", "SHELL"];
-    INHERITED.iter().filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect()
+    INHERITED_ENV_VARS.iter().filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect()
 }
