@@ -162,7 +162,7 @@ fn jobs_are_planned_run_monitored_and_reverted() {
         || text(&model.lock().jobs["shop-web"].last().unwrap()["TaskGroups"][0]["Tasks"][0]["Env"]["STATE"]).to_owned();
     model.lock().register(json!({ "ID": "foreign" }));
     assert_has(&expect(1, "apply --yes -Dmemory=1TiB"), &["web: memory excludes 3 nodes"]);
-    assert_has(&expect(3, "apply --yes -Dschema=broken"), &["migrate: it has failed", "web: waiting for migrate"]);
+    assert_has(&expect(3, "apply --yes -Dschema=broken"), &["migrate: the job has failed", "web: waiting for migrate"]);
     expect(0, "apply --yes");
     assert_eq!(model.lock().registered, ["foreign", "shop-agent", "shop-migrate", "shop-migrate", "shop-web"]);
     assert_has(&expect(0, "plan"), &["No changes."]);

@@ -46,7 +46,7 @@ fn a_circuit_gives_a_histogram_and_what_does_not_fit_is_refused() {
         assert!(outcome.code == Some(1) && parts.iter().all(|part| outcome.stderr.contains(part)), "{outcome:#?}");
     };
     refused(chain(60, 1, ""), &["60 qubits does not fit", "needs 16 EiB", "27 qubits would fit"]);
-    refused(chain(26, 1, "--replicas 1"), &["does not fit on 1 replica", "it fits without --replicas"]);
+    refused(chain(26, 1, "--replicas 1"), &["does not fit on 1 replica", "the circuit fits without --replicas"]);
     refused(chain(12, 1, "--cpu 3"), &["cpu rules out 4 nodes"]);
     let run = environment.ok(words("quantum run EXAMPLES/grover.qasm --detach"));
     wait_for("its end", || environment.json(words("quantum list --json"))["runs"][0]["stage"] == "done");

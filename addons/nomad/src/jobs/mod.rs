@@ -129,7 +129,7 @@ impl JobWriter<'_> {
             WorkloadKind::Service(service) => (self.service(service, &mut group), None),
             WorkloadKind::Job(job) => {
                 self.findings.differ([
-                    (true, "job(deadline)", "job runs that exceed the timeout are not stopped"),
+                    (true, "job(deadline)", "job runs that exceed the deadline are not stopped"),
                     (job.schedule.is_some() && !job.after.is_empty(), "after", "scheduled runs ignore dependencies"),
                 ]);
                 let interval =

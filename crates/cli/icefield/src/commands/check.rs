@@ -39,7 +39,7 @@ pub(crate) fn run(arguments: &CheckArgs) -> Result<u8, CommandError> {
             .map(|(number, noun)| if number > 0 { format!(", {}", count(number, noun)) } else { String::new() })
             .concat();
         output::line(&format!(
-            "{}: cluster {}, {}, {} with {}{daemons}{others}; revision {}",
+            "{}: cluster {}, {}, {} with {}{daemons}{others}; spec {}",
             source.path().display(),
             spec.cluster,
             count(spec.node_count(), "node"),
