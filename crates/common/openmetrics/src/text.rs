@@ -51,7 +51,7 @@ pub enum TextError {
     #[error("line {0} is not valid Prometheus text format")]
     Malformed(usize),
     /// There are more series than this limit.
-    #[error("there are more than {0} series")]
+    #[error("the scrape has more than {0} series")]
     TooManySeries(usize),
 }
 

@@ -40,9 +40,9 @@ impl Bundle {
         for certificate in &certificates {
             let parsed = X509Certificate::from_der(certificate);
             if !parsed.is_ok_and(|(rest, parsed)| rest.is_empty() && parsed.is_ca()) {
-                return Err(unreadable("it contains a non-CA certificate"));
+                return Err(unreadable("the bundle contains a non-CA certificate"));
             }
-            roots.add(certificate.clone()).map_err(|_| unreadable("it contains an invalid trust anchor"))?;
+            roots.add(certificate.clone()).map_err(|_| unreadable("the bundle contains an invalid trust anchor"))?;
         }
         Ok(Self { certificates: certificates.into(), roots: roots.into() })
     }

@@ -29,7 +29,7 @@ impl CaCertificate {
         let unreadable = |reason| PkiError::unreadable("the certificate authority", reason);
         let mut certificates = crate::pem::read("the CA certificate", text)?;
         let (Some(der), true) = (certificates.pop(), certificates.is_empty()) else {
-            return Err(unreadable("it has more than one certificate"));
+            return Err(unreadable("found more than one certificate"));
         };
         let (_, parsed) = X509Certificate::from_der(&der).map_err(|_| unreadable("not a certificate"))?;
         if !parsed.is_ca() {

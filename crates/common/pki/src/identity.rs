@@ -30,7 +30,7 @@ pub struct InvalidIdentity(&'static str);
 const SCHEME: &str = "icefield:///";
 
 impl InvalidIdentity {
-    pub(crate) const NOT_A_CERTIFICATE: Self = Self("it is not a certificate");
+    pub(crate) const NOT_A_CERTIFICATE: Self = Self("the input is not a certificate");
 }
 
 impl Identity {
@@ -60,7 +60,7 @@ impl Identity {
         let (Some(uri), None) = (uris.next(), uris.next()) else {
             return Err(InvalidIdentity("the certificate does not have exactly one URI"));
         };
-        let path = uri.strip_prefix(SCHEME).ok_or(InvalidIdentity("its URI is not icefield:///…"))?;
+        let path = uri.strip_prefix(SCHEME).ok_or(InvalidIdentity("the certificate's URI is not icefield:///…"))?;
         let identity: Self = path.parse()?;
         let dns: Option<Vec<&str>> = names
             .iter()

@@ -12,7 +12,7 @@ const MAX_LEN: usize = 64 * 1024;
 /// Reads all certificates in `text`. There must be at least one.
 pub(crate) fn read(what: &'static str, text: &str) -> Result<Vec<CertificateDer<'static>>, PkiError> {
     if text.len() > MAX_LEN {
-        return Err(PkiError::unreadable(what, "it is longer than 64 KiB"));
+        return Err(PkiError::unreadable(what, "the PEM input is longer than 64 KiB"));
     }
     let all = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
     let all = all.map_err(|error| PkiError::unreadable(what, error))?;

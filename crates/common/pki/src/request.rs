@@ -30,13 +30,13 @@ impl SigningRequest {
     pub(crate) fn public_key(&self) -> Result<PublicKey, PkiError> {
         let refused = PkiError::RejectedRequest;
         if self.0.len() > Self::MAX_LEN {
-            return Err(refused("it is longer than 8 KiB"));
+            return Err(refused("the CSR is longer than 8 KiB"));
         }
         let der = CertificateSigningRequestDer::from_pem_slice(self.0.as_bytes())
             .map_err(|_| refused("not a PEM-encoded CERTIFICATE REQUEST"))?;
         let request = CertificateSigningRequestParams::from_der(&der).map_err(|error| match error {
             rcgen::Error::InvalidCertificationRequestSignature => refused("invalid signature"),
-            rcgen::Error::UnsupportedExtension => refused("it requests unsupported extensions"),
+            rcgen::Error::UnsupportedExtension => refused("the CSR requests unsupported extensions"),
             _ => refused("malformed encoding"),
         })?;
         let key = request.public_key;

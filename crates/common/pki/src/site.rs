@@ -36,10 +36,10 @@ pub enum SiteCertificateError {
     #[error("the private key does not match the first certificate")]
     OtherKey,
     /// The certificate has expired.
-    #[error("it has expired")]
+    #[error("the certificate has expired")]
     Expired,
     /// The certificate is not valid yet.
-    #[error("it is not valid yet")]
+    #[error("the certificate is not valid yet")]
     NotYetValid,
 }
 

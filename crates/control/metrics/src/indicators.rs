@@ -12,7 +12,7 @@ use crate::recorder::{ROUTED_ERRORS, ROUTED_REQUESTS, Subject, slow_column};
 /// A burn-rate alerting rule.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct BurnRule {
-    /// The alert that it raises.
+    /// The severity of the alert that this rule raises.
     pub severity: Severity,
     /// The burn rate that both windows must exceed.
     pub rate: f64,

@@ -78,7 +78,7 @@ impl MetricBatch {
         Self { resource, time: nanos(at), numbers: BTreeMap::new(), histograms: BTreeMap::new(), readings: 0 }
     }
 
-    /// Returns true if it should be sent before `next` is added. A histogram is never divided.
+    /// Returns true if the batch should be flushed before `next` is added. A histogram is never split across batches.
     pub fn is_full_before(&self, next: &Reading<'_>) -> bool {
         self.readings >= 4_000 && !self.histograms.contains_key(next.family)
     }
@@ -111,7 +111,7 @@ impl MetricBatch {
         }
     }
 
-    /// Empties it, and returns the body of a request to `/v1/metrics`; `None` if it was empty.
+    /// Drains the batch into the body of an OTLP `/v1/metrics` request; `None` if the batch is empty.
     pub fn take(&mut self) -> Option<Vec<u8>> {
         if std::mem::take(&mut self.readings) == 0 {
             return None;

@@ -14,9 +14,9 @@ pub(crate) fn of_service(cluster: &Name, service: &ServiceName) -> String {
 /// The histogram of a service's requests.
 #[derive(Debug, Clone)]
 pub(crate) struct Requests {
-    /// The names that it may have, as a regular expression.
+    /// A regular expression for the possible metric names of the request histogram.
     pub(crate) names: String,
-    /// The matchers for its service.
+    /// The PromQL label matchers that select the service.
     pub(crate) matchers: String,
 }
 
@@ -51,7 +51,7 @@ impl Requests {
         format!("(sum({good}) or vector(0))")
     }
 
-    /// Returns the charts of the requests, by the names of the history.
+    /// Returns the PromQL query of each request chart, keyed by its series name in the built-in history.
     pub(crate) fn charts(&self, window: &str) -> Vec<(&'static str, String)> {
         let buckets = self.rate("_bucket", &Self::successes(), window);
         let quantile = |share: f64| format!("histogram_quantile({share}, sum by (le) ({buckets}))");

@@ -18,16 +18,16 @@ use crate::history::{Interval, Points};
 pub enum Subject<'a> {
     /// The whole cluster.
     Cluster,
-    /// A node.
+    /// The time series of one node.
     Node(&'a Name),
-    /// A service.
+    /// The time series of one service.
     Service(&'a ServiceName),
     /// A replica. It shares its table with its neighbours, and its columns begin with its index: `3_cpu`.
     Replica(&'a ServiceName, ReplicaIndex),
 }
 
 impl Subject<'_> {
-    /// Returns the name of its table.
+    /// Returns the key under which the metrics history stores this entity's time series.
     pub fn key(self) -> String {
         match self {
             Self::Cluster => "cluster".into(),
@@ -49,7 +49,7 @@ pub(crate) const ROUTED_ERRORS: &str = "gateway_errors_total";
 
 /// The ingestion budget, in values per second. The step grows with the fleet to stay within it, which bounds the history's size.
 const VALUES_PER_SECOND: usize = 3_000;
-/// The maximum number of values per step. Beyond it, per-replica and application metrics are dropped.
+/// The maximum number of data points per sampling interval. Beyond it, per-replica and application metrics are dropped.
 const MAX_VALUES: usize = 200_000;
 
 /// Returns the sampling interval in seconds: at least `every`, and longer if a step has many `values`.
@@ -72,10 +72,10 @@ pub struct NodeLoad {
     pub path: Option<RoundTrips>,
 }
 
-/// The rows of one step, and what the live view shows of it.
+/// The aggregated metrics of one sampling interval, for the history and the dashboard.
 #[derive(Debug, Default)]
 pub struct Frame {
-    /// The row of each subject.
+    /// The new row of each time series table, by [`Subject::key`].
     pub rows: BTreeMap<String, Points>,
     /// The load of each node that has reported.
     pub loads: BTreeMap<Name, NodeLoad>,
@@ -88,13 +88,13 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// Returns the number of its values.
+    /// Returns the number of data points in this frame.
     pub fn values(&self) -> usize {
         self.rows.values().map(|row| row.columns.len()).sum()
     }
 }
 
-/// The samples of the step in progress.
+/// Accumulates node samples during the current sampling interval.
 #[derive(Debug, Default)]
 pub struct Recorder {
     nodes: BTreeMap<Name, NodeLoad>,
@@ -164,7 +164,7 @@ impl Recorder {
         *sum = sum.plus(RoutedRequests { errors: routed.errors.min(routed.requests), ..routed });
     }
 
-    /// Ends the step, and returns its rows.
+    /// Closes the sampling interval, and returns its aggregated metrics.
     pub fn close(mut self, time: Interval, spec: &Spec, status: &Status) -> Frame {
         let mut rows: BTreeMap<String, Row> = BTreeMap::new();
         let mut problems = BTreeMap::new();

@@ -13,7 +13,7 @@ pub struct CaRecord {
 }
 
 impl CaRecord {
-    /// Returns the fingerprint of its certificate.
+    /// Returns the fingerprint of the CA certificate.
     pub fn fingerprint(&self) -> Fingerprint {
         self.certificate.fingerprint()
     }

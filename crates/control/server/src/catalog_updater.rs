@@ -16,7 +16,7 @@ pub(crate) struct CatalogUpdater {
     leader_state: Arc<LeaderState>,
     config: Config,
     clock: Clock,
-    /// `None` while another server is the leader, and until a client asks for it.
+    /// The endpoint catalog; `None` on a follower, and until a client first requests it.
     catalog: watch::Sender<Option<Arc<EndpointCatalog>>>,
     /// The time when a client last asked for the catalog.
     last_requested: watch::Sender<Option<Instant>>,

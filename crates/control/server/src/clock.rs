@@ -54,7 +54,7 @@ impl Clock {
         ServerTime { clock: self.id, now: self.now() }
     }
 
-    /// Keeps the group informed of this clock's error until cancelled. Events get it with their times.
+    /// Reports chrony's clock error bound to the Raft group until cancelled, so that event timestamps carry it.
     pub(crate) async fn report_error(self, chrony: SocketAddr, group: Arc<Group>) {
         /// The error from counting whole milliseconds, and from drifting until the next measurement.
         const ROUNDING: Duration = Duration::from_millis(2);

@@ -19,9 +19,9 @@ pub struct LeaderState {
     group: Arc<Group>,
     config: Config,
     clock: Clock,
-    /// The observations; `None` while another server is the leader.
+    /// The observed node state from heartbeats; `None` on a follower.
     seen: Arc<Mutex<Option<Observations>>>,
-    /// The index of the observations, which rises with each change of them.
+    /// A counter that increases whenever the observed node state changes.
     observation_changes: watch::Sender<u64>,
     /// The durations of reconcile passes, in seconds.
     decision_times: Histogram,
@@ -32,9 +32,9 @@ pub struct LeaderState {
 pub struct LeaseTerms {
     /// The heartbeat interval.
     pub interval: Millis,
-    /// The time without a heartbeat after which it may be declared lost.
+    /// The time without a heartbeat after which the node may be declared lost.
     pub lease: Millis,
-    /// The fencing lease: the time for which it may run its singletons; `None` if that cannot be granted.
+    /// The fencing lease: the time for which the node may run singletons; `None` if that cannot be granted.
     pub fence: Option<Millis>,
 }
 
@@ -73,7 +73,7 @@ impl LeaderState {
         }
     }
 
-    /// Calls `change` with the observations and the time.
+    /// Calls `change` with the leader's observed node state and the current time.
     pub async fn observe<T>(&self, change: impl FnOnce(&mut Observations, Timestamp) -> T) -> Result<T, ProposeError> {
         let mut seen = self.seen.lock().await;
         let seen = seen.as_mut().ok_or(ProposeError::NotLeader)?;
@@ -101,7 +101,7 @@ impl LeaderState {
         Ok(LeaseTerms { interval: every, lease, fence })
     }
 
-    /// Calls `inspect` with the observations.
+    /// Calls `inspect` with read access to the leader's observed node state.
     pub async fn inspect<T>(&self, inspect: impl FnOnce(&Observations) -> T) -> Result<T, ProposeError> {
         self.seen.lock().await.as_ref().map(inspect).ok_or(ProposeError::NotLeader)
     }

@@ -4,7 +4,7 @@ use std::io;
 /// A point's start time in Unix seconds, and its duration in seconds.
 pub type Interval = (u32, u32);
 
-/// The measurements of one subject, as a table.
+/// The time series of one node, service or cluster: a row per interval and a column per metric.
 ///
 /// A column's name determines its aggregation: `_total` is summed, `_max` takes the maximum, and all others take the time-weighted mean.
 /// Names with a dot always take the mean.
@@ -16,7 +16,7 @@ pub struct Points {
     pub columns: BTreeMap<String, Vec<f32>>,
 }
 
-/// The first byte of a chunk.
+/// The format tag of an uncompressed chunk.
 const PLAIN: u8 = 0;
 const COMPRESSED: u8 = 1;
 

@@ -52,7 +52,7 @@ impl From<ApiError> for AcmeError {
 
 /// The retry state of one host name.
 struct Backoff {
-    /// The settings that have failed. Others are tried at once.
+    /// The ACME settings of the failed attempt. Changing them bypasses the backoff.
     acme: Acme,
     error: String,
     delay: Duration,

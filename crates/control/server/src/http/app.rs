@@ -50,7 +50,7 @@ pub(crate) struct App {
     pub(crate) local: Option<LocalToken>,
     /// The list of the servers; `None` without TLS, and for a moment at the start.
     pub(crate) membership: watch::Receiver<Option<Arc<Members>>>,
-    /// The servers that this one only knows from other servers.
+    /// Cluster members learned from peer servers, but not yet from the Raft log.
     pub(crate) peer_reports: Arc<PeerReports>,
     /// Decrypts secrets.
     pub(crate) vault: Arc<SecretStore>,
@@ -76,7 +76,7 @@ pub(crate) struct App {
     pub(crate) secret_reads: parking_lot::Mutex<SecretReads>,
     /// Timestamps requests, for the expiry of idempotency keys.
     pub(crate) request_clock: parking_lot::Mutex<RequestClock>,
-    /// Locked while a search for a better layout is running.
+    /// Held during a rebalance search, so that only one runs at a time.
     pub(crate) search_lock: Arc<Mutex<()>>,
     /// Held while a spec with several stacks is validated and applied.
     pub(crate) apply_lock: Mutex<()>,
@@ -86,7 +86,7 @@ pub(crate) struct App {
     pub(crate) observation_lock: Mutex<()>,
     /// Locked while [`App::inspect_snapshot`] has a copy of the observations.
     pub(crate) snapshot_lock: Arc<Mutex<()>>,
-    /// The orders in which nodes get recently requested closures from each other.
+    /// The cached node order for peer-to-peer distribution of each recently requested Nix closure.
     pub(crate) distribution_orders: parking_lot::Mutex<DistributionOrders>,
     /// Admission control.
     pub(crate) admission: Admission,

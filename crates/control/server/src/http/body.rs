@@ -76,7 +76,7 @@ impl<T> JsonBody<T> {
         Self { content, parsed: PhantomData }
     }
 
-    /// Returns its size in bytes.
+    /// Returns the size of the request body, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.content.len()
     }

@@ -62,7 +62,7 @@ pub(crate) const RETRY_AFTER: u32 = 1;
 
 /// The concurrency limit for one kind of request.
 pub(crate) struct RequestLimit {
-    /// The maximum number of these requests.
+    /// The maximum number of concurrent requests of this kind.
     pub(crate) total: usize,
     /// One requester may take this fraction (1/N) of the free slots. A node needs only a few, and there are thousands of nodes.
     pub(crate) divisor: usize,

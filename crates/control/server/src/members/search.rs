@@ -28,7 +28,7 @@ impl<A: ServerDiscovery> Search<A> {
     /// The maximum backoff between discovery rounds.
     const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
-    /// Searches whenever it is needed until cancelled.
+    /// Runs peer discovery whenever this server is isolated, until cancelled.
     #[tracing::instrument(name = "peer_discovery", skip_all)]
     pub async fn run(self) {
         let mut leader = self.group.leader();

@@ -13,7 +13,7 @@ use crate::http::App;
 /// The number of rounds after which all blocks are compared, and not only the recent ones.
 const FULL_SYNC_ROUNDS: u32 = 30;
 
-/// Compacts and copies until cancelled.
+/// Compacts the metrics history and fetches missing blocks from peer servers, until cancelled.
 #[tracing::instrument(name = "history_replication", skip_all)]
 pub(super) async fn run(app: &App) {
     let mut until_full_sync = 0;

@@ -51,7 +51,7 @@ impl From<reqwest::Error> for ExternalError {
     }
 }
 
-/// The HTTP clients for such servers. They follow no redirects, because headers may hold secrets.
+/// The HTTP clients for services outside the cluster. They follow no redirects, because headers may hold secrets.
 pub(crate) struct ExternalClients {
     authorities: PathBuf,
     /// The plain HTTP and TLS clients, lazily initialized.

@@ -69,7 +69,7 @@ pub(crate) struct Monitoring {
     latest: Mutex<Arc<LatestMeasurements>>,
 }
 
-/// The results of the last step.
+/// The metrics and alerts of the latest sampling interval.
 #[derive(Debug, Default)]
 pub(crate) struct LatestMeasurements {
     pub(crate) loads: BTreeMap<Name, NodeLoad>,
@@ -82,7 +82,7 @@ pub(crate) struct LatestMeasurements {
 }
 
 impl Monitoring {
-    /// Locks the reports of the nodes' hardware in the step in progress.
+    /// Locks the hardware health reports of the current sampling interval.
     pub(crate) fn hardware(&self) -> MutexGuard<'_, risks::HardwareReports> {
         self.hardware.lock()
     }
@@ -114,12 +114,12 @@ impl Monitoring {
         }
     }
 
-    /// Locks the samples of the step in progress.
+    /// Locks the node samples of the current sampling interval.
     pub(crate) fn recorder(&self) -> MutexGuard<'_, Recorder> {
         self.recorder.lock()
     }
 
-    /// Returns the results of the last step.
+    /// Returns the metrics and alerts of the latest sampling interval.
     pub(crate) fn latest(&self) -> Arc<LatestMeasurements> {
         Arc::clone(&self.latest.lock())
     }
@@ -166,7 +166,7 @@ pub(crate) fn now(app: &App) -> u32 {
     u32::try_from(app.clock.now().millis() / 1_000).unwrap_or(u32::MAX)
 }
 
-/// Replaces the conditions that one part of the leader has found.
+/// Replaces the cluster conditions reported by the monitoring task `source`.
 pub(crate) async fn set_findings(app: &App, source: FindingSource, conditions: Vec<Condition>) {
     // This fails only at the end of the term, or at its very start; every source reports again.
     let _ = app.leader_state.observe(|seen, now| seen.set_findings(source, conditions, now)).await;

@@ -51,7 +51,7 @@ impl ServerMetrics {
         }
     }
 
-    /// Writes them as OpenMetrics. That takes long for a large fleet.
+    /// Writes this server's metrics as OpenMetrics. Slow for a large fleet.
     pub(crate) fn write(self, out: &mut impl fmt::Write) -> fmt::Result {
         let cluster = self.state.spec.as_ref().map(|spec| spec.cluster.clone());
         write(out, cluster.as_ref().map(Name::as_str), move |out| self.expose(out))

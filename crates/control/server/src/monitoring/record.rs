@@ -51,7 +51,7 @@ pub(super) async fn run(app: &Arc<App>) {
     }
 }
 
-/// Ends a step. Returns the number of its values.
+/// Closes a sampling interval and stores its metrics. Returns the number of data points.
 async fn record(
     app: &Arc<App>,
     time: Interval,

@@ -13,9 +13,9 @@ const CLOCK_TOLERANCE: u64 = 10_000;
 /// The leader's scores for the risks of nodes during one term.
 #[derive(Debug, Default)]
 pub struct RiskTracker {
-    /// The scores; `None` before the first step.
+    /// The failure risk scores of the nodes; `None` before the first sampling interval.
     risks: Option<Risks>,
-    /// The nodes at the last step.
+    /// The state of each node in the previous sampling interval.
     before: BTreeMap<Name, LastSeen>,
 }
 
@@ -40,8 +40,8 @@ impl HardwareReports {
 }
 
 impl RiskTracker {
-    /// Ends a step in which the heartbeats of the nodes `late`, which are sorted, came late. `now` is in seconds. Returns the
-    /// risks that have changed.
+    /// Rescores node failure risks after a sampling interval, and returns those that changed. `late` is the sorted list of nodes with late
+    /// heartbeats; `now` is in seconds.
     pub fn step(
         &mut self,
         state: &State,

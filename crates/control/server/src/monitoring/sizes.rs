@@ -23,7 +23,7 @@ use crate::http::App;
 const INTERVALS: u32 = 288;
 /// The lookback for memory peaks, in days. Memory added after an OOM kill is retained for as long.
 const MEMORY_DAYS: u32 = 7;
-/// The passes over all services in a day.
+/// The number of times per day that CPU and memory recommendations are recomputed.
 const PASSES_PER_DAY: u32 = 48;
 /// The seconds from a change of the services to the next pass.
 const RESCAN_DELAY_SECONDS: u32 = 60;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use icefield_api::{Condition, ConditionKind, Severity};
 use icefield_spec::{Millis, Name, RoutedRequests, ServiceName, Timestamp};
 
-/// The error ratio threshold for a bad step.
+/// The gateway error ratio at which a sampling interval counts as failing.
 const ERROR_RATIO_THRESHOLD: f64 = 0.05;
-/// The seconds in which half of the steps must be bad. There are at least four steps, so one failover is not enough.
+/// The alert window in seconds: half of its sampling intervals must be failing. It spans at least four, so one failover does not alert.
 const WINDOW: u32 = 40;
 /// The threshold for reporting clock skew.
 const MAX_CLOCK_OFFSET: Millis = Millis::new(30_000);
@@ -17,7 +17,7 @@ const MAX_CLOCK_OFFSET: Millis = Millis::new(30_000);
 pub(super) struct ErrorRates(BTreeMap<ServiceName, VecDeque<RoutedRequests>>);
 
 impl ErrorRates {
-    /// Adds a step of `seconds`, and returns the conditions after it.
+    /// Records the gateway requests of a sampling interval of `seconds`, and returns the active error rate conditions.
     pub(super) fn step(&mut self, routed: &BTreeMap<ServiceName, RoutedRequests>, seconds: u32) -> Vec<Condition> {
         let steps = (WINDOW / seconds.max(1)).max(4) as usize;
         for service in routed.keys() {

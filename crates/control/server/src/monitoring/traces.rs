@@ -35,7 +35,7 @@ pub(crate) struct Trace {
     collector: HttpEndpoint,
     /// The services that the apply changes.
     services: BTreeSet<ServiceName>,
-    /// The revisions that their replicas had before.
+    /// The revision of each affected replica before the apply.
     before: BTreeMap<ReplicaId, Revision>,
 }
 

@@ -86,7 +86,7 @@ async fn discover(http: &ExternalClients, issuer: &str) -> Result<Metadata, Oidc
     let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
     let mut metadata: Metadata = fetch(http, &url).await?;
     if metadata.issuer.as_str() != issuer {
-        return Err(OidcError::Provider(format!("its issuer is {:?}, not {issuer:?}", metadata.issuer.as_str())));
+        return Err(OidcError::Provider(format!("the discovery document's issuer is {:?}, not {issuer:?}", metadata.issuer.as_str())));
     }
     let endpoints = [
         Some(&*metadata.jwks_uri),
@@ -96,7 +96,7 @@ async fn discover(http: &ExternalClients, issuer: &str) -> Result<Metadata, Oidc
         metadata.device_authorization_endpoint.as_deref(),
     ];
     if let Some(endpoint) = endpoints.into_iter().flatten().find(|url| !is_secure_url(url)) {
-        return Err(OidcError::Provider(format!("its endpoint {endpoint:?} does not use TLS")));
+        return Err(OidcError::Provider(format!("the provider's endpoint {endpoint:?} does not use TLS")));
     }
     metadata.keys = fetch(http, &metadata.jwks_uri).await?;
     Ok(metadata)

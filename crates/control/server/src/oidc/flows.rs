@@ -34,7 +34,7 @@ pub(crate) struct UserLogin<'a> {
 
 /// The result of one poll of a device authorization.
 pub(crate) enum DevicePoll {
-    /// The user has approved it, and has these claims.
+    /// The user approved the device login. Holds the user's claims.
     Approved(Value),
     /// Poll again after this many seconds.
     Pending(u16),
@@ -126,7 +126,7 @@ impl<'a> UserLogin<'a> {
 
     async fn claims(&self, tokens: &CoreTokenResponse, nonce: Option<&Nonce>) -> Result<Value, OidcError> {
         let issuer = TrustedIssuer::from(self.provider);
-        let id_token = tokens.id_token().ok_or_else(|| OidcError::Provider("it returned no ID token".into()))?;
+        let id_token = tokens.id_token().ok_or_else(|| OidcError::Provider("the token endpoint returned no ID token".into()))?;
         let mut claims = verify(self.app, issuer, &id_token.to_string(), nonce).await?;
         // By the standard, the claims of scopes come from the UserInfo endpoint. Many providers put them into the ID token instead.
         if issuer.tested_claims(&claims).values().any(Option::is_none) {
@@ -177,7 +177,7 @@ fn merge(claims: &mut Value, user_info: &Value) {
 }
 
 fn missing(endpoint: &str) -> OidcError {
-    OidcError::Provider(format!("it has no {endpoint} endpoint"))
+    OidcError::Provider(format!("the provider has no {endpoint} endpoint"))
 }
 
 fn seconds(duration: Duration) -> u16 {

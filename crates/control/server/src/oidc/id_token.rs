@@ -63,7 +63,7 @@ pub(crate) async fn verify(
     let claims = serde_json::to_value(result.map_err(|error| invalid(&error))?).map_err(|error| invalid(&error))?;
     let latest_start = app.clock.now().millis() / 1_000 + CLOCK_SKEW;
     if claims["nbf"].as_f64().is_some_and(|start| start > latest_start as f64) {
-        return Err(OidcError::IdToken("it is not valid yet".into()));
+        return Err(OidcError::IdToken("the token is not valid yet".into()));
     }
     Ok(claims)
 }

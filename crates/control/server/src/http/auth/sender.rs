@@ -11,7 +11,7 @@ use crate::http::error::ApiError;
 pub(crate) struct Sender {
     /// The sender's identity.
     pub(crate) caller: Caller,
-    /// The credentials of its connection.
+    /// The credentials presented on the sender's connection.
     pub(crate) presented: Credentials,
     /// The sender as the audit log shows it.
     pub(crate) author: Author,

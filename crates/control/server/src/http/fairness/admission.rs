@@ -27,7 +27,7 @@ pub(crate) struct Admission {
 /// of another from being read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BodyBudget {
-    /// The reports of agents.
+    /// The budget for status reports from agents.
     Agents,
     /// The bodies of other authenticated senders.
     Known,

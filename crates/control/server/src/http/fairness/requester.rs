@@ -17,7 +17,7 @@ use crate::http::limits::AUTHENTICATION_TIMEOUT;
 pub(crate) enum Requester {
     /// A server, or anyone in a cluster without certificates. It has no limit of its own.
     Trusted,
-    /// A node.
+    /// A node's agent, identified by its client certificate.
     Node(Name),
     /// A client with a user token.
     User(Name),

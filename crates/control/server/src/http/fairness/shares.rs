@@ -62,7 +62,7 @@ impl Shares {
         self.allows(&lock(&self.held), requester, amount)
     }
 
-    /// Gives a requester its share.
+    /// Allocates `amount` to a requester, or fails if that exceeds its fair share.
     pub(crate) fn take(&self, requester: &Arc<Requester>, amount: usize) -> Result<Share, ShareError> {
         let mut held = lock(&self.held);
         self.allows(&held, requester, amount)?;

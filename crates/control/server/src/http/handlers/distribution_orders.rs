@@ -8,10 +8,10 @@ use icefield_spec::Timestamp;
 /// The cached distribution orders, by the closure's store path hash.
 pub(crate) type DistributionOrders = HashMap<String, DistributionOrder>;
 
-/// The order in which nodes get a closure from each other, as it was at one time.
+/// A snapshot of the order in which nodes fetch a Nix closure from each other.
 pub(crate) struct DistributionOrder {
     pub(crate) computed_at: Timestamp,
-    /// The version of the state that it was made from.
+    /// The cluster state version from which the order was computed.
     pub(crate) version: StateVersion,
     pub(crate) distribution: Arc<ClosureDistribution>,
 }

@@ -34,13 +34,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum idle time of a stream. A browser reconnects if it receives nothing for longer.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The newest view, which all viewers share. It is made only while somebody watches.
+/// The cached cluster view that all dashboard clients share. It is computed only while a client is connected.
 #[derive(Default)]
 pub(crate) struct LiveView(Mutex<Option<CachedView>>);
 
 struct CachedView {
     view: Arc<LiveUpdate>,
-    /// The index of the status and the step that it was made from.
+    /// The cache key: the status index and the metrics from which the view was computed.
     from: (u64, Arc<LatestMeasurements>),
     /// The earliest time to recompute the view, even after changes.
     until: Instant,

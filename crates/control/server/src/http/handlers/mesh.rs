@@ -38,7 +38,7 @@ impl DenialLimits {
         Mutex::new(Self { same, by_caller, all: RateLimits::new(rate(200, 30)) })
     }
 
-    /// True if the call gets an event. It counts only then, which also bounds the memory of the limits.
+    /// Returns true if the rate limits allow an event for this denied call. Suppressed calls are not tracked, which bounds memory.
     fn take(&mut self, call: &DeniedCall, now: Timestamp) -> bool {
         let caller = &call.rule.caller;
         let has_room = self.same.has(call, now) && self.by_caller.has(caller, now);

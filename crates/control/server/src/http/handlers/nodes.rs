@@ -89,7 +89,7 @@ pub(crate) async fn generation(
 ) -> Result<Json<PastGeneration>, ApiError> {
     /// The timeout for the agent's response, for which it has to ask its store.
     const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
-    /// The maximum size of that response, in bytes.
+    /// The maximum size of the agent's response, in bytes.
     const MAX_RESPONSE_BYTES: usize = 32 << 20;
     let node = name(&node)?;
     let number: GenerationNumber =
@@ -105,7 +105,8 @@ pub(crate) async fn generation(
     Ok(Json(generation))
 }
 
-/// Returns a node's current generation. An agent that names its units gets it from this server's own state, without them.
+/// Returns a node's current config generation. If the agent lists the units it has cached, they are omitted, and the local state serves the
+/// read.
 pub(crate) async fn plan(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
@@ -148,7 +149,7 @@ fn current_generation(state: &icefield_cluster::State, node: &Name) -> u64 {
     state.nodes.get(node).map_or(0, |record| record.generation.get())
 }
 
-/// Waits for a generation after `after`, but no longer than `longest`. Returns false if it is still that one.
+/// Waits up to `longest` for a node config newer than generation `after`. Returns false if the config is unchanged.
 async fn await_config(app: &App, node: &Name, after: u64, longest: Duration) -> Result<bool, ApiError> {
     let own = node.clone();
     let mut waiter = app.relay.config_waiters.add(node.clone(), move |state| current_generation(state, &own) > after);

@@ -173,8 +173,8 @@ pub(crate) fn unsent(spec: &Spec) -> Problems {
         let lacks_image = matches!(run, Run::Container(container) if container.lacks_image());
         if lacks_image || run.packages().iter().any(|package| package.stored().is_none()) {
             let problem =
-                Problem::new(format!("{field}.{name}.run"), "its files have not been uploaded to the cluster");
-            problems.add(problem.help("upload them with `icefield apply FILE`"));
+                Problem::new(format!("{field}.{name}.run"), "the workload's files have not been uploaded to the cluster");
+            problems.add(problem.help("upload the files with `icefield apply FILE`"));
         }
     }
     problems

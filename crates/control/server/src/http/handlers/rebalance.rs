@@ -21,7 +21,7 @@ use crate::http::error::ApiError;
 use crate::http::write::JsonWrite;
 use crate::monitoring;
 
-/// Searches for a better layout.
+/// Searches for a better replica placement, and returns it as a rebalance proposal.
 pub(crate) async fn proposal(
     State(app): State<Arc<App>>,
     body: JsonBody<RebalanceRequest>,
@@ -41,7 +41,7 @@ pub(crate) async fn search(
     let ahead = ahead.unwrap_or_default();
     if !(1..=RebalanceRequest::MAX_SECONDS).contains(&seconds) {
         let longest = RebalanceRequest::MAX_SECONDS;
-        return Err(ApiError::invalid(format!("invalid seconds {seconds}: must be from 1 to {longest}")));
+        return Err(ApiError::invalid(format!("invalid search time of {seconds} seconds: must be from 1 to {longest}")));
     }
     check_ahead(ahead)?;
     // Only one search runs at a time, because each may use all CPUs.
@@ -64,7 +64,7 @@ pub(crate) async fn search(
     proposal.await?.map_err(conflict)
 }
 
-/// Returns the solvers of a choice. Of equal layouts, that of the first wins.
+/// Returns the placement solvers to run for `choice`. The first one wins ties.
 fn solvers(choice: SolverChoice) -> &'static [&'static dyn Solver] {
     match choice {
         SolverChoice::Auto => &[&Annealing, &Bifurcation],
@@ -76,7 +76,7 @@ fn solvers(choice: SolverChoice) -> &'static [&'static dyn Solver] {
 fn check_ahead(ahead: Millis) -> Result<(), ApiError> {
     if ahead > RebalanceRequest::MAX_HORIZON {
         return Err(ApiError::invalid(format!(
-            "invalid ahead {ahead}: must be at most {}",
+            "invalid forecast horizon (ahead) {ahead}: must be at most {}",
             RebalanceRequest::MAX_HORIZON
         )));
     }

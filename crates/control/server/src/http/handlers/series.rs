@@ -125,7 +125,7 @@ fn seconds(since: Option<&str>, default: u32) -> Result<u32, ApiError> {
     Ok(since.map_or(default, |since| (since.get() / 1_000).clamp(1, u64::from(1_000 * DAY)) as u32))
 }
 
-/// Returns the measurements of a subject.
+/// Returns the time series of the cluster, a node, a service or a replica.
 pub(crate) async fn series(
     State(app): State<Arc<App>>,
     sender: Sender,
@@ -233,7 +233,7 @@ pub(crate) async fn blocks(State(app): State<Arc<App>>, uri: Uri) -> Result<Json
     Ok(Json(HistoryBlocks { blocks: app.monitoring.history.read(move |history| history.blocks(recent)).await? }))
 }
 
-/// Returns a part of a block.
+/// Returns one page of a metrics history block, for replication between servers.
 pub(crate) async fn block(
     State(app): State<Arc<App>>,
     Path(key): Path<String>,

@@ -33,8 +33,8 @@ pub(crate) async fn releases(
     Ok(read.respond(Releases { schema: SCHEMA, releases }))
 }
 
-/// Leaves only the request's own part in its spec, under the names that the state has, and checks what needs no state.
-/// It waits for the process that runs the templates, so the caller must hold no lock.
+/// Reduces the request's spec to its own stack, qualifies its names, and runs the stateless validation. Blocks on the template worker, so
+/// the caller must hold no lock.
 pub(crate) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), ApiError> {
     let empty = Spec::empty(request.spec.cluster.clone());
     let mut spec = std::mem::replace(&mut request.spec, empty);
@@ -94,7 +94,7 @@ pub(crate) fn namespace(request: &ApplyRequest) -> Option<Name> {
     request.part()?.namespace().ok()
 }
 
-/// True if the spec after the request has more than one part, or has had that before.
+/// True if the cluster has several stacks, before or after this apply.
 pub(crate) fn is_shared(state: &Agreed, request: &ApplyRequest) -> bool {
     request.stack.is_some() || !state.releases.is_empty()
 }
@@ -112,7 +112,7 @@ pub(crate) fn merged_spec(state: &Agreed, request: &ApplyRequest, author: Option
         taken.take(MAX_LISTED).map(|(name, owner)| format!("{name} is in {}", StackName::describe(owner))).collect();
     if !details.is_empty() && !request.take_over {
         let message =
-            "another stack already owns these; rename them, or move them here with `icefield apply --take-over`";
+            "another stack already owns these objects; rename them, or move them here with `icefield apply --take-over`";
         return Err(ErrorBody { code: ErrorCode::Conflict, message: message.into(), details }.into());
     }
     checked(state.with_stack(request.part(), request.spec.clone()).map_err(Rejection::from)?, request.part())

@@ -39,7 +39,7 @@ pub(crate) async fn release(
     change(&app, &write, VolumeStep::Release { owner }).await
 }
 
-/// Chooses the copies on one node as the data of their owner.
+/// Selects which node's copy of a replica's or job's volumes is authoritative.
 pub(crate) async fn choose(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<VolumeChoice>,
@@ -55,7 +55,7 @@ pub(crate) async fn detach(
     change(&app, &write, VolumeStep::Detach(body.parse().await?)).await
 }
 
-/// Ends the recovery after a restore, whatever still differs.
+/// Leaves recovery mode after a backup restore, even if discrepancies remain.
 pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write) -> Result<Json<Volumes>, ApiError> {
     let state = app.state().await?;
     let differences = app.leader_state.inspect(|seen| differences(&state, seen)).await?;
@@ -103,7 +103,7 @@ fn being_removed(state: &icefield_cluster::State, removal: &VolumeRemoval) -> Ve
     meant.map(|record| record.id).collect()
 }
 
-/// Proposes a step, and returns the volumes after it.
+/// Commits a volume change through Raft, and returns the updated volume list.
 pub(crate) async fn change(app: &App, write: &Write, step: VolumeStep) -> Result<Json<Volumes>, ApiError> {
     app.change(write, Command::Volume { at: app.clock.now(), step }).await?;
     Ok(Json(view::volumes(&*app.group.state().await, None)))

@@ -62,7 +62,7 @@ pub(crate) async fn forward(
 
 /// Reads a short response to its end, so that a slow client does not occupy a connection to the other server.
 async fn buffer_if_short(response: Response) -> Result<Response, ForwardError> {
-    /// The timeout for the rest of such a response.
+    /// The timeout for buffering the body of a short forwarded response.
     const BODY_TIMEOUT: Duration = Duration::from_secs(10);
     if response.body().size_hint().exact().is_none_or(|size| size > MAX_BUFFERED_RESPONSE) {
         return Ok(response);

@@ -36,7 +36,8 @@ impl Debounce {
         Self(firing.map(track).collect())
     }
 
-    /// Takes the current conditions. Until this leader `has_measurements`, the absence of measured ones means nothing.
+    /// Updates pending and firing alerts from the `present` conditions. Metric-based alerts are not resolved until this leader
+    /// `has_measurements`.
     pub(super) fn update(&mut self, present: Vec<Condition>, has_measurements: bool, now: Instant) {
         for condition in present {
             let key = condition.key();

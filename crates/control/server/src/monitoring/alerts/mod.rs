@@ -38,7 +38,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(120);
 /// The time between two requests to the dead man's switch.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Sends the alerts of one term.
+/// Sends alert notifications for as long as this server is the leader.
 #[tracing::instrument(name = "alerting", skip_all)]
 pub(super) async fn notify(app: &Arc<App>) {
     // The state has what earlier leaders have sent only once this one is confirmed.

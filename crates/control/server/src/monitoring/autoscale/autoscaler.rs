@@ -8,7 +8,7 @@ use icefield_spec::{Autoscale, Cpu, LoadTarget, Millis, Service};
 
 use super::load::{STARTUP_COLUMN, reading, start_seconds, value};
 
-/// The number of consecutive steps after which a blocker is reported.
+/// The number of consecutive sampling intervals that autoscaling must be blocked before an event reports it.
 const BLOCKED_STEPS: u32 = 3;
 
 #[derive(Debug, Clone)]
@@ -23,13 +23,13 @@ pub(crate) struct Autoscaler {
     pub(super) need: Option<f32>,
     /// The recommended replica count, in recommendation-only mode.
     pub(super) proposed: Option<u32>,
-    /// The blocker in the last step, and the number of steps for which it has lasted.
+    /// The reason why autoscaling is blocked, and for how many sampling intervals it has been.
     pub(super) blocker: Option<(ScalingBlocker, u32)>,
     /// The last reported blocker, and the time of that event or of the last recommendation.
     reported: (Option<ScalingBlocker>, Option<u32>),
     /// The replica count of the last recommendation that was reported as an event.
     last_recommendation: Option<u32>,
-    /// The number of steps in a row in which its last replicas had no node.
+    /// The number of consecutive sampling intervals in which the service's newest replicas were unschedulable.
     unplaced: u32,
     /// The highest replica count that could be placed, and the time when that was observed.
     replica_cap: Option<(u32, u32)>,
@@ -67,7 +67,7 @@ impl Autoscaler {
         }
     }
 
-    /// True if the service still has the settings that this began with.
+    /// True if the service's settings are unchanged since this autoscaler was created.
     pub(super) fn is_for(&self, service: &Service) -> bool {
         service.autoscale.as_ref() == Some(&self.auto) && service.unit.cpu == self.cpu
     }
@@ -81,8 +81,8 @@ impl Autoscaler {
         self.learned = Some(now);
     }
 
-    /// Decides at the end of a step with the measurements in `row`; `lacks_metrics` is true if those of a replica could not be read.
-    /// Returns the change, and the text of an event besides it.
+    /// Makes the scaling decision for one sampling interval from the metrics in `row`; `lacks_metrics` is true if a replica's scrape
+    /// failed. Returns the replica change and any event message.
     pub(super) fn step(
         &mut self,
         service: &Service,

@@ -29,7 +29,7 @@ use crate::http::App;
 /// The maximum number of informational events per step.
 const MAX_INFO_EVENTS: usize = 20;
 
-/// The autoscaling decisions of one step.
+/// The autoscaling decisions of one sampling interval.
 #[derive(Default)]
 pub(super) struct ScalingDecisions {
     changes: Vec<ReplicaChange>,
@@ -39,7 +39,7 @@ pub(super) struct ScalingDecisions {
     pub(super) traffic: Vec<icefield_spec::Flow>,
 }
 
-/// Decides for all services with `auto()`, by the frame of the step that has just ended.
+/// Computes the replica counts of all autoscaled services from the latest sampling interval.
 pub(super) fn decide(
     monitoring: &Monitoring,
     time: Interval,
