@@ -41,7 +41,7 @@ impl KnownServers {
     /// Asks all known servers for the list of servers. Returns those to remember.
     pub(crate) async fn ask(self, requester: &Requester) -> Vec<KnownServer> {
         let Ok::<_, Infallible>(findings) = DiscoveryResult::of_all(requester, &self.known, &self.named).await;
-        findings.remembered(&self.known)
+        findings.updated_servers(&self.known)
     }
 
     /// Replaces the remembered servers.

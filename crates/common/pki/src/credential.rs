@@ -12,7 +12,7 @@ use crate::{CertificateAuthority, Chain, Identity, KeyPair, PkiError, SigningReq
 pub struct Credential {
     chain: Arc<Chain>,
     key: Arc<KeyPair>,
-    certified: Arc<CertifiedKey>,
+    certified_key: Arc<CertifiedKey>,
 }
 
 impl Credential {
@@ -21,12 +21,12 @@ impl Credential {
     /// # Errors
     /// [`PkiError::ForeignKey`], if the chain was issued for another key.
     pub fn new(chain: Chain, key: KeyPair) -> Result<Self, PkiError> {
-        let certified = CertifiedKey::from_der(chain.certificates().to_vec(), key.to_der(), &provider());
-        let certified = certified.map_err(|error| match error {
+        let certified_key = CertifiedKey::from_der(chain.certificates().to_vec(), key.to_der(), &provider());
+        let certified_key = certified_key.map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => PkiError::ForeignKey,
             other => PkiError::unreadable("the credential", other),
         })?;
-        Ok(Self { chain: chain.into(), key: key.into(), certified: certified.into() })
+        Ok(Self { chain: chain.into(), key: key.into(), certified_key: certified_key.into() })
     }
 
     /// Creates a renewal CSR for the same key.
@@ -87,8 +87,8 @@ impl Credential {
         issued + Millis::new((life * (0.45 + 0.1 * jitter.clamp(0.0, 1.0))) as u64)
     }
 
-    pub(crate) fn certified(&self) -> Arc<CertifiedKey> {
-        self.certified.clone()
+    pub(crate) fn certified_key(&self) -> Arc<CertifiedKey> {
+        self.certified_key.clone()
     }
 }
 

@@ -13,7 +13,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 use x509_parser::extensions::GeneralName;
 
-use crate::tls::{USABLE, VERSIONS, provider};
+use crate::tls::{TLS13_IS_SUPPORTED, TLS_VERSIONS, provider};
 use crate::{Bundle, CertificateAuthority, KeyPair, PkiError, SigningRequest};
 
 /// The domain of the names that TLS verifies. No resolver knows them.
@@ -72,8 +72,8 @@ impl ServiceCredential {
     /// Returns the mTLS configuration for this service's outbound connections.
     pub fn client_config(&self, bundle: &Bundle) -> Arc<ClientConfig> {
         let mut config = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(VERSIONS)
-            .expect(USABLE)
+            .with_protocol_versions(TLS_VERSIONS)
+            .expect(TLS13_IS_SUPPORTED)
             .with_root_certificates(bundle.roots())
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.certified))));
         config.alpn_protocols = vec![PROTOCOL.into()];
@@ -85,8 +85,8 @@ impl ServiceCredential {
     pub fn server_config(&self, bundle: &Bundle) -> Arc<ServerConfig> {
         let verifier = WebPkiClientVerifier::builder_with_provider(bundle.roots(), provider()).build();
         let mut config = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(VERSIONS)
-            .expect(USABLE)
+            .with_protocol_versions(TLS_VERSIONS)
+            .expect(TLS13_IS_SUPPORTED)
             .with_client_cert_verifier(verifier.expect("a bundle is not empty"))
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.certified))));
         config.alpn_protocols = vec![PROTOCOL.into()];

@@ -15,8 +15,8 @@ pub use explain::explain;
 pub use joining::{clockless_config, joining_config};
 pub use server::server_config;
 
-pub(crate) const VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
-pub(crate) const USABLE: &str = "ring's provider has cipher suites for TLS 1.3";
+pub(crate) const TLS_VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
+pub(crate) const TLS13_IS_SUPPORTED: &str = "ring's provider has cipher suites for TLS 1.3";
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())

@@ -223,7 +223,7 @@ impl Server {
             http: http.clone(),
             throttle: Default::default(),
             denial_limits: crate::http::DenialLimits::new(),
-            renewal_limits: RateLimits::new(App::RENEWALS).into(),
+            renewal_limits: RateLimits::new(App::CERT_RENEWAL_RATE_LIMIT).into(),
             open_streams: Default::default(),
             joining_names: Default::default(),
             secret_reads: Default::default(),

@@ -123,7 +123,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         }
         send_packages(&client, &request.spec, &arguments.build).await?;
         let parent = std::env::var(icefield_api::TraceParent::VARIABLE).ok().and_then(|text| text.parse().ok());
-        let applied = client.apply_within(&request, parent).await?;
+        let applied = client.apply_traced(&request, parent).await?;
         applied.trace.iter().try_for_each(|trace| output::line(&format!("trace {trace}")))?;
         if arguments.no_wait {
             output::line(&format!("applied spec {}", applied.revision.short()))?;

@@ -8,7 +8,7 @@ use rustix::fs::{XattrFlags, getxattr, listxattr, lsetxattr};
 use rustix::io::Errno;
 
 /// The PAX key prefix for extended attributes, as used by GNU tar and libarchive.
-pub(super) const KEY: &str = "SCHILY.xattr.";
+pub(super) const PAX_XATTR_PREFIX: &str = "SCHILY.xattr.";
 
 /// Returns the extended attributes that are safe to copy. Others could grant privileges to whoever runs the file.
 pub(super) fn read(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
@@ -22,7 +22,7 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
         match read_with_buffer(|buffer| getxattr(path, name, buffer)) {
             // It was removed since it was listed.
             Err(Errno::NODATA) => {}
-            value => attributes.push((format!("{KEY}{name}"), value?)),
+            value => attributes.push((format!("{PAX_XATTR_PREFIX}{name}"), value?)),
         }
     }
     Ok(attributes)

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use blake3::{Hash, Hasher};
 use tar::{Builder, Entry, EntryType, Header};
 
-use super::records::{self, BLOCK, Records};
+use super::records::{self, TAR_BLOCK_BYTES, Records};
 
 /// The prefix of the checksum comment.
 const COMMENT_PREFIX: &str = "icefield blake3 ";
@@ -113,7 +113,7 @@ impl ReadState {
     pub(super) fn begin_content(&mut self) -> Records {
         self.reads_headers = false;
         // The library splits records at the ends of lines, which attributes may contain.
-        let rest = usize::try_from(self.start.next_multiple_of(BLOCK as u64) - self.start).unwrap_or(0);
+        let rest = usize::try_from(self.start.next_multiple_of(TAR_BLOCK_BYTES as u64) - self.start).unwrap_or(0);
         records::read(self.headers.get(rest..).unwrap_or_default())
     }
 

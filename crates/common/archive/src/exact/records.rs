@@ -1,9 +1,9 @@
-//! POSIX PAX extended header records: `LENGTH KEY=VALUE`, terminated by a newline.
+//! POSIX PAX extended header records: `LENGTH PAX_XATTR_PREFIX=VALUE`, terminated by a newline.
 
 use tar::{EntryType, Header};
 
 /// The size of a block of a tar archive.
-pub(super) const BLOCK: usize = 512;
+pub(super) const TAR_BLOCK_BYTES: usize = 512;
 
 /// The records of an entry: the keys with their values.
 pub(crate) type Records = Vec<(Vec<u8>, Vec<u8>)>;
@@ -11,7 +11,7 @@ pub(crate) type Records = Vec<(Vec<u8>, Vec<u8>)>;
 /// Returns the records in the headers of an entry.
 pub(super) fn read(mut headers: &[u8]) -> Records {
     let mut records = Records::new();
-    while let Some((block, rest)) = headers.split_at_checked(BLOCK) {
+    while let Some((block, rest)) = headers.split_at_checked(TAR_BLOCK_BYTES) {
         let header = Header::from_byte_slice(block);
         let kind = header.entry_type();
         if !matches!(kind, EntryType::XHeader | EntryType::GNULongName | EntryType::GNULongLink) {
@@ -22,7 +22,7 @@ pub(super) fn read(mut headers: &[u8]) -> Records {
         if kind == EntryType::XHeader {
             records.extend(parse(content));
         }
-        headers = rest.get(content.len().next_multiple_of(BLOCK)..).unwrap_or_default();
+        headers = rest.get(content.len().next_multiple_of(TAR_BLOCK_BYTES)..).unwrap_or_default();
     }
     records
 }

@@ -51,7 +51,7 @@ impl Client {
     where
         O: TypedOperation<Response: DeserializeOwned>,
     {
-        let (body, server) = self.send_with_retries(&call.request, Self::whole).await?;
+        let (body, server) = self.send_with_retries(&call.request, Self::read_full_body).await?;
         serde_json::from_slice(&body)
             .map_err(|error| ClientError::InvalidResponse { server, reason: error.to_string() })
     }
@@ -116,7 +116,7 @@ impl Client {
     }
 
     /// Reads the body of a response.
-    pub(super) async fn whole(response: Response) -> Result<Bytes, reqwest::Error> {
+    pub(super) async fn read_full_body(response: Response) -> Result<Bytes, reqwest::Error> {
         /// The maximum size in bytes of a response: several times the size of the largest fleet's status.
         const MAX_RESPONSE_BYTES: usize = 512 << 20;
         read_body(response, MAX_RESPONSE_BYTES).await

@@ -42,7 +42,7 @@ impl Client {
                 self.prepare(GetReplicaMetrics, [&replica.service, &replica.index], &())?.request
             }
         };
-        Ok(self.send_with_retries(&request, Self::whole).await?.0)
+        Ok(self.send_with_retries(&request, Self::read_full_body).await?.0)
     }
 
     /// Returns the SLIs and SLOs of one service or of all, over the window `since`.
@@ -76,7 +76,7 @@ impl Client {
     }
 
     /// Applies a spec, as a part of the trace of `parent`.
-    pub async fn apply_within(
+    pub async fn apply_traced(
         &self,
         request: &ApplyRequest,
         parent: Option<TraceParent>,
@@ -86,7 +86,7 @@ impl Client {
 
     /// Like [`Self::node_config`], but also returns each replica's trace span. Units listed in `known` are omitted; see
     /// [`Generation::known_units`]. Returns `None` if generation `after` is still current.
-    pub async fn traced_plan(
+    pub async fn traced_node_config(
         &self,
         node: &Name,
         (after, known): (GenerationNumber, String),
@@ -98,7 +98,7 @@ impl Client {
             let header = response.headers().get(TraceParent::REPLICAS_HEADER).and_then(|value| value.to_str().ok());
             let entries = header.unwrap_or_default().split(',').filter_map(|entry| entry.split_once('='));
             let spans = entries.filter_map(|(replica, span)| replica.parse().ok().zip(span.parse().ok())).collect();
-            Ok((Self::whole(response).await?, spans))
+            Ok((Self::read_full_body(response).await?, spans))
         };
         let answered = self.send_with_retries(&call.request, read).await.and_then(|((body, spans), server)| {
             if body.is_empty() {

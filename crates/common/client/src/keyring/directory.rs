@@ -76,7 +76,7 @@ impl IdentityDirectory {
     }
 
     /// Returns true if the identity was issued for this token. Another token means that the machine is to join again.
-    pub fn is_of(&self, token: TokenId) -> bool {
+    pub fn was_issued_for(&self, token: TokenId) -> bool {
         read(&self.joined()).is_ok_and(|text| text.is_some_and(|text| text.trim().parse() == Ok(token)))
     }
 

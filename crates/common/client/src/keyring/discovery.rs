@@ -30,7 +30,7 @@ impl Keyring {
     pub async fn discover(&self, named: &[String]) -> Result<Vec<String>, reqwest::Error> {
         let content = self.content();
         let result = DiscoveryResult::of_all(self, &content.servers, named).await?;
-        let servers = result.remembered(&content.servers);
+        let servers = result.updated_servers(&content.servers);
         let revoked = result.updated_revocations(&content.policy.revoked);
         if servers != content.servers || revoked != content.policy.revoked {
             self.update(|content| {

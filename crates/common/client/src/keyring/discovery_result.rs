@@ -125,7 +125,7 @@ impl DiscoveryResult {
     ///
     /// If fewer than a quorum have responded, no server is forgotten. But servers that all responses name are added, so that a machine that
     /// was away while most servers were replaced still finds the cluster.
-    pub fn remembered(&self, known: &[KnownServer]) -> Vec<KnownServer> {
+    pub fn updated_servers(&self, known: &[KnownServer]) -> Vec<KnownServer> {
         let servers = if self.has_quorum { self.servers.clone() } else { merge_servers(known, &self.servers) };
         // An empty list would leave no server to ask.
         if servers.is_empty() { known.to_vec() } else { servers }
@@ -296,7 +296,7 @@ mod tests {
         for _ in 0..3 {
             let Ok(result) = DiscoveryResult::of_all(&rogue_server, &known, &[]).await;
             assert!(!result.has_quorum);
-            known = result.remembered(&known);
+            known = result.updated_servers(&known);
             assert_eq!(known, servers(&["s1", "s2", "s3", "s8", "s9"]));
         }
     }
@@ -321,7 +321,7 @@ mod tests {
         let false_one = answer("s3", &servers(&many), u64::MAX);
         for _ in 0..3 {
             let Ok(result) = DiscoveryResult::of_all(&FakeServers(vec![false_one.clone()]), &known, &[]).await;
-            known = result.remembered(&known);
+            known = result.updated_servers(&known);
             assert!(!result.has_quorum);
         }
         assert_eq!(known.len(), KnownServer::MAX_COUNT);
@@ -330,7 +330,7 @@ mod tests {
         let honest = |name| ServerList { revoked: removed.clone(), ..answer(name, &servers(&["s1", "s2"]), 9) };
         let all = FakeServers(vec![false_one, honest("s1"), honest("s2")]);
         let Ok(result) = DiscoveryResult::of_all(&all, &known, &[]).await;
-        assert_eq!(result.remembered(&known), servers(&["s1", "s2"]));
+        assert_eq!(result.updated_servers(&known), servers(&["s1", "s2"]));
         assert_eq!(result.updated_revocations(&Revocations::default()), removed);
     }
 

@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-use super::{USABLE, VERSIONS, alpn, certificate_error, provider};
+use super::{TLS13_IS_SUPPORTED, TLS_VERSIONS, alpn, certificate_error, provider};
 use crate::{Bundle, Credential, Identity, SharedPolicy};
 
 /// The peer that a client wants to reach.
@@ -43,12 +43,12 @@ pub fn client_config_with(
 
 pub(super) fn config(verifier: Arc<dyn ServerCertVerifier>, credential: Option<&Credential>) -> ClientConfig {
     let builder = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(VERSIONS)
-        .expect(USABLE)
+        .with_protocol_versions(TLS_VERSIONS)
+        .expect(TLS13_IS_SUPPORTED)
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     let mut config = match credential {
-        Some(credential) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(credential.certified()))),
+        Some(credential) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(credential.certified_key()))),
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols = alpn();

@@ -4,7 +4,7 @@ use rustls::ServerConfig;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
 
-use super::{USABLE, VERSIONS, alpn, provider};
+use super::{TLS13_IS_SUPPORTED, TLS_VERSIONS, alpn, provider};
 use crate::{Bundle, Credential};
 
 /// Returns the configuration for listening as `credential`, that of a server or a node.
@@ -18,10 +18,10 @@ pub fn server_config(bundle: &Bundle, credential: &Credential) -> Arc<ServerConf
         .build()
         .expect("a bundle is not empty");
     let mut config = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(VERSIONS)
-        .expect(USABLE)
+        .with_protocol_versions(TLS_VERSIONS)
+        .expect(TLS13_IS_SUPPORTED)
         .with_client_cert_verifier(verifier)
-        .with_cert_resolver(Arc::new(SingleCertAndKey::from(credential.certified())));
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(credential.certified_key())));
     config.alpn_protocols = alpn();
     // A resumed session would skip the check of certificates.
     config.session_storage = Arc::new(NoServerSessionStorage {});

@@ -116,7 +116,7 @@ pub(crate) struct App {
 impl App {
     /// The limit on a machine's reports about its certificate. It sends three for each CA, and one every two
     /// weeks.
-    pub(crate) const RENEWALS: Rate = Rate { burst: 20, refill: Millis::new(300_000) };
+    pub(crate) const CERT_RENEWAL_RATE_LIMIT: Rate = Rate { burst: 20, refill: Millis::new(300_000) };
 
     /// Returns the state for a linearizable read: this server confirms its leadership, and has applied everything committed before.
     pub(crate) async fn state(&self) -> Result<Arc<State>, ApiError> {

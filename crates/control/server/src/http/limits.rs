@@ -7,7 +7,7 @@ use icefield_api::{BodySize, FilePart, RequestKind};
 
 /// The maximum number of open connections, unless the system allows fewer open files: one for each of 50,000 agents, and
 /// some more.
-pub(crate) const CONNECTIONS: usize = 65_536;
+pub(crate) const MAX_CONNECTIONS: usize = 65_536;
 
 /// The time within which a client must authenticate, by certificate or by a request with a token.
 pub(crate) const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,7 +20,7 @@ pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const HEAD_BYTES: usize = 32 << 10;
 
 /// The maximum number of header lines.
-pub(crate) const HEADERS: usize = 64;
+pub(crate) const MAX_HEADERS: usize = 64;
 
 /// The idle timeout within a request body.
 pub(crate) const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(10);

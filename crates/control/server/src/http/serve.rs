@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use super::error::ApiError;
-use super::limits::{AUTHENTICATION_TIMEOUT, CONNECTIONS, HEAD_BYTES, HEAD_TIMEOUT, HEADERS, WRITE_TIMEOUT};
+use super::limits::{AUTHENTICATION_TIMEOUT, MAX_CONNECTIONS, HEAD_BYTES, HEAD_TIMEOUT, MAX_HEADERS, WRITE_TIMEOUT};
 use crate::Extras;
 
 /// The maximum number of addresses of servers that are remembered.
@@ -36,11 +36,11 @@ const SERVER_ADDRESSES: usize = 32;
 
 /// The limits of connections.
 const LIMITS: Limits = Limits {
-    connections: CONNECTIONS,
+    connections: MAX_CONNECTIONS,
     authentication_timeout: AUTHENTICATION_TIMEOUT,
     head_timeout: HEAD_TIMEOUT,
     head_bytes: HEAD_BYTES as u32,
-    headers: HEADERS,
+    headers: MAX_HEADERS,
     buffer: HEAD_BYTES,
     write_timeout: WRITE_TIMEOUT,
     http2: Some(Http2 {

@@ -50,11 +50,11 @@ impl Watch {
     }
 
     pub(crate) fn longest(&self) -> Duration {
-        self.requested_at().min(MAX_WAIT)
+        self.requested_wait().min(MAX_WAIT)
     }
 
     /// Returns the wait that the client has asked for.
-    pub(crate) fn requested_at(&self) -> Duration {
+    pub(crate) fn requested_wait(&self) -> Duration {
         Duration::from_millis(self.wait.unwrap_or(0))
     }
 

@@ -30,7 +30,7 @@ impl Write {
     }
 
     /// Salts the content hash, so that the stored record reveals nothing about a secret to anyone without `salt`.
-    pub(crate) fn salted(self, salt: &[u8]) -> Self {
+    pub(crate) fn with_salted_hash(self, salt: &[u8]) -> Self {
         Self { content: Fingerprint::of([salt, &self.body]), ..self }
     }
 

@@ -18,7 +18,7 @@ pub(super) struct Objectives(BTreeMap<(ServiceName, Name), Option<Severity>>);
 
 impl Objectives {
     /// Adds the severities to the rows of their services, so that the next leader repeats no event.
-    pub(super) fn store_in(&self, rows: &mut BTreeMap<String, Points>) {
+    pub(super) fn store_severities(&self, rows: &mut BTreeMap<String, Points>) {
         for ((service, name), severity) in &self.0 {
             if let Some(row) = rows.get_mut(&Subject::Service(service).key()) {
                 let (column, value) = alert_column(name, *severity);

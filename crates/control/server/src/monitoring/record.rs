@@ -81,7 +81,7 @@ async fn record(
     .await
     .ok()?;
     decided.propose(app).await;
-    objectives.store_in(&mut frame.rows);
+    objectives.store_severities(&mut frame.rows);
     let values = frame.values();
     let Frame { rows, loads, problems, routed, .. } = frame;
     if app.group.full().is_none() {

@@ -46,7 +46,7 @@ impl EndpointFeed {
         if !self.table.borrow().as_ref().is_some_and(|table| table.has_changed(&watch)) {
             let mut shutdown_signal = app.shutdown_signal.clone();
             tokio::select! {
-                _ = timeout(watch.wait.duration().min(MAX_AGENT_WAIT), waiter.woken()) => {}
+                _ = timeout(watch.wait.duration().min(MAX_AGENT_WAIT), waiter.wait_for_wakeup()) => {}
                 () = async { drop(shutdown_signal.wait_for(|shutdown_signal| *shutdown_signal).await) } => return Err(ApiError::shutting_down()),
             }
         }
@@ -87,10 +87,10 @@ impl EndpointFeed {
         }
         let started = Instant::now();
         self.table.send_replace(Some(table.clone()));
-        let woken = self.waiters.wake(&(), table);
+        let wait_for_wakeup = self.waiters.wake(&(), table);
         tokio::join!(
             throttle(started.elapsed()),
-            sleep(Duration::from_secs_f64(woken as f64 / MAX_RESPONSES_PER_SECOND))
+            sleep(Duration::from_secs_f64(wait_for_wakeup as f64 / MAX_RESPONSES_PER_SECOND))
         );
     }
 }

@@ -119,10 +119,10 @@ async fn forward_leases(app: Arc<App>, http: Http) {
     let Relay { leases, delegated, .. } = &app.relay;
     loop {
         if delegated.lock().is_empty() {
-            leases.filled().await;
+            leases.wait_until_nonempty().await;
         } else {
             // An empty batch is sent too, because it renews the leases of the delegated nodes.
-            let _ = timeout(LIVENESS_INTERVAL, leases.filled()).await;
+            let _ = timeout(LIVENESS_INTERVAL, leases.wait_until_nonempty()).await;
         }
         let leader = app.group.leader().borrow().clone();
         let (messages, pending) = leases.take();
@@ -142,7 +142,7 @@ async fn forward_leases(app: Arc<App>, http: Http) {
 async fn forward_reports(app: Arc<App>, http: Http) {
     let reports = &app.relay.reports;
     loop {
-        reports.filled().await;
+        reports.wait_until_nonempty().await;
         let leader = app.group.leader().borrow().clone();
         let (messages, pending) = reports.take();
         let mut batch = RelayBatch { liveness: None, messages };

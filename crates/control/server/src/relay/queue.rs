@@ -13,7 +13,7 @@ use crate::http::ApiError;
 #[derive(Default)]
 pub(super) struct MessageQueue {
     content: Mutex<QueueContent>,
-    filled: Notify,
+    wait_until_nonempty: Notify,
 }
 
 #[derive(Default)]
@@ -86,7 +86,7 @@ impl MessageQueue {
         let pending = Pending { since: Instant::now(), bytes, reply };
         content.count(&node, &pending);
         content.messages.push_back(((node, message), pending));
-        self.filled.notify_one();
+        self.wait_until_nonempty.notify_one();
         Ok(answered)
     }
 
@@ -97,9 +97,9 @@ impl MessageQueue {
     }
 
     /// Waits until there is a message.
-    pub(super) async fn filled(&self) {
+    pub(super) async fn wait_until_nonempty(&self) {
         while self.content.lock().messages.is_empty() {
-            self.filled.notified().await;
+            self.wait_until_nonempty.notified().await;
         }
     }
 

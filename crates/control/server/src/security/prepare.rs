@@ -32,7 +32,7 @@ pub(crate) async fn prepare(
     let directory = IdentityDirectory::new(data);
     let token = token.map(str::parse::<JoinToken>).transpose()?;
     let joins = matches!(begin, StartMode::Join { .. });
-    let is_new_token = joins && token.as_ref().is_some_and(|token| !directory.is_of(token.id()));
+    let is_new_token = joins && token.as_ref().is_some_and(|token| !directory.was_issued_for(token.id()));
     if let Some(content) = directory.load()?
         && !is_new_token
     {

@@ -35,7 +35,7 @@ fn a_follower_sends_a_plan_without_the_units_that_the_agent_has() {
     let node = Name::new("n1").unwrap();
     group.block_on(async {
         two_replicas_placed(&group).await;
-        let plan = async |after, known, wait| client.traced_plan(&node, (after, known), wait).await.unwrap();
+        let plan = async |after, known, wait| client.traced_node_config(&node, (after, known), wait).await.unwrap();
         let whole = group.client().node_config(&node, None, Duration::ZERO).await.unwrap().unwrap();
         let before = GenerationNumber::new(whole.number.get() - 1);
         let (short, _) = plan(before, whole.known_units(), TIMEOUT).await.unwrap();

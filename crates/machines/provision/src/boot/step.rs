@@ -26,7 +26,7 @@ impl Membership {
         Ok(directory.load()?.and_then(|content| {
             Some(Self {
                 node: content.credential?.identity().name().clone(),
-                has_used_token: directory.is_of(token.id()),
+                has_used_token: directory.was_issued_for(token.id()),
                 trusts_ca: content.bundle.contains(token.authority()),
             })
         }))

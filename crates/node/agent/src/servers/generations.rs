@@ -38,7 +38,7 @@ impl GenerationWatcher {
             let known = last.as_ref().map(Generation::known_units).unwrap_or_default();
             let wait = self.timings.wait.max(icefield_client::HeartbeatBackoff::long_poll(self.servers.interval()));
             let answer = tokio::select! {
-                answer = client.traced_plan(&self.node, (own, known), wait) => answer,
+                answer = client.traced_node_config(&self.node, (own, known), wait) => answer,
                 () = self.servers.failed_over() => continue,
                 () = overdue(&mut self.newest, own, self.servers.scale_interval(Self::STALE_REQUEST_TIMEOUT)) => {
                     // Either the server is unresponsive, or its response was just about to arrive.

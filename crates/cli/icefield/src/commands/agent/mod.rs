@@ -326,7 +326,7 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
         Some(token) => Some(token.parse::<JoinToken>().map_err(|error| failed(&error))?),
         None => None,
     };
-    let is_new_token = token.as_ref().is_some_and(|token| !directory.is_of(token.id()));
+    let is_new_token = token.as_ref().is_some_and(|token| !directory.was_issued_for(token.id()));
     if let Some(content) = directory.load().map_err(|error| failed(&error))?
         && !is_new_token
     {

@@ -18,7 +18,7 @@ use crate::http::app::App;
 use crate::http::error::{ApiError, AuditedDenial};
 use crate::http::fairness::admission::BodyBudget;
 use crate::http::handler::Route;
-use crate::http::headers::{FORWARDED, PEER};
+use crate::http::headers::{FORWARDED_HEADER, ORIGINAL_SENDER_HEADER};
 use crate::http::peer::dispatch::dispatch;
 use crate::http::reading::is_stale;
 
@@ -190,10 +190,10 @@ fn peer(extensions: &axum::http::Extensions) -> Arc<Peer> {
 /// forwards the request, the sender that this server names.
 pub(crate) fn original_sender(app: &App, state: &Agreed, parts: &Parts) -> Arc<Peer> {
     let peer = peer(&parts.extensions);
-    if !parts.headers.contains_key(FORWARDED) || !is_server(app, state, &peer.presented) {
+    if !parts.headers.contains_key(FORWARDED_HEADER) || !is_server(app, state, &peer.presented) {
         return peer;
     }
-    let claimed = parts.headers.get(PEER).and_then(|value| serde_json::from_slice(value.as_bytes()).ok());
+    let claimed = parts.headers.get(ORIGINAL_SENDER_HEADER).and_then(|value| serde_json::from_slice(value.as_bytes()).ok());
     claimed.map_or(peer, Arc::new)
 }
 

@@ -12,7 +12,7 @@ use icefield_cluster::state::CachedClosure;
 use icefield_cluster::{Command, State as Agreed};
 use icefield_spec::{Bytes, Name, Spec, StorePath};
 
-use super::packages::{quota_of, unreadable};
+use super::packages::{storage_quota, unreadable};
 use crate::http::app::App;
 use crate::http::auth::guard::is_server;
 use crate::http::auth::sender::Sender;
@@ -95,7 +95,7 @@ async fn check_quota(
         paths.extend(find(app, state, root).await?.into_iter().flat_map(|manifest| manifest.paths));
     }
     let size = Bytes::new(paths.values().map(|path| path.nar_size).fold(0, u64::saturating_add));
-    let quota = quota_of(state, tenants);
+    let quota = storage_quota(state, tenants);
     if size > quota || own.len() >= MAX_CLOSURES {
         let message = format!(
             "quota exceeded: your team would have {} Nix closures totalling {size}; the limits are {MAX_CLOSURES} closures and \

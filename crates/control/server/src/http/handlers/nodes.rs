@@ -117,7 +117,7 @@ pub(crate) async fn plan(
     let watch: Watch = watch::query(&uri)?;
     let known = headers.get(Generation::KNOWN_UNITS).and_then(|known| known.to_str().ok());
     if let Some(after) = known.and(watch.after()) {
-        if !await_config(&app, &node, after, watch.requested_at().min(watch::MAX_AGENT_WAIT)).await? {
+        if !await_config(&app, &node, after, watch.requested_wait().min(watch::MAX_AGENT_WAIT)).await? {
             return Ok(Encoded::nothing());
         }
     } else {
@@ -156,7 +156,7 @@ async fn await_config(app: &App, node: &Name, after: u64, longest: Duration) -> 
     if current_generation(&*app.group.state().await, node) <= after {
         let mut shutdown_signal = app.shutdown_signal.clone();
         tokio::select! {
-            _ = tokio::time::timeout(longest, waiter.woken()) => {}
+            _ = tokio::time::timeout(longest, waiter.wait_for_wakeup()) => {}
             () = async { drop(shutdown_signal.wait_for(|shutdown_signal| *shutdown_signal).await) } => return Err(ApiError::shutting_down()),
         }
     }

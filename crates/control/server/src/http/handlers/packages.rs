@@ -77,7 +77,7 @@ fn store_part(
         &tenant,
         (&name, size.min(MAX_PACKAGE_SIZE)),
         &used,
-        quota_of(state, &tenant),
+        storage_quota(state, &tenant),
         now,
     );
     charged.map_err(|error| ApiError::new(ErrorCode::TooLarge, error.to_string()))?;
@@ -94,7 +94,7 @@ fn store_part(
 }
 
 /// Returns the package storage quota of a tenant with these namespaces.
-pub(crate) fn quota_of(state: &Agreed, tenant: &BTreeSet<Name>) -> icefield_spec::Bytes {
+pub(crate) fn storage_quota(state: &Agreed, tenant: &BTreeSet<Name>) -> icefield_spec::Bytes {
     let declared = |team| state.spec.as_ref()?.namespaces.get::<Name>(team)?.packages;
     let each = tenant.iter().map(|team| declared(team).unwrap_or(Quota::DEFAULT_PACKAGES).get());
     icefield_spec::Bytes::new(each.fold(0, u64::saturating_add))
@@ -165,7 +165,7 @@ pub(crate) async fn files(State(app): State<Arc<App>>, Path(file): Path<String>)
 }
 
 /// Returns an error for each service and job whose files have not been uploaded.
-pub(crate) fn unsent(spec: &Spec) -> Problems {
+pub(crate) fn missing_upload_errors(spec: &Spec) -> Problems {
     let services = spec.services.iter().map(|(name, service)| ("services", name, &service.unit.run));
     let jobs = spec.jobs.iter().map(|(name, job)| ("jobs", name, &job.unit.run));
     let mut problems = Problems::default();

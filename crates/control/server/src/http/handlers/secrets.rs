@@ -68,7 +68,7 @@ pub(crate) async fn set(
     check_reserved(&id, &sender)?;
     let key = key_to_seal_with(&app).await?;
     // The state remembers a hash of the request. Without a salt, it would reveal a value that is easy to guess.
-    let write = write.salted(&*key.salt());
+    let write = write.with_salted_hash(&*key.salt());
     let state = app.state().await?;
     let write = write.with_namespace_access(&state, id.namespace.as_ref());
     let first = app.previous_outcome(&write, &state).map(outcome_to_result).transpose()?;

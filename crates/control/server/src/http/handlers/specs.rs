@@ -13,7 +13,7 @@ use icefield_cluster::state::{ExpectedState, Outdated, Rejection, ago};
 use icefield_cluster::{Applied, Command, view};
 use icefield_spec::{Name, Problems, ResolvedSpec, Revision, Spec, StackName, Timestamp};
 
-use super::packages::{check_ownership, check_stored, unsent};
+use super::packages::{check_ownership, check_stored, missing_upload_errors};
 use super::secrets::{check_telemetry, resolved};
 use super::stacks::{is_shared, merged_spec, namespace, own_basis, prepare};
 use crate::http::app::{App, outcome_to_result, outdated};
@@ -253,9 +253,9 @@ fn check_plan(
 }
 
 /// Checks a spec in which `part` has changed, without regard to the state. Its templates must have been checked.
-pub(crate) fn checked(spec: Spec, part: Option<&StackName>) -> Result<Spec, ApiError> {
+pub(crate) fn validate_spec(spec: Spec, part: Option<&StackName>) -> Result<Spec, ApiError> {
     invalid(&spec.validate_stack_change(part))?;
-    invalid(&unsent(&spec))?;
+    invalid(&missing_upload_errors(&spec))?;
     Ok(spec)
 }
 

@@ -10,7 +10,7 @@ use icefield_cluster::State as Agreed;
 use icefield_cluster::state::{Author, GitRejection, Rejection};
 use icefield_spec::{Name, Spec, StackName};
 
-use super::specs::{checked, invalid};
+use super::specs::{validate_spec, invalid};
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::error::ApiError;
@@ -47,7 +47,7 @@ pub(crate) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), ApiEr
         // their teams can remove at any time.
         let mut own = spec.into_stack(None);
         invalid(&app.templates.check(&mut own))?;
-        request.spec = checked(own, None)?;
+        request.spec = validate_spec(own, None)?;
         return Ok(());
     };
     check_team_part(stack, &spec)?;
@@ -115,7 +115,7 @@ pub(crate) fn merged_spec(state: &Agreed, request: &ApplyRequest, author: Option
             "another stack already owns these objects; rename them, or move them here with `icefield apply --take-over`";
         return Err(ErrorBody { code: ErrorCode::Conflict, message: message.into(), details }.into());
     }
-    checked(state.with_stack(request.part(), request.spec.clone()).map_err(Rejection::from)?, request.part())
+    validate_spec(state.with_stack(request.part(), request.spec.clone()).map_err(Rejection::from)?, request.part())
 }
 
 /// Rejects a stack that belongs to another team, is in another team's namespace, or exceeds the stack limit.

@@ -23,7 +23,7 @@ use crate::http::fairness::admission::{Admitted, BodyBudget};
 use crate::http::fairness::parse_memory::ParsePermit;
 use crate::http::fairness::requester::Requester;
 use crate::http::handler::Route;
-use crate::http::headers::{FORWARDED, KEY};
+use crate::http::headers::{FORWARDED_HEADER, KEY};
 use crate::http::limits::body_limit;
 use crate::http::reading::is_stale;
 
@@ -137,7 +137,7 @@ async fn leader_response(app: &Arc<App>, route: &Route, parts: &Parts, body: Byt
     /// The delay before a leader that cannot be reached is tried again.
     const RETRY_DELAY: Duration = Duration::from_millis(20);
     let operation = route.operation;
-    let forwarded = parts.headers.contains_key(FORWARDED);
+    let forwarded = parts.headers.contains_key(FORWARDED_HEADER);
     let until = Instant::now() + app.timings.leader_timeout;
     let mut leader = app.group.leader();
     // The response to give if some leader may have executed the request.

@@ -23,7 +23,7 @@ use crate::http::error::{ApiError, is_retryable};
 use crate::http::fairness::admission::BodyBudget;
 use crate::http::fairness::requester::Requester;
 use crate::http::handler::Route;
-use crate::http::headers::FORWARDED;
+use crate::http::headers::FORWARDED_HEADER;
 use crate::http::limits::BODY_IDLE_TIMEOUT;
 
 /// Routes a streaming request to the leader, or handles it locally if the operation is relayed. It is never retried.
@@ -76,7 +76,7 @@ async fn leader_response(app: &Arc<App>, route: &Route, request: Request) -> Res
     };
     match leader {
         Leader::Me(_) => Ok(guard(app, route, request).await),
-        _ if request.headers().contains_key(FORWARDED) => Err(ApiError::not_leader()),
+        _ if request.headers().contains_key(FORWARDED_HEADER) => Err(ApiError::not_leader()),
         Leader::Unknown => Err(ApiError::leaderless(&app.peer_reports.unreachable())),
         Leader::Other(member) => {
             let (parts, body) = request.into_parts();

@@ -12,7 +12,7 @@ use icefield_raft::Member;
 use crate::http::app::App;
 use crate::http::auth::guard::sender_header;
 use crate::http::error::retry_marker;
-use crate::http::headers::{FORWARDED, KEY, PEER, TRACE, TRACES_OF_REPLICAS};
+use crate::http::headers::{FORWARDED_HEADER, KEY, ORIGINAL_SENDER_HEADER, TRACE, TRACES_OF_REPLICAS};
 use crate::http::limits::MAX_BUFFERED_RESPONSE;
 use crate::http::response::Streaming;
 use crate::http::watch::forward_timeout;
@@ -45,9 +45,9 @@ pub(crate) async fn forward(
         }
     }
     if let Some(peer) = sender_header(parts) {
-        request = request.header(PEER, peer);
+        request = request.header(ORIGINAL_SENDER_HEADER, peer);
     }
-    let request = request.header(FORWARDED, "1").body(body);
+    let request = request.header(FORWARDED_HEADER, "1").body(body);
     let upstream_response = match tokio::time::timeout(forward_timeout(operation, &parts.uri), request.send()).await {
         Ok(Ok(upstream_response)) => upstream_response,
         Ok(Err(error)) if error.is_connect() => return Err(ForwardError::NotSent),

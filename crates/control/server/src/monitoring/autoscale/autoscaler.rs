@@ -68,7 +68,7 @@ impl Autoscaler {
     }
 
     /// True if the service's settings are unchanged since this autoscaler was created.
-    pub(super) fn is_for(&self, service: &Service) -> bool {
+    pub(super) fn matches_service(&self, service: &Service) -> bool {
         service.autoscale.as_ref() == Some(&self.auto) && service.unit.cpu == self.cpu
     }
 

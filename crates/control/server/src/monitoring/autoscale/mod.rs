@@ -49,7 +49,7 @@ pub(super) fn decide(
     let mut autoscalers = monitoring.autoscalers.lock();
     let mut decided = ScalingDecisions::default();
     let step = monitoring.step.load(Ordering::Relaxed);
-    autoscalers.retain(|name, autoscaler| spec.services.get(name).is_some_and(|service| autoscaler.is_for(service)));
+    autoscalers.retain(|name, autoscaler| spec.services.get(name).is_some_and(|service| autoscaler.matches_service(service)));
     for status in &status.services {
         let Some(service) = spec.services.get(&status.name) else { continue };
         let (Some(auto), Some(row)) = (&service.autoscale, rows.get(&Subject::Service(&status.name).key())) else {
@@ -117,7 +117,7 @@ async fn train_service(app: &App, name: ServiceName) -> Option<()> {
         .autoscalers
         .lock()
         .get_mut(&name)
-        .filter(|autoscaler| autoscaler.is_for(&service))?
+        .filter(|autoscaler| autoscaler.matches_service(&service))?
         .set_policy(lessons, time);
     Some(())
 }

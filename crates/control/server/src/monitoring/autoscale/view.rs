@@ -35,7 +35,7 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
         return Err(ApiError::new(ErrorCode::Conflict, message));
     };
     let autoscaler =
-        app.monitoring.autoscalers.lock().get(&name).filter(|autoscaler| autoscaler.is_for(&service)).cloned();
+        app.monitoring.autoscalers.lock().get(&name).filter(|autoscaler| autoscaler.matches_service(&service)).cloned();
     let autoscaler = autoscaler.unwrap_or_else(|| Autoscaler::new(&service, auto));
     let time = now(app);
     let step = app.monitoring.step.load(Ordering::Relaxed);
