@@ -59,7 +59,7 @@ fn a_node_with_a_full_disk_gets_no_new_replicas_until_there_is_space() {
     let tied = "service(\"own\", run = exec([\"sleep\", \"1000\"]), require = {\"node\": \"n2\"})\n";
     cluster.environment.ok(["apply", "--yes", "--no-wait", "--allow-unplaced", &file(&format!("{web}{tied}"))]);
     let explained = cluster.environment.ok(["explain", "own"]);
-    assert!(explained.contains("free space on the disk of n2"), "{explained}");
+    assert!(explained.contains("free up space on the disk of n2"), "{explained}");
 
     disk.empty();
     cluster.until("it takes replicas again", &["status", "own", "--json"], |status| {

@@ -109,7 +109,7 @@ impl<'a> Topology<'a> {
             )?;
             for end in &link.ends {
                 let is_free = !(is_node(&end.owner) && end.port.starts_with("flow"));
-                check(Part::Link(at), [(is_free, "the name of an interface", "different from those of flows")])?;
+                check(Part::Link(at), [(is_free, "the name of an interface", "different from every flow name")])?;
                 if !used.insert(end) {
                     return Part::Link(at).reject(Reason::PortInUse(end.clone()));
                 }
@@ -154,8 +154,8 @@ impl<'a> Topology<'a> {
                 [
                     ((1_000..=SECOND).contains(&every.get()), "every", "from 1us to 1s"),
                     ((1..=PeriodicFlow::MAX_BYTES).contains(bytes), "bytes", "from 1 to 1,472, which is one frame"),
-                    (deadline <= every, "deadline", "no longer than every"),
-                    (source != to, "source and to", "different stations"),
+                    (deadline <= every, "deadline", "no longer than the period (`every`)"),
+                    (source != to, "the sender (`source`) and the receiver (`to`)", "different stations"),
                 ],
             )?;
             if !names.insert(name) {

@@ -41,7 +41,7 @@ impl Body for IncomingBody {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         Poll::Ready(match ready!(Pin::new(body).poll_frame(context)) {
             // hyper treats a reset with `NO_ERROR` as the end of the stream, which would make a truncated body look complete.
-            None if self.is_http2 && !self.is_end_stream() => Some(Err("the stream was reset".into())),
+            None if self.is_http2 && !self.is_end_stream() => Some(Err("the peer reset the HTTP/2 stream".into())),
             frame => frame.map(|frame| Ok(frame?)),
         })
     }

@@ -26,7 +26,7 @@ impl EvictionReason {
             Self::ViolatesRule(reason) => reason.clone(),
             Self::Preempted(by) => format!("preempted by {}, which has a higher priority", world.service(*by).name),
             Self::Repacked => "moved to free capacity for other replicas".into(),
-            Self::Rebalanced => "its new node has a better score".into(),
+            Self::Rebalanced => "the new node has a better score".into(),
         }
     }
 }

@@ -108,7 +108,7 @@ pub(super) fn explain(state: &State, group: &Group, admitting: Vec<NodeId>, reas
         if missing > 1 {
             for reason in reasons.iter_mut() {
                 reason.fix =
-                    format!("{}; that is for one of the {missing} replicas that must be placed together", reason.fix);
+                    format!("{}; this fix covers only one of the {missing} replicas that must be placed together", reason.fix);
             }
         }
         return;
@@ -117,11 +117,11 @@ pub(super) fn explain(state: &State, group: &Group, admitting: Vec<NodeId>, reas
     let examples = admitting.iter().take(MAX_EXAMPLES).map(|node| state.world.name(*node).clone()).collect();
     let within: String = shared_labels(state, group).map(|label| format!(" in one {label}")).collect();
     let fix = match (group.remaining_replica_quota(state), domain_capacities(state, group, admitting).first()) {
-        (left, _) if left < missing => format!("raise the namespace's quota, which allows {left} of them"),
+        (left, _) if left < missing => format!("raise the namespace's quota, which allows only {left} of the gang's pending replicas"),
         (_, Some((capacity, _))) if *capacity < missing => {
             format!("add capacity for {missing}{within}, where only {capacity} can fit, or drop gang")
         }
-        _ => format!("let the other rules admit all {missing} at once{within}, or drop gang"),
+        _ => format!("relax the placement rules so that all {missing} replicas fit at once{within}, or drop gang"),
     };
     reasons.insert(0, Exclusion { rule: format!("gang of {missing}"), nodes, examples, fix });
 }

@@ -167,7 +167,7 @@ mod tests {
         high/1 → n1: new replica
         low/0 leaves n1: preempted by high, which has a higher priority, and no other node can take it
         low/0 nowhere:
-          cpu excludes 3 (n1 n2 n3): free 1800m cpu on n2, or add a node like n2
+          cpu excludes 3 (n1 n2 n3): free up 1800m cpu on n2, or add a node like n2
         ");
     }
 }

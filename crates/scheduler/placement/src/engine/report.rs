@@ -130,7 +130,7 @@ impl Report<'_> {
                 EvictionReason::Repacked.describe(world)
             }
             Some(eviction_reason) if exists => eviction_reason.describe(world),
-            _ => self.unavailable(before).unwrap_or_else(|| format!("{} can no longer run it", before.node)),
+            _ => self.unavailable(before).unwrap_or_else(|| format!("{} can no longer run the replica", before.node)),
         }
     }
 

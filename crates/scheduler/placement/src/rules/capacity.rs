@@ -71,7 +71,7 @@ impl HardRule for Capacity {
             self.need.saturating_sub(free).saturating_add(self.reserve_deficit(excluded.state, excluded.node));
         let missing = resources.format_ceil(self.resource, missing);
         let text = match self.similar_node(excluded.state, excluded.node) {
-            SimilarNode::Admitted => format!("free {missing} {what} on {node}"),
+            SimilarNode::Admitted => format!("free up {missing} {what} on {node}"),
             _ => format!("give {node} {missing} more {what}"),
         };
         Remedy::new(text, NewNodeValue::Equal)
@@ -127,7 +127,7 @@ mod tests {
         c/0 nowhere:
           cpu excludes 3 (n1 n2 n3): add a node like n1 with at least 5 cpu and 8.4GiB memory
         d/3 nowhere:
-          cpu excludes 3 (n1 n2 n3): free 3800m cpu on n1, or add a node like n1
+          cpu excludes 3 (n1 n2 n3): free up 3800m cpu on n1, or add a node like n1
         ");
     }
 
@@ -148,7 +148,7 @@ mod tests {
         ml/0 → n1: new replica
         ml/1 nowhere:
           memory excludes 1 (n3): add a node like n3 with at least 8.1GiB memory and 1 gpu
-          gpu excludes 2 (n1 n2): free 1 gpu on n1, or add a node like n1
+          gpu excludes 2 (n1 n2): free up 1 gpu on n1, or add a node like n1
         ");
     }
 }

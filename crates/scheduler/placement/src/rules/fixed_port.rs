@@ -64,7 +64,7 @@ impl HardRule for FixedPort {
         let ports = excluded.state.ports(excluded.node);
         let owner = self.owner(excluded.state, excluded.node);
         if self.is_duplicate {
-            let free = owner.map(|owner| format!(" and free it on {node} (used by {owner})"));
+            let free = owner.map(|owner| format!(" and free it up on {node} (used by {owner})"));
             let text = format!("declare port {port} only once{}", free.unwrap_or_default());
             return Remedy::new(text, NewNodeValue::Excessive);
         }
@@ -73,7 +73,7 @@ impl HardRule for FixedPort {
         let more = if excluded.only_rule { 0 } else { self.others.len() };
         let can_be_dynamic = ports.free_excluding(&self.others) as usize > excluded.group.dynamic as usize + more;
         let own = ports.owners(port).all(|owner| owner.service == excluded.group.service);
-        let free = format!("free port {port} on {node} (used by {owner})");
+        let free = format!("free up port {port} on {node} (used by {owner})");
         match (own, can_be_dynamic) {
             (true, true) => {
                 Remedy::new(format!("make port {port} dynamic ({owner} has it on {node})"), NewNodeValue::Equal)
@@ -116,7 +116,7 @@ mod tests {
         dns/1 nowhere:
           port 53 excludes 1 (n1): make port 53 dynamic (dns/0 has it on n1), or add a node like n1
         pg/0 nowhere:
-          port 5432 excludes 1 (n1): free port 5432 on n1 (used by db/0) or make it dynamic
+          port 5432 excludes 1 (n1): free up port 5432 on n1 (used by db/0) or make it dynamic
         ");
         let mut greedy = fixed(1, 20_009);
         greedy.ports.extend((0..9).map(|at| (crate::fleet::name(&format!("p{at}")), Port::Dynamic)));
@@ -128,7 +128,7 @@ mod tests {
         dns/1 nowhere:
           port 53 excludes 1 (n1): add a node like n1
         pg/0 nowhere:
-          port 5432 excludes 1 (n1): free port 5432 on n1 (used by db/0), or add a node like n1
+          port 5432 excludes 1 (n1): free up port 5432 on n1 (used by db/0), or add a node like n1
         ");
     }
 }

@@ -24,11 +24,11 @@ impl HardRule for Pin {
     }
 
     fn eviction_reason(&self, _state: &State, _node: NodeId) -> String {
-        format!("it can only run on {}", self.name)
+        format!("the replica is pinned to {}", self.name)
     }
 
     fn remedy(&self, _case: &ExcludedNode<'_>) -> Remedy {
-        Remedy::new(format!("give up its data on {}", self.name), NewNodeValue::Excessive)
+        Remedy::new(format!("give up the replica's data on {}", self.name), NewNodeValue::Excessive)
     }
 
     fn similar_node(&self, _state: &State, _node: NodeId) -> SimilarNode {
@@ -57,20 +57,20 @@ mod tests {
         );
         fleet.put("db/0", "n1", "one", &[]);
         assert_snapshot!(solved(&fleet), @"
-        db/0 n1 → n3: it can only run on n3
+        db/0 n1 → n3: the replica is pinned to n3
         db/2 → n1: new replica
         db/1 nowhere:
-          pinned to n9 excludes 3 (n1 n2 n3): give up its data on n9
+          pinned to n9 excludes 3 (n1 n2 n3): give up the replica's data on n9
         ");
         fleet.host("n3").schedulability = Schedulability::Lost;
         assert_snapshot!(solved(&fleet), @"
-        db/0 leaves n1: it can only run on n3, and no other node can take it
+        db/0 leaves n1: the replica is pinned to n3, and no other node can take it
         db/2 → n1: new replica
         db/0 nowhere:
-          pinned to n3 excludes 2 (n1 n2): give up its data on n3
+          pinned to n3 excludes 2 (n1 n2): give up the replica's data on n3
           lost excludes 1 (n3): bring n3 back online
         db/1 nowhere:
-          pinned to n9 excludes 3 (n1 n2 n3): give up its data on n9
+          pinned to n9 excludes 3 (n1 n2 n3): give up the replica's data on n9
         ");
     }
 }

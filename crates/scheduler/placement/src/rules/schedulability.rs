@@ -54,7 +54,7 @@ impl HardRule for SchedulabilityRule {
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
         let text = match self.rejection {
             Schedulability::Lost | Schedulability::Suspect => format!("bring {} back online", excluded.node_name()),
-            Schedulability::Full => format!("free space on the disk of {}", excluded.node_name()),
+            Schedulability::Full => format!("free up space on the disk of {}", excluded.node_name()),
             _ => format!("uncordon {}", excluded.node_name()),
         };
         Remedy::new(text, NewNodeValue::Excessive)
@@ -133,10 +133,10 @@ mod tests {
         db/2 leaves n2: n2 is draining, and no other node can take it
         web/0 n1 → n3: node n1 is lost
         db/1 nowhere:
-          pinned to n1 excludes 2 (n2 n3): give up its data on n1
+          pinned to n1 excludes 2 (n2 n3): give up the replica's data on n1
           lost excludes 1 (n1): bring n1 back online
         db/2 nowhere:
-          pinned to n2 excludes 2 (n1 n3): give up its data on n2
+          pinned to n2 excludes 2 (n1 n3): give up the replica's data on n2
           draining excludes 1 (n2): uncordon n2
         ");
     }
@@ -153,7 +153,7 @@ mod tests {
         web/1 nowhere:
           lost excludes 1 (n1): bring n1 back online
           draining excludes 1 (n2): uncordon n2
-          full disk excludes 1 (n3): free space on the disk of n3
+          full disk excludes 1 (n3): free up space on the disk of n3
         ");
     }
 }

@@ -198,10 +198,10 @@ fn pins_to_unknown_nodes() {
         [with(|db| db.pins = [(ReplicaIndex::new(0), name("n9")), (ReplicaIndex::new(77), name("n1"))].into())],
     );
     fleet.put("db/0", "n8", "one", &[]);
-    assert_eq!(outcome(&fleet), (2, vec!["give up its data on n9".into()]));
+    assert_eq!(outcome(&fleet), (2, vec!["give up the replica's data on n9".into()]));
     let at = Assignment { node: name("n9"), revision: demand(1).revision, ports: Default::default() };
     fleet.placement.insert("db/0".parse().unwrap(), at);
-    assert_eq!(outcome(&fleet), (2, vec!["give up its data on n9".into()]));
+    assert_eq!(outcome(&fleet), (2, vec!["give up the replica's data on n9".into()]));
 }
 
 #[test]

@@ -15,7 +15,7 @@ pub(crate) fn apply(fleet: &Fleet, replica: &ReplicaId, fix: &str) -> Vec<Fleet>
     if let [one] = parts[..] {
         let ways = one.split(", or ").flat_map(|way| match way.split_once(" or make it dynamic") {
             Some((free, _)) => {
-                let port = free.strip_prefix("free port ").unwrap().split_once(' ').unwrap().0;
+                let port = free.strip_prefix("free up port ").unwrap().split_once(' ').unwrap().0;
                 vec![free.to_owned(), format!("make port {port} dynamic")]
             }
             None => vec![way.to_owned()],

@@ -10,7 +10,7 @@ use crate::fleet::{Fleet, name};
 /// Applies the change that `words` describe. Returns false if they describe none of this kind.
 pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
     match *words {
-        ["free", "port", _, "on", _, "(used", "by", ref owners @ ..] => remove(fleet, owners),
+        ["free", "up", "port", _, "on", _, "(used", "by", ref owners @ ..] => remove(fleet, owners),
         ["take", owner, "off", _] => remove(fleet, &[owner]),
         ["remove", "the", "label", label, "from", node] => {
             fleet.host(node).labels.remove(label).unwrap();
@@ -23,7 +23,7 @@ pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
             fleet.host(node).labels.insert(label.into(), "fresh".into());
         }
         ["give", node, count, "more", "dynamic", _] => widen(fleet, node, count.parse().unwrap()),
-        ["free", more, what, "on", node] | ["give", node, more, "more", what] => {
+        ["free", "up", more, what, "on", node] | ["give", node, more, "more", what] => {
             grow(fleet.host(node), what, |before| before + amount::of(what, more));
         }
         ["add", "a", "node", "like", node, ref but @ ..] => {
@@ -46,7 +46,7 @@ pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
             }
             fleet.add_host(host);
         }
-        ["uncordon", node] | ["bring", node, "back", "online"] | ["free", "space", "on", "the", "disk", "of", node] => {
+        ["uncordon", node] | ["bring", node, "back", "online"] | ["free", "up", "space", "on", "the", "disk", "of", node] => {
             fleet.host(node).schedulability = Schedulability::Ready
         }
         _ => return false,

@@ -35,7 +35,7 @@ pub(super) fn change(fleet: &mut Fleet, replica: &ReplicaId, words: &[&str]) -> 
             let taints = taints.iter().filter(|word| **word != "and").map(ToString::to_string);
             of(fleet, replica).rules.tolerate.extend(taints);
         }
-        ["give", "up", "its", "data", "on", node] => {
+        ["give", "up", "the", "replica's", "data", "on", node] => {
             assert_eq!(of(fleet, replica).pins.remove(&replica.index), Some(name(node)));
         }
         ["drop", "affinity", other] => {
@@ -65,7 +65,7 @@ pub(super) fn change(fleet: &mut Fleet, replica: &ReplicaId, words: &[&str]) -> 
             *ports.find(|own| **own == port).unwrap() = Port::Dynamic;
         }
         ["declare", "port", port, "only", "once", ref taken @ ..] => {
-            if let ["and", "free", "it", "on", _, "(used", "by", owners @ ..] = taken {
+            if let ["and", "free", "it", "up", "on", _, "(used", "by", owners @ ..] = taken {
                 super::node::remove(fleet, owners);
             }
             let port = port_of(port);
