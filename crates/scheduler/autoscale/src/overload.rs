@@ -47,7 +47,7 @@ impl Load {
     /// Estimates the load from evenly spaced CPU samples of the last day, oldest first. NaN and negative values count as missing.
     ///
     /// Drifting usage needs a short averaging window and spiky usage a long one, so several are weighted by their prediction error.
-    pub fn after(day: &[f32]) -> Self {
+    pub fn from_cpu_samples(day: &[f32]) -> Self {
         let estimates = MEAN_RATES.map(|rate| Self::smoothed(day, rate));
         let least = estimates.iter().map(|estimate| estimate.variance).fold(f64::INFINITY, f64::min);
         let weights = estimates.map(|estimate| ((least + 1e-12) / (estimate.variance + 1e-12)).powi(WEIGHT_EXPONENT));
@@ -233,7 +233,7 @@ mod tests {
 
     /// Returns the load of a replica that alternates between two numbers of cores.
     fn between(low: f32, high: f32) -> Load {
-        Load::after(&[low, high].repeat(144))
+        Load::from_cpu_samples(&[low, high].repeat(144))
     }
 
     /// Returns the best move among nodes with four cores, as the service and the node that it goes to.
@@ -248,22 +248,22 @@ mod tests {
     #[test]
     fn the_last_hours_count_most_and_gaps_not_at_all() {
         let day = [vec![1.0; 216], vec![f32::NAN; 12], vec![-7.0; 12], vec![3.0; 48]].concat();
-        assert_eq!(Load::after(&day).as_cpu().map(Cpu::millis), [3_000, 342]);
-        assert_eq!([Load::after(&[]), Load::after(&[f32::NAN])], [Load::default(); 2]);
+        assert_eq!(Load::from_cpu_samples(&day).as_cpu().map(Cpu::millis), [3_000, 342]);
+        assert_eq!([Load::from_cpu_samples(&[]), Load::from_cpu_samples(&[f32::NAN])], [Load::default(); 2]);
     }
 
     #[test]
     fn a_drift_is_followed_and_a_peak_is_not() {
         let drifting: Vec<f32> = (0..288).map(|at| at as f32 / 287.0).collect();
         let peaked: Vec<f32> = (1..=288).map(|at| if at % 4 == 0 { 2.0 } else { 0.0 }).collect();
-        let [drifting, peaked] = [drifting, peaked].map(|day| Load::after(&day));
+        let [drifting, peaked] = [drifting, peaked].map(|day| Load::from_cpu_samples(&day));
         assert!(drifting.mean > 0.97 && (0.5..0.56).contains(&peaked.mean), "{drifting:?} {peaked:?}");
     }
 
     #[test]
     fn rare_high_peaks_cost_more_than_even_swings_of_the_same_variance() {
         let even = between(0.1, 0.9);
-        let peaked = Load::after(&[0.3, 0.3, 1.3, 0.3, 0.3].repeat(58));
+        let peaked = Load::from_cpu_samples(&[0.3, 0.3, 1.3, 0.3, 0.3].repeat(58));
         assert!((peaked.mean - even.mean).abs() < 0.02 && (peaked.variance / even.variance - 1.0).abs() < 0.1);
         assert!(peaked.cost(2.5) > 10.0 * even.cost(2.5));
     }
@@ -304,7 +304,7 @@ mod tests {
             days in prop::collection::vec(prop::collection::vec(prop_oneof![9 => 0.0..2.0_f32, 1 => any::<f32>()], 0..4), 4),
             mut nodes in prop::collection::vec(prop::collection::vec(0..4_usize, 0..6), 1..5),
         ) {
-            let loads: Vec<Load> = days.iter().map(|day| Load::after(day)).collect();
+            let loads: Vec<Load> = days.iter().map(|day| Load::from_cpu_samples(day)).collect();
             for moves in 0.. {
                 let loaded = |services: &Vec<usize>| LoadedNode::new(Cpu::from_millis(4_000), services.clone());
                 let loaded: Vec<LoadedNode> = nodes.iter().map(loaded).collect();

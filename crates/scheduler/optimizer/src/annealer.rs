@@ -118,7 +118,7 @@ impl<'p, 'a> Annealer<'p, 'a> {
             }
             self.steps += CLOCK_CHECK_INTERVAL;
         }
-        shared.exchange(self.best.quality(), self.best.places(&self.state));
+        shared.exchange(self.best.quality(), self.best.replica_nodes(&self.state));
         self.steps
     }
 
@@ -137,7 +137,7 @@ impl<'p, 'a> Annealer<'p, 'a> {
 
     /// Restores the best layout found by any thread.
     fn restore_best(&mut self, shared: &SharedBest) {
-        let own = self.best.places(&self.state).to_vec();
+        let own = self.best.replica_nodes(&self.state).to_vec();
         let (quality, places) = shared.exchange(self.best.quality(), &own).unwrap_or((self.best.quality(), own));
         for (replica, node) in (0..).zip(&places) {
             if self.state.node_of(replica).is_some_and(|now| now != *node) {

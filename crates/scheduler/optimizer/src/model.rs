@@ -105,7 +105,7 @@ impl<'p> Model<'p> {
 
     /// Returns the additional resources allocated on `node` if the replica is placed there.
     #[inline]
-    pub(crate) fn hold(&self, replica: u32, node: u32) -> &[i64] {
+    pub(crate) fn added_allocation(&self, replica: u32, node: u32) -> &[i64] {
         let from = if self.start[replica as usize] == node { &self.non_transient_need } else { &self.need };
         &from[self.kind(replica) * self.resources..][..self.resources]
     }

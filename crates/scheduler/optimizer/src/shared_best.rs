@@ -12,7 +12,7 @@ pub(crate) struct SharedBest {
 impl SharedBest {
     /// Starts with the layout that the search starts from.
     pub(crate) fn new(state: &State<'_>) -> Self {
-        Self { best: Mutex::new((state.quality(), state.places().to_vec())) }
+        Self { best: Mutex::new((state.quality(), state.replica_nodes().to_vec())) }
     }
 
     /// Stores a layout if it is the best so far. Returns the stored layout if that one is better.

@@ -88,7 +88,7 @@ impl<'p> State<'p> {
                 let held = model
                     .need(kind)
                     .iter()
-                    .zip(model.hold(replica, *start))
+                    .zip(model.added_allocation(replica, *start))
                     .map(|(need, non_transient_need)| need - non_transient_need);
                 let free = &mut free[*start as usize * model.resources..][..model.resources];
                 free.iter_mut().zip(held).for_each(|(free, held)| *free -= held);
@@ -211,7 +211,7 @@ impl<'p> State<'p> {
     }
 
     /// Returns the node of each replica, or [`NO_NODE`].
-    pub(crate) fn places(&self) -> &[u32] {
+    pub(crate) fn replica_nodes(&self) -> &[u32] {
         &self.place
     }
 
@@ -282,7 +282,7 @@ impl State<'_> {
     fn traffic_insertion_cost(&self, rules: &ServiceRules, node: u32) -> i64 {
         let mut cost = 0;
         for flow in &rules.flows {
-            let count = |tally| i64::from(self.within(tally, flow.pair.label, node).unwrap_or(0));
+            let count = |tally| i64::from(self.count_in_domain(tally, flow.pair.label, node).unwrap_or(0));
             cost -= (count(flow.pair.theirs) * flow.theirs - count(flow.pair.own) * flow.own).clamp(0, flow.own);
         }
         cost
@@ -298,8 +298,8 @@ impl State<'_> {
                 continue;
             }
             let gain = |node, itself: u32| {
-                let own = self.within(flow.pair.own, label, node).map_or(0, |count| count - itself);
-                let theirs = self.within(flow.pair.theirs, label, node).unwrap_or(0);
+                let own = self.count_in_domain(flow.pair.own, label, node).map_or(0, |count| count - itself);
+                let theirs = self.count_in_domain(flow.pair.theirs, label, node).unwrap_or(0);
                 (i64::from(theirs) * flow.theirs - i64::from(own) * flow.own).clamp(0, flow.own)
             };
             cost += gain(from, 1) - gain(to, 0);

@@ -61,7 +61,7 @@ pub(crate) trait HardRule: Send + Sync {
     }
 
     /// Returns a version that changes whenever rejected nodes may have become feasible; see [`Self::may_admit_later`].
-    fn phase(&self, _state: &State) -> u64 {
+    fn feasibility_version(&self, _state: &State) -> u64 {
         0
     }
 
@@ -218,7 +218,7 @@ pub(crate) trait SoftRule: Send + Sync {
     }
 
     /// Returns a human-readable reason for the score.
-    fn fact(&self, state: &State, node: NodeId) -> String;
+    fn score_reason(&self, state: &State, node: NodeId) -> String;
 
     /// Returns the label whose domains share their points: a replica on one node then changes the points of all nodes
     /// in its domain. `None` if it changes the points of that node only.

@@ -80,7 +80,7 @@ fn speed_of_sizes() -> f64 {
     let began = Instant::now();
     let day = size::FleetDay(&day);
     let margin = size::cpu_margin(day.utilization(&nodes, &day.shares(&nodes)));
-    let loads: Vec<Load> = day.0.iter().map(|cores| Load::after(cores)).collect();
+    let loads: Vec<Load> = day.0.iter().map(|cores| Load::from_cpu_samples(cores)).collect();
     let loaded = |(at, services): (usize, &Vec<usize>)| {
         // Every second node is short of CPU.
         LoadedNode::new(Cpu::from_millis(if at % 2 == 0 { 32_000 } else { 64_000 }), services.clone())

@@ -202,7 +202,7 @@ impl Pair {
             let until_now = |(old, new): (&Vec<f32>, &Vec<f32>)| [&old[time + 1..], &new[..=time]].concat();
             let seen: Vec<Vec<f32>> = self.learned.iter().zip(&self.judged).map(until_now).collect();
             fleet.resize(FleetDay(&seen), margin);
-            let loads: Vec<Load> = seen.iter().map(|day| Load::after(day)).collect();
+            let loads: Vec<Load> = seen.iter().map(|day| Load::from_cpu_samples(day)).collect();
             while moves < max_daily_moves(loads.len()) && fleet.relieve(&loads) {
                 moves += 1;
             }

@@ -57,7 +57,7 @@ fn crowded(declared: &Spec) -> World {
 
 /// Tells the leader that each replica of some services steadily uses so many cores, and lets it act.
 fn expect(world: &mut World, cores: &[(&str, f32)]) {
-    let loads = cores.iter().map(|(service, cores)| (name(service), Load::after(&[*cores])));
+    let loads = cores.iter().map(|(service, cores)| (name(service), Load::from_cpu_samples(&[*cores])));
     world.seen.loads.set(loads.collect(), DAY, world.time());
     world.run(8_000);
 }
@@ -280,7 +280,7 @@ proptest! {
         let mut world = World::settled(&spec(3, &services));
         let mut loads = BTreeMap::new();
         for (service, millis, mebibytes, pause) in wishes {
-            loads.insert(name(services[service].0), Load::after(&[millis as f32 / 1e3]));
+            loads.insert(name(services[service].0), Load::from_cpu_samples(&[millis as f32 / 1e3]));
             world.seen.loads.set(loads.clone(), Millis::new(1), world.time());
             want(&mut world, services[service].0, size(millis, mebibytes));
             world.run(pause);

@@ -16,7 +16,7 @@ pub(super) struct Best {
 impl Best {
     /// Starts with the current layout as the best one.
     pub(super) fn new(state: &State<'_>) -> Self {
-        Self { quality: state.quality(), places: state.places().to_vec(), has_snapshot: false, undo_log: Vec::new() }
+        Self { quality: state.quality(), places: state.replica_nodes().to_vec(), has_snapshot: false, undo_log: Vec::new() }
     }
 
     pub(super) fn quality(&self) -> Quality {
@@ -40,7 +40,7 @@ impl Best {
         if self.is_acceptable(state) && state.quality() < self.quality {
             self.set_to_current(state.quality());
         } else if self.undo_log.len() > self.places.len() {
-            self.places(state);
+            self.replica_nodes(state);
         }
     }
 
@@ -52,9 +52,9 @@ impl Best {
     }
 
     /// Returns the best layout. `state` is the current one.
-    pub(super) fn places(&mut self, state: &State<'_>) -> &[u32] {
+    pub(super) fn replica_nodes(&mut self, state: &State<'_>) -> &[u32] {
         if !self.has_snapshot {
-            self.places.copy_from_slice(state.places());
+            self.places.copy_from_slice(state.replica_nodes());
             for (replica, from) in self.undo_log.drain(..).rev() {
                 self.places[replica as usize] = from;
             }

@@ -73,7 +73,7 @@ impl OvercommitPenalty {
 fn penalty(state: &State<'_>, price: f64) -> Vec<i64> {
     let model = state.model();
     let mut needs = vec![0.0; model.resources];
-    let replicas = state.places().len();
+    let replicas = state.replica_nodes().len();
     for replica in 0..replicas as u32 {
         needs.iter_mut().zip(model.need(model.kind(replica))).for_each(|(sum, need)| *sum += *need as f64);
     }

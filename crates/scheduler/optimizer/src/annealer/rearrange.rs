@@ -165,7 +165,7 @@ impl Annealer<'_, '_> {
             let mut best = None;
             let mut min = f64::INFINITY;
             for to in looks.chain([home, left]).filter(|to| *to != NO_NODE) {
-                let Some(cost) = self.state.placing(other, to) else { continue };
+                let Some(cost) = self.state.placement_cost_delta(other, to) else { continue };
                 let cost = cost as f64 + temperature * self.noise.next(&mut self.random);
                 if cost < min {
                     best = Some(to);

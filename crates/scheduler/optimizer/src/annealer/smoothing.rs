@@ -86,7 +86,7 @@ impl Smoothing {
         let model = state.model();
         let parabolas = &self.parabolas[node as usize * model.resources..][..model.resources];
         let amounts = |replica: Option<u32>| match replica {
-            Some(replica) => (model.need(model.kind(replica)), model.hold(replica, node)),
+            Some(replica) => (model.need(model.kind(replica)), model.added_allocation(replica, node)),
             None => (&model.zero_need[..], &model.zero_need[..]),
         };
         let (needs, holds) = amounts(joins);

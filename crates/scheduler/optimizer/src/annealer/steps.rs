@@ -116,7 +116,7 @@ impl Annealer<'_, '_> {
     fn shift<const STRICT: bool>(&mut self, replica: u32) {
         if let Some(node) = self.target(replica)
             && let Some(cost) = self.state.shift_cost_delta::<STRICT>(replica, node)
-            && let from = self.state.places()[replica as usize]
+            && let from = self.state.replica_nodes()[replica as usize]
             && self
                 .accepts(cost.saturating_add(self.smoothed([(node, Some(replica), None), (from, None, Some(replica))])))
         {
@@ -147,7 +147,7 @@ impl Annealer<'_, '_> {
         let to = if returns_to_start { Some(home) } else { self.target(other) };
         if let Some(to) = to
             && let Some(cost) = self.state.chain_cost_delta::<STRICT>(replica, other, to)
-            && let from = self.state.places()[replica as usize]
+            && let from = self.state.replica_nodes()[replica as usize]
             && let parts = [(node, Some(replica), Some(other)), (to, Some(other), None), (from, None, Some(replica))]
             && self.accepts(cost.saturating_add(self.smoothed(parts)))
         {

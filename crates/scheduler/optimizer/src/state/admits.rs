@@ -18,7 +18,7 @@ impl State<'_> {
 
     fn service_admits(&self, rules: &ServiceRules, service: usize, node: u32) -> bool {
         let placed = self.placed[service];
-        let within = |tally, label| self.within(tally, label, node);
+        let within = |tally, label| self.count_in_domain(tally, label, node);
         rules.limits.iter().all(|limit| within(limit.tally, limit.label).is_some_and(|count| count < limit.bound))
             && rules.near.iter().all(|near| within(near.theirs, near.label).is_some_and(|count| count > 0))
             && rules.apart.iter().all(|apart| within(apart.theirs, apart.label).unwrap_or(0) == 0)
@@ -61,7 +61,7 @@ impl State<'_> {
             }
         }
         for near in &rules.near {
-            if self.within(near.theirs, near.label, to).is_none_or(|count| count == 0) {
+            if self.count_in_domain(near.theirs, near.label, to).is_none_or(|count| count == 0) {
                 return None;
             }
         }

@@ -57,9 +57,9 @@ impl State<'_> {
         let fill = self.fill_change(to, Some(other_kind), None);
         cost += self.node_cost_with(to, |r| others[r], fill) - self.node_cost[to as usize];
         if !STRICT {
-            cost += self.penalty_change(two, model.hold(first, two), model.hold(second, two));
-            cost += self.penalty_change(one, &model.zero_need, model.hold(first, one));
-            cost += self.penalty_change(to, model.hold(second, to), &model.zero_need);
+            cost += self.penalty_change(two, model.added_allocation(first, two), model.added_allocation(second, two));
+            cost += self.penalty_change(one, &model.zero_need, model.added_allocation(first, one));
+            cost += self.penalty_change(to, model.added_allocation(second, to), &model.zero_need);
         }
         cost += model.move_cost(first, two) - model.move_cost(first, one);
         cost += model.move_cost(second, to) - model.move_cost(second, two);

@@ -55,7 +55,7 @@ impl State<'_> {
         let over = &mut self.over[base..base + model.resources];
         over.iter_mut().zip(model.need(kind)).for_each(|(over, need)| *over += sign * need);
         let free = &mut self.free[base..base + model.resources];
-        for (free, hold) in free.iter_mut().zip(model.hold(replica, node)) {
+        for (free, hold) in free.iter_mut().zip(model.added_allocation(replica, node)) {
             let after = *free - sign * hold;
             self.excess += (-after).max(0) - (-*free).max(0);
             *free = after;
@@ -86,7 +86,7 @@ impl State<'_> {
     pub(crate) fn fits(&self, replica: u32, node: u32) -> bool {
         let model = &*self.model;
         let free = &self.free[node as usize * model.resources..][..model.resources];
-        free.iter().zip(model.hold(replica, node)).all(|(free, hold)| free >= hold || *hold == 0)
+        free.iter().zip(model.added_allocation(replica, node)).all(|(free, hold)| free >= hold || *hold == 0)
     }
 
     /// True if the replica `joins` fits on the node once `leaves` is removed.
@@ -94,7 +94,7 @@ impl State<'_> {
     pub(super) fn fits_replacing(&self, joins: u32, leaves: u32, node: u32) -> bool {
         let model = &*self.model;
         let free = &self.free[node as usize * model.resources..][..model.resources];
-        let holds = model.hold(joins, node).iter().zip(model.hold(leaves, node));
+        let holds = model.added_allocation(joins, node).iter().zip(model.added_allocation(leaves, node));
         free.iter().zip(holds).all(|(free, (joins, leaves))| free + leaves >= *joins || joins <= leaves)
     }
 
@@ -111,7 +111,7 @@ impl State<'_> {
     pub(crate) fn eviction_helps(&self, member: u32, replica: u32, node: u32) -> bool {
         let model = &*self.model;
         let free = &self.free[node as usize * model.resources..][..model.resources];
-        let holds = model.hold(replica, node).iter().zip(model.hold(member, node));
+        let holds = model.added_allocation(replica, node).iter().zip(model.added_allocation(member, node));
         free.iter().zip(holds).any(|(free, (wanted, held))| free < wanted && *held > 0 && held < wanted)
     }
 }

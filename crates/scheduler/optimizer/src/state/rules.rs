@@ -44,10 +44,10 @@ impl State<'_> {
     fn insertion_delta(&self, rules: &ServiceRules, service: usize, node: u32) -> (i64, i64) {
         let mut broken = 0;
         for limit in &rules.limits {
-            broken += i64::from(self.within(limit.tally, limit.label, node).is_none_or(|count| count >= limit.bound));
+            broken += i64::from(self.count_in_domain(limit.tally, limit.label, node).is_none_or(|count| count >= limit.bound));
         }
         for min in &rules.min_domains {
-            let opens = u32::from(self.within(min.tally, min.label, node) == Some(0));
+            let opens = u32::from(self.count_in_domain(min.tally, min.label, node) == Some(0));
             broken += missing_domains(rules, min, self.placed[service] + 1, self.tallies.occupied(min.tally) + opens);
             broken -= missing_domains(rules, min, self.placed[service], self.tallies.occupied(min.tally));
         }
@@ -63,22 +63,22 @@ impl State<'_> {
             }
         }
         for near in &rules.near {
-            broken += i64::from(self.within(near.theirs, near.label, node).is_none_or(|count| count == 0));
+            broken += i64::from(self.count_in_domain(near.theirs, near.label, node).is_none_or(|count| count == 0));
         }
         for needed in &rules.reverse_affinity {
-            if self.within(needed.own, needed.label, node) == Some(0) {
-                broken -= i64::from(self.within(needed.theirs, needed.label, node).unwrap_or(0));
+            if self.count_in_domain(needed.own, needed.label, node) == Some(0) {
+                broken -= i64::from(self.count_in_domain(needed.theirs, needed.label, node).unwrap_or(0));
             }
         }
         for self_affinity in &rules.self_affinity {
             let first = self.tallies.occupied(self_affinity.tally) == 0;
-            broken += match self.within(self_affinity.tally, self_affinity.label, node) {
+            broken += match self.count_in_domain(self_affinity.tally, self_affinity.label, node) {
                 None => 1,
                 Some(count) => i64::from(count == 0 && !first),
             };
         }
         for apart in &rules.apart {
-            broken += i64::from(self.within(apart.theirs, apart.label, node).unwrap_or(0));
+            broken += i64::from(self.count_in_domain(apart.theirs, apart.label, node).unwrap_or(0));
         }
         (broken, self.insertion_cost(rules, node))
     }
@@ -86,7 +86,7 @@ impl State<'_> {
     /// Returns the additional cost of the service with one more replica of it on the node.
     #[inline]
     pub(super) fn insertion_cost(&self, rules: &ServiceRules, node: u32) -> i64 {
-        let others = |even: &Step| self.within(even.tally, even.label, node).unwrap_or(rules.size);
+        let others = |even: &Step| self.count_in_domain(even.tally, even.label, node).unwrap_or(rules.size);
         rules.evens.iter().map(|even| even.step * i64::from(others(even))).sum::<i64>()
             + self.traffic_insertion_cost(rules, node)
     }
@@ -94,12 +94,12 @@ impl State<'_> {
     /// Returns a service with which this one's affinity would be unsatisfied on the node, if any.
     pub(crate) fn unmet_affinity(&self, service: usize, node: u32) -> Option<usize> {
         let mut near = self.model.rules[service].near.iter();
-        Some(near.find(|near| self.within(near.theirs, near.label, node) == Some(0))?.service)
+        Some(near.find(|near| self.count_in_domain(near.theirs, near.label, node) == Some(0))?.service)
     }
 
     /// Returns a service whose affinity with this one is unsatisfied in the node's domain, if any.
     pub(crate) fn stranded_service(&self, service: usize, node: u32) -> Option<usize> {
-        let within = |tally, label| self.within(tally, label, node);
+        let within = |tally, label| self.count_in_domain(tally, label, node);
         let mut needed = self.model.rules[service].reverse_affinity.iter();
         let stranded = |pair: &&Pair| {
             within(pair.own, pair.label) == Some(0) && within(pair.theirs, pair.label).is_some_and(|count| count > 0)
@@ -116,7 +116,7 @@ impl State<'_> {
 
     /// Returns the number of replicas that the tally has in the node's domain; `None` if the node is in no domain.
     #[inline]
-    pub(super) fn within(&self, tally: usize, label: u32, node: u32) -> Option<u32> {
+    pub(super) fn count_in_domain(&self, tally: usize, label: u32, node: u32) -> Option<u32> {
         let domain = self.model.domain(label, node);
         (domain != NO_DOMAIN).then(|| self.tallies.get(tally, domain))
     }

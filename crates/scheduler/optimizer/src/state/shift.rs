@@ -4,7 +4,7 @@ impl State<'_> {
     /// Returns the change in cost if an unplaced replica were put on the node, without what its [importance](crate::Kind::importance)
     /// saves. Returns `None` if that would violate a rule.
     #[inline]
-    pub fn placing(&self, replica: u32, to: u32) -> Option<i64> {
+    pub fn placement_cost_delta(&self, replica: u32, to: u32) -> Option<i64> {
         if !self.admits(replica, to) {
             return None;
         }
@@ -50,8 +50,8 @@ impl State<'_> {
         cost += self.node_cost_with(from, |r| -need[r], self.fill_change(from, None, Some(kind)))
             - self.node_cost[from as usize];
         if !STRICT {
-            cost += self.penalty_change(to, model.hold(replica, to), &model.zero_need);
-            cost += self.penalty_change(from, &model.zero_need, model.hold(replica, from));
+            cost += self.penalty_change(to, model.added_allocation(replica, to), &model.zero_need);
+            cost += self.penalty_change(from, &model.zero_need, model.added_allocation(replica, from));
         }
         cost += model.move_cost(replica, to) - model.move_cost(replica, from);
         if model.gains {

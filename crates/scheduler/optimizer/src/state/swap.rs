@@ -52,8 +52,8 @@ impl State<'_> {
         let fill = self.fill_change(one, Some(other_kind), Some(kind));
         cost += self.node_cost_with(one, |r| others[r] - need[r], fill) - self.node_cost[one as usize];
         if !STRICT {
-            cost += self.penalty_change(two, model.hold(first, two), model.hold(second, two));
-            cost += self.penalty_change(one, model.hold(second, one), model.hold(first, one));
+            cost += self.penalty_change(two, model.added_allocation(first, two), model.added_allocation(second, two));
+            cost += self.penalty_change(one, model.added_allocation(second, one), model.added_allocation(first, one));
         }
         cost += model.move_cost(first, two) - model.move_cost(first, one);
         cost += model.move_cost(second, one) - model.move_cost(second, two);

@@ -91,8 +91,8 @@ proptest! {
             let was = state.take(replica);
             for node in 0..problem.nodes.len() as u32 {
                 let after = moved(&state, &[(replica, node)]);
-                prop_assert_eq!(state.placing(replica, node).is_some(), state.admits(replica, node));
-                check_prediction(&state, &after, state.placing(replica, node), false);
+                prop_assert_eq!(state.placement_cost_delta(replica, node).is_some(), state.admits(replica, node));
+                check_prediction(&state, &after, state.placement_cost_delta(replica, node), false);
             }
             if let Some(node) = was {
                 state.put(replica, node);

@@ -86,7 +86,7 @@ impl LabelColumn {
     }
 
     /// Returns the domains with at least one node.
-    pub(crate) fn non_empty(&self) -> impl Iterator<Item = DomainId> {
+    pub(crate) fn non_empty_domains(&self) -> impl Iterator<Item = DomainId> {
         let all = self.members.iter().enumerate().filter(|(_, members)| **members > 0);
         all.map(|(domain, _)| DomainId::new(domain))
     }

@@ -31,7 +31,7 @@ pub(crate) fn explain(state: &mut State, key: ReplicaKey) -> Option<Explanation>
         let part = |rule: &dyn SoftRule| ScorePart {
             rule: rule.name(&state.world),
             points: rule.points(state, node) as f64 / POINT as f64,
-            fact: rule.fact(state, node),
+            fact: rule.score_reason(state, node),
         };
         group.soft.iter().map(|rule| part(&**rule)).collect()
     };

@@ -79,7 +79,7 @@ impl FitIndex {
     fn rebuild(&mut self, state: &State, size: &Fill) {
         self.entries = vec![None; state.world.nodes.len()];
         let mut order = Vec::new();
-        for node in state.world.open() {
+        for node in state.world.schedulable_nodes() {
             self.entries[node.at()] = entry(state, size, *node);
             order.extend(self.entries[node.at()]);
         }

@@ -58,7 +58,7 @@ impl Group {
     }
 
     /// True if every hard rule admits one more replica on `node`.
-    pub(crate) fn admitted(&self, state: &State, node: NodeId) -> bool {
+    pub(crate) fn passes_hard_rules(&self, state: &State, node: NodeId) -> bool {
         self.hard.iter().all(|rule| rule.admits(state, node))
     }
 
@@ -74,7 +74,7 @@ impl Group {
         let may_be = |node: &NodeId| self.pinned_node(state, index).is_none_or(|pin| pin == *node) && within(node);
         !self.demand.rules.gang
             && self.remaining_replica_quota(state) > 0
-            && state.world.open().iter().any(|node| may_be(node) && self.passes_static_rules(state, *node))
+            && state.world.schedulable_nodes().iter().any(|node| may_be(node) && self.passes_static_rules(state, *node))
     }
 
     /// Returns the node that a replica is pinned to, if there is one. The id matches no node if the node is unknown.
@@ -109,7 +109,7 @@ impl Group {
     /// Returns the schedulable nodes on which every hard rule admits one more, sorted by name. Rules that may admit a rejected node
     /// later, while more identical replicas are placed, are applied only if `all_rules` is true.
     pub(crate) fn candidates(&self, state: &State, all_rules: bool) -> Vec<NodeId> {
-        let mut nodes: Vec<NodeId> = state.world.open().to_vec();
+        let mut nodes: Vec<NodeId> = state.world.schedulable_nodes().to_vec();
         for rule in self.hard.iter().filter(|rule| all_rules || !rule.may_admit_later()) {
             if nodes.is_empty() {
                 break;

@@ -263,7 +263,7 @@ pub(super) fn satisfies_hard_rules(state: &mut State, key: ReplicaKey) -> bool {
     let Some(group) = state.world.group_of(key).cloned() else { return false };
     let savepoint = state.savepoint();
     let Some(binding) = state.unbind(key) else { return true };
-    let content = group.admitted(state, binding.node);
+    let content = group.passes_hard_rules(state, binding.node);
     state.undo_to(savepoint);
     content
 }

@@ -192,7 +192,7 @@ impl<'a> Lowering<'a> {
         let world = &self.state.world;
         let limits = world.limits(node);
         let reserve = world.reserve(node);
-        let whole = world.whole(node);
+        let whole = world.total_capacity(node);
         let range = self.state.ports(node).count();
         let mut capacity: Vec<i64> = self.kept.iter().map(|at| limits[*at]).collect();
         let comfortable = |at: &usize| limits[*at].min((whole[*at] - reserve[*at]).max(0));
@@ -254,7 +254,7 @@ impl<'a> Lowering<'a> {
                 made.limits.extend(spread.max.map(|max| search::Limit { label, max }));
                 made.min_domains.extend(spread.min_domains.map(|count| search::MinDomains { label, count }));
                 if let Some(skew) = spread.max_skew {
-                    let eligible = self.state.eligible(column, rules).into_iter().enumerate();
+                    let eligible = self.state.eligible_domains(column, rules).into_iter().enumerate();
                     let texts = eligible.filter(|(_, eligible)| *eligible);
                     let texts: Vec<String> = texts
                         .map(|(at, _)| self.state.world.column(column).values().nth(at).unwrap_or_default().to_owned())
@@ -327,7 +327,7 @@ impl<'a> Lowering<'a> {
         }
         need.extend(self.scaled.iter().map(|scaled| scaled.need(group.need[scaled.of])));
         let allowed = movable.then(|| {
-            let nodes = world.open().iter().filter(|node| pin.is_none_or(|pin| pin == **node));
+            let nodes = world.schedulable_nodes().iter().filter(|node| pin.is_none_or(|pin| pin == **node));
             let nodes = nodes.filter(|node| group.passes_static_rules(self.state, **node));
             nodes.map(|node| world.rank(*node)).collect::<BitSet>()
         });

@@ -123,7 +123,7 @@ pub(super) fn place_each(state: &mut State, group: &Arc<Group>, indexes: Vec<Rep
         indexes.into_iter().partition(|index| group.demand.pins.contains_key(index));
     let mut left = Vec::new();
     for index in pinned {
-        match pin_of(state, group, index).filter(|node| group.admitted(state, *node)) {
+        match pin_of(state, group, index).filter(|node| group.passes_hard_rules(state, *node)) {
             Some(node) => state.put(key(index), node, &[]),
             None => left.push(index),
         }

@@ -49,7 +49,7 @@ pub(super) struct FeasibleNodeCounts(Vec<(Arc<Demand>, usize)>);
 
 impl FeasibleNodeCounts {
     fn of(&mut self, state: &State, group: &Group) -> usize {
-        let open = state.world.open();
+        let open = state.world.schedulable_nodes();
         if group.demand.rules.require.is_empty() {
             return open.len();
         }

@@ -34,7 +34,7 @@ pub(super) fn place_with_preemption(state: &mut State, group: &Group, indexes: V
     if free.peek().is_none() {
         return evicted;
     }
-    let mut nodes: Vec<NodeId> = state.world.open().to_vec();
+    let mut nodes: Vec<NodeId> = state.world.schedulable_nodes().to_vec();
     for rule in group.hard.iter().filter(|rule| !rule.helped_by_eviction() && !rule.may_admit_later()) {
         rule.retain_admitted(state, &mut nodes);
     }
@@ -117,25 +117,25 @@ fn evict_lower(state: &mut State, group: &Group, node: NodeId) -> Option<Vec<Rep
     });
     let mut taken = Vec::new();
     for (.., key) in lower {
-        if group.admitted(state, node) {
+        if group.passes_hard_rules(state, node) {
             break;
         }
         taken.extend(state.unbind(key).map(|binding| (key, binding)));
     }
-    if !group.admitted(state, node) {
+    if !group.passes_hard_rules(state, node) {
         return None;
     }
     // Some evictions may have been unnecessary. Undo those, starting with the most important replicas.
     let mut victims = Vec::new();
     for (key, binding) in taken.into_iter().rev() {
         state.put_as_is(key, binding.clone());
-        if !group.admitted(state, node) {
+        if !group.passes_hard_rules(state, node) {
             state.unbind(key);
             state.hold_transient_if_current(key, node);
             victims.push(key);
         }
     }
-    group.admitted(state, node).then_some(victims)
+    group.passes_hard_rules(state, node).then_some(victims)
 }
 
 #[cfg(test)]

@@ -35,12 +35,12 @@ impl Queue {
             rule.add(state, &nodes, &mut points);
         }
         let ranked = points.into_iter().zip(&nodes).map(|(points, node)| (points, Reverse(state.world.rank(*node))));
-        Self { root: Branch::new(state, &rules, 0, ranked.collect()), phase: rules.phase(state), rules }
+        Self { root: Branch::new(state, &rules, 0, ranked.collect()), phase: rules.feasibility_version(state), rules }
     }
 
     /// Returns the best node, if any is left.
     pub(super) fn best(&mut self, state: &State) -> Option<NodeId> {
-        let phase = self.rules.phase(state);
+        let phase = self.rules.feasibility_version(state);
         if phase != self.phase {
             self.phase = phase;
             self.root.unpark(state, &self.rules, 0);
@@ -68,7 +68,7 @@ pub(super) fn best_node(state: &mut State, group: &Group) -> Option<NodeId> {
             }
             let node = state.world.order()[rank as usize];
             let points = others.points(state, node).saturating_sub(cost);
-            if best.is_none_or(|best| (points, Reverse(rank)) > best) && group.admitted(state, node) {
+            if best.is_none_or(|best| (points, Reverse(rank)) > best) && group.passes_hard_rules(state, node) {
                 best = Some((points, Reverse(rank)));
             }
         }
@@ -99,7 +99,7 @@ impl<'a> OtherScores<'a> {
             }
         }
         for given in &others.by_domain {
-            let inside = state.world.column(given.label).non_empty().map(|domain| given.inside[domain.at()]).max();
+            let inside = state.world.column(given.label).non_empty_domains().map(|domain| given.inside[domain.at()]).max();
             let highest = inside.unwrap_or(given.outside).max(given.outside);
             others.upper_bound = others.upper_bound.saturating_add(highest);
         }
@@ -199,9 +199,9 @@ impl RulesByLevel {
     }
 
     /// Returns a version that changes whenever parked nodes may have become feasible.
-    fn phase(&self, state: &State) -> u64 {
+    fn feasibility_version(&self, state: &State) -> u64 {
         let gates = self.levels.iter().flat_map(|level| &level.gates).chain(&self.retryable);
-        gates.fold(0, |phase, at| phase.wrapping_mul(31).wrapping_add(self.group.hard[*at].phase(state)))
+        gates.fold(0, |phase, at| phase.wrapping_mul(31).wrapping_add(self.group.hard[*at].feasibility_version(state)))
     }
 
     /// Returns the label by which branches at `level` divide their nodes; `None` if their children are single nodes.

@@ -21,7 +21,7 @@ pub(crate) fn report(
     for id in obsolete {
         report.obsolete(id, current);
     }
-    let mut touched: Vec<ReplicaKey> = state.touched().collect();
+    let mut touched: Vec<ReplicaKey> = state.touched_replicas().collect();
     touched.extend(&state.work_queue.outdated);
     touched.extend(&state.work_queue.unplaced);
     // This sort merges the long runs that are in order already.

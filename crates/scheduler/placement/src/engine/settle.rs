@@ -167,7 +167,7 @@ fn assign_missing_ports(state: &mut State, current: &Placement, evictions: &mut 
 /// Restores the current ports of replicas that ended up back on their own node after a tentative move. A port change would restart them
 /// needlessly.
 pub(crate) fn keep_ports(state: &mut State, current: &Placement) {
-    let touched: BTreeSet<ReplicaKey> = state.touched().collect();
+    let touched: BTreeSet<ReplicaKey> = state.touched_replicas().collect();
     let mut returned: BTreeMap<NodeId, Vec<(ReplicaKey, Binding)>> = BTreeMap::new();
     for key in &touched {
         if let (Some(binding), Some(ports)) = (state.binding(*key), state.current_ports(*key, current))

@@ -135,7 +135,7 @@ impl State {
         self.fills[node.at()]
     }
 
-    pub(crate) fn full(&self, node: NodeId) -> i64 {
+    pub(crate) fn utilization(&self, node: NodeId) -> i64 {
         self.full[node.at()]
     }
 
@@ -181,7 +181,7 @@ impl State {
     }
 
     /// Returns the replicas that were placed, removed or charged since [`Self::begin`], once for each such step.
-    pub(crate) fn touched(&self) -> impl Iterator<Item = ReplicaKey> {
+    pub(crate) fn touched_replicas(&self) -> impl Iterator<Item = ReplicaKey> {
         let key = |step: &Step| match step {
             Step::Put(key) | Step::Taken(key, _) | Step::Charged(key, ..) => *key,
         };
@@ -388,7 +388,7 @@ impl State {
 
     /// Returns the smallest number of replicas that `service` has in a domain of `label`, among the domains that `rules` allow.
     pub(crate) fn min_count(&self, service: ServiceId, slot: usize, label: LabelId, rules: &Rules) -> u32 {
-        self.tally(service).min_count(slot, || self.eligible(label, rules))
+        self.tally(service).min_count(slot, || self.eligible_domains(label, rules))
     }
 
     /// Caches [`Self::min_count`] until the decision is undone.
@@ -396,12 +396,12 @@ impl State {
         if !self.cached_min_counts.contains(&service) {
             self.cached_min_counts.push(service);
         }
-        let eligible = self.eligible(label, rules);
+        let eligible = self.eligible_domains(label, rules);
         self.tallies[service.at()].cache_min_count(slot, eligible);
     }
 
     /// Returns, per domain of `label`, whether it has an eligible node; see [`Self::is_eligible`].
-    pub(crate) fn eligible(&self, label: LabelId, rules: &Rules) -> Vec<bool> {
+    pub(crate) fn eligible_domains(&self, label: LabelId, rules: &Rules) -> Vec<bool> {
         let column = self.world.column(label);
         let mut eligible = vec![false; column.len()];
         for node in self.world.order() {

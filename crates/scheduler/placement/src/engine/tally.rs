@@ -66,7 +66,7 @@ impl CountHistogram {
 
 impl Tally {
     /// Returns the number of replicas on `node`.
-    pub(crate) fn on(&self, node: NodeId) -> u32 {
+    pub(crate) fn count_on_node(&self, node: NodeId) -> u32 {
         self.by_node.get(node.0)
     }
 
@@ -76,7 +76,7 @@ impl Tally {
     }
 
     /// Returns the number of replicas in `domain`, as counted by `slot`.
-    pub(crate) fn within(&self, slot: usize, domain: DomainId) -> u32 {
+    pub(crate) fn count_in_domain(&self, slot: usize, domain: DomainId) -> u32 {
         self.by_label[slot].counts.get(domain.0)
     }
 

@@ -235,7 +235,7 @@ impl World {
     }
 
     /// Returns the schedulable nodes, sorted by name.
-    pub(crate) fn open(&self) -> &[NodeId] {
+    pub(crate) fn schedulable_nodes(&self) -> &[NodeId] {
         &self.open
     }
 
@@ -258,7 +258,7 @@ impl World {
     }
 
     /// Returns the total capacity of `node`, by resource.
-    pub(crate) fn whole(&self, node: NodeId) -> &[i64] {
+    pub(crate) fn total_capacity(&self, node: NodeId) -> &[i64] {
         self.part(&self.whole, node)
     }
 

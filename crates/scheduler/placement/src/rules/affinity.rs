@@ -27,7 +27,7 @@ impl HardRule for AffinityRule {
         let tally = state.tally(self.other);
         let near = state.world.column(self.label).domain(node);
         let first = self.service == self.other && tally.total == 0;
-        near.is_some_and(|domain| first || tally.within(self.slot, domain) > 0)
+        near.is_some_and(|domain| first || tally.count_in_domain(self.slot, domain) > 0)
     }
 
     /// Applies to replicas on the node only once everything is placed: until then, the other service may still come near again.

@@ -50,7 +50,7 @@ impl HardRule for AntiAffinityRule {
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
         let near = state.world.column(self.label).domain(node);
-        near.is_none_or(|domain| state.tally(self.other).within(self.slot, domain) == 0)
+        near.is_none_or(|domain| state.tally(self.other).count_in_domain(self.slot, domain) == 0)
     }
 
     fn label(&self) -> Option<LabelId> {

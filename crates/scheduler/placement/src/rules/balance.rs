@@ -27,7 +27,7 @@ impl BalanceRule {
         // The reserve counts as free, so add the part that the limits omit.
         let kept = |resource: ResourceId| {
             let at = resource.at();
-            state.world.whole(node)[at].saturating_sub(state.world.limits(node)[at])
+            state.world.total_capacity(node)[at].saturating_sub(state.world.limits(node)[at])
         };
         let left = |resource: ResourceId, less: i64| {
             i128::from(state.free(node)[resource.at()]) + i128::from(kept(resource)) - i128::from(less)
@@ -52,7 +52,7 @@ impl SoftRule for BalanceRule {
         None
     }
 
-    fn fact(&self, state: &State, node: NodeId) -> String {
+    fn score_reason(&self, state: &State, node: NodeId) -> String {
         let left = |resource: ResourceId, need: i64| {
             let left = state.free(node)[resource.at()].saturating_sub(need);
             format!("{} {}", state.world.resources.format_floor(resource, left), state.world.resources.name(resource))

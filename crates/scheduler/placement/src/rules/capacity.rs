@@ -23,7 +23,7 @@ impl Capacity {
         let at = self.resource.at();
         match state.world.is_soft(self.resource) {
             true => 0,
-            false => (state.world.reserve(node)[at] - state.world.whole(node)[at]).max(0),
+            false => (state.world.reserve(node)[at] - state.world.total_capacity(node)[at]).max(0),
         }
     }
 }
@@ -82,7 +82,7 @@ impl HardRule for Capacity {
             return SimilarNode::Admitted;
         }
         // A larger node would keep the same reserve.
-        let kept = state.world.whole(node)[self.resource.at()] - state.world.limits(node)[self.resource.at()];
+        let kept = state.world.total_capacity(node)[self.resource.at()] - state.world.limits(node)[self.resource.at()];
         let reserve = kept.saturating_add(self.reserve_deficit(state, node));
         let resources = &state.world.resources;
         let least = resources.format_ceil(self.resource, self.need.saturating_add(reserve));

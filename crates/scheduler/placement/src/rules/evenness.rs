@@ -45,7 +45,7 @@ impl SoftRule for Evenness {
 
     fn points(&self, state: &State, node: NodeId) -> i64 {
         self.cost(match state.world.column(self.label).domain(node) {
-            Some(domain) => state.tally(self.service).within(self.slot, domain) as usize,
+            Some(domain) => state.tally(self.service).count_in_domain(self.slot, domain) as usize,
             None => state.world.service(self.service).replicas.len(),
         })
     }
@@ -83,14 +83,14 @@ impl SoftRule for Evenness {
         Some(self.cost(min_count.unwrap_or(0) as usize))
     }
 
-    fn fact(&self, state: &State, node: NodeId) -> String {
+    fn score_reason(&self, state: &State, node: NodeId) -> String {
         let column = state.world.column(self.label);
         let tally = state.tally(self.service);
         let Some(domain) = column.domain(node) else {
             return format!("{} has no label {}", state.world.name(node), column.label);
         };
         let place = column.location(node);
-        match (tally.within(self.slot, domain), tally.subset_total(self.subset)) {
+        match (tally.count_in_domain(self.slot, domain), tally.subset_total(self.subset)) {
             (_, 0) => "there is no other replica".into(),
             (0, 1) => format!("the other replica is not {place}"),
             (1, 1) => format!("the other replica is {place}"),

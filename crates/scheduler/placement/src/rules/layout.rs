@@ -37,7 +37,7 @@ impl Fill {
             after = after.max(used as f64 * scale);
             own = own.max(*need as f64 * scale);
         }
-        (state.full(node), after as i64, own as i64)
+        (state.utilization(node), after as i64, own as i64)
     }
 }
 
@@ -65,7 +65,7 @@ impl SoftRule for Fill {
         true
     }
 
-    fn fact(&self, state: &State, node: NodeId) -> String {
+    fn score_reason(&self, state: &State, node: NodeId) -> String {
         let (_, after, _) = self.shares(state, node);
         format!("{:.0}% of {} would be in use", after as f64 / 10_000.0, state.world.name(node))
     }

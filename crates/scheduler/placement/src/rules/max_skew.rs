@@ -43,7 +43,7 @@ impl MaxSkew {
     /// Returns the skew with one more replica on `node`; `None` if the node has no such label.
     fn skew(&self, state: &State, node: NodeId) -> Option<u32> {
         let domain = state.world.column(self.label).domain(node)?;
-        let count = state.tally(self.service).within(self.slot, domain).saturating_add(1);
+        let count = state.tally(self.service).count_in_domain(self.slot, domain).saturating_add(1);
         Some(count.saturating_sub(self.min_count(state)))
     }
 
@@ -60,8 +60,8 @@ impl MaxSkew {
         let domain = state.world.column(self.label).domain(excluded.node);
         let there = match domain {
             _ if relabelled => tally.subset_total(self.subset),
-            Some(domain) => tally.within(self.slot, domain),
-            None => tally.on(excluded.node),
+            Some(domain) => tally.count_in_domain(self.slot, domain),
+            None => tally.count_on_node(excluded.node),
         };
         let skew = there.saturating_add(1);
         let raise = (skew > self.max).then(|| self.raise(state, skew));
@@ -99,7 +99,7 @@ impl HardRule for MaxSkew {
         let min_count = self.min_count(state);
         nodes.retain(|node| {
             let domain = column.domain(*node);
-            domain.is_some_and(|domain| tally.within(self.slot, domain) < self.max.saturating_add(min_count))
+            domain.is_some_and(|domain| tally.count_in_domain(self.slot, domain) < self.max.saturating_add(min_count))
         });
     }
 
@@ -115,7 +115,7 @@ impl HardRule for MaxSkew {
         state.cache_min_count(self.service, self.slot, self.label, &self.rules);
     }
 
-    fn phase(&self, state: &State) -> u64 {
+    fn feasibility_version(&self, state: &State) -> u64 {
         self.min_count(state).into()
     }
 

@@ -38,7 +38,7 @@ impl MinDomains {
 
     fn is_new(&self, state: &State, node: NodeId) -> bool {
         let domain = state.world.column(self.label).domain(node);
-        domain.is_some_and(|domain| state.tally(self.service).within(self.slot, domain) == 0)
+        domain.is_some_and(|domain| state.tally(self.service).count_in_domain(self.slot, domain) == 0)
     }
 }
 
@@ -56,7 +56,7 @@ impl HardRule for MinDomains {
         true
     }
 
-    fn phase(&self, state: &State) -> u64 {
+    fn feasibility_version(&self, state: &State) -> u64 {
         (self.reachable_domains(state) >= self.min as usize).into()
     }
 

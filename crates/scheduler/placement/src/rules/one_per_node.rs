@@ -25,7 +25,7 @@ impl HardRule for OnePerNode {
     }
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
-        state.tally(self.service).on(node) == 0
+        state.tally(self.service).count_on_node(node) == 0
     }
 
     fn eviction_reason(&self, state: &State, node: NodeId) -> String {

@@ -52,7 +52,7 @@ impl SoftRule for Prefer {
         Some(i64::from(self.rule.weight.max(0)) * POINT)
     }
 
-    fn fact(&self, state: &State, node: NodeId) -> String {
+    fn score_reason(&self, state: &State, node: NodeId) -> String {
         let name = state.world.name(node);
         let label = &self.rule.label;
         match state.world.column(self.label).value(node) {

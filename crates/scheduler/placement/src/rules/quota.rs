@@ -24,7 +24,7 @@ pub(super) fn compile(group: &Group, world: &World) -> Vec<Quota> {
 
 impl Quota {
     /// Returns the quota that one more replica would require.
-    fn needed(&self, state: &State) -> i128 {
+    fn required_limit(&self, state: &State) -> i128 {
         let used = state.used(self.quota);
         let used = self.resource.map_or(i128::from(used.replicas), |resource| used.amounts[resource.at()]);
         used + i128::from(self.need)
@@ -37,11 +37,11 @@ impl HardRule for Quota {
     }
 
     fn admits(&self, state: &State, _node: NodeId) -> bool {
-        self.needed(state) <= i128::from(self.max)
+        self.required_limit(state) <= i128::from(self.max)
     }
 
     fn retain_admitted(&self, state: &State, nodes: &mut Vec<NodeId>) {
-        if self.needed(state) > i128::from(self.max) {
+        if self.required_limit(state) > i128::from(self.max) {
             nodes.clear();
         }
     }
@@ -56,7 +56,7 @@ impl HardRule for Quota {
 
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
         let world = &excluded.state.world;
-        let needed = i64::try_from(self.needed(excluded.state)).unwrap_or(i64::MAX);
+        let needed = i64::try_from(self.required_limit(excluded.state)).unwrap_or(i64::MAX);
         let amount = match self.resource {
             None if needed == 1 => "1 replica".into(),
             None => format!("{needed} replicas"),

@@ -87,7 +87,7 @@ impl Require {
     /// node's value. `None` if the `max` is high enough.
     fn required_max(&self, excluded: &ExcludedNode<'_>, value: &str) -> Option<u32> {
         let domain = excluded.state.world.column(self.id).find(value);
-        self.limit.as_ref()?.needed(excluded.state, excluded.node, domain)
+        self.limit.as_ref()?.required_limit(excluded.state, excluded.node, domain)
     }
 
     /// Describes the condition: `"disk=ssd"`, `"disk=ssd or nvme"`, `"generation of at least 3"`.

@@ -40,7 +40,7 @@ impl SoftRule for ReserveUse {
         Some(0)
     }
 
-    fn fact(&self, state: &State, node: NodeId) -> String {
+    fn score_reason(&self, state: &State, node: NodeId) -> String {
         let used = self.used(state, node, self.need);
         let resource = state.world.resources.name(self.resource);
         let amount = state.world.resources.format_floor(self.resource, used);

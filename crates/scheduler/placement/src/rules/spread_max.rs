@@ -27,10 +27,10 @@ impl SpreadMax {
     /// Returns the limit that one more replica on `node` would require if the node were in `domain`. `None` if the current limit is enough.
     ///
     /// A node that gets another label value takes its replicas along into the new domain.
-    pub(super) fn needed(&self, state: &State, node: NodeId, domain: Option<DomainId>) -> Option<u32> {
+    pub(super) fn required_limit(&self, state: &State, node: NodeId, domain: Option<DomainId>) -> Option<u32> {
         let tally = state.tally(self.service);
-        let brought = if self.domain(state, node) == domain { 0 } else { tally.on(node) };
-        let count = domain.map_or(0, |domain| tally.within(self.slot, domain)).saturating_add(brought);
+        let brought = if self.domain(state, node) == domain { 0 } else { tally.count_on_node(node) };
+        let count = domain.map_or(0, |domain| tally.count_in_domain(self.slot, domain)).saturating_add(brought);
         (count >= self.max).then(|| count.saturating_add(1))
     }
 
@@ -46,7 +46,7 @@ impl HardRule for SpreadMax {
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
         let domain = self.domain(state, node);
-        domain.is_some_and(|domain| state.tally(self.service).within(self.slot, domain) < self.max)
+        domain.is_some_and(|domain| state.tally(self.service).count_in_domain(self.slot, domain) < self.max)
     }
 
     fn label(&self) -> Option<LabelId> {
@@ -68,7 +68,7 @@ impl HardRule for SpreadMax {
 
     fn distance(&self, state: &State, node: NodeId) -> u64 {
         match self.domain(state, node) {
-            Some(domain) => state.tally(self.service).within(self.slot, domain).into(),
+            Some(domain) => state.tally(self.service).count_in_domain(self.slot, domain).into(),
             None => u64::MAX,
         }
     }
@@ -78,7 +78,7 @@ impl HardRule for SpreadMax {
         let label = column.label.as_str();
         let node = excluded.node_name();
         let raise = |to: u32| format!("raise max of spread {label} to {to}");
-        let needed = self.needed(excluded.state, excluded.node, self.domain(excluded.state, excluded.node));
+        let needed = self.required_limit(excluded.state, excluded.node, self.domain(excluded.state, excluded.node));
         if column.value(excluded.node).is_some() {
             let raise = raise(needed.unwrap_or(self.max));
             let group = excluded.group;

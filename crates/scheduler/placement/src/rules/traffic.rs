@@ -54,12 +54,12 @@ impl SoftRule for Traffic {
     }
 
     fn points(&self, state: &State, node: NodeId) -> i64 {
-        let others = state.tally(self.other).on(node);
+        let others = state.tally(self.other).count_on_node(node);
         if others == 0 {
             return 0;
         }
         let (own, theirs) = self.shares(&state.world);
-        let taken = own.saturating_mul(state.tally(self.service).on(node).into());
+        let taken = own.saturating_mul(state.tally(self.service).count_on_node(node).into());
         (theirs.saturating_mul(others.into()) - taken).clamp(0, own)
     }
 
@@ -67,10 +67,10 @@ impl SoftRule for Traffic {
         Some(state.tally(self.other).nodes().map(|(node, _)| self.points(state, node)).max().unwrap_or(0))
     }
 
-    fn fact(&self, state: &State, node: NodeId) -> String {
+    fn score_reason(&self, state: &State, node: NodeId) -> String {
         let name = state.world.name(node);
         let other = state.world.service(self.other);
-        let there = state.tally(self.other).on(node);
+        let there = state.tally(self.other).count_on_node(node);
         let all = other.replicas.len();
         format!(
             "{name} has {there} of {all} replicas of {}; the services exchange {} per second",
