@@ -22,7 +22,7 @@ pub struct Qaoa;
 
 impl Qaoa {
     /// The control experiment for this solver.
-    pub const RANDOM_BASELINE: Control = Control { name: "random-for-qaoa", rounds: ROUNDS, samples: SHOTS as usize };
+    pub const CONTROL: Control = Control { name: "random-for-qaoa", rounds: ROUNDS, samples: SHOTS as usize };
 }
 
 impl Solver for Qaoa {

@@ -56,6 +56,6 @@ fn qaoa_gains_more_than_its_control_in_as_many_rounds() {
     let before = verdict(&problem, &start).2.amount;
     let gain = |solver, steps| before - solve(solver, &problem, &start, 1, steps).cost.amount;
     let own = gain(&Qaoa, 50_000);
-    let control = gain(&Qaoa::RANDOM_BASELINE, 50_000);
+    let control = gain(&Qaoa::CONTROL, 50_000);
     assert!(own > control, "{own} against {control}");
 }
