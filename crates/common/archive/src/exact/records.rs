@@ -1,4 +1,4 @@
-//! POSIX PAX extended header records: `LENGTH PAX_XATTR_PREFIX=VALUE`, terminated by a newline.
+//! POSIX PAX extended header records: `LENGTH KEY=VALUE`, terminated by a newline.
 
 use tar::{EntryType, Header};
 

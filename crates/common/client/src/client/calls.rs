@@ -239,8 +239,8 @@ impl Client {
     /// Returns the whole state, for a restore.
     pub async fn backup(&self) -> Result<Vec<u8>, ClientError> {
         let call = self.prepare(GetBackup, [], &())?.timeout(Some(Self::LONG_TIMEOUT));
-        let read_full_body = self.try_each_server(&call.request, Self::read_full_body).await;
-        read_full_body.map(|(content, _)| content.to_vec()).map_err(|attempt| attempt.error)
+        let result = self.try_each_server(&call.request, Self::read_full_body).await;
+        result.map(|(content, _)| content.to_vec()).map_err(|attempt| attempt.error)
     }
 
     /// Cordons, drains, uncordons or removes a node.

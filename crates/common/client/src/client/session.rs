@@ -142,12 +142,12 @@ impl Drop for Session {
 async fn read_short(body: Incoming) -> Result<Vec<u8>, SessionError> {
     const MAX_RESPONSE_BYTES: usize = 16 << 10;
     let mut chunks = body.into_data_stream();
-    let mut read_full_body = Vec::new();
+    let mut whole = Vec::new();
     while let Some(chunk) = chunks.next().await
-        && read_full_body.len() < MAX_RESPONSE_BYTES
+        && whole.len() < MAX_RESPONSE_BYTES
     {
-        read_full_body.extend_from_slice(&chunk?);
+        whole.extend_from_slice(&chunk?);
     }
-    read_full_body.truncate(MAX_RESPONSE_BYTES);
-    Ok(read_full_body)
+    whole.truncate(MAX_RESPONSE_BYTES);
+    Ok(whole)
 }

@@ -87,10 +87,10 @@ impl EndpointFeed {
         }
         let started = Instant::now();
         self.table.send_replace(Some(table.clone()));
-        let wait_for_wakeup = self.waiters.wake(&(), table);
+        let woken = self.waiters.wake(&(), table);
         tokio::join!(
             throttle(started.elapsed()),
-            sleep(Duration::from_secs_f64(wait_for_wakeup as f64 / MAX_RESPONSES_PER_SECOND))
+            sleep(Duration::from_secs_f64(woken as f64 / MAX_RESPONSES_PER_SECOND))
         );
     }
 }

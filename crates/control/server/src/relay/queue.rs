@@ -13,7 +13,7 @@ use crate::http::ApiError;
 #[derive(Default)]
 pub(super) struct MessageQueue {
     content: Mutex<QueueContent>,
-    wait_until_nonempty: Notify,
+    filled: Notify,
 }
 
 #[derive(Default)]
@@ -86,7 +86,7 @@ impl MessageQueue {
         let pending = Pending { since: Instant::now(), bytes, reply };
         content.count(&node, &pending);
         content.messages.push_back(((node, message), pending));
-        self.wait_until_nonempty.notify_one();
+        self.filled.notify_one();
         Ok(answered)
     }
 
@@ -99,7 +99,7 @@ impl MessageQueue {
     /// Waits until there is a message.
     pub(super) async fn wait_until_nonempty(&self) {
         while self.content.lock().messages.is_empty() {
-            self.wait_until_nonempty.notified().await;
+            self.filled.notified().await;
         }
     }
 

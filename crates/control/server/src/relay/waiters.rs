@@ -19,7 +19,7 @@ type Condition<T> = Box<dyn Fn(&T) -> bool + Send>;
 pub(crate) struct Waiter<'a, K: Ord, T> {
     list: &'a Waiters<K, T>,
     id: (K, u64),
-    wait_for_wakeup: oneshot::Receiver<()>,
+    woken: oneshot::Receiver<()>,
 }
 
 impl<K, T> Default for Waiters<K, T> {
@@ -31,12 +31,12 @@ impl<K, T> Default for Waiters<K, T> {
 impl<K: Ord + Clone, T> Waiters<K, T> {
     /// Adds a waiter. The caller must check the current value afterwards, because only later ones wake it.
     pub(crate) fn add(&self, key: K, has_changed: impl Fn(&T) -> bool + Send + 'static) -> Waiter<'_, K, T> {
-        let (wake, wait_for_wakeup) = oneshot::channel();
+        let (wake, woken) = oneshot::channel();
         let mut list = self.0.lock();
         list.next += 1;
         let id = (key, list.next);
         list.all.insert(id.clone(), (Box::new(has_changed), wake));
-        Waiter { list: self, id, wait_for_wakeup }
+        Waiter { list: self, id, woken }
     }
 
     /// Wakes the waiters of `key` for which `value` has changed, and returns their number.
@@ -50,7 +50,7 @@ impl<K: Ord + Clone, T> Waiters<K, T> {
 impl<K: Ord, T> Waiter<'_, K, T> {
     /// Waits for the change.
     pub(crate) async fn wait_for_wakeup(&mut self) {
-        let _ = (&mut self.wait_for_wakeup).await;
+        let _ = (&mut self.woken).await;
     }
 }
 
