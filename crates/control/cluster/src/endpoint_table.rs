@@ -36,7 +36,7 @@ pub struct EncodedEndpointUpdate {
 }
 
 fn encode(names: &BTreeSet<ServiceName>) -> Arc<RawValue> {
-    to_raw_value(names).expect("names are strings").into()
+    to_raw_value(names).expect("service names always serialize to JSON").into()
 }
 
 impl Default for EndpointTable {

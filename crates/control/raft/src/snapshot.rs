@@ -67,7 +67,7 @@ pub(super) enum DecodeError {
     MissingHeader,
     #[error("invalid header: {0}")]
     InvalidHeader(serde_json::Error),
-    #[error("it has format {0}, written by a newer icefield")]
+    #[error("the snapshot has format {0}, written by a newer icefield")]
     Newer(u64),
     #[error(
         "it was written by a development build from before the first release; restore it with that build, \
@@ -76,7 +76,7 @@ pub(super) enum DecodeError {
     Unreleased,
     #[error("missing hash line")]
     MissingHash,
-    #[error("its content does not match its hash")]
+    #[error("the snapshot's content does not match its hash")]
     HashMismatch,
     #[error("invalid state: {0}")]
     InvalidState(serde_json::Error),

@@ -25,7 +25,7 @@ pub(super) fn describe(node: &Name, before: &ReplicaReport, after: &ReplicaRepor
             Some(format!("healthy again on {node}"))
         }
         _ if after.restarts > before.restarts => {
-            Some(format!("restarted on {node} ({} so far){because}", after.restarts))
+            Some(format!("restarted on {node} (restart count: {}){because}", after.restarts))
         }
         _ if after.oom_kills > before.oom_kills => Some(format!("still running on {node}{because}")),
         _ => None,

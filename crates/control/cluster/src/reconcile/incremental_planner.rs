@@ -163,7 +163,7 @@ impl IncrementalPlanner {
                 return None;
             };
             let kind = ChangeKind::Move { from: from.clone(), to: to.clone() };
-            let reason = format!("{from} lacks the capacity for its new size");
+            let reason = format!("{from} lacks the capacity for the replica's new size");
             (to.node != *from && !crowded.contains(&to.node)).then(|| Change {
                 replica: change.replica.clone(),
                 kind,

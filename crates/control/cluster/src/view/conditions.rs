@@ -88,7 +88,7 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
             .hint(format!("bring it back, or `icefield cluster member remove {name}` if it is gone for good")),
         NodeConditionKind::FullDisk(disk) => {
             new(ConditionKind::DiskPressure, Page, format!("has a full disk ({disk}) and {effect}"))
-                .hint("free some space there")
+                .hint("free some disk space on that machine")
         }
         NodeConditionKind::RunawayClock { ppm } => {
             let what = format!("has a clock that {}, but leases tolerate only 2% drift", describe_clock_drift(*ppm));
@@ -104,7 +104,7 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
                         "run `icefield install` for it again, or give its agent a token of `icefield auth join-token create --node {name}`"
                     )
                 }
-                _ => "see its log, and check that it reaches the servers".into(),
+                _ => "see the machine's log, and check that it reaches the servers".into(),
             };
             new(ConditionKind::CertificateExpiring, if has_expired { Page } else { Ticket }, what).hint(hint)
         }
@@ -155,7 +155,7 @@ fn lost(node: &NodeStatus) -> Option<Condition> {
     let name = &node.name;
     let new = |message| Condition::new(ConditionKind::NodeLost, Ticket, format!("node/{name}"), message);
     Some(match node.returns {
-        Some(_) => new(format!("node {name} is back, but is flapping")).hint("it becomes schedulable after a backoff"),
+        Some(_) => new(format!("node {name} is back, but is flapping")).hint("the node becomes schedulable after a backoff"),
         None => new(format!("node {name} is lost"))
             .hint(format!("bring it back, or `icefield node remove {name}` if it is gone for good")),
     })

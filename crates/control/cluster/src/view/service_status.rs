@@ -89,13 +89,13 @@ fn placed_row(state: &State, seen: &Observations, replica: &ReplicaId, assignmen
         message: Some(message),
     };
     if state.nodes.get(node).is_some_and(|record| record.lost) {
-        return pending(format!("{node} is lost"));
+        return pending(format!("node {node} is lost"));
     }
     let Some(observed) = seen.node(node.as_str()) else {
         return pending(format!("no heartbeat from {node} since the leader election"));
     };
     let mut row = match seen.report(node.as_str(), replica) {
-        None => pending(format!("{node} has not applied it yet")),
+        None => pending(format!("node {node} has not applied the replica's config yet")),
         Some(report) if report.restart != state.restart_of(replica) => ReplicaStatus {
             state: ReplicaState::Stopping,
             message: Some("restart pending".into()),

@@ -34,7 +34,7 @@ pub(crate) enum Corruption {
     MissingWrite { missing: u64, found: u64 },
     #[error("the log ends at write {last}, but write {marked} was acknowledged")]
     LostWrites { last: u64, marked: u64 },
-    #[error("entry {index} follows entry {previous}")]
+    #[error("log entries out of order: entry {index} follows entry {previous}")]
     EntryOutOfOrder { index: u64, previous: u64 },
     #[error("the offset of entry {0} is out of range")]
     OffsetOverflow(u64),

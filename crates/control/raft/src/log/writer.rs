@@ -95,7 +95,7 @@ impl LogWriter {
             WriterThread::Task(task) => task.await.map_err(|error| error.to_string()),
             WriterThread::Thread(thread) => match blocking(move || thread.join()).await {
                 Ok(Ok(())) => Ok(()),
-                Ok(Err(_)) => Err("it panicked".to_owned()),
+                Ok(Err(_)) => Err("the writer thread panicked".to_owned()),
                 Err(error) => Err(error.to_string()),
             },
         };
@@ -209,5 +209,5 @@ fn newest(before: u64, change: &Change) -> u64 {
 }
 
 fn stopped() -> io::Error {
-    io::Error::new(io::ErrorKind::BrokenPipe, "the log is closed")
+    io::Error::new(io::ErrorKind::BrokenPipe, "the Raft log is closed")
 }

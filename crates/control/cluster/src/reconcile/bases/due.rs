@@ -113,7 +113,7 @@ impl BaseView<'_> {
         }
         self.is_past_deadline(member).then(|| {
             let stands = match member.report {
-                None => "its agent has not applied it".to_owned(),
+                None => "its agent has not applied the new system".to_owned(),
                 Some(report) => format!("{}{}", report.state, because(&report.message)),
             };
             let within = self.readiness_deadline();

@@ -87,7 +87,7 @@ impl RolloutView<'_> {
             None => {
                 match self.seen.report(assignment.node.as_str(), &replica.id).and_then(|old| old.message.as_ref()) {
                     Some(message) => format!("its agent has not started it: {message}"),
-                    None => "its agent has not applied it".to_owned(),
+                    None => "its agent has not applied the new revision".to_owned(),
                 }
             }
             Some(_) if replica.serves() => "healthy, but not for long enough".to_owned(),

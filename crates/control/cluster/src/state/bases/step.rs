@@ -474,7 +474,7 @@ fn undo(record: &mut BaseRecord, name: &Name, at: Timestamp) -> Result<RolloutEv
     let Some(to) = to else { return Err(RolloutRejection::NoRollbackTarget { subject: subject(), current }) };
     let back_to = RolloutTarget::System(to.clone());
     record.good = Some(to.clone());
-    go_to(record, to, "it was undone".into(), at);
+    go_to(record, to, "a user ran `rollout undo`".into(), at);
     Ok(RolloutEvent::Undone { version: current, back_to })
 }
 

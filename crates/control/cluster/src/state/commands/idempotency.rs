@@ -93,7 +93,7 @@ impl Requests {
 }
 
 /// Serialises outcomes in the order of their keys, so that equal states have equal snapshots.
-#[expect(clippy::disallowed_methods, reason = "the outcomes are sorted at once")]
+#[expect(clippy::disallowed_methods, reason = "the outcomes are sorted before they are serialized")]
 fn sorted<S: Serializer>(outcomes: &HashMap<Fingerprint, RequestOutcome>, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_map(outcomes.iter().collect::<BTreeMap<_, _>>())
 }

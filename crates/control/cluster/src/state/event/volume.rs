@@ -85,9 +85,9 @@ impl VolumeEvent {
             Self::MoveAborted { from, to, reason, .. } => {
                 let reason = match reason {
                     MoveAbort::Cancelled => "cancelled".to_owned(),
-                    MoveAbort::TargetGone => format!("{to} is gone"),
+                    MoveAbort::TargetGone => format!("destination node {to} is gone"),
                     MoveAbort::NoCapacity => format!("the replica no longer fits on {to}"),
-                    MoveAbort::OwnerChanged => "its service has changed".to_owned(),
+                    MoveAbort::OwnerChanged => "the replica was removed, or its volumes have changed".to_owned(),
                     MoveAbort::NotCopied(failure) => format!("the copy to {to} failed: {failure}"),
                 };
                 format!("move aborted, volumes stay on {from}: {reason}")

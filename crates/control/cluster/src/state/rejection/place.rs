@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "kebab-case")]
 pub enum PlaceRejection {
     /// One command changes a replica twice.
-    #[error("{replica} is changed twice")]
+    #[error("invalid placement command: {replica} is changed twice")]
     ChangedTwice {
         /// The replica.
         replica: ReplicaId,

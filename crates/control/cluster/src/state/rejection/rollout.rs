@@ -72,13 +72,13 @@ pub enum RolloutRejection {
         replica: ReplicaId,
     },
     /// None of the replicas to drop is a surge replica.
-    #[error("none of these is a surge replica of {service}")]
+    #[error("none of the replicas to remove is a surge replica of {service}")]
     NotAdditional {
         /// The service.
         service: ServiceName,
     },
     /// A blue/green rollout switches only when it has all new replicas.
-    #[error("{service} has {present} of {replicas} new replicas")]
+    #[error("cannot switch traffic yet: {service} has {present} of {replicas} new replicas")]
     Incomplete {
         /// The service.
         service: ServiceName,

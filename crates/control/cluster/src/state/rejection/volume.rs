@@ -49,7 +49,7 @@ pub enum VolumeRejection {
     AlreadyThere { owner: VolumeOwner, node: Name },
     #[error("node {node} is not declared or has not joined; see `icefield node list`")]
     NoSuchNode { node: Name },
-    #[error("{node} is lost, so nothing can be copied from or to it")]
+    #[error("node {node} is lost, so nothing can be copied from or to it")]
     NodeLost { node: Name },
     #[error("{node} has an older copy of the volumes of {owner}; `icefield volume remove {owner} {node}` deletes it")]
     CopyThere { owner: VolumeOwner, node: Name },

@@ -132,7 +132,7 @@ fn undo(
     };
     switch_back(record, replicas, placed, to);
     record.roll_back(to);
-    record.rollout.start_rollback("it was undone".into(), at);
+    record.rollout.start_rollback("a user ran `rollout undo`".into(), at);
     Ok(RolloutEvent::Undone { version: RolloutTarget::Revision(undone), back_to: RolloutTarget::Revision(to) })
 }
 
