@@ -26,7 +26,7 @@ use crate::api::defer_accept;
 use crate::discovery::Discovery;
 use crate::generation::GenerationSelector;
 use crate::metrics::MetricsCollector;
-use crate::replica::{Launcher, free_address};
+use crate::replica::{Launcher, reclaim_agent_address};
 use crate::shutdown::Shutdown;
 use crate::volumes::removal;
 use crate::{AgentConfig, AgentError, DnsConfig, GuestConfig, NixConfig, ServiceUsers, format};
@@ -76,8 +76,8 @@ impl Agent {
         let mut discovery = None;
         if let Some(DnsConfig { listen: address, forward }) = config.dns.take() {
             let found = Discovery::open(&dirs, config.timings.clone());
-            free_address(&dirs, address, SocketType::DGRAM).await;
-            free_address(&dirs, address, SocketType::STREAM).await;
+            reclaim_agent_address(&dirs, address, SocketType::DGRAM).await;
+            reclaim_agent_address(&dirs, address, SocketType::STREAM).await;
             let server = DnsServer::start(address, found.zone(), &forward, seed())?;
             config.base_env.insert("ICEFIELD_DNS".into(), server.address().to_string());
             tracing::info!(address = %server.address(), "serving DNS");
@@ -174,7 +174,7 @@ impl Drop for Agent {
 }
 
 async fn bind(dirs: &DataDir, address: SocketAddr) -> Result<TcpListener, AgentError> {
-    free_address(dirs, address, SocketType::STREAM).await;
+    reclaim_agent_address(dirs, address, SocketType::STREAM).await;
     TcpListener::bind(address).await.map_err(|source| AgentError::Listen { address, source })
 }
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use icefield_spec::{Bytes, Cpu};
 
-use super::hierarchy::{DIRECTORY, OwnCgroups};
-use super::runtime::in_all_hierarchies;
+use super::hierarchy::{PARENT_CGROUP_NAME, OwnCgroups};
+use super::runtime::cgroup_paths_in_v1_hierarchies;
 use super::setting::{self, Setting};
 use super::tasks::task_limit;
 
@@ -102,7 +102,7 @@ impl Cgroups {
 
     /// Removes the cgroups of a replica whose processes have exited, and the agent's own cgroups above them if those are empty.
     pub fn remove(groups: &[PathBuf]) {
-        let others = groups.first().map(|group| in_all_hierarchies(group)).unwrap_or_default();
+        let others = groups.first().map(|group| cgroup_paths_in_v1_hierarchies(group)).unwrap_or_default();
         for group in groups {
             if let Err(error) = remove_with_subgroups(group)
                 && error.kind() != io::ErrorKind::NotFound
@@ -172,7 +172,7 @@ fn write(group: &Path, settings: &[Setting]) -> io::Result<()> {
 }
 
 fn create_group(own: &Path, instance: &str) -> Result<PathBuf, CgroupError> {
-    let directory = own.join(DIRECTORY).join(instance);
+    let directory = own.join(PARENT_CGROUP_NAME).join(instance);
     match create_directories(&directory) {
         Ok(()) => Ok(directory),
         Err(source) => Err(CgroupError::Create { directory, source }),
@@ -190,7 +190,7 @@ fn create_in_slice(own: &Path, instance: &str) -> Option<PathBuf> {
     let directory = create_group(slice, instance).ok()?;
     // It keeps the directories above from being removed with the last replica, which would lose their controllers.
     fs::create_dir_all(directory.join("agent")).ok()?;
-    for above in [&slice.join(DIRECTORY), &directory] {
+    for above in [&slice.join(PARENT_CGROUP_NAME), &directory] {
         let controllers = above.join("cgroup.subtree_control");
         let _ = fs::write(&controllers, "+pids");
         fs::write(&controllers, "+memory +cpu").ok()?;
@@ -213,12 +213,12 @@ fn delegate(own: &Path, instance: &str) -> Result<PathBuf, CgroupError> {
         .and_then(|()| put(agent.join("cgroup.procs"), "0"))
         .map(|()| {
             // Limits on tasks are optional: without the pids controller, the limit for each user still holds.
-            for above in [own, &own.join(DIRECTORY), &directory] {
+            for above in [own, &own.join(PARENT_CGROUP_NAME), &directory] {
                 let _ = put(above.join("cgroup.subtree_control"), "+pids");
             }
         })
         .and_then(|()| put(own.join("cgroup.subtree_control"), "+memory +cpu"))
-        .and_then(|()| put(own.join(DIRECTORY).join("cgroup.subtree_control"), "+memory +cpu"))
+        .and_then(|()| put(own.join(PARENT_CGROUP_NAME).join("cgroup.subtree_control"), "+memory +cpu"))
         .and_then(|()| put(directory.join("cgroup.subtree_control"), "+memory +cpu"))
         .map_err(|(path, source)| CgroupError::Delegate { path, source })?;
     Ok(directory)

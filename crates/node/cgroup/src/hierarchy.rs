@@ -1,7 +1,7 @@
 use std::path::{Path, PathBuf};
 
 /// The directory beneath the agent's own cgroup for all cgroups that Icefield creates.
-pub(crate) const DIRECTORY: &str = "icefield";
+pub(crate) const PARENT_CGROUP_NAME: &str = "icefield";
 
 /// The directories of the cgroups that the calling process belongs to.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -96,7 +96,7 @@ fn own_directory(mount: &CgroupMount<'_>, group: &str) -> Option<PathBuf> {
     let within = Path::new(group).strip_prefix(mount.root).ok()?;
     // An agent that has moved into a cgroup of its own (see `Cgroups`) counts as a member of the cgroup above.
     let mut directory = PathBuf::from(&mount.point);
-    directory.extend(within.components().take_while(|part| part.as_os_str() != DIRECTORY));
+    directory.extend(within.components().take_while(|part| part.as_os_str() != PARENT_CGROUP_NAME));
     Some(directory)
 }
 

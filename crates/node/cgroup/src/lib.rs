@@ -13,10 +13,10 @@ mod tasks;
 
 pub use group::Cgroups;
 pub use hierarchy::groups_of;
-pub use oom::{last_killed, oom_kills, without_group_oom};
+pub use oom::{last_oom_victim, oom_kills, cgroups_without_group_oom};
 pub use orphans::OrphanProcesses;
 pub use runtime::{
-    delegate_to_container, group_for_monitor, groups_of_container, has_cgroup_v1, path_for_runtime,
-    prepare_for_runtime, with_subgroups,
+    delegate_to_container, group_for_monitor, container_cgroups, has_cgroup_v1, path_for_runtime,
+    prepare_for_runtime, cgroups_with_descendants,
 };
 pub use tasks::max_tasks;

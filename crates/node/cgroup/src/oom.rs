@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::OFlags;
 
 /// Returns the cgroups in which the OOM killer kills single processes rather than the whole cgroup.
-pub fn without_group_oom(groups: &[PathBuf]) -> Vec<PathBuf> {
+pub fn cgroups_without_group_oom(groups: &[PathBuf]) -> Vec<PathBuf> {
     let is_single = |group: &&PathBuf| {
         // Only cgroup v1 has the first file. In v2, the second file holds the setting.
         group.join("memory.oom_control").exists()
@@ -28,7 +28,7 @@ pub fn oom_kills(groups: &[PathBuf]) -> u64 {
 }
 
 /// Returns the name and PID of the last OOM victim in the cgroups, if the kernel log is readable.
-pub fn last_killed(groups: &[PathBuf]) -> Option<(String, u32)> {
+pub fn last_oom_victim(groups: &[PathBuf]) -> Option<(String, u32)> {
     /// The maximum size of a kernel log record, and the maximum number of records to read.
     const MAX_RECORD_BYTES: usize = 8 << 10;
     const MAX_RECORDS: usize = 100_000;
@@ -85,7 +85,7 @@ mod tests {
         let first = group("v1", "memory.oom_control", "oom_kill_disable 0\nunder_oom 0\noom_kill 2\n");
         let single = group("single", "memory.oom.group", "0\n");
         let all = [first.clone(), group("whole", "memory.oom.group", "1\n"), single.clone(), "/nowhere".into()];
-        assert_eq!(without_group_oom(&all), [first, single]);
+        assert_eq!(cgroups_without_group_oom(&all), [first, single]);
         assert_eq!(oom_kills(&all), 2);
     }
 }

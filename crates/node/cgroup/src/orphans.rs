@@ -3,7 +3,7 @@ use std::path::PathBuf;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::with_subgroups;
+use super::cgroups_with_descendants;
 use crate::oom_kills;
 
 /// The processes that remain in a replica's cgroups after its main process has exited.
@@ -27,7 +27,7 @@ impl OrphanProcesses {
     /// Kills every process in the cgroups and returns their number.
     pub fn kill(&self) -> usize {
         let mut found = 0;
-        for group in with_subgroups(&self.groups) {
+        for group in cgroups_with_descendants(&self.groups) {
             let members = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
             for pid in members.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?)) {
                 let _ = kill_process(pid, Signal::KILL);

@@ -34,7 +34,7 @@ pub fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
 /// The runtime would create them too, but it tries only once, and another agent may remove an empty directory above just then. For
 /// systemd's hierarchy runc ignores that failure, and can then never run a command in the container.
 pub fn prepare_for_runtime(groups: &[PathBuf]) {
-    for group in groups.first().map(|group| in_all_hierarchies(group)).unwrap_or_default() {
+    for group in groups.first().map(|group| cgroup_paths_in_v1_hierarchies(group)).unwrap_or_default() {
         // The runtime reports it if it needs a cgroup that cannot be created.
         let _ = create_directories(&group);
     }
@@ -51,8 +51,8 @@ pub fn group_for_monitor(group: &Path) -> io::Result<PathBuf> {
 }
 
 /// Returns the cgroups that Podman has made for a container within those of its replica.
-pub fn groups_of_container(groups: &[PathBuf]) -> Vec<PathBuf> {
-    with_subgroups(groups).into_iter().filter(|group| is_podmans(group)).collect()
+pub fn container_cgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
+    cgroups_with_descendants(groups).into_iter().filter(|group| is_podmans(group)).collect()
 }
 
 fn is_podmans(group: &Path) -> bool {
@@ -82,7 +82,7 @@ pub fn delegate_to_container(pid: u32, owner: u32) -> io::Result<()> {
 }
 
 /// Returns `groups` and the cgroups within them, outer ones first.
-pub fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
+pub fn cgroups_with_descendants(groups: &[PathBuf]) -> Vec<PathBuf> {
     let mut all = groups.to_vec();
     let mut at = 0;
     while let Some(group) = all.get(at)
@@ -97,7 +97,7 @@ pub fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
 
 /// Returns the directories with the name of a replica's cgroup in all hierarchies of cgroup v1. A runtime creates them even where the agent
 /// has none.
-pub(crate) fn in_all_hierarchies(group: &Path) -> Vec<PathBuf> {
+pub(crate) fn cgroup_paths_in_v1_hierarchies(group: &Path) -> Vec<PathBuf> {
     let Some(below) = relative_path(group) else { return Vec::new() };
     if !is_cgroup_v1(group) {
         return Vec::new();

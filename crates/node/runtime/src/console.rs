@@ -24,7 +24,7 @@ pub(crate) struct Console<W = Stdout> {
 
 impl Console {
     /// The prefix of lines that the guest agent sends to the monitor. Such lines are not logged.
-    pub(crate) const MESSAGE: &str = "icefield-guest: ";
+    pub(crate) const MESSAGE_PREFIX: &str = "icefield-guest: ";
 }
 
 impl<W: Write> Console<W> {
@@ -53,7 +53,7 @@ impl<W: Write> Console<W> {
         self.has_ready_marker
     }
 
-    /// Returns the messages since the last call, without [`Console::MESSAGE`].
+    /// Returns the messages since the last call, without [`Console::MESSAGE_PREFIX`].
     pub(crate) fn take_messages(&mut self) -> Vec<String> {
         std::mem::take(&mut self.messages)
     }
@@ -102,7 +102,7 @@ impl<W: Write> Console<W> {
     }
 
     fn may_be_message(&self) -> bool {
-        let mark = Console::MESSAGE.as_bytes();
+        let mark = Console::MESSAGE_PREFIX.as_bytes();
         self.is_serial
             && self.line.len() < MAX_LINE_LENGTH
             && (self.line.starts_with(mark) || mark.starts_with(&self.line))
@@ -120,7 +120,7 @@ impl<W: Write> Console<W> {
         if self.may_be_message() {
             self.held.clear();
             if self.messages.len() < MAX_MESSAGES {
-                self.messages.push(String::from_utf8_lossy(&self.line[Console::MESSAGE.len()..]).trim().to_owned());
+                self.messages.push(String::from_utf8_lossy(&self.line[Console::MESSAGE_PREFIX.len()..]).trim().to_owned());
             }
         } else if !self.line.trim_ascii().is_empty() {
             if self.is_serial
@@ -170,7 +170,7 @@ mod tests {
         for _ in 0..1_000 {
             console.write(b"icefield-guest: many\n");
         }
-        console.write(Console::MESSAGE.as_bytes());
+        console.write(Console::MESSAGE_PREFIX.as_bytes());
         for _ in 0..1_000 {
             console.write(&[b'x'; 1_000]);
         }

@@ -103,7 +103,7 @@ impl Attempt {
     }
 
     /// True if this attempt is for the same system and request as `desired`, whose other settings may have changed.
-    pub(super) fn is_for(&self, desired: &PlannedSystem) -> bool {
+    pub(super) fn targets_system(&self, desired: &PlannedSystem) -> bool {
         self.desired.path == desired.path && self.desired.requested_at == desired.requested_at
     }
 
@@ -185,7 +185,7 @@ impl Attempt {
                 let other = |before: &PreviousSystem| before.system != self.desired.path;
                 self.before = machine.profile.clone().filter(other).or(running.filter(other));
                 self.healthy_before.clone_from(&machine.healthy);
-                self.deadline = Some(Deadline::after(clock, self.desired.confirm));
+                self.deadline = Some(Deadline::from_now(clock, self.desired.confirm));
                 self.set_step(Step::SetProfile);
             }
             Step::Reboot if self.is_past_deadline(clock) => {
@@ -234,7 +234,7 @@ impl Attempt {
         let restarted = self.boot != clock.boot;
         self.boot.clone_from(&clock.boot);
         if restarted && self.deadline.is_some() {
-            self.deadline = Some(Deadline::after(clock, self.desired.confirm));
+            self.deadline = Some(Deadline::from_now(clock, self.desired.confirm));
         }
         let runs = |system: &StorePath| machine.running.as_ref() == Some(system);
         let came_back = || {
@@ -297,7 +297,7 @@ impl Attempt {
         // If the previous system is already running, no further reboot is needed.
         self.restart &= machine.running.as_ref() != Some(&before.system);
         self.reason = reason;
-        self.deadline = Some(Deadline::after(clock, self.desired.confirm));
+        self.deadline = Some(Deadline::from_now(clock, self.desired.confirm));
         self.set_step(Step::RestoreProfile);
     }
 

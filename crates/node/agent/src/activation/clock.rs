@@ -26,7 +26,7 @@ pub(super) struct Deadline {
 
 impl Deadline {
     /// Returns the deadline that is `duration` from now.
-    pub(super) fn after(clock: &Clock, duration: Millis) -> Self {
+    pub(super) fn from_now(clock: &Clock, duration: Millis) -> Self {
         Self { boot: clock.boot.clone(), uptime: clock.uptime + duration, wall: clock.wall + duration }
     }
 

@@ -175,7 +175,7 @@ impl Activation {
     fn begin_attempt(&mut self, input: &ActivationInput, machine: &MachineState, clock: &Clock) {
         let Some(desired) = &input.desired else { return };
         if let Some(attempt) = &mut self.attempt {
-            if attempt.is_for(desired) {
+            if attempt.targets_system(desired) {
                 attempt.desired.clone_from(desired);
                 return attempt.advance(machine, clock);
             }
@@ -281,7 +281,7 @@ impl Activation {
                 }
             }
             // A system that is no longer desired must not be restored.
-            Step::Active if input.desired.as_ref().is_some_and(|desired| attempt.is_for(desired)) => {
+            Step::Active if input.desired.as_ref().is_some_and(|desired| attempt.targets_system(desired)) => {
                 self.correct_drift(&machine).await;
             }
             _ => {}
@@ -358,7 +358,7 @@ fn without_unrelated_units(error: HostError, attempt: &Attempt) -> Result<(), Ho
     let HostError::UnitsFailed(mut units) = error else { return Err(error) };
     tracing::warn!(?units, "systemd units failed during the switch");
     if let Some(before) = &attempt.before {
-        units.retain(|unit| failed_units::differs(unit, before.system.as_ref(), attempt.desired.path.as_ref()));
+        units.retain(|unit| failed_units::unit_definition_differs(unit, before.system.as_ref(), attempt.desired.path.as_ref()));
     }
     if units.is_empty() { Ok(()) } else { Err(HostError::UnitsFailed(units)) }
 }
@@ -389,6 +389,6 @@ enum NodeProblem {
 
 /// Waits until `input` names another system than `attempt`. Returns true if the sender of `input` is gone instead.
 async fn superseded(input: &mut watch::Receiver<ActivationInput>, attempt: &Attempt) -> bool {
-    let is_same = |input: &ActivationInput| input.desired.as_ref().is_none_or(|desired| attempt.is_for(desired));
+    let is_same = |input: &ActivationInput| input.desired.as_ref().is_none_or(|desired| attempt.targets_system(desired));
     input.wait_for(|input| !is_same(input)).await.is_err()
 }

@@ -25,7 +25,7 @@ pub(super) fn parse(output: &str) -> Vec<String> {
 }
 
 /// True if two systems define `unit` differently. NixOS links each unit and its overrides to a store path of their own.
-pub(super) fn differs(unit: &str, old: &Path, new: &Path) -> bool {
+pub(super) fn unit_definition_differs(unit: &str, old: &Path, new: &Path) -> bool {
     let template =
         unit.split_once('@').zip(unit.rsplit_once('.')).map(|((name, _), (_, kind))| format!("{name}@.{kind}"));
     let names = template.into_iter().chain([unit.to_owned()]);

@@ -148,7 +148,7 @@ impl Host {
             return false;
         }
         let Some(cache) = exchange.open(path).await else { return false };
-        let [first, second] = cache.attempts();
+        let [first, second] = cache.sources_per_attempt();
         let mut fetched = self.realise(path, &first, limit).await;
         if fetched.is_err() {
             fetched = self.realise(path, &second, limit).await;

@@ -41,7 +41,7 @@ impl AgentLoop {
         let mut drafted = Vec::new();
         let mut is_rendering = false;
         for (id, run) in self.runs.iter() {
-            if !has_current_files(id, run, node_config) || self.state.waits_for(id).is_some() {
+            if !has_current_files(id, run, node_config) || self.state.waiting_reason(id).is_some() {
                 continue;
             }
             if self.renderer.is_busy(id) {
@@ -52,15 +52,15 @@ impl AgentLoop {
                 let LaunchSpec { replica: started_as, incarnation, .. } = &*run.spec;
                 self.launcher.draft_files(node_config, id, started_as, incarnation, &self.requirements.secrets)
             };
-            drafted.push((id.clone(), run.spec.run, run.rendered_from, drafts));
+            drafted.push((id.clone(), run.spec.run, run.template_revision, drafts));
         }
         if is_rendering {
             // The files that are being rendered may already be out of date.
             self.schedule_file_check();
         }
-        for (id, run, rendered_from, drafts) in drafted {
+        for (id, run, template_revision, drafts) in drafted {
             match drafts {
-                Ok(drafts) if drafts.has_templates() && rendered_from == Some(drafts.revision()) => {
+                Ok(drafts) if drafts.has_templates() && template_revision == Some(drafts.revision()) => {
                     self.state.set_message(&id, self.status_message(&id));
                 }
                 Ok(drafts) if drafts.has_templates() => {
@@ -100,7 +100,7 @@ impl AgentLoop {
 
     /// Starts or updates a replica once its templates are rendered.
     pub(super) fn on_files_rendered(&mut self, rendered: RenderedFiles) {
-        let RenderedFiles { id, purpose, rendered_from, files } = rendered;
+        let RenderedFiles { id, purpose, template_revision, files } = rendered;
         self.renderer.finish(&id);
         match purpose {
             RenderPurpose::Start(incarnation) => {
@@ -108,7 +108,7 @@ impl AgentLoop {
                     true => Err(StartError::retryable("the agent is shutting down")),
                     false => files.map_err(StartError::retryable),
                 };
-                let launched = files.and_then(|files| self.launch(&id, incarnation, &files, Some(rendered_from)));
+                let launched = files.and_then(|files| self.launch(&id, incarnation, &files, Some(template_revision)));
                 if let Err(error) = launched {
                     self.on_not_started(&id, error);
                 }
@@ -118,7 +118,7 @@ impl AgentLoop {
                 let Some(run) = self.runs.get_by_run_id(&id, number).filter(|run| run.process.is_some()) else {
                     return;
                 };
-                run.rendered_from = files.is_ok().then_some(rendered_from);
+                run.template_revision = files.is_ok().then_some(template_revision);
                 match files {
                     Ok(files) => self.write_files(&id, &files),
                     Err(error) => self.report_file_error(&id, &error),

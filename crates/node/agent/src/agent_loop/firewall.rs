@@ -24,7 +24,7 @@ impl AgentLoop {
         };
         let desired = NodePorts::of(node_config, self.runs.ports());
         let waiting = node_config.replicas.iter().filter_map(|(id, replica)| {
-            Some((id.clone(), firewall.state.missing_reason(&desired, replica.ports.values().copied())?))
+            Some((id.clone(), firewall.state.blocked_reason(&desired, replica.ports.values().copied())?))
         });
         let waiting = waiting.collect();
         set(&firewall.ports, Some(desired));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use icefield_cgroup::{groups_of, last_killed, oom_kills, with_subgroups, without_group_oom};
+use icefield_cgroup::{groups_of, last_oom_victim, oom_kills, cgroups_with_descendants, cgroups_without_group_oom};
 use icefield_runtime::time::{Moment, align_down};
 
 use super::AgentLoop;
@@ -59,14 +59,14 @@ impl AgentLoop {
 /// Finds the cgroups of a run that was just started or adopted.
 pub(super) fn watch_memory(run: &mut Run) {
     run.oom_kills.groups = match (&run.spec.units, run.process.as_ref().and_then(|process| process.pid())) {
-        (Some(_), Some(pid)) => without_group_oom(&groups_of(pid)),
-        _ if run.spec.sandbox.is_some() => without_group_oom(&with_subgroups(&run.spec.groups)),
-        _ => without_group_oom(&run.spec.groups),
+        (Some(_), Some(pid)) => cgroups_without_group_oom(&groups_of(pid)),
+        _ if run.spec.sandbox.is_some() => cgroups_without_group_oom(&cgroups_with_descendants(&run.spec.groups)),
+        _ => cgroups_without_group_oom(&run.spec.groups),
     };
 }
 
 fn describe(run: &Run) -> String {
-    let killed = match last_killed(&run.oom_kills.groups) {
+    let killed = match last_oom_victim(&run.oom_kills.groups) {
         Some((name, pid)) => format!("process {name} ({pid}) was OOM-killed"),
         None => "a process was OOM-killed".to_owned(),
     };

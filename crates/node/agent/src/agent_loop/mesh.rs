@@ -37,7 +37,7 @@ impl NodeMesh {
     }
 
     /// Returns the reason why a replica is blocked. It starts only once the proxy is ready to serve it.
-    pub(super) fn missing_reason(&self, id: &ReplicaId, unit: &Unit) -> Option<String> {
+    pub(super) fn blocked_reason(&self, id: &ReplicaId, unit: &Unit) -> Option<String> {
         let (is_ready, what) = match unit.run {
             Run::Mesh {} => (self.state.is_configured, "its configuration"),
             _ if !self.planned.as_ref()?.replicas.contains(id) => return None,

@@ -186,7 +186,7 @@ impl AgentLoop {
     /// Runs until the agent is shut down.
     #[tracing::instrument(name = "agent", skip_all, fields(node = %self.config.node))]
     pub(crate) async fn run(mut self, listeners: Listeners, alarms: Alarms, shutdown: oneshot::Receiver<Shutdown>) {
-        if self.generation.accept_saved(self.now()) {
+        if self.generation.accept_saved_generation(self.now()) {
             self.apply_generation();
         }
         // A previous agent may have exited before it updated the files of its replicas.
@@ -271,7 +271,7 @@ impl AgentLoop {
     }
 
     fn on_generation_offered(&mut self, generation: Generation, link: &ServerLink) {
-        if self.generation.consider(generation) {
+        if self.generation.offer_generation(generation) {
             self.apply_generation();
         }
         link.set_generation(self.generation.number());

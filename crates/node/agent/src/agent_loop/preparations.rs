@@ -83,7 +83,7 @@ impl Preparations {
     }
 
     /// Returns what the replicas of a revision wait for, if it is not prepared yet.
-    pub(super) fn missing_reason(&self, revision: &Revision) -> Option<String> {
+    pub(super) fn blocked_reason(&self, revision: &Revision) -> Option<String> {
         let state = self.units.get(revision).filter(|state| !state.is_done)?;
         Some(state.last_error.clone().unwrap_or_else(|| "waiting for its image to be unpacked".into()))
     }

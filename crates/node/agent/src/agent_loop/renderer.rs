@@ -36,7 +36,7 @@ pub(crate) struct RenderedFiles {
     pub(super) id: ReplicaId,
     pub(super) purpose: RenderPurpose,
     /// The revision of the templates and their data.
-    pub(super) rendered_from: Revision,
+    pub(super) template_revision: Revision,
     pub(super) files: Result<Vec<RenderedFile>, FileError>,
 }
 
@@ -54,13 +54,13 @@ impl Renderer {
         let slots = Arc::clone(&self.slots);
         let worker = self.worker.clone();
         let id = id.clone();
-        let rendered_from = drafts.revision();
+        let template_revision = drafts.revision();
         tasks.spawn(async move {
             // The semaphore is never closed.
             let _slot = slots.acquire().await;
             let finish = move || drafts.finish(|data, templates| worker.render(data, templates));
             let files = tokio::task::spawn_blocking(finish).await.unwrap_or(Err(FileError::Aborted));
-            AgentEvent::FilesRendered(RenderedFiles { id, purpose, rendered_from, files })
+            AgentEvent::FilesRendered(RenderedFiles { id, purpose, template_revision, files })
         });
     }
 

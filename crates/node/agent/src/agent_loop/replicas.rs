@@ -27,7 +27,7 @@ impl AgentLoop {
         self.launch(id, incarnation, &files, None)
     }
 
-    /// Starts a replica whose files are ready. `rendered_from` is the revision of the templates and data that they were rendered
+    /// Starts a replica whose files are ready. `template_revision` is the revision of the templates and data that they were rendered
     /// from.
     #[tracing::instrument(name = "run_replica", skip_all, fields(replica = %id))]
     pub(super) fn launch(
@@ -35,11 +35,11 @@ impl AgentLoop {
         id: &ReplicaId,
         incarnation: Incarnation,
         files: &[RenderedFile],
-        rendered_from: Option<Revision>,
+        template_revision: Option<Revision>,
     ) -> Result<(), StartError> {
         let node_config =
             self.generation.node_config().ok_or_else(|| StartError::retryable("no node config has been received"))?;
-        if !node_config.replicas.get(id).is_some_and(|desired| incarnation.is_of(node_config, desired)) {
+        if !node_config.replicas.get(id).is_some_and(|desired| incarnation.matches_desired(node_config, desired)) {
             return Err(StartError::retryable("the node config changed while the replica's files were being rendered"));
         }
         if let Some((replica, planned)) = node_config.replicas.get(id).zip(node_config.unit(id)) {
@@ -52,7 +52,7 @@ impl AgentLoop {
         );
         let spec =
             self.launcher.prepare(node_config, id, incarnation, (&self.requirements.secrets, files), parameters)?;
-        self.runs.start(spec, self.launcher.dirs.replica(id), rendered_from, &mut self.tasks);
+        self.runs.start(spec, self.launcher.dirs.replica(id), template_revision, &mut self.tasks);
         Ok(())
     }
 

@@ -69,9 +69,9 @@ impl Requirements {
         let mut waiting = BTreeMap::new();
         for (id, replica) in &node_config.replicas {
             let Some(planned) = node_config.unit(id) else { continue };
-            let reason = self.missing_reason(id, &planned.unit, &node_config.system);
+            let reason = self.blocked_reason(id, &planned.unit, &node_config.system);
             let reason = reason.or_else(|| self.gateway_wait_reason(id, node_config));
-            if let Some(reason) = reason.or_else(|| self.preparations.missing_reason(&replica.revision)) {
+            if let Some(reason) = reason.or_else(|| self.preparations.blocked_reason(&replica.revision)) {
                 waiting.insert(id.clone(), reason);
             }
         }
@@ -91,8 +91,8 @@ impl Requirements {
     }
 
     /// Returns what a replica of `unit` waits for, if it cannot start yet.
-    fn missing_reason(&self, id: &ReplicaId, unit: &Unit, system: &str) -> Option<String> {
-        if let Some(reason) = self.closures.missing_reason(unit, system) {
+    fn blocked_reason(&self, id: &ReplicaId, unit: &Unit, system: &str) -> Option<String> {
+        if let Some(reason) = self.closures.blocked_reason(unit, system) {
             return Some(reason);
         }
         if unit.files.is_empty() && unit.secret_env.is_empty() {
@@ -113,7 +113,7 @@ impl AgentLoop {
     pub(super) fn request_missing(&mut self) {
         let Some(node_config) = self.generation.node_config() else { return };
         let Requirements { closures, preparations, .. } = &mut self.requirements;
-        let has_files = |unit: &Unit| closures.missing_reason(unit, &node_config.system).is_none();
+        let has_files = |unit: &Unit| closures.blocked_reason(unit, &node_config.system).is_none();
         preparations.request(node_config, &self.launcher.drivers, has_files, &mut self.tasks);
         let mut waiting = self.requirements.request_missing(node_config);
         waiting.extend(self.request_firewall());
@@ -124,7 +124,7 @@ impl AgentLoop {
         if node_config.mesh.is_some() {
             for id in node_config.replicas.keys() {
                 if let Some(reason) =
-                    node_config.unit(id).and_then(|planned| self.mesh.missing_reason(id, &planned.unit))
+                    node_config.unit(id).and_then(|planned| self.mesh.blocked_reason(id, &planned.unit))
                 {
                     waiting.entry(id.clone()).or_insert(reason);
                 }
@@ -133,7 +133,7 @@ impl AgentLoop {
         for (id, reason) in &waiting {
             // After a restart of the agent, everything is missing for a moment, also for the replicas that run.
             let runs = node_config.replicas.get(id).is_some_and(|replica| self.state.runs(id, &replica.revision));
-            if !runs && self.state.waits_for(id) != Some(reason) {
+            if !runs && self.state.waiting_reason(id) != Some(reason) {
                 tracing::info!(replica = %id, "cannot start yet: {reason}");
             }
         }

@@ -174,17 +174,17 @@ impl Runs {
         RunParameters { run: self.last_number, restarts, failures, deadline: self.deadline, span }
     }
 
-    /// Starts a run that was prepared. `rendered_from` is the revision of the templates and data that its files were rendered from.
+    /// Starts a run that was prepared. `template_revision` is the revision of the templates and data that its files were rendered from.
     pub(super) fn start(
         &mut self,
         spec: LaunchSpec,
         dirs: ReplicaDir,
-        rendered_from: Option<Revision>,
+        template_revision: Option<Revision>,
         tasks: &mut Tasks,
     ) {
         let spec = Arc::new(spec);
         let mut run = Run::new(Arc::clone(&spec), dirs.clone());
-        run.rendered_from = rendered_from;
+        run.template_revision = template_revision;
         let before = self.runs.get(&spec.replica).and_then(|run| run.spec.units.clone());
         if let (None, Some(before)) = (&spec.units, &before) {
             before.uninstall();

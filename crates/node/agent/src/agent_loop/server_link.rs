@@ -21,7 +21,7 @@ use super::AgentLoop;
 use crate::api::{self, serve};
 use crate::closures::ClosureFetcher;
 use crate::exchange::Exchange;
-use crate::host::{FirewallReconciler, block_metadata_service, keep_registered};
+use crate::host::{FirewallReconciler, block_metadata_service, maintain_nameserver_entry};
 use crate::mesh::MeshCertManager;
 use crate::metrics::{send_samples, serve_metrics};
 use crate::secrets::SecretFetcher;
@@ -190,9 +190,9 @@ impl AgentLoop {
         let sessions =
             session::router(dirs.clone(), self.config.shim_command.clone(), self.holds.clone(), self.teams.clone());
         let usage = usage::router(dirs.clone(), self.config.node.clone());
-        let sends = volumes::routes::for_nodes(self.holds.clone());
+        let sends = volumes::routes::peer_routes(self.holds.clone());
         let router = api::router(dirs, self.config.system.clone()).merge(sessions).merge(usage);
-        let router = router.merge(volumes::routes::for_servers(self.holds.clone()));
+        let router = router.merge(volumes::routes::server_routes(self.holds.clone()));
         let router = router.merge(crate::metrics::router(Arc::clone(&self.collector)));
         link.spawn(serve(listener, security, self.config.servers.clone(), self.config.node.clone(), (router, sends)));
         link
@@ -201,7 +201,7 @@ impl AgentLoop {
     /// Spawns the tasks that manage the host's configuration.
     fn manage_host(&self, servers: &Servers, link: &mut ServerLink) {
         if let (Some(path), Some(dns)) = (&self.config.host.resolv_conf, self.launcher.drivers.host.dns) {
-            link.spawn(keep_registered(path.clone(), dns, self.tasks.events()));
+            link.spawn(maintain_nameserver_entry(path.clone(), dns, self.tasks.events()));
         }
         if let Some(is_blocked) = self.config.host.blocks_metadata {
             link.spawn(block_metadata_service(Arc::clone(&self.launcher.drivers), is_blocked));

@@ -76,7 +76,7 @@ pub(super) async fn logs(
     // The requested time range may include archived logs of the same replica.
     let mut paths = match query.since {
         None if is_here => Vec::new(),
-        since => archived_logs::of_replica(&dirs, &id, since.unwrap_or_default()),
+        since => archived_logs::replica_log_paths(&dirs, &id, since.unwrap_or_default()),
     };
     if !is_here && paths.is_empty() {
         return error_response(ErrorCode::NotFound, format!("replica {id} not found on this node"));

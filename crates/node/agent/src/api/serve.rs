@@ -45,19 +45,19 @@ pub(crate) async fn serve(
     security: Security,
     servers: Vec<String>,
     node: Name,
-    (router, for_nodes): (Router, Router),
+    (router, peer_routes): (Router, Router),
 ) {
     let (security, keyring, router) = match security {
         Security::Tls(keyring) => {
             let servers = Arc::new(KnownServers::new(keyring.clone(), servers));
             let router = router.layer(from_fn_with_state(servers, authenticate_server));
-            let for_nodes = for_nodes.layer(from_fn_with_state(keyring.clone(), authenticate_node));
-            let router = router.merge(for_nodes);
+            let peer_routes = peer_routes.layer(from_fn_with_state(keyring.clone(), authenticate_node));
+            let router = router.merge(peer_routes);
             (icefield_listen::Security::Rotating(keyring.server_configs()), Some(keyring), router)
         }
         Security::Plain(token) => {
             let token = token.of_node(node.as_str());
-            let router = router.merge(for_nodes.layer(Extension(RequestingNode(None))));
+            let router = router.merge(peer_routes.layer(Extension(RequestingNode(None))));
             (icefield_listen::Security::Plain, None, router.layer(from_fn_with_state(token, admit)))
         }
     };

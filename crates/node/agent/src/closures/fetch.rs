@@ -96,7 +96,7 @@ impl ClosureFetcher {
         let mut peer_problems = Vec::new();
         let is_present = Path::new(&self.nix.physical_path(path.as_str())).exists();
         if !is_present && let Some(cache) = self.exchange.open(path).await {
-            let [first, second] = cache.attempts();
+            let [first, second] = cache.sources_per_attempt();
             let mut fetched = self.realise(nix, path, first).await;
             if fetched.is_err() {
                 fetched = self.realise(nix, path, second).await;

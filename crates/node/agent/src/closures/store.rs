@@ -51,7 +51,7 @@ impl Closures {
     }
 
     /// Returns the reason why a unit cannot start, if its closure is missing.
-    pub(crate) fn missing_reason(&self, unit: &Unit, system: &str) -> Option<String> {
+    pub(crate) fn blocked_reason(&self, unit: &Unit, system: &str) -> Option<String> {
         let path = unit.run.paths_on(system).find(|path| !self.present.contains(*path))?;
         let name = if path.is_package() { format!("its package {}", path.short()) } else { path.to_string() };
         Some(match self.failures.get(path) {
@@ -141,18 +141,18 @@ mod tests {
             Run::Nix { package: NixSource::Reference("web".into()), command: vec!["web".into()], closures: built };
         let unit = Unit::new(run, Cpu::from_millis(1), Bytes::new(1));
         let mut closures = Closures::new("/nowhere".into(), UnpackedPackages::new("/nowhere"));
-        assert!(closures.missing_reason(&unit, "x86_64-linux").unwrap().ends_with("is being fetched"));
+        assert!(closures.blocked_reason(&unit, "x86_64-linux").unwrap().ends_with("is being fetched"));
         closures.record(FetchedClosure {
             path: path("web"),
             result: Err(FetchError::Nix("no such cache".into())),
             peer_problems: vec!["n2: bad".into()],
         });
-        assert!(closures.missing_reason(&unit, "x86_64-linux").unwrap().ends_with("cannot be fetched: no such cache"));
+        assert!(closures.blocked_reason(&unit, "x86_64-linux").unwrap().ends_with("cannot be fetched: no such cache"));
         assert_eq!(closures.peer_problems().collect::<Vec<_>>(), ["skipped a peer: n2: bad"]);
         closures.record(FetchedClosure { path: path("web"), result: Ok(()), peer_problems: Vec::new() });
-        assert_eq!(closures.missing_reason(&unit, "x86_64-linux"), None);
+        assert_eq!(closures.blocked_reason(&unit, "x86_64-linux"), None);
         // It was not built for this system. The driver reports that.
-        assert_eq!(closures.missing_reason(&unit, "aarch64-linux"), None);
+        assert_eq!(closures.blocked_reason(&unit, "aarch64-linux"), None);
     }
 
     #[test]

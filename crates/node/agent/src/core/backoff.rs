@@ -61,7 +61,7 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// Restores the state from a persisted count of consecutive `failures`.
-    pub(super) const fn after(failures: u32) -> Self {
+    pub(super) const fn from_failure_count(failures: u32) -> Self {
         Self { failures, had_started: false }
     }
 

@@ -17,14 +17,14 @@ pub(super) struct CrashLoop {
 
 impl CrashLoop {
     /// Restores the state from a persisted count of consecutive `crashes`.
-    pub(super) const fn after(crashes: u32) -> Self {
+    pub(super) const fn from_failure_count(crashes: u32) -> Self {
         Self { crashes, longest: Duration::ZERO }
     }
 
     /// Records a crash after an uptime of `ran`.
     pub(super) fn crash(&mut self, ran: Duration) {
         if ran >= STABLE_UPTIME {
-            *self = Self::after(1);
+            *self = Self::from_failure_count(1);
         } else {
             *self = Self { crashes: self.crashes.saturating_add(1), longest: self.longest.max(ran) };
         }

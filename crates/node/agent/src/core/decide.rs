@@ -114,7 +114,7 @@ fn step(
         // The old process keeps running as long as its successor cannot be started.
         ReplicaTarget::Run(..) if waits && !replica.is_down() => false,
         ReplicaTarget::Run(node_config, desired, _) => {
-            replica.incarnation.as_ref().is_none_or(|own| !own.is_of(node_config, desired))
+            replica.incarnation.as_ref().is_none_or(|own| !own.matches_desired(node_config, desired))
         }
         ReplicaTarget::Unknown => false,
         ReplicaTarget::Stopped | ReplicaTarget::Held | ReplicaTarget::Gone => true,

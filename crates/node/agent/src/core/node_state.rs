@@ -67,7 +67,7 @@ impl NodeState {
     }
 
     /// Returns what a replica waits for, if it cannot be started for now.
-    pub(crate) fn waits_for(&self, id: &ReplicaId) -> Option<&String> {
+    pub(crate) fn waiting_reason(&self, id: &ReplicaId) -> Option<&String> {
         self.waiting.get(id)
     }
 
@@ -162,7 +162,7 @@ impl NodeState {
         let waiting = &self.waiting;
         let messages = &self.messages;
         let report = |(id, replica): (&ReplicaId, &mut Replica)| {
-            let waits_for = held.get(id).or_else(|| waiting.get(id));
+            let waiting_reason = held.get(id).or_else(|| waiting.get(id));
             let incarnation = replica.incarnation.as_ref().or(replica.waiting_for.as_ref())?;
             let revision = incarnation.revision;
             let restart = incarnation.restart;
@@ -177,7 +177,7 @@ impl NodeState {
                 restarts: replica.restarts,
                 crash_loop: replica.is_crash_looping(),
                 oversized_volume: None,
-                message: waits_for.or_else(|| messages.get(id)).cloned().or_else(|| replica.message()).map(Line::from),
+                message: waiting_reason.or_else(|| messages.get(id)).cloned().or_else(|| replica.message()).map(Line::from),
                 oom_kills: 0,
                 exit: replica.exit(),
             };

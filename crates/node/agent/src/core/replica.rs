@@ -108,7 +108,7 @@ impl Replica {
             InitialState::Starting { failures, .. } | InitialState::Exited { failures, .. } => *failures,
             InitialState::Running { .. } | InitialState::NoRecord => 0,
         };
-        let new = Self { crash_loop: CrashLoop::after(crashes), ..Self::new(now) };
+        let new = Self { crash_loop: CrashLoop::from_failure_count(crashes), ..Self::new(now) };
         match found {
             InitialState::NoRecord => Self { job: Some(JobProgress::Unknown), ..new },
             InitialState::Running {
@@ -124,12 +124,12 @@ impl Replica {
             } => {
                 let phase = Phase::Up { pid, checks: Checks::new(now, ran_for, was_healthy).into() };
                 let job = once.then_some(JobProgress::Started);
-                let backoff = Backoff::after(failures);
+                let backoff = Backoff::from_failure_count(failures);
                 Self { incarnation: Some(incarnation), phase, restarts, backoff, grace, drain, job, ..new }
             }
             InitialState::Starting { incarnation, grace, drain, restarts, failures } => {
                 let phase = Phase::Starting { retry_cancel_at: None };
-                let backoff = Backoff::after(failures);
+                let backoff = Backoff::from_failure_count(failures);
                 Self { incarnation: Some(incarnation), phase, restarts, backoff, grace, drain, ..new }
             }
             InitialState::Exited { incarnation, exit_reason, exit, once: true, .. } => {
@@ -139,7 +139,7 @@ impl Replica {
             InitialState::Exited { incarnation, restarts, failures, exit_reason, .. } => {
                 let phase = Phase::Down { due: Some(now), failed: true };
                 let restarts = restarts.saturating_add(1);
-                let mut backoff = Backoff::after(failures);
+                let mut backoff = Backoff::from_failure_count(failures);
                 backoff.fail(false, &RestartPolicy::default());
                 Self { incarnation: Some(incarnation), phase, restarts, backoff, last_exit: Some(exit_reason), ..new }
             }

@@ -119,7 +119,7 @@ impl Discovery {
                 let client = servers.connected().await;
                 timeout(longest, client.call(WatchEndpoints, [], &watch)).await
             });
-            let mut skipped = pin!(servers.failed_over());
+            let mut skipped = pin!(servers.wait_for_failover());
             let answered = loop {
                 tokio::select! {
                     answered = &mut answer => break answered,

@@ -40,7 +40,7 @@ impl LocalCache {
 
     /// Returns the sources for a first and a second attempt. Nix contacts all of its caches before it asks one, which takes over a
     /// minute on a node without internet access. But only they have the paths that are too large for the cluster's.
-    pub(crate) fn attempts(&self) -> [Sources; 2] {
+    pub(crate) fn sources_per_attempt(&self) -> [Sources; 2] {
         [true, false].map(|exclusive| Sources { exclusive, ..self.sources.clone() })
     }
 

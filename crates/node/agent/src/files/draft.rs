@@ -255,10 +255,10 @@ mod tests {
         assert!(has_secret_files(&unit));
         let files = rendered(&unit, directory.path(), b"hunter2").unwrap();
         for file in &files {
-            assert!(file.differs());
+            assert!(file.differs_from_disk());
             file.write(Access::Agent).unwrap();
             file.write(Access::Agent).unwrap();
-            assert!(!file.differs());
+            assert!(!file.differs_from_disk());
         }
         let text = |path: &str| fs::read_to_string(directory.path().join(path)).unwrap();
         assert_eq!(text("conf/app"), "3 hunter2 10.0.0.2:80");

@@ -24,7 +24,7 @@ pub(crate) struct RenderedFile {
 
 impl RenderedFile {
     /// True if the file on disk does not have this content.
-    pub(crate) fn differs(&self) -> bool {
+    pub(crate) fn differs_from_disk(&self) -> bool {
         let mut found = Zeroizing::new(Vec::with_capacity(self.content.len() + 1));
         // The program may have made the file arbitrarily large.
         let max_size = self.content.len() as u64 + 1;

@@ -9,7 +9,7 @@ use super::{FileError, RenderedFile};
 /// Writes the files whose content has changed. Returns the reload actions that they ask for, each once.
 pub(crate) fn write_changed(id: &ReplicaId, files: &[RenderedFile], access: Access) -> Result<Vec<Reload>, FileError> {
     let mut reloads = Vec::new();
-    for file in files.iter().filter(|file| file.differs()) {
+    for file in files.iter().filter(|file| file.differs_from_disk()) {
         file.write(access)?;
         tracing::info!(replica = %id, "{} has changed", file.path.display());
         if let Some(reload) = file.reload.filter(|reload| !reloads.contains(reload)) {

@@ -60,7 +60,7 @@ impl GenerationSelector {
 
     /// Returns true if the generation on disk can be applied immediately. If the previous agent crashed on it, servers are asked for a
     /// newer one first. Existing replicas keep running meanwhile.
-    pub(crate) fn accept_saved(&mut self, now: Moment) -> bool {
+    pub(crate) fn accept_saved_generation(&mut self, now: Moment) -> bool {
         let Some(number) = self.crashed_on.filter(|number| *number == self.number()) else { return true };
         let problem = format!(
             "the agent crashed soon after applying generation {number}; checking the servers for a newer one first"
@@ -73,7 +73,7 @@ impl GenerationSelector {
     }
 
     /// Decides on a generation that a server offers. Returns true if it must be applied now.
-    pub(crate) fn consider(&mut self, offered: Generation) -> bool {
+    pub(crate) fn offer_generation(&mut self, offered: Generation) -> bool {
         let (accepted, problem) = match self.store.offer(offered) {
             Ok(Offer::Accepted) => (true, None),
             Ok(Offer::Known) => (false, None),

@@ -137,7 +137,7 @@ impl FirewallState {
     }
 
     /// Returns the reason why a replica with these ports cannot start yet, if the table does not have them as in `desired`.
-    pub(crate) fn missing_reason(&self, desired: &NodePorts, mut ports: impl Iterator<Item = u16>) -> Option<String> {
+    pub(crate) fn blocked_reason(&self, desired: &NodePorts, mut ports: impl Iterator<Item = u16>) -> Option<String> {
         if let Some(applied) = &self.applied {
             let missing = ports.find(|port| {
                 applied.private.contains(*port) != desired.private.contains(*port)
@@ -331,13 +331,13 @@ mod tests {
         desired.private.insert(5432, Protocols::Both);
         let mut state = FirewallState::default();
         assert!(
-            state.missing_reason(&desired, [].into_iter()).is_some(),
+            state.blocked_reason(&desired, [].into_iter()).is_some(),
             "it may listen on a port that it does not declare"
         );
         state.applied = Some(NodePorts::default());
-        assert_eq!(state.missing_reason(&desired, [].into_iter()), None);
-        assert_eq!(state.missing_reason(&desired, [5432].into_iter()).unwrap(), "waiting for the firewall");
+        assert_eq!(state.blocked_reason(&desired, [].into_iter()), None);
+        assert_eq!(state.blocked_reason(&desired, [5432].into_iter()).unwrap(), "waiting for the firewall");
         state.applied = Some(desired.clone());
-        assert_eq!(state.missing_reason(&desired, [5432].into_iter()), None);
+        assert_eq!(state.blocked_reason(&desired, [5432].into_iter()), None);
     }
 }

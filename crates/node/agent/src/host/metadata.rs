@@ -37,7 +37,7 @@ fn rules(is_blocked: bool) -> String {
         return deletion.into();
     }
     let networks = CLOUD_METADATA_NETWORKS.join(", ");
-    let users = [TENANT_REQUESTS_UID..=*SERVICE_UIDS.end(), ContainerIds::ALL];
+    let users = [TENANT_REQUESTS_UID..=*SERVICE_UIDS.end(), ContainerIds::HOST_ID_RANGE];
     let users = users.map(|range| format!("{}-{}", range.start(), range.end())).join(", ");
     // Google and Azure serve DNS at the same address. The IPv6 addresses are those of AWS, Google and OpenStack.
     format!(

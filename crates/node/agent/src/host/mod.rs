@@ -8,7 +8,7 @@ mod sshd;
 pub use firewall::{FIREWALL_TABLE, is_public};
 pub(crate) use firewall::{FirewallReconciler, FirewallState, NodePorts};
 pub(crate) use metadata::block_metadata_service;
-pub(crate) use resolv_conf::keep_registered;
+pub(crate) use resolv_conf::maintain_nameserver_entry;
 
 /// The parts of its machine's configuration that an agent manages.
 #[derive(Debug, Clone, Default)]

@@ -17,7 +17,7 @@ use crate::agent_loop::AgentEvent;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps `own` the first name server in the file at `path`, and tells the agent's loop whenever that begins or ceases to fail.
-pub(crate) async fn keep_registered(path: PathBuf, own: SocketAddr, events: mpsc::UnboundedSender<AgentEvent>) {
+pub(crate) async fn maintain_nameserver_entry(path: PathBuf, own: SocketAddr, events: mpsc::UnboundedSender<AgentEvent>) {
     let mut reported = None;
     loop {
         let file = path.clone();

@@ -38,7 +38,7 @@ impl RecentFailures {
     }
 
     /// Adds output that was deleted before it was sent, in bytes.
-    pub(super) fn add_lost(&mut self, size: u64, now: Instant) {
+    pub(super) fn add_lost_bytes(&mut self, size: u64, now: Instant) {
         if size > 0 {
             self.last = Some(now);
             self.current.lost = Bytes::new(self.current.lost.get().saturating_add(size));
@@ -86,9 +86,9 @@ mod tests {
         assert_eq!(recent.take_update(start).unwrap().failure.unwrap().as_str(), "connection refused");
         assert_eq!(recent.take_update(start), None);
         recent.set_failure(None);
-        recent.add_lost(5, start);
+        recent.add_lost_bytes(5, start);
         assert_eq!(recent.take_update(start).unwrap().lost.get(), 5);
-        recent.add_lost(5, start);
+        recent.add_lost_bytes(5, start);
         assert_eq!(recent.take_update(start), None);
         assert_eq!(recent.take_update(start + RecentFailures::MIN_REPORT_INTERVAL).unwrap().lost.get(), 10);
         let later = start + RecentFailures::TTL * 2;

@@ -29,7 +29,7 @@ pub(super) struct LogFile {
 pub(super) fn open_log(dirs: &DataDir, id: &ReplicaId) -> Vec<LogFile> {
     // The live log is moved to the archive when its replica is removed. Opening it first ensures that no file is missed.
     let mut present = open_files(&dirs.replica(id).log());
-    let ended = archived_logs::of_replica(dirs, id, Timestamp::EPOCH);
+    let ended = archived_logs::replica_log_paths(dirs, id, Timestamp::EPOCH);
     let mut files: Vec<LogFile> = ended.iter().flat_map(|log| open_files(log)).collect();
     present.retain(|file| files.iter().all(|ended| ended.inode != file.inode));
     files.append(&mut present);

@@ -60,7 +60,7 @@ impl Reader {
     }
 
     /// Returns the size of the output in bytes that was deleted before it was sent, since the last call.
-    pub(super) const fn take_lost(&mut self) -> u64 {
+    pub(super) const fn take_lost_bytes(&mut self) -> u64 {
         std::mem::replace(&mut self.lost, 0)
     }
 

@@ -106,7 +106,7 @@ impl Worker {
         status: &mut RecentFailures,
     ) -> Result<Duration, Failure> {
         let batch = self.read(&config.sink, target.max_line_length()).await;
-        status.add_lost(self.reader.take_lost(), Instant::now());
+        status.add_lost_bytes(self.reader.take_lost_bytes(), Instant::now());
         if batch.lines.is_empty() {
             if config.is_draining && !batch.is_partial {
                 self.report(status.current(), true);

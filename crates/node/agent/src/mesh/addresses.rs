@@ -20,7 +20,7 @@ pub(super) struct AddressRange {
 }
 
 /// The range that the firewall redirects. It is reserved (RFC 1112), and containers and guests send it to their node.
-pub(super) const REDIRECTED: AddressRange =
+pub(super) const REDIRECTED_RANGE: AddressRange =
     AddressRange { first: Ipv4Addr::new(244, 0, 0, 0), prefix: 6, block: 1 << 14 };
 /// The loopback range, which unprivileged users can bind.
 const LOOPBACK: AddressRange = AddressRange { first: Ipv4Addr::new(127, 128, 0, 0), prefix: 9, block: 1 << 8 };
@@ -51,7 +51,7 @@ impl AddressBook {
 
     /// Allocates addresses for `desired`. Existing services keep theirs. Services are skipped if the range is exhausted.
     pub(crate) fn with(&self, desired: &BTreeMap<ServiceName, MeshTarget>, is_redirected: bool) -> Self {
-        let range = if is_redirected { REDIRECTED } else { LOOPBACK };
+        let range = if is_redirected { REDIRECTED_RANGE } else { LOOPBACK };
         let blocks = (1 << (32 - range.prefix)) / range.block;
         let known = |service| if self.is_redirected == is_redirected { self.targets.get(service) } else { None };
         let mut taken: BTreeSet<Ipv4Addr> = self.targets.values().map(|addresses| addresses.first).collect();

@@ -164,7 +164,7 @@ impl MeshCertManager {
         let config = ProxyConfig { gateway, mesh: Some(mesh), zone: input.zone.clone(), ..ProxyConfig::default() };
         let file =
             proxy_file(config, &self.drivers.host, &self.drivers.host.dirs.mesh()).map_err(ConfigureError::Render)?;
-        if file.differs() {
+        if file.differs_from_disk() {
             private::open(&self.drivers.host.dirs, self.secrets_on_disk)?;
             file.write(user.map_or(Access::Agent, |uid| Access::Of { uid, gid: uid }))?;
         }

@@ -7,7 +7,7 @@ use icefield_runtime::network::netlink;
 use icefield_spec::{Mesh, MeshConfig};
 
 use super::MeshInput;
-use super::addresses::REDIRECTED;
+use super::addresses::REDIRECTED_RANGE;
 use crate::nftables;
 
 /// The statements that delete the table `icefield_mesh` of a family, whether it exists or not.
@@ -26,7 +26,7 @@ impl Firewall {
     /// Replaces the tables atomically. `proxy` is the proxy's UID.
     pub(super) fn apply(&self, input: &MeshInput, proxy: u32) -> io::Result<()> {
         // A connection needs a route before the firewall sees it, and a node need not have a default one.
-        netlink::add_loopback_route(REDIRECTED.first, REDIRECTED.prefix)?;
+        netlink::add_loopback_route(REDIRECTED_RANGE.first, REDIRECTED_RANGE.prefix)?;
         self.run(&rules(input, proxy))?;
         let containers = match protected_containers(&input.config) {
             Some(containers) if input.is_enforcing => containers,
@@ -61,7 +61,7 @@ impl Firewall {
 const TCP_SYN: &str = "tcp flags & (syn | ack) == syn";
 
 fn redirected_range() -> String {
-    format!("{}/{}", REDIRECTED.first, REDIRECTED.prefix)
+    format!("{}/{}", REDIRECTED_RANGE.first, REDIRECTED_RANGE.prefix)
 }
 
 fn rules(input: &MeshInput, proxy: u32) -> String {

@@ -123,7 +123,7 @@ impl ArchivedLogs {
 }
 
 /// Returns a replica's logs that were archived after `since`, oldest first.
-pub(crate) fn of_replica(dirs: &DataDir, id: &ReplicaId, since: Timestamp) -> Vec<PathBuf> {
+pub(crate) fn replica_log_paths(dirs: &DataDir, id: &ReplicaId, since: Timestamp) -> Vec<PathBuf> {
     let logs = all(&dirs.archived_logs()).into_iter().filter(|log| log.replica == *id && log.ended >= since);
     logs.map(|log| log.directory.join("log")).collect()
 }
@@ -218,7 +218,7 @@ mod tests {
         }
 
         fn paths(&self, replica: &str, since: u64) -> usize {
-            of_replica(&self.dirs, &replica.parse().unwrap(), at(since).0).len()
+            replica_log_paths(&self.dirs, &replica.parse().unwrap(), at(since).0).len()
         }
     }
 

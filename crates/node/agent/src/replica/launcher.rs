@@ -107,7 +107,7 @@ impl Launcher {
         let exec_context = self.exec_context(&launch, &mut program)?;
         if let Some((port, kind)) = first_port_in_use(claimed_address(node_config, id), &incarnation.ports, &unit.ports)
         {
-            let error = StartError::retryable(port_hijack::reclaim(&self.dirs, id, port, kind));
+            let error = StartError::retryable(port_hijack::reclaim_port(&self.dirs, id, port, kind));
             return Err(StartError { used_port: Some(port), ..error });
         }
         let secret = secret_variables(&self.dirs, id, unit, &values).map_err(StartError::retryable)?;
@@ -119,7 +119,7 @@ impl Launcher {
             dirs: &dirs,
             account: account.as_ref(),
             program: &program,
-            secrets: secret.as_ref().map(|_| self.dirs.private_of(id).join("variables.env")).as_deref(),
+            secrets: secret.as_ref().map(|_| self.dirs.replica_secrets_dir(id).join("variables.env")).as_deref(),
         });
         let (secret, secret_values) = secret.unzip();
         let spec = LaunchSpec {
@@ -162,7 +162,7 @@ impl Launcher {
         volumes: &VolumeDirectories,
         owner: Option<&Account>,
     ) -> Result<(Access, Vec<PathBuf>), StartError> {
-        let access = if unit.run.is_sandboxed() { Access::of_sandbox(owner) } else { Access::of(owner) };
+        let access = if unit.run.is_sandboxed() { Access::for_sandbox_account(owner) } else { Access::of(owner) };
         access::open_paths(&self.dirs, id, access).map_err(StartError::retryable)?;
         volumes.open(access).map_err(StartError::retryable)?;
         if owner.is_none() {
@@ -236,7 +236,7 @@ impl Launcher {
         }
         self.replace_files(id, files, access).map_err(StartError::retryable)?;
         let (Some(secret), Some(values)) = (&spec.secret, secrets) else { return Ok(()) };
-        let directory = DirBuilder::new().recursive(true).mode(0o700).create(self.dirs.private_of(id));
+        let directory = DirBuilder::new().recursive(true).mode(0o700).create(self.dirs.replica_secrets_dir(id));
         directory.map_err(|error| StartError::retryable(format!("cannot store the secret variables: {error}")))?;
         match spec.units.as_ref().and_then(|units| units.secrets.as_ref()) {
             Some(file) => {
@@ -289,7 +289,7 @@ impl Launcher {
 
     /// Writes the files of a replica that does not run, and deletes all others that it had.
     fn replace_files(&self, id: &ReplicaId, files: &[RenderedFile], access: Access) -> Result<(), FileError> {
-        for directory in [self.dirs.replica(id).files(), self.dirs.private_of(id)] {
+        for directory in [self.dirs.replica(id).files(), self.dirs.replica_secrets_dir(id)] {
             remove_tree(&directory).map_err(|source| FileError::Clear { directory, source })?;
         }
         files.iter().try_for_each(|file| file.write(access))
@@ -304,10 +304,10 @@ impl Launcher {
             }
         }
         let dirs = self.dirs.replica(id);
-        let private = self.dirs.private_of(id);
+        let private = self.dirs.replica_secrets_dir(id);
         let mut directories = vec![private.as_path()];
         if spec.is_some_and(|spec| spec.once) {
-            past_attempts::keep_output(&self.dirs, id);
+            past_attempts::retain_attempt_logs(&self.dirs, id);
         } else {
             trash::discard_writable(&self.dirs, id);
             directories.push(dirs.root());

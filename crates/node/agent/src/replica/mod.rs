@@ -16,7 +16,7 @@ mod watch;
 pub(crate) use adopt::{Adopted, adopt};
 pub use kill::kill_all;
 pub(crate) use launcher::{Launcher, RunParameters};
-pub(crate) use port_hijack::free_address;
+pub(crate) use port_hijack::reclaim_agent_address;
 pub(crate) use ports::{listening_addresses, used_addresses, used_ports_from};
 pub(crate) use run::{Run, RunEvent, TaggedRunEvent};
 pub(crate) use supervisor::{await_ready, launch, wait_for_exit};

@@ -8,7 +8,7 @@ use icefield_runtime::data::{DataDir, trash};
 const MAX_ATTEMPTS: usize = 10;
 
 /// Keeps the output of `id`, but not its working directory. Deletes the directories of the job's oldest attempts.
-pub(super) fn keep_output(dirs: &DataDir, id: &ReplicaId) {
+pub(super) fn retain_attempt_logs(dirs: &DataDir, id: &ReplicaId) {
     trash::discard_writable(dirs, id);
     let known = dirs.known_replicas().unwrap_or_default();
     let same: Vec<_> = known.into_iter().filter(|(other, _)| other.service == id.service).collect();
@@ -39,7 +39,7 @@ mod tests {
             fs::create_dir_all(dirs.replica(&id(&format!("migrate/{index}"))).work()).unwrap();
         }
         fs::create_dir_all(dirs.replica(&id("web/0")).work()).unwrap();
-        keep_output(&dirs, &id("migrate/14"));
+        retain_attempt_logs(&dirs, &id("migrate/14"));
         let left: Vec<String> = dirs.known_replicas().unwrap().iter().map(|(id, _)| id.to_string()).collect();
         assert_eq!(left.len(), 11, "{left:?}");
         assert!(

@@ -26,7 +26,7 @@ pub(super) struct ReplicaPaths {
 impl ReplicaPaths {
     pub(super) fn of(dirs: &DataDir, id: &ReplicaId, unit: &Unit, incarnation: &Incarnation) -> Self {
         let files = match files::has_secret_files(unit) {
-            true => dirs.private_of(id).join("files"),
+            true => dirs.replica_secrets_dir(id).join("files"),
             false => dirs.replica(id).files(),
         };
         let package = match &unit.run {
@@ -35,12 +35,12 @@ impl ReplicaPaths {
         };
         let volumes = VolumeDirectories::of(dirs, id, unit, &incarnation.volumes);
         let inner_volumes = if unit.run.is_sandboxed() {
-            unit.volume_paths(sandbox::VOLUMES)
+            unit.volume_paths(sandbox::VOLUMES_DIR)
         } else {
             volumes.paths.iter().map(|(key, path)| (key.clone(), path.display().to_string())).collect()
         };
         Self {
-            endpoints: dirs.endpoints_for(&id.service),
+            endpoints: dirs.endpoints_dir(&id.service),
             volumes,
             inner_volumes,
             files,
@@ -70,10 +70,10 @@ impl ReplicaPaths {
             address: if self.inner_ports.is_some() { "0.0.0.0" } else { &incarnation.address },
             revision: &incarnation.revision,
             ports: self.inner_ports.as_ref().unwrap_or(&incarnation.ports),
-            endpoints: seen(&self.endpoints, sandbox::ENDPOINTS),
+            endpoints: seen(&self.endpoints, sandbox::ENDPOINTS_DIR),
             package: self.package.as_deref().and_then(Path::to_str),
             volumes: &self.inner_volumes,
-            files: seen(&self.files, sandbox::FILES),
+            files: seen(&self.files, sandbox::FILES_DIR),
             credentials: None,
         }
     }

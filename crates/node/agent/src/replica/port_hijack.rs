@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::{DataDir, record};
 use icefield_runtime::launch::LaunchSpec;
-use icefield_runtime::process::{Process, lineage};
+use icefield_runtime::process::{Process, pid_with_ancestors};
 use rustix::io::Errno;
 use rustix::net::SocketType;
 use tokio::time::sleep;
@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Makes sure that no replica of this node uses an address of the agent itself with sockets of type `kind`. One that does is
 /// killed. Other programs are left alone.
-pub(crate) async fn free_address(dirs: &DataDir, address: SocketAddr, kind: SocketType) {
+pub(crate) async fn reclaim_agent_address(dirs: &DataDir, address: SocketAddr, kind: SocketType) {
     let started = Instant::now();
     while address.port() != 0 && try_bind(address, kind) == Err(Errno::ADDRINUSE) && started.elapsed() < RELEASE_TIMEOUT
     {
@@ -37,7 +37,7 @@ pub(crate) async fn free_address(dirs: &DataDir, address: SocketAddr, kind: Sock
 
 /// Describes the process that uses a port of `id`. If it belongs to a replica that has taken the port since the last run of `id`,
 /// that replica is killed.
-pub(super) fn reclaim(dirs: &DataDir, id: &ReplicaId, port: u16, kind: SocketType) -> String {
+pub(super) fn reclaim_port(dirs: &DataDir, id: &ReplicaId, port: u16, kind: SocketType) -> String {
     let Some(user) = PortHolder::find(dirs, port, kind) else {
         return format!("port {port} is in use by another process");
     };
@@ -63,11 +63,11 @@ impl PortHolder {
     /// Finds the process that has bound `port` with a socket of type `kind`.
     fn find(dirs: &DataDir, port: u16, kind: SocketType) -> Option<Self> {
         let process = PortUser::find(port, kind)?;
-        let lineage = lineage(process.pid);
+        let pid_with_ancestors = pid_with_ancestors(process.pid);
         let known = dirs.known_replicas().unwrap_or_default();
         let replica = known.into_iter().map(|(id, dirs)| KilledReplica::open(id, dirs)).find(|replica| {
             let main = replica.process().filter(Process::is_alive).and_then(|process| process.pid());
-            main.into_iter().chain(replica.supervisor()).any(|pid| lineage.contains(&pid))
+            main.into_iter().chain(replica.supervisor()).any(|pid| pid_with_ancestors.contains(&pid))
         });
         Some(Self { process, replica })
     }

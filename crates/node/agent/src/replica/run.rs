@@ -24,7 +24,7 @@ pub(crate) struct Run {
     /// True if the health marker file exists.
     has_health_marker: bool,
     /// The revision of the templates and data that its files were last rendered from, if this agent rendered them.
-    pub(crate) rendered_from: Option<Revision>,
+    pub(crate) template_revision: Option<Revision>,
     /// The number of kill attempts.
     kill_attempts: u32,
     pub(crate) oom_kills: OomKills,
@@ -59,7 +59,7 @@ pub(crate) struct TaggedRunEvent {
 impl Run {
     pub(crate) const fn new(spec: Arc<LaunchSpec>, dirs: ReplicaDir) -> Self {
         let oom_kills = OomKills { groups: Vec::new(), count: 0, message: None };
-        Self { spec, dirs, process: None, has_health_marker: false, rendered_from: None, kill_attempts: 0, oom_kills }
+        Self { spec, dirs, process: None, has_health_marker: false, template_revision: None, kill_attempts: 0, oom_kills }
     }
 
     /// Records that a previous agent has started the process. `healthy` is true if that agent has marked the replica as healthy.

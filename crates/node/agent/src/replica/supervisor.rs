@@ -9,7 +9,7 @@ use icefield_runtime::data::{ReplicaDir, record};
 use icefield_runtime::driver::sandbox::RunProgress;
 use icefield_runtime::launch::{ExitRecord, LaunchSpec, Outcome, ProcessRecord, SystemdUnits};
 use icefield_runtime::process::{Process, kill_session};
-use icefield_runtime::shim::STARTED;
+use icefield_runtime::shim::STARTED_LINE;
 use icefield_spec::Millis;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::Command;
@@ -77,7 +77,7 @@ async fn launch_supervisor(dirs: &ReplicaDir, run: u64, shim: &[OsString]) -> Re
         None => Ok(String::new()),
     };
     match answer.as_deref() {
-        Ok(STARTED) => {}
+        Ok(STARTED_LINE) => {}
         Ok("") => return Err(fail("the supervisor exited without output".into())),
         Ok(message) => return Err(fail(message.to_owned())),
         Err(_) => {

@@ -46,7 +46,7 @@ pub(crate) fn secret_variables(
         Ok((variable.clone(), SecretEnvValue(Zeroizing::new(value.to_owned()))))
     };
     let variables = unit.secret_env.iter().map(value).collect::<Result<BTreeMap<_, _>, SecretVariableError>>()?;
-    let file = dirs.private_of(id).join("variables.json");
+    let file = dirs.replica_secrets_dir(id).join("variables.json");
     Ok(Some((SecretVariables { names: variables.keys().cloned().collect(), file }, variables)))
 }
 

@@ -33,7 +33,7 @@ impl Servers {
     /// Creates a connection to the servers at these URLs. Each `node` sticks to one of them, so that a large fleet is spread evenly.
     pub(crate) fn new(urls: &[String], security: &Security, node: &Name) -> Self {
         let server_offset = BuildHasherDefault::<DefaultHasher>::default().hash_one(node) as usize >> 1;
-        let client = Client::over(security.to_servers(), urls.iter().cloned()).sticky().starting_with(server_offset);
+        let client = Client::over(security.server_http_client(), urls.iter().cloned()).sticky().starting_with(server_offset);
         Self {
             current: watch::Sender::new(client),
             server_offset,
@@ -144,12 +144,12 @@ impl Servers {
     }
 
     /// Restarts the waiting requests if the client no longer prefers server number `before`. It leaves a server that has no leader.
-    pub(super) fn follow_client(&self, before: usize) {
+    pub(super) fn notify_if_server_changed(&self, before: usize) {
         self.current.send_if_modified(|client| client.preferred() != before);
     }
 
     /// Waits for the next failover. Pending requests should then be retried on the new server.
-    pub(crate) async fn failed_over(&self) {
+    pub(crate) async fn wait_for_failover(&self) {
         // The sender is part of `self`, so this cannot fail.
         let _ = self.current.subscribe().changed().await;
     }

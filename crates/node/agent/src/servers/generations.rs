@@ -39,7 +39,7 @@ impl GenerationWatcher {
             let wait = self.timings.wait.max(icefield_client::HeartbeatBackoff::long_poll(self.servers.interval()));
             let answer = tokio::select! {
                 answer = client.traced_node_config(&self.node, (own, known), wait) => answer,
-                () = self.servers.failed_over() => continue,
+                () = self.servers.wait_for_failover() => continue,
                 () = overdue(&mut self.newest, own, self.servers.scale_interval(Self::STALE_REQUEST_TIMEOUT)) => {
                     // Either the server is unresponsive, or its response was just about to arrive.
                     tracing::debug!(%own, "timed out waiting for a newer generation");

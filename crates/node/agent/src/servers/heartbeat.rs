@@ -137,7 +137,7 @@ impl Heartbeats {
                     if let Some(time) = reply.time {
                         clock.record_response(sent, time);
                     }
-                    self.servers.follow_client(server);
+                    self.servers.notify_if_server_changed(server);
                     self.take(AckedHeartbeat { reply, sent: boot }, &mut announced, &events);
                     if known { self.next_after(sent, interval) } else { sent + Self::MIN_INTERVAL }
                 }

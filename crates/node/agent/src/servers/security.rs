@@ -22,7 +22,7 @@ impl Security {
     }
 
     /// Returns the HTTP client for requests to the servers.
-    pub(crate) fn to_servers(&self) -> Http {
+    pub(crate) fn server_http_client(&self) -> Http {
         match self {
             Self::Plain(token) => Http::local(HttpOptions::default(), token),
             Self::Tls(keyring) => {

@@ -86,7 +86,7 @@ async fn await_main_process(spec: &LaunchSpec, units: &SystemdUnits) -> Result<(
             return match state.outcome(spec.memory) {
                 Outcome::NotStarted { message } => Err(StartError::retryable(message)),
                 // The process has already exited. Report an exit rather than a failed start.
-                _ if state.last_pid > 0 => Ok((Process::of_exited(state.last_pid), None)),
+                _ if state.last_pid > 0 => Ok((Process::from_exited_pid(state.last_pid), None)),
                 outcome => Err(StartError::retryable(outcome)),
             };
         }
@@ -172,7 +172,7 @@ pub(crate) async fn wait_for_exit(
 fn outcome(spec: &LaunchSpec, state: &UnitState) -> Outcome {
     if !state.has_exited() {
         Outcome::Unknown { message: "restarted outside of Icefield".into() }
-    } else if state.was_tried {
+    } else if state.start_attempted {
         state.outcome(spec.memory)
     } else {
         // It has run, but systemd forgets the result if somebody stops the target by hand.

@@ -15,7 +15,7 @@ use axum::http::StatusCode;
 use axum::response::Json;
 use axum::routing::get;
 use icefield_api::{NodeUsage, ReplicaUsage};
-use icefield_cgroup::{groups_of, groups_of_container};
+use icefield_cgroup::{groups_of, container_cgroups};
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::{DataDir, ReplicaDir, record};
 use icefield_runtime::launch::{LaunchSpec, ProcessRecord};
@@ -55,7 +55,7 @@ pub(crate) struct ReplicaMeasurement {
     pub(crate) memory: u64,
     memory_limit: Bytes,
     /// True if the cgroups have no CPU accounting, so that CPU time is summed over the processes.
-    is_summed: bool,
+    is_cpu_summed_from_processes: bool,
 }
 
 impl ReplicaMeasurement {
@@ -119,12 +119,12 @@ impl CachedRun {
     fn measure(&self, table: &mut Option<processes::ProcessTree>) -> Option<ReplicaMeasurement> {
         let (groups, memory_limit) = measured_cgroups(&self.spec, &self.process);
         let mut used = match &self.last {
-            Some(last) if last.is_summed && last.groups == groups => {
+            Some(last) if last.is_cpu_summed_from_processes && last.groups == groups => {
                 Resources { cpu_time: None, memory: cgroups::memory(&groups) }
             }
             _ => cgroups::read(&groups),
         };
-        let is_summed = used.cpu_time.is_none();
+        let is_cpu_summed_from_processes = used.cpu_time.is_none();
         if used.cpu_time.is_none() || used.memory.is_none() {
             let by_process = processes::sum(&processes::subtree(self.root?, table), self.root?);
             used.cpu_time = used.cpu_time.or(by_process.cpu_time);
@@ -139,7 +139,7 @@ impl CachedRun {
             cpu_time,
             memory,
             memory_limit,
-            is_summed,
+            is_cpu_summed_from_processes,
         })
     }
 }
@@ -148,7 +148,7 @@ impl CachedRun {
 fn measured_cgroups(spec: &LaunchSpec, process: &Process) -> (Vec<PathBuf>, Bytes) {
     match (&spec.units, &spec.sandbox, process.pid()) {
         (Some(_), _, Some(pid)) => (groups_of(pid), spec.memory),
-        (_, Some(sandbox), _) => match groups_of_container(&spec.groups) {
+        (_, Some(sandbox), _) => match container_cgroups(&spec.groups) {
             // The node cannot distinguish the guest's memory from the VMM's.
             own if own.is_empty() => {
                 (spec.groups.clone(), Bytes::new(spec.memory.get().saturating_add(sandbox.overhead.get())))

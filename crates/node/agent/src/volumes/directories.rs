@@ -27,7 +27,7 @@ impl VolumeDirectories {
         let mut all = Self::default();
         for (key, volume) in &unit.volumes {
             if !volume.source.is_host() {
-                let target = dirs.mounts_of(replica, unit.once).join(key.as_str());
+                let target = dirs.mount_points_dir(replica, unit.once).join(key.as_str());
                 all.paths.insert(key.clone(), target.clone());
                 all.mounts.push(Mount { target, source: volume.source.clone() });
             } else if let Some(id) = ids.get(key) {

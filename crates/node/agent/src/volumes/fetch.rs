@@ -202,7 +202,7 @@ fn unpack(
     remove_tree(staged).map_err(failed)?;
     DirBuilder::new().recursive(true).mode(0o700).create(staged).map_err(failed)?;
     let archive = SpaceLimitedReader::new(archive, staged);
-    let names = [VolumeDir::DATA.to_owned()];
+    let names = [VolumeDir::DATA_DIR_NAME.to_owned()];
     let unpacked = icefield_archive::unpack_exactly(archive, staged, Some(&names)).map_err(|error| match error {
         ExactUnpackError::Read(source) if source.kind() == io::ErrorKind::StorageFull => failed(source),
         ExactUnpackError::Write { path, source } => failed(io::Error::new(source.kind(), format!("{path}: {source}"))),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use icefield_fs::untrusted::disk_usage;
 use icefield_plan::{NodeConfig, ReplicaId};
-use icefield_runtime::data::{DataDir, free_under_pressure};
+use icefield_runtime::data::{DataDir, free_bytes_if_under_pressure};
 use icefield_spec::{Bytes, Name};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
@@ -103,7 +103,7 @@ pub(crate) async fn watch_limits(
     loop {
         let current = limits.wait_for(|limits| !limits.is_empty() || !measured.is_empty()).await.ok()?.clone();
         let disk = dirs.volumes();
-        let free = spawn_blocking(move || free_under_pressure(&disk)).await.ok()?;
+        let free = spawn_blocking(move || free_bytes_if_under_pressure(&disk)).await.ok()?;
         let is_disk_low = free.is_some();
         let start = Instant::now();
         if start >= due || is_disk_low != was_disk_low || current != measured {

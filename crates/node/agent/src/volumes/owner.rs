@@ -228,7 +228,7 @@ mod system {
         icefield_lab::require::root();
         let volume = tempfile::tempdir().unwrap();
         let file = volume.path().join("added");
-        let first = *ContainerIds::ALL.start();
+        let first = *ContainerIds::HOST_ID_RANGE.start();
         let second = first + ContainerIds::SIZE;
         // The version, and entries for the owner, `user`, the group, the mask and the others.
         let acl =

@@ -34,12 +34,12 @@ const BUFFER_SIZE: usize = 256 << 10;
 pub(crate) struct RequestingNode(pub(crate) Option<Name>);
 
 /// Returns the routes for servers.
-pub(crate) fn for_servers(holds: VolumeHolds) -> Router {
+pub(crate) fn server_routes(holds: VolumeHolds) -> Router {
     Router::new().route("/v1/volumes/{id}", get(measure).delete(remove)).with_state(holds)
 }
 
 /// Returns the route for other nodes.
-pub(crate) fn for_nodes(holds: VolumeHolds) -> Router {
+pub(crate) fn peer_routes(holds: VolumeHolds) -> Router {
     Router::new().route("/v1/moving-volumes/{id}/{epoch}", get(send)).with_state(holds)
 }
 
@@ -105,7 +105,7 @@ fn archive(data: PathBuf) -> Body {
     let (near, far) = tokio::io::duplex(BUFFER_SIZE);
     let near = SyncIoBridge::new(near);
     spawn_blocking(move || {
-        if let Err(error) = pack_exactly(&[(VolumeDir::DATA, &data)], near) {
+        if let Err(error) = pack_exactly(&[(VolumeDir::DATA_DIR_NAME, &data)], near) {
             tracing::warn!(directory = %data.display(), %error, "cannot copy a volume to another node");
         }
     });

@@ -21,11 +21,11 @@ impl ContainerIds {
     pub const SIZE: u32 = 65_536;
     const RANGES: u32 = 2_048;
     /// All ranges: above those that systemd and `useradd` allocate, and below 2³¹, which some programs take for negative.
-    pub const ALL: RangeInclusive<u32> = 2_000_000_000..=2_000_000_000 + Self::RANGES * Self::SIZE - 1;
+    pub const HOST_ID_RANGE: RangeInclusive<u32> = 2_000_000_000..=2_000_000_000 + Self::RANGES * Self::SIZE - 1;
 
     /// Returns the range that contains an ID of the node.
     pub fn containing(id: u32) -> Option<Self> {
-        Self::ALL.contains(&id).then(|| Self { first: id - (id - Self::ALL.start()) % Self::SIZE })
+        Self::HOST_ID_RANGE.contains(&id).then(|| Self { first: id - (id - Self::HOST_ID_RANGE.start()) % Self::SIZE })
     }
 
     /// Maps the owner of a file into this range. An ID of another range, or of a container without a user namespace, keeps its
@@ -71,7 +71,7 @@ impl ContainerIds {
         let taken: BTreeSet<Self> = known.values().copied().collect();
         let hash = u32::from_str_radix(&Revision::of(namespace).to_string()[..7], 16).unwrap_or(0);
         let mut candidates = (hash..hash + Self::RANGES)
-            .map(|slot| Self { first: Self::ALL.start() + slot % Self::RANGES * Self::SIZE });
+            .map(|slot| Self { first: Self::HOST_ID_RANGE.start() + slot % Self::RANGES * Self::SIZE });
         let ids = candidates.find(|ids| !taken.contains(ids)).ok_or(UidError::Exhausted)?;
         known.insert(namespace.to_owned(), ids);
         record::write(&file, &known, Durability::PowerLoss).map_err(UidError::NotSaved)?;

@@ -138,7 +138,7 @@ impl Accounts {
             self.check_access().map_err(StartError::retryable)?;
         }
         if account.names.is_some() {
-            let written = passwd.write_with(&account, names);
+            let written = passwd.write_with_account(&account, names);
             written.map_err(|error| StartError::retryable(format!("cannot write {}: {error}", names.display())))?;
         }
         Ok(Some(account))
@@ -226,7 +226,7 @@ fn user_of(privilege: &Privilege) -> Option<&SystemUser> {
 fn is_user_of(allowed: &Privilege, account: &Account, passwd: &Passwd) -> bool {
     let Some(user) = user_of(allowed) else { return false };
     let number = user.number().or_else(|| passwd.find(user).map(|found| found.uid));
-    number == Some(account.uid) && !is_service_uid(account.uid) && !ContainerIds::ALL.contains(&account.uid)
+    number == Some(account.uid) && !is_service_uid(account.uid) && !ContainerIds::HOST_ID_RANGE.contains(&account.uid)
 }
 
 #[cfg(test)]

@@ -73,7 +73,7 @@ impl Passwd {
     }
 
     /// Writes both files into `directory` with `account` as the first entry, so that programs can map its number to its name and back.
-    pub(super) fn write_with(&self, account: &Account, directory: &Path) -> io::Result<()> {
+    pub(super) fn write_with_account(&self, account: &Account, directory: &Path) -> io::Result<()> {
         let Account { name, uid, gid, home, .. } = account;
         // A colon or a line break in the path would begin another field or another user.
         let home = home.to_str().filter(|home| !home.contains([':', '\n'])).unwrap_or("/");
@@ -136,7 +136,7 @@ mod tests {
         account.uid = 70_001;
         account.gid = 70_001;
         account.home = "/a:b".into();
-        passwd().write_with(&account, directory.path()).unwrap();
+        passwd().write_with_account(&account, directory.path()).unwrap();
         let text = fs::read_to_string(directory.path().join("passwd")).unwrap();
         assert!(text.starts_with("web:x:70001:70001::/:/bin/sh\nroot:x:0:0:"), "{text}");
         let text = fs::read_to_string(directory.path().join("group")).unwrap();

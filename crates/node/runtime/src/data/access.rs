@@ -35,7 +35,7 @@ impl Access {
     }
 
     /// Returns the access for a replica in a sandbox, whose users do not come through the node's directories.
-    pub fn of_sandbox(account: Option<&Account>) -> Self {
+    pub fn for_sandbox_account(account: Option<&Account>) -> Self {
         match Self::of(account) {
             Self::Everyone => Self::Agent,
             access => access,

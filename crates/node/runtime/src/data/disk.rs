@@ -79,11 +79,11 @@ fn check(directory: &Path, was_full: bool) -> std::io::Result<(u64, Option<FullD
 
 /// Returns true if the disk that contains `directory` is so low on space that old releases should be garbage-collected.
 pub fn is_under_pressure(directory: &Path) -> bool {
-    free_under_pressure(directory).is_some()
+    free_bytes_if_under_pressure(directory).is_some()
 }
 
 /// Returns the free bytes on the disk that contains `directory`, if it [`is_under_pressure`].
-pub fn free_under_pressure(directory: &Path) -> Option<u64> {
+pub fn free_bytes_if_under_pressure(directory: &Path) -> Option<u64> {
     Space::of(directory).ok().filter(Space::is_under_pressure).map(|space| space.free)
 }
 

@@ -123,13 +123,13 @@ impl DataDir {
 
     /// Returns the directory with the endpoints that replicas of `user` are given. Each namespace has a directory of its own, because
     /// the same name can mean another service there.
-    pub fn endpoints_for(&self, user: &ServiceName) -> PathBuf {
+    pub fn endpoints_dir(&self, user: &ServiceName) -> PathBuf {
         user.namespace().map_or_else(|| self.endpoints(), |namespace| self.endpoints().join(namespace))
     }
 
     /// Returns the file with the endpoints of the service that `user` calls `used`.
     pub fn endpoints_of(&self, user: &ServiceName, used: &ServiceRef) -> PathBuf {
-        self.endpoints_for(user).join(format!("{}.json", used.file_name()))
+        self.endpoints_dir(user).join(format!("{}.json", used.file_name()))
     }
 
     pub fn mesh(&self) -> PathBuf {
@@ -193,7 +193,7 @@ impl DataDir {
     }
 
     /// Returns the directory with the mount points of a replica's network volumes. All attempts of a job share one.
-    pub fn mounts_of(&self, id: &ReplicaId, once: bool) -> PathBuf {
+    pub fn mount_points_dir(&self, id: &ReplicaId, once: bool) -> PathBuf {
         let name = if once { format!("{}-job", id.service.file_name()) } else { id.file_name() };
         self.root.join("mounts").join(name)
     }
@@ -216,7 +216,7 @@ impl DataDir {
         self.root.join("private")
     }
 
-    pub fn private_of(&self, id: &ReplicaId) -> PathBuf {
+    pub fn replica_secrets_dir(&self, id: &ReplicaId) -> PathBuf {
         self.private().join(id.file_name())
     }
 
@@ -269,7 +269,7 @@ impl DataDir {
 #[expect(missing_docs, reason = "the documentation of `DataDir` shows the layout")]
 impl VolumeDir {
     /// The name of the directory with the data.
-    pub const DATA: &str = "data";
+    pub const DATA_DIR_NAME: &str = "data";
 
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
@@ -288,7 +288,7 @@ impl VolumeDir {
     }
 
     pub fn data(&self) -> PathBuf {
-        self.root.join(Self::DATA)
+        self.root.join(Self::DATA_DIR_NAME)
     }
 }
 

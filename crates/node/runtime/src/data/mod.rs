@@ -8,5 +8,5 @@ pub mod record;
 pub mod trash;
 
 pub use access::Access;
-pub use disk::{DiskMonitor, free_under_pressure, is_under_pressure};
+pub use disk::{DiskMonitor, free_bytes_if_under_pressure, is_under_pressure};
 pub use layout::{DataDir, ReplicaDir, VolumeDir, replica_of};

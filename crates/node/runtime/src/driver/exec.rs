@@ -28,7 +28,7 @@ pub(super) fn program(
     own_path: Option<String>,
     directory: PathBuf,
 ) -> Result<ProgramSpec, StartError> {
-    let arguments = expanded(launch, launch.unit.run.command())?;
+    let arguments = expand_variables(launch, launch.unit.run.command())?;
     let mut environment = host.environment(launch.variables);
     if let Some(own) = own_path {
         let path = match environment.get("PATH").filter(|path| !path.is_empty()) {
@@ -44,7 +44,7 @@ pub(super) fn program(
 }
 
 /// Expands the replica's variables in the arguments of a command.
-pub(super) fn expanded(launch: &Launch<'_>, words: &[String]) -> Result<Vec<String>, StartError> {
+pub(super) fn expand_variables(launch: &Launch<'_>, words: &[String]) -> Result<Vec<String>, StartError> {
     let lookup = |name: &str| launch.variables.get(name).cloned();
     expand_all(words, &lookup).map_err(|error| StartError::permanent(format!("invalid command: {error}")))
 }

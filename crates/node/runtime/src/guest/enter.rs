@@ -9,7 +9,7 @@ use rustix::fs::{Gid, Uid};
 use rustix::process::{Pid, Signal, chroot, ioctl_tiocsctty, kill_process_group, setsid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-use super::{GuestProgram, GuestSpec, GuestTask, ROOT, read_spec};
+use super::{GuestProgram, GuestSpec, GuestTask, IMAGE_MOUNT_POINT, read_spec};
 use crate::context::Context as _;
 use crate::launch::{pack, unpack};
 
@@ -46,7 +46,7 @@ pub(super) fn signal_all(signal: Signal) {
 }
 
 fn join_image(program: &GuestProgram) -> io::Result<ImageUser> {
-    chroot(ROOT)?;
+    chroot(IMAGE_MOUNT_POINT)?;
     let directory = Path::new("/").join(program.exec_context.workdir().unwrap_or(program.workdir.as_ref()));
     std::env::set_current_dir(&directory).context(format_args!("enter {}", directory.display()))?;
     // The limits of the guest's kernel are not the operator's, so the declared ones can be higher.

@@ -18,7 +18,7 @@ use rustix::time::{ClockId, Timespec, clock_settime};
 use super::enter::{ImageUser, signal_all};
 use super::serve::Server;
 use super::setup::{POLL_INTERVAL, create_directory, identity_disk, mount_disk, mount_pseudo_fs, set_up_identity};
-use super::{GuestMessage, GuestProgram, GuestSpec, GuestTask, IDENTITY, ROOT, enter_command, own_command};
+use super::{GuestMessage, GuestProgram, GuestSpec, GuestTask, CONFIG_DIR, IMAGE_MOUNT_POINT, enter_command, own_command};
 use crate::console::Console;
 use crate::context::Context as _;
 
@@ -103,7 +103,7 @@ fn copy_to_console(mut output: io::PipeReader) -> io::Result<()> {
 }
 
 fn notify_monitor(message: &GuestMessage) -> io::Result<()> {
-    writeln!(io::stdout(), "{}{}", Console::MESSAGE, serde_json::to_string(message)?)
+    writeln!(io::stdout(), "{}{}", Console::MESSAGE_PREFIX, serde_json::to_string(message)?)
 }
 
 /// Waits until the identity disk is no longer blank. The kernel drops its page cache when the device is closed.
@@ -134,9 +134,9 @@ fn reseed_after_restore(seed: &[u8], now: Timestamp) -> io::Result<()> {
     clock_settime(ClockId::Realtime, now).context("set the clock")
 }
 
-/// Mounts the image at [`ROOT`], with everything that a program expects in it.
+/// Mounts the image at [`IMAGE_MOUNT_POINT`], with everything that a program expects in it.
 fn mount_root(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
-    let root = Path::new(ROOT);
+    let root = Path::new(IMAGE_MOUNT_POINT);
     create_directory(root)?;
     mount("/dev/vda", root, "ext4", MountFlags::NOATIME, c"noinit_itable").context("mount the container image")?;
     let _ = fs::remove_dir(root.join("lost+found"));
@@ -146,10 +146,10 @@ fn mount_root(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     for (name, target) in [("fd", ""), ("stdin", "/0"), ("stdout", "/1"), ("stderr", "/2")] {
         let _ = symlink(format!("/proc/self/fd{target}"), Path::new("/dev").join(name));
     }
-    for directory in ["/dev", "/proc", "/sys", IDENTITY] {
+    for directory in ["/dev", "/proc", "/sys", CONFIG_DIR] {
         bind(directory.as_ref(), &root.join(&directory[1..]))?;
     }
-    fs::write(format!("{IDENTITY}/hosts"), format!("127.0.0.1 localhost {}\n::1 localhost\n", spec.host_name))?;
+    fs::write(format!("{CONFIG_DIR}/hosts"), format!("127.0.0.1 localhost {}\n::1 localhost\n", spec.host_name))?;
     fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
     // Links in the image must lead to its own files.
     let outside = File::open("/")?;
@@ -175,7 +175,7 @@ fn mount_within(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
         let target = Path::new("/etc").join(name);
         // It may be a dangling symlink.
         let _ = fs::remove_file(&target);
-        bind(&Path::new(IDENTITY).join(name), &target)?;
+        bind(&Path::new(CONFIG_DIR).join(name), &target)?;
     }
     program.binds.iter().try_for_each(|(from, to)| bind(from.as_ref(), to.as_ref()))?;
     create_directory(&Path::new("/").join(program.exec_context.workdir().unwrap_or(program.workdir.as_ref())))?;

@@ -36,9 +36,9 @@ pub(crate) const MAX_IDENTITY_BYTES: usize = 16 << 20;
 pub(crate) const SPEC_FILE: &str = "machine.json";
 
 /// The directory to which the config drive is unpacked.
-const IDENTITY: &str = "/run/icefield";
+const CONFIG_DIR: &str = "/run/icefield";
 /// The directory at which the image of a container is mounted.
-const ROOT: &str = "/run/root";
+const IMAGE_MOUNT_POINT: &str = "/run/root";
 
 /// The settings of a guest.
 #[derive(Default, Serialize, Deserialize)]
@@ -161,7 +161,7 @@ pub(crate) fn guest_main(arguments: &[OsString]) -> i32 {
 
 fn read_spec() -> io::Result<GuestSpec> {
     let text =
-        std::fs::read(format!("{IDENTITY}/{SPEC_FILE}")).context("read the guest's config; `guest setup` unpacks it from the config drive")?;
+        std::fs::read(format!("{CONFIG_DIR}/{SPEC_FILE}")).context("read the guest's config; `guest setup` unpacks it from the config drive")?;
     Ok(serde_json::from_slice(&Zeroizing::new(text))?)
 }
 

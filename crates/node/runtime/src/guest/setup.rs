@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::Mode;
 use rustix::mount::{MountFlags, mount};
 
-use super::{GuestDisk, GuestSpec, IDENTITY, read_spec};
+use super::{GuestDisk, GuestSpec, CONFIG_DIR, read_spec};
 use crate::context::Context as _;
 use crate::network::resolver::Resolver;
 use crate::network::{GATEWAY, GUEST_ADDRESS, NAME_SERVER, netlink};
@@ -19,13 +19,13 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Sets up a guest that has its own init system.
 pub(super) fn set_up_system() -> io::Result<()> {
-    create_directory(IDENTITY.as_ref())?;
+    create_directory(CONFIG_DIR.as_ref())?;
     // The secrets must not reach the root's disk.
-    mount_pseudo_fs("tmpfs", IDENTITY.as_ref(), c"mode=755")?;
+    mount_pseudo_fs("tmpfs", CONFIG_DIR.as_ref(), c"mode=755")?;
     let spec = set_up_identity()?;
     // A system that has a link there manages the file itself.
     if !Path::new("/etc/resolv.conf").is_symlink() {
-        let _ = fs::copy(format!("{IDENTITY}/resolv.conf"), "/etc/resolv.conf");
+        let _ = fs::copy(format!("{CONFIG_DIR}/resolv.conf"), "/etc/resolv.conf");
     }
     spec.disks.iter().try_for_each(|disk| mount_disk(disk, None))
 }
@@ -38,7 +38,7 @@ pub(super) fn set_up_identity() -> io::Result<GuestSpec> {
     fs::write("/proc/sys/kernel/hostname", &spec.host_name)?;
     // The second server responds if the guest does not run `guest serve`.
     let resolver = spec.resolver.as_ref().map(Resolver::configuration).unwrap_or_default();
-    fs::write(format!("{IDENTITY}/resolv.conf"), format!("{resolver}nameserver {NAME_SERVER}\n"))?;
+    fs::write(format!("{CONFIG_DIR}/resolv.conf"), format!("{resolver}nameserver {NAME_SERVER}\n"))?;
     let device = wait_for("a network device; its kernel needs virtio_net", network_device)?;
     netlink::share_loopback()?;
     netlink::set_up(device)?;
@@ -64,7 +64,7 @@ pub(super) fn unpack_files(archive: impl Read) -> io::Result<()> {
         if !name.components().all(|part| matches!(part, Component::Normal(_))) {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        let path = Path::new(IDENTITY).join(name);
+        let path = Path::new(CONFIG_DIR).join(name);
         path.parent().map_or(Ok(()), create_directory)?;
         let mut content = Vec::new();
         entry.read_to_end(&mut content)?;

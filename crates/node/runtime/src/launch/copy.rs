@@ -1,7 +1,7 @@
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use super::FAILED;
+use super::EXIT_INTERNAL_ERROR;
 
 /// Writes an archive of the file or directory at `path` to stdout. Returns the exit status.
 pub(crate) fn pack(path: &Path) -> i32 {
@@ -12,7 +12,7 @@ pub(crate) fn pack(path: &Path) -> i32 {
     });
     if let Err(error) = packed {
         print_error(&format!("{}: {error}", path.display()));
-        return FAILED;
+        return EXIT_INTERNAL_ERROR;
     }
     status
 }
@@ -26,7 +26,7 @@ pub(crate) fn unpack(path: &Path) -> i32 {
     });
     if let Err(error) = unpacked {
         print_error(&error.to_string());
-        return FAILED;
+        return EXIT_INTERNAL_ERROR;
     }
     status
 }

@@ -29,7 +29,7 @@ pub(crate) fn exec_program(spec: &LaunchSpec, dirs: &ReplicaDir, parent: &str) -
     }
     let program = &spec.program;
     let name = program.arguments.first().cloned().unwrap_or_default();
-    let secret = match secrets_of(spec) {
+    let secret = match take_secret_variables(spec) {
         Ok(secret) => secret,
         Err(error) => return error,
     };
@@ -63,7 +63,7 @@ pub(crate) fn exec_program(spec: &LaunchSpec, dirs: &ReplicaDir, parent: &str) -
 pub(crate) type SecretValues = BTreeMap<String, Zeroizing<String>>;
 
 /// Reads the secret variables of a run, and deletes the file that contains them.
-pub(crate) fn secrets_of(spec: &LaunchSpec) -> Result<SecretValues, ExecError> {
+pub(crate) fn take_secret_variables(spec: &LaunchSpec) -> Result<SecretValues, ExecError> {
     let Some(secret) = &spec.secret else { return Ok(SecretValues::new()) };
     let read = record::read::<BTreeMap<String, String>>(&secret.file);
     record::delete(&secret.file)?;

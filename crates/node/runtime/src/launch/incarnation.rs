@@ -38,7 +38,7 @@ impl Incarnation {
     }
 
     /// True if this is still the replica's desired incarnation.
-    pub fn is_of(&self, node_config: &NodeConfig, replica: &PlannedReplica) -> bool {
+    pub fn matches_desired(&self, node_config: &NodeConfig, replica: &PlannedReplica) -> bool {
         self.revision == replica.revision
             && self.ports == replica.ports
             && self.address == node_config.address

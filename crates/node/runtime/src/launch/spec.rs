@@ -105,7 +105,7 @@ impl LaunchSpec {
     /// Returns the access to the replica's files. It matches the owner of the replica's directories.
     pub fn access(&self) -> Access {
         let owner = if self.directories.is_empty() { None } else { self.account.as_ref() };
-        if self.sandbox.is_some() { Access::of_sandbox(owner) } else { Access::of(owner) }
+        if self.sandbox.is_some() { Access::for_sandbox_account(owner) } else { Access::of(owner) }
     }
 
     /// Returns a string that names the program's user, to end an error message with. It is empty if that is the agent's user.
@@ -133,7 +133,7 @@ pub struct ProgramSpec {
 impl ProgramSpec {
     /// Returns the same program, started through `shim` as the user of the replica in `directory`. Until then, its variables have the
     /// prefix [`DEFERRED_ENV_PREFIX`].
-    pub(crate) fn through_shim(&self, shim: &[OsString], directory: &Path) -> Self {
+    pub(crate) fn wrap_in_shim(&self, shim: &[OsString], directory: &Path) -> Self {
         let text = |word: &OsStr| word.to_string_lossy().into_owned();
         let own = shim.iter().map(|word| text(word));
         let own = own.chain(["command".to_owned(), text(directory.as_os_str()), text(self.program.as_os_str())]);
@@ -353,7 +353,7 @@ mod tests {
             environment: BTreeMap::from([("LD_PRELOAD".to_owned(), "/volume/own.so".to_owned())]),
             directory: "/".into(),
         };
-        let through = program.through_shim(&["/icefield".into(), "shim".into()], Path::new("/data/web-0"));
+        let through = program.wrap_in_shim(&["/icefield".into(), "shim".into()], Path::new("/data/web-0"));
         assert_eq!(through.arguments, ["/icefield", "shim", "command", "/data/web-0", "/bin/web", "-v"]);
         assert_eq!(through.environment.keys().collect::<Vec<_>>(), ["ICEFIELD_FOR_PROGRAM_LD_PRELOAD"]);
     }

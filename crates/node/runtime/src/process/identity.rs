@@ -26,13 +26,13 @@ impl Process {
     }
 
     /// Returns the identity of an exited process with this PID.
-    pub fn of_exited(pid: u32) -> Self {
+    pub fn from_exited_pid(pid: u32) -> Self {
         Self { pid, start: u64::MAX, boot: boot_id().unwrap_or_default() }
     }
 
     /// Returns a value that stands for no process: a replica may consist of timers, sockets and the like.
     pub fn none() -> Self {
-        Self::of_exited(0)
+        Self::from_exited_pid(0)
     }
 
     /// Returns its PID; `None` if this stands for no process.

@@ -67,16 +67,16 @@ pub(crate) fn first_descendant() -> Option<String> {
 }
 
 /// Returns `pid` and its ancestors, nearest first.
-pub fn lineage(pid: u32) -> Vec<u32> {
-    let mut lineage = vec![pid];
+pub fn pid_with_ancestors(pid: u32) -> Vec<u32> {
+    let mut pid_with_ancestors = vec![pid];
     // A parent that ends meanwhile may be replaced by a process that descends from `pid`.
-    while let Some(parent) = lineage.last().and_then(|pid| Entry::read(*pid).ok()).map(|entry| entry.parent)
+    while let Some(parent) = pid_with_ancestors.last().and_then(|pid| Entry::read(*pid).ok()).map(|entry| entry.parent)
         && parent != 0
-        && !lineage.contains(&parent)
+        && !pid_with_ancestors.contains(&parent)
     {
-        lineage.push(parent);
+        pid_with_ancestors.push(parent);
     }
-    lineage
+    pid_with_ancestors
 }
 
 /// Returns the processes among `all` that `ancestor` or one of its descendants has started, and that have not exited.

@@ -9,15 +9,15 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, getpid, pidfd_open, set_child_subreaper};
 
 use super::supervise::kill_orphans;
-use crate::launch::{FAILED, fail};
+use crate::launch::{EXIT_INTERNAL_ERROR, fail};
 
 /// Runs a command outside any replica with a timeout of `limit` milliseconds; see [`run_until`]. `user` is its UID and GID, or empty to
 /// inherit them.
 pub(super) fn run(limit: &str, user: &str, program: &OsString, arguments: &[OsString]) -> i32 {
-    let Some(deadline) = deadline(limit) else { return FAILED };
+    let Some(deadline) = deadline(limit) else { return EXIT_INTERNAL_ERROR };
     let mut command = Command::new(program);
     if !user.is_empty() {
-        let Ok(user) = user.parse() else { return FAILED };
+        let Ok(user) = user.parse() else { return EXIT_INTERNAL_ERROR };
         command.uid(user).gid(user);
     }
     run_until(command.args(arguments), deadline)
@@ -44,9 +44,9 @@ pub(super) fn run_until(command: &mut Command, deadline: Instant) -> i32 {
     let status = if exited.is_ok() { child.try_wait() } else { Ok(None) };
     kill_orphans(&OrphanProcesses::new(&[]));
     match status {
-        Ok(Some(status)) => status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(FAILED),
+        Ok(Some(status)) => status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(EXIT_INTERNAL_ERROR),
         // The agent detects the timeout itself.
-        _ => FAILED,
+        _ => EXIT_INTERNAL_ERROR,
     }
 }
 

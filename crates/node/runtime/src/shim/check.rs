@@ -6,14 +6,14 @@ use icefield_cgroup::groups_of;
 
 use super::bounded::{deadline, run_until};
 use crate::data::{ReplicaDir, record};
-use crate::launch::{FAILED, ProcessRecord, enter_replica, fail, read_spec, variables};
+use crate::launch::{EXIT_INTERNAL_ERROR, ProcessRecord, enter_replica, fail, read_spec, variables};
 use crate::process::Process;
 
 /// Runs a health check of the replica in `directory`, with the same user and within the same limits. Returns its exit status.
 ///
 /// When `program` exits, or after `limit` milliseconds, all of its descendants are killed.
 pub(super) fn run(directory: &Path, limit: &str, program: &Path, arguments: &[OsString]) -> i32 {
-    let Some(deadline) = deadline(limit) else { return FAILED };
+    let Some(deadline) = deadline(limit) else { return EXIT_INTERNAL_ERROR };
     let dirs = ReplicaDir::new(directory);
     let joined = read_spec(&dirs).and_then(|spec| {
         // `program` is the shim again, which enters the sandbox. This process stays outside, so that it can kill it.

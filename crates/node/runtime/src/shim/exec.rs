@@ -7,13 +7,13 @@ use rustix::process::setsid;
 
 use crate::data::{ReplicaDir, record};
 use crate::driver::driver_of;
-use crate::launch::{ExecError, FAILED, LaunchSpec, NOT_EXECUTED, die_with_parent};
+use crate::launch::{ExecError, EXIT_INTERNAL_ERROR, LaunchSpec, EXIT_EXEC_FAILED, die_with_parent};
 
 /// Has the driver start the replica in `directory`. Returns an exit status unless it execs.
 pub(super) fn run(directory: &Path, parent: &str) -> i32 {
     let dirs = ReplicaDir::new(directory);
     if setsid().is_err() || !die_with_parent(parent) {
-        return FAILED;
+        return EXIT_INTERNAL_ERROR;
     }
     // This is opened now because the replica's user may not write there. It stays empty if the program starts.
     let start_error = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(dirs.start_error());
@@ -27,5 +27,5 @@ pub(super) fn run(directory: &Path, parent: &str) -> i32 {
     };
     // If this cannot be written, the exit status alone must report the failure.
     let _ = start_error.and_then(|mut file| file.write_all(error.to_string().as_bytes()));
-    NOT_EXECUTED
+    EXIT_EXEC_FAILED
 }

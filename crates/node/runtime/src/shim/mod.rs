@@ -32,11 +32,11 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 pub use fence::extend_deadline;
-pub use supervise::STARTED;
+pub use supervise::STARTED_LINE;
 
 use crate::driver::network_hook;
 use crate::guest::guest_main;
-use crate::launch::{FAILED, Task};
+use crate::launch::{EXIT_INTERNAL_ERROR, Task};
 
 /// Runs as a supervisor. `args` are the arguments after the hidden subcommand that `AgentConfig::shim_command` names. Returns the
 /// exit status.
@@ -61,6 +61,6 @@ pub fn shim_main(args: impl Iterator<Item = OsString>) -> i32 {
             check::run(&PathBuf::from(&args[1]), limit, &PathBuf::from(&args[3]), &args[4..])
         }
         [Some("bounded"), Some(limit), Some(user), _, ..] => bounded::run(limit, user, &args[3], &args[4..]),
-        _ => FAILED,
+        _ => EXIT_INTERNAL_ERROR,
     }
 }

@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::check::join_unit;
 use super::supervise::kill_orphans;
 use crate::data::{ReplicaDir, record};
-use crate::launch::{FAILED, NOT_EXECUTED, ProcessRecord, read_spec};
+use crate::launch::{EXIT_INTERNAL_ERROR, EXIT_EXEC_FAILED, ProcessRecord, read_spec};
 use crate::process::{pidfd, signal_descendants};
 
 /// The grace period of a command.
@@ -34,7 +34,7 @@ pub(super) fn run(directory: &Path, agent: &str, words: &[OsString]) -> i32 {
     kill_orphans(&OrphanProcesses::new(&[]));
     status.unwrap_or_else(|error| {
         let _ = writeln!(io::stderr(), "{error}");
-        FAILED
+        EXIT_INTERNAL_ERROR
     })
 }
 
@@ -45,7 +45,7 @@ async fn supervise(dirs: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Re
     let parent = watch(agent.parse().ok())?;
     // The PID may have been reused if the agent has already exited.
     if parent.is_none() || getppid().is_none_or(|pid| pid.as_raw_nonzero().to_string() != agent) {
-        return Ok(FAILED);
+        return Ok(EXIT_INTERNAL_ERROR);
     }
     let record = record::read::<ProcessRecord>(&dirs.process()).map_err(io::Error::other)?;
     let replica = record.map(|record| record.process).and_then(|process| process.pid().map(|pid| (process, pid)));
@@ -67,7 +67,7 @@ async fn supervise(dirs: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Re
     let asked = tokio::select! {
         () = &mut ends => {
             let status = child.wait()?;
-            return Ok(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(FAILED));
+            return Ok(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(EXIT_INTERNAL_ERROR));
         }
         () = exited(replica) => return Ok(KILLED),
         () = exited(parent) => Signal::TERM,
@@ -98,6 +98,6 @@ pub(super) fn take_terminal() -> Result<(), i32> {
     let taken = setsid().and_then(|_| ioctl_tiocsctty(io::stdin()));
     taken.map_err(|error| {
         let _ = writeln!(io::stderr(), "cannot use the terminal: {error}");
-        NOT_EXECUTED
+        EXIT_EXEC_FAILED
     })
 }

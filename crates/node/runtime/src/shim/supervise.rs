@@ -14,13 +14,13 @@ use super::running_program::{ProgramExit, ProgramOutput, RunningProgram, Signals
 use crate::data::ReplicaDir;
 use crate::data::record::{self, Durability};
 use crate::driver::sandbox::RunProgress;
-use crate::launch::{ExitRecord, FAILED, LaunchSpec, Outcome, ProcessRecord};
+use crate::launch::{ExitRecord, EXIT_INTERNAL_ERROR, LaunchSpec, Outcome, ProcessRecord};
 use crate::log::RotatingLog;
 use crate::process::{Process, RunLock, kill_descendants};
 use crate::time::unix_time;
 
 /// The line that a supervisor writes to its stdout when the program's process exists. After an error, it writes that instead.
-pub const STARTED: &str = "started";
+pub const STARTED_LINE: &str = "started";
 
 /// The time to wait for killed processes to exit. They only take longer if the kernel is stuck.
 const ORPHAN_KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ pub(super) fn run(directory: &Path, shim: &[OsString]) -> i32 {
         Ok(()) => 0,
         Err(error) => {
             write_line(&error.to_string());
-            FAILED
+            EXIT_INTERNAL_ERROR
         }
     }
 }
@@ -63,7 +63,7 @@ async fn supervise(dirs: &ReplicaDir, shim: &[OsString]) -> io::Result<()> {
     let process = Process::of(pid.as_raw_nonzero().get().unsigned_abs())?;
     let record = ProcessRecord { run: spec.run, process, started_at: unix_time() };
     record::write(&dirs.process(), &record, Durability::ThisBoot).map_err(|error| fail(error.to_string()))?;
-    write_line(STARTED);
+    write_line(STARTED_LINE);
 
     let output = ProgramOutput { pipe, log: RotatingLog::new(dirs.log(), spec.log), is_open: true };
     let mut program =

@@ -85,7 +85,7 @@ impl Systemd {
         // systemd only accepts users from the user database, so the process is started through the shim, which switches the user and
         // applies the execution context.
         let needs_shim = account.is_some() || !unit.process.is_default();
-        let through = needs_shim.then(|| program.through_shim(&self.shim, dirs.root()));
+        let through = needs_shim.then(|| program.wrap_in_shim(&self.shim, dirs.root()));
         // Several nodes may share a manager, so the names contain the node's.
         let revision = incarnation.revision.short();
         let target = format!("icefield-{}-{}-{revision}.target", node_config.node, id.file_name());

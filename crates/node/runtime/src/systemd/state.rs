@@ -22,7 +22,7 @@ pub struct UnitState {
     /// True if the conditions for its start were met.
     condition: bool,
     /// True if these conditions were checked, so that systemd has tried to start it.
-    pub was_tried: bool,
+    pub start_attempted: bool,
     /// The invocation ID, which changes with each start.
     pub invocation: String,
     load_error: String,
@@ -49,7 +49,7 @@ impl UnitState {
             status: text("ExecMainStatus").parse().unwrap_or(0),
             has_job: !matches!(text("Job"), "" | "0"),
             condition: text("ConditionResult") != "no",
-            was_tried: text("ConditionTimestampMonotonic") != "0",
+            start_attempted: text("ConditionTimestampMonotonic") != "0",
             invocation: text("InvocationID").to_owned(),
             load_error: match text("LoadState") {
                 "" | "loaded" => String::new(),
@@ -89,7 +89,7 @@ impl UnitState {
             }
             (_, 1) => Outcome::Exited { code: self.status, left: None },
             (_, 2 | 3) => Outcome::Signalled { signal: self.status },
-            _ if !self.was_tried => Outcome::NotStarted { message: "a required systemd unit failed to start".into() },
+            _ if !self.start_attempted => Outcome::NotStarted { message: "a required systemd unit failed to start".into() },
             _ if !self.condition => {
                 Outcome::NotStarted { message: "a condition of the systemd unit is not met on this node".into() }
             }

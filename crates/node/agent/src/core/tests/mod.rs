@@ -215,11 +215,11 @@ fn an_adopted_run_keeps_its_volumes() {
     let text = format!(r#"{{"revision":"{}","ports":{{}},"address":"10.0.0.1"}}"#, unit.revision());
     let earlier: Incarnation = serde_json::from_str(&text).unwrap();
     let mut node_config = node_config(&[("db/0", &unit)]);
-    assert!(earlier.is_of(&node_config, &node_config.replicas[&"db/0".parse::<ReplicaId>().unwrap()]));
+    assert!(earlier.matches_desired(&node_config, &node_config.replicas[&"db/0".parse::<ReplicaId>().unwrap()]));
     let volume = PlannedVolume { id: VolumeId::derive(&0), epoch: Epoch::FIRST, preparation: None };
     node_config.replicas.values_mut().for_each(|replica| replica.volumes = [(name("data"), volume.clone())].into());
     assert!(
-        !earlier.is_of(&node_config, &node_config.replicas[&"db/0".parse::<ReplicaId>().unwrap()]),
+        !earlier.matches_desired(&node_config, &node_config.replicas[&"db/0".parse::<ReplicaId>().unwrap()]),
         "those are another one's"
     );
 }

@@ -96,7 +96,7 @@ fn each_line_comes_once_and_in_order() {
     assert!(node.log("web/0").with_extension("1").exists());
     node.restart();
     assert_eq!(node.rest(), "ddddddddd eeeeeeeee fffffffff ");
-    assert_eq!((node.rest(), node.reader.take_lost()), (String::new(), 0));
+    assert_eq!((node.rest(), node.reader.take_lost_bytes()), (String::new(), 0));
 }
 
 #[test]
@@ -121,9 +121,9 @@ fn deleted_output_is_counted() {
     node.restart();
     node.write("web/0", SMALL, &["987654321\n"; 8]);
     assert_eq!(node.rest(), "987654321 ".repeat(8));
-    assert_eq!(node.reader.take_lost(), 30);
+    assert_eq!(node.reader.take_lost_bytes(), 30);
     fs::remove_dir_all(node.dirs().replicas()).unwrap();
-    assert_eq!((node.rest(), node.reader.take_lost()), (String::new(), 0));
+    assert_eq!((node.rest(), node.reader.take_lost_bytes()), (String::new(), 0));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use rustix::thread::{
     set_thread_res_gid, set_thread_res_uid,
 };
 
-use super::PROCESS;
+use super::INIT_PROCESS_FILE;
 use super::spec::ContainerSpec;
 use crate::context::Context as _;
 use crate::data::{ReplicaDir, record};
@@ -42,7 +42,7 @@ pub(super) fn enter(container: &ContainerSpec, dirs: &ReplicaDir, task: &Task) -
 /// nothing in the container can see it.
 fn join_file_system(dirs: &ReplicaDir) -> io::Result<()> {
     let gone = || io::Error::other("the container has exited");
-    let process = record::read::<Process>(&dirs.root().join(PROCESS)).ok().flatten().ok_or_else(gone)?;
+    let process = record::read::<Process>(&dirs.root().join(INIT_PROCESS_FILE)).ok().flatten().ok_or_else(gone)?;
     let pid = process.pid().ok_or_else(gone)?;
     let users = File::open(format!("/proc/{pid}/ns/user"))?;
     let mounts = File::open(format!("/proc/{pid}/ns/mnt"))?;

@@ -29,18 +29,18 @@ use self::spec::ContainerSpec;
 use super::sandbox::{self, NodeImage, Podman, monitor_main, run_tool};
 use super::{Driver, DriverHost, DriverSpec, Launch, built_closure};
 use crate::data::{DataDir, ReplicaDir, record};
-use crate::launch::{ExecError, LaunchSpec, Task, fail, join_monitor_cgroups, secrets_of};
+use crate::launch::{ExecError, LaunchSpec, Task, fail, join_monitor_cgroups, take_secret_variables};
 use crate::process::Process;
 use crate::{Account, StartError};
 
 /// Marker files in a replica's directory. They exist while Podman may still hold its container, or secrets for it.
-const CREATED: &str = "container";
-const SECRETS: &str = "container-secrets";
+const CONTAINER_MARKER_FILE: &str = "container";
+const SECRETS_MARKER_FILE: &str = "container-secrets";
 /// The record of the container's init process, in a replica's directory.
-const PROCESS: &str = "container.json";
+const INIT_PROCESS_FILE: &str = "container.json";
 
 /// The file with the container's address on the bridge, in a replica's directory.
-const ADDRESS: &str = "container.address";
+const ADDRESS_FILE: &str = "container.address";
 
 /// Runs containers that share the kernel of their node.
 #[derive(PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl Driver for ContainerDriver {
     }
 
     fn start(&self, spec: &LaunchSpec, dirs: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
-        let secrets = secrets_of(spec)?;
+        let secrets = take_secret_variables(spec)?;
         let container = sandbox::settings(spec).map_err(ExecError::Sandbox)?;
         // Podman needs the agent's privileges. But an image decides how much memory it takes, and a container does for its network.
         let join_cgroups = || join_monitor_cgroups(spec);
@@ -120,8 +120,8 @@ impl Driver for ContainerDriver {
             }
             let _ = fs::remove_file(record);
         };
-        remove(CREATED, &["rm", "--force", "--ignore", "--time=0"]);
-        remove(SECRETS, &["secret", "rm"]);
+        remove(CONTAINER_MARKER_FILE, &["rm", "--force", "--ignore", "--time=0"]);
+        remove(SECRETS_MARKER_FILE, &["secret", "rm"]);
         let _ = fs::remove_file(run::env_file_path(&podman, &name));
     }
 
@@ -139,9 +139,9 @@ impl Driver for ContainerDriver {
 
 /// Returns the address that Podman has given the running container of a replica, if it is on the bridge.
 pub fn bridge_address(dirs: &ReplicaDir) -> Option<Ipv4Addr> {
-    let process: Process = record::read(&dirs.root().join(PROCESS)).ok()??;
+    let process: Process = record::read(&dirs.root().join(INIT_PROCESS_FILE)).ok()??;
     if !process.is_alive() {
         return None;
     }
-    fs::read_to_string(dirs.root().join(ADDRESS)).ok()?.trim().parse().ok()
+    fs::read_to_string(dirs.root().join(ADDRESS_FILE)).ok()?.trim().parse().ok()
 }

@@ -90,7 +90,7 @@ pub(super) fn remove_unused(host: &DriverHost) {
 }
 
 pub(super) fn root(host: &DriverHost, launch: &Launch<'_>) -> Result<Root, StartError> {
-    if !launch.account.is_some_and(|account| ContainerIds::ALL.contains(&account.uid)) {
+    if !launch.account.is_some_and(|account| ContainerIds::HOST_ID_RANGE.contains(&account.uid)) {
         return Err(StartError::permanent("a NixOS container needs a user namespace, so the agent must run as root"));
     }
     let closure = built_closure(launch.unit, launch.system)?;

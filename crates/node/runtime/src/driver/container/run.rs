@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use icefield_cgroup::{max_tasks, oom_kills, path_for_runtime, prepare_for_runtime, with_subgroups};
+use icefield_cgroup::{max_tasks, oom_kills, path_for_runtime, prepare_for_runtime, cgroups_with_descendants};
 use icefield_spec::{Stop, StopTarget};
 use rustix::mount::{MountPropagationFlags, mount_bind_recursive, mount_change};
 use rustix::process::{Pid, Signal, WaitStatus, pidfd_send_signal, setpriority_process};
@@ -17,11 +17,11 @@ use zeroize::Zeroizing;
 use super::hook::NetworkSetup;
 use super::spec::ContainerSpec;
 use super::terminal::ConsoleTerminal;
-use super::{ADDRESS, CREATED, PROCESS, SECRETS};
+use super::{ADDRESS_FILE, CONTAINER_MARKER_FILE, INIT_PROCESS_FILE, SECRETS_MARKER_FILE};
 use crate::context::Context as _;
 use crate::data::ReplicaDir;
 use crate::data::record::{self, Durability};
-use crate::driver::sandbox::{Monitor, MonitorEvent, Podman, delete, run_tool, run_tool_into};
+use crate::driver::sandbox::{Monitor, MonitorEvent, Podman, delete, run_tool, run_tool_with_stdout};
 use crate::launch::{LaunchSpec, Outcome, SecretValues};
 use crate::process::{Process, pidfd, signal_descendants_of, signal_number};
 
@@ -35,7 +35,7 @@ const MAX_LINE_LENGTH: usize = 60_000;
 /// `SIGRTMIN+3` of glibc, on which systemd stops all units and exits.
 #[expect(unsafe_code, reason = "rustix has no constants for real-time signals")]
 // SAFETY: the number is valid, no C library reserves it, and it is only sent to other processes.
-const HALT: Signal = unsafe { Signal::from_raw_unchecked(37) };
+const SYSTEMD_HALT_SIGNAL: Signal = unsafe { Signal::from_raw_unchecked(37) };
 
 /// Runs a container until it exits.
 pub(super) async fn run(
@@ -47,7 +47,7 @@ pub(super) async fn run(
 ) -> io::Result<Outcome> {
     // The paths of sockets must be short.
     std::env::set_current_dir(dirs.root())?;
-    [ADDRESS, CONMON_PID, INIT_PID, PROCESS].iter().try_for_each(|file| delete(file.as_ref()))?;
+    [ADDRESS_FILE, CONMON_PID, INIT_PID, INIT_PROCESS_FILE].iter().try_for_each(|file| delete(file.as_ref()))?;
     if container.nice > 0 {
         // This can fail if the agent itself runs with a higher nice value.
         let _ = setpriority_process(None, container.nice.into());
@@ -69,7 +69,7 @@ pub(super) async fn run(
     command.args(terminal.iter().map(|terminal| format!("--volume={}:/dev/console:dev", terminal.path)));
     command.args(&container.options).args(&container.image);
 
-    fs::write(CREATED, &container.name)?;
+    fs::write(CONTAINER_MARKER_FILE, &container.name)?;
     let podman = monitor.spawn(&mut command, Stdio::null())?;
     let is_stopped = await_start(monitor, podman, network.as_mut(), &container).await?;
     delete(&env_file_path(&container.podman, &container.name))?;
@@ -204,7 +204,7 @@ fn add_variables(
         // An env file cannot hold this value, but a Podman secret can.
         let secret = format!("run-{}-{number}", spec.run);
         stored.extend([secret.as_str(), "\n"]);
-        fs::write(SECRETS, &stored)?;
+        fs::write(SECRETS_MARKER_FILE, &stored)?;
         write(value)?;
         let created =
             run_tool(container.podman.command().args(["secret", "create", &secret]).arg(&path), Podman::TIMEOUT);
@@ -225,9 +225,9 @@ fn record_address(container: &ContainerSpec) -> io::Result<()> {
         "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}",
         &container.name,
     ]);
-    let draft = format!("{ADDRESS}.new");
-    run_tool_into(&mut inspect, File::create(&draft)?, Podman::TIMEOUT).context("find the container's address")?;
-    fs::rename(draft, ADDRESS)
+    let draft = format!("{ADDRESS_FILE}.new");
+    run_tool_with_stdout(&mut inspect, File::create(&draft)?, Podman::TIMEOUT).context("find the container's address")?;
+    fs::rename(draft, ADDRESS_FILE)
 }
 
 fn read_pid(file: &str) -> io::Result<Pid> {
@@ -240,10 +240,10 @@ fn open_init_process(conmon: Pid) -> io::Result<Option<AsyncFd<OwnedFd>>> {
     let pid = read_pid(INIT_PID)?.as_raw_nonzero().get().unsigned_abs();
     let (Some(opened), Ok(process)) = (pidfd(pid)?, Process::of(pid)) else { return Ok(None) };
     // The PID may have been reused.
-    if crate::process::lineage(pid).get(1) != Some(&conmon.as_raw_nonzero().get().unsigned_abs()) {
+    if crate::process::pid_with_ancestors(pid).get(1) != Some(&conmon.as_raw_nonzero().get().unsigned_abs()) {
         return Ok(None);
     }
-    record::write(PROCESS.as_ref(), &process, Durability::ThisBoot).map_err(io::Error::other)?;
+    record::write(INIT_PROCESS_FILE.as_ref(), &process, Durability::ThisBoot).map_err(io::Error::other)?;
     Ok(Some(opened))
 }
 
@@ -260,7 +260,7 @@ struct RunningContainer {
 
 impl RunningContainer {
     async fn wait_for_exit(mut self, monitor: &mut Monitor, spec: &LaunchSpec) -> io::Result<Outcome> {
-        let was_oom_killed = || oom_kills(&with_subgroups(&spec.groups)) > 0;
+        let was_oom_killed = || oom_kills(&cgroups_with_descendants(&spec.groups)) > 0;
         let mut out_of_memory = was_oom_killed();
         let status = loop {
             if let Some(status) = monitor.status(self.conmon) {
@@ -293,7 +293,7 @@ impl RunningContainer {
             outcome => outcome,
         };
         // conmon has had Podman remove the container.
-        fs::remove_file(CREATED)?;
+        fs::remove_file(CONTAINER_MARKER_FILE)?;
         Ok(outcome)
     }
 
@@ -301,7 +301,7 @@ impl RunningContainer {
         if self.has_systemd {
             // The signal is lost while the activation script runs.
             self.stop_retry_at = Some(Instant::now() + Duration::from_secs(5));
-            return self.signal(HALT);
+            return self.signal(SYSTEMD_HALT_SIGNAL);
         }
         let signal = signal_number(self.stop.signal);
         match self.stop.to {

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::StartError;
 use crate::accounts::ContainerIds;
-use crate::driver::exec::expanded;
+use crate::driver::exec::expand_variables;
 use crate::driver::sandbox::{
-    self, ENDPOINTS, FILES, Forward, ImageSettings, NodeImage, Podman, VOLUMES, forwards, host_name, package_directory,
+    self, ENDPOINTS_DIR, FILES_DIR, Forward, ImageSettings, NodeImage, Podman, VOLUMES_DIR, forwards, host_name, package_directory,
     text,
 };
 use crate::driver::{DriverHost, DriverSpec, Launch, built_closure};
@@ -137,7 +137,7 @@ fn closure_root(
 fn user_options(launch: &Launch<'_>, container: Option<&Container>) -> Vec<String> {
     let mut options = Vec::new();
     match (launch.account, container.and_then(|container| container.user.as_ref())) {
-        (Some(account), user) if ContainerIds::ALL.contains(&account.uid) => {
+        (Some(account), user) if ContainerIds::HOST_ID_RANGE.contains(&account.uid) => {
             options.extend(["uid", "gid"].map(|id| format!("--{id}map=0:{}:{}", account.uid, ContainerIds::SIZE)));
             options.extend(user.iter().map(|user| format!("--user={user}")));
         }
@@ -154,7 +154,7 @@ fn process_options(launch: &Launch<'_>) -> Result<Vec<String>, StartError> {
     options.extend(process.capabilities.iter().map(|capability| format!("--cap-add={}", capability.name())));
     options.extend(process.read_only_root.then(|| "--read-only".to_owned()));
     if let Some(workdir) = &process.workdir {
-        let workdir = expanded(launch, std::slice::from_ref(workdir))?.concat();
+        let workdir = expand_variables(launch, std::slice::from_ref(workdir))?.concat();
         options.push(format!("--workdir={}", Path::new("/").join(workdir).display()));
     }
     // Podman would set these two higher than the agent's own, which are the operator's.
@@ -186,18 +186,18 @@ fn replica_mounts(launch: &Launch<'_>, container: Option<&Container>) -> Vec<Str
         let is_new = fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none());
         let is_on_node = launch.unit.volumes[volume].source.is_host();
         let how = if is_new && is_on_node { "rw,nosuid,nodev,U" } else { "rw,nosuid,nodev" };
-        let usual = format!("{VOLUMES}/{volume}");
+        let usual = format!("{VOLUMES_DIR}/{volume}");
         if container.is_none_or(|container| !container.mounts.contains_key(&usual)) {
             options.push(bind(directory, &usual, how));
         }
     }
     for path in launch.unit.files.keys() {
         // An absolute path replaces the directory.
-        let target = Path::new(FILES).join(path);
+        let target = Path::new(FILES_DIR).join(path);
         options.push(bind(&launch.files.join(path.trim_start_matches('/')), &text(&target), "ro"));
     }
     if !launch.unit.uses.is_empty() {
-        options.push(bind(launch.endpoints, ENDPOINTS, "ro"));
+        options.push(bind(launch.endpoints, ENDPOINTS_DIR, "ro"));
     }
     options
 }

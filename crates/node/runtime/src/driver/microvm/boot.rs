@@ -63,7 +63,7 @@ impl BootFiles {
     pub(super) fn snapshot(&self, host: &DriverHost, unit: &Unit) -> Option<PathBuf> {
         let vm = unit.run.vm().filter(|vm| vm.snapshot)?;
         // A snapshot fits only the same machine in the same version of QEMU.
-        let qemu = host.tool(super::qemu::PROGRAM).ok().and_then(HostFile::open).map(|program| program.version);
+        let qemu = host.tool(super::qemu::QEMU_EXECUTABLE).ok().and_then(HostFile::open).map(|program| program.version);
         let generated: Vec<&PathBuf> = self.generated.iter().map(|(file, _)| file).collect();
         let machine = Revision::of(&(generated, vm, unit.cpu, unit.memory, host.kvm, qemu));
         Some(self.root.as_ref()?.with_extension(format!("{}.snapshot", machine.short())))

@@ -14,7 +14,7 @@ use crate::context::Context as _;
 use crate::data::access;
 use crate::driver::DriverHost;
 use crate::driver::host::HostFile;
-use crate::driver::sandbox::{NodeImage, Podman, delete, is_orphaned, run_tool_on};
+use crate::driver::sandbox::{NodeImage, Podman, delete, is_orphaned, run_tool_with_disk_guard};
 
 /// The size of a generated disk, in bytes. The file is sparse.
 const DISK_SIZE: u64 = 8 << 30;
@@ -100,7 +100,7 @@ pub(super) fn delete_unused(host: &DriverHost) {
 fn directory_disk(host: &DriverHost, directory: &Path, disk: &Path, label: &str) -> io::Result<()> {
     File::create(disk)?.set_len(DISK_SIZE)?;
     let mut command = Command::new(host.tool("mke2fs")?);
-    run_tool_on(
+    run_tool_with_disk_guard(
         &host.dirs.machines(),
         command.args(["-L", label]).args(MKE2FS_OPTIONS).arg(directory).arg(disk),
         TIMEOUT,
@@ -119,9 +119,9 @@ fn image_disk(host: &DriverHost, image: &NodeImage, disk: &Path) -> io::Result<(
     );
     let inner = podman.command();
     let words: Vec<OsString> = [inner.get_program()].into_iter().chain(inner.get_args()).map(Into::into).collect();
-    let mut command = podman.as_root("sh");
+    let mut command = podman.userns_root_command("sh");
     command.args(["-c", &script, "sh"]).args(words).env("IMAGE", image.tag()).env("DISK", disk);
-    let generated = run_tool_on(&host.dirs.machines(), &mut command, TIMEOUT);
+    let generated = run_tool_with_disk_guard(&host.dirs.machines(), &mut command, TIMEOUT);
     if !is_needed {
         image.unload(&podman);
     }

@@ -14,10 +14,10 @@ use super::qemu::SOCKET;
 use super::run::volume_disk;
 use super::spec::{Disk, Hardware};
 use crate::context::Context as _;
-use crate::driver::sandbox::run_tool_on;
+use crate::driver::sandbox::run_tool_with_disk_guard;
 
 /// The programs that must be installed.
-pub(super) const PROGRAMS: [&str; 4] = ["firecracker", "slirp4netns", "ip", "unshare"];
+pub(super) const REQUIRED_EXECUTABLES: [&str; 4] = ["firecracker", "slirp4netns", "ip", "unshare"];
 
 /// The copy of the root disk, in the working directory. Firecracker has no copy-on-write overlay.
 pub(super) const ROOT_COPY: &str = "root.disk";
@@ -49,7 +49,7 @@ pub(super) fn copy_root(hardware: &Hardware) -> io::Result<()> {
     let Some(Disk::Copy(shared)) = hardware.disks.first() else { return Ok(()) };
     let mut copy = Command::new("cp");
     copy.env_clear().env("PATH", &hardware.path).args(["--reflink=auto", "--sparse=always", "--no-preserve=mode"]);
-    run_tool_on(".".as_ref(), copy.arg(shared).arg(ROOT_COPY), COPY_TIMEOUT).context("copy the root disk")
+    run_tool_with_disk_guard(".".as_ref(), copy.arg(shared).arg(ROOT_COPY), COPY_TIMEOUT).context("copy the root disk")
 }
 
 /// True if Firecracker accepts requests.

@@ -28,7 +28,7 @@ use self::spec::VmSpec;
 use super::sandbox::{self, Podman, monitor_main};
 use super::{Driver, DriverHost, DriverSpec, Launch};
 use crate::data::{DataDir, ReplicaDir};
-use crate::launch::{ExecError, LaunchSpec, Task, enter_replica, fail, secrets_of};
+use crate::launch::{ExecError, LaunchSpec, Task, enter_replica, fail, take_secret_variables};
 use crate::{Account, StartError};
 
 /// Runs one kind of guest on one VMM.
@@ -55,9 +55,9 @@ impl Driver for MicrovmDriver {
 
     fn is_available(&self, host: &DriverHost) -> bool {
         let has_vmm = match self.vmm {
-            Vmm::Qemu => cfg!(target_arch = "x86_64") && host.has_tools(&[qemu::PROGRAM]),
+            Vmm::Qemu => cfg!(target_arch = "x86_64") && host.has_tools(&[qemu::QEMU_EXECUTABLE]),
             // Firecracker is only installed where KVM exists, and reports the error itself if KVM is unusable.
-            Vmm::Firecracker => host.has_tools(&firecracker::PROGRAMS),
+            Vmm::Firecracker => host.has_tools(&firecracker::REQUIRED_EXECUTABLES),
         };
         let has_guest = !self.runs_images || (host.kernel.is_some() && host.has_tools(&["podman"]));
         has_vmm && has_guest && host.has_tools(&["mke2fs"])
@@ -84,7 +84,7 @@ impl Driver for MicrovmDriver {
     }
 
     fn start(&self, spec: &LaunchSpec, dirs: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
-        let secrets = secrets_of(spec)?;
+        let secrets = take_secret_variables(spec)?;
         let machine = sandbox::settings(spec).map_err(ExecError::Sandbox)?;
         // A guest that escapes its VM has only the permissions of the service's user.
         let change_user = || enter_replica(spec, dirs);

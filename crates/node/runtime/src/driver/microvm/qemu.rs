@@ -12,7 +12,7 @@ use crate::context::Context as _;
 use crate::driver::sandbox::Forward;
 use crate::network::GUEST_ADDRESS;
 
-pub(super) const PROGRAM: &str = "qemu-system-x86_64";
+pub(super) const QEMU_EXECUTABLE: &str = "qemu-system-x86_64";
 /// The QMP socket, in QEMU's working directory.
 pub(super) const SOCKET: &str = "vmm.sock";
 
@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns the command line of QEMU. The guest's console is its stdout, and it keeps what the guest writes to its root in its working
 /// directory.
 pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]) -> io::Result<Command> {
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(QEMU_EXECUTABLE);
     command.env_clear().env("PATH", &hardware.path).env("TMPDIR", ".");
     command.args([
         "-machine",

@@ -16,7 +16,7 @@ use super::qemu::{self, Qmp};
 use super::spec::{Disk, VmSpec};
 use super::{client, firecracker, snapshot};
 use crate::context::Context as _;
-use crate::driver::sandbox::{Monitor, MonitorEvent, Tap, UserNetwork, delete, listening_address, random, run_tool_on};
+use crate::driver::sandbox::{Monitor, MonitorEvent, Tap, UserNetwork, delete, listening_address, random, run_tool_with_disk_guard};
 use crate::guest::{GuestAction, GuestMessage};
 use crate::launch::{LaunchSpec, Outcome, SecretValues};
 use crate::time::unix_time;
@@ -119,7 +119,7 @@ fn create_volume(path: &str, directory: &Path, size: Bytes) -> io::Result<()> {
     File::create_new(&draft)?.set_len(size.get())?;
     let mut format = Command::new("mke2fs");
     format.env_clear().env("PATH", path).args(["-q", "-F", "-t", "ext4", "-m", "0"]).arg(&draft);
-    run_tool_on(directory, &mut format, Duration::from_secs(600))?;
+    run_tool_with_disk_guard(directory, &mut format, Duration::from_secs(600))?;
     fs::rename(draft, disk)?;
     File::open(directory)?.sync_all()
 }

@@ -52,7 +52,7 @@ pub(super) fn resume() -> io::Result<bool> {
 
 fn await_init(qemu: &mut Child, limit: Duration) -> io::Result<()> {
     let console = qemu.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
-    let waiting = format!("{}{}", Console::MESSAGE, serde_json::to_string(&GuestMessage::Waiting)?);
+    let waiting = format!("{}{}", Console::MESSAGE_PREFIX, serde_json::to_string(&GuestMessage::Waiting)?);
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
         let lines = BufReader::new(console.take(16 << 20)).split(b'\n').map_while(Result::ok);

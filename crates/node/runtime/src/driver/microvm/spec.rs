@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::boot::BootFiles;
 use super::disks;
 use crate::StartError;
-use crate::driver::sandbox::{self, FILES, Forward, NodeImage, VOLUMES, forwards, host_name, random, random_hex};
+use crate::driver::sandbox::{self, FILES_DIR, Forward, NodeImage, VOLUMES_DIR, forwards, host_name, random, random_hex};
 use crate::driver::{DriverHost, DriverSpec, Launch};
 use crate::guest::{CHANNEL_PORT, GuestDisk, GuestProgram, GuestSpec};
 use crate::launch::ExecContext;
@@ -132,7 +132,7 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
     };
     let mut disks: Vec<GuestDisk> = files.packages.iter().enumerate().map(package).collect();
     for (name, volume) in &unit.volumes {
-        let target = format!("{VOLUMES}/{name}");
+        let target = format!("{VOLUMES_DIR}/{name}");
         disks.push(GuestDisk { device: device(hardware.disks.len()), target, is_volume: true });
         hardware.disks.push(Disk::Volume(launch.volume(name)?.to_owned(), volume.size.unwrap_or(VOLUME_SIZE)));
     }
@@ -195,11 +195,11 @@ fn program(host: &DriverHost, launch: &Launch<'_>, container: &Container) -> Res
     let unit = launch.unit;
     let image = NodeImage::of(host, unit, launch.system)?.settings().map_err(StartError::retryable)?;
     let volumes = container.mounts.iter().filter_map(|(target, mount)| match mount {
-        ContainerMount::Volume { volume } => Some((format!("{VOLUMES}/{volume}"), target.clone())),
+        ContainerMount::Volume { volume } => Some((format!("{VOLUMES_DIR}/{volume}"), target.clone())),
         _ => None,
     });
-    let files = unit.files.keys().map(|path| (format!("{FILES}{path}"), path.clone()));
-    let paths = unit.volumes.keys().map(|key| (key.clone(), PathBuf::from(format!("{VOLUMES}/{key}")))).collect();
+    let files = unit.files.keys().map(|path| (format!("{FILES_DIR}{path}"), path.clone()));
+    let paths = unit.volumes.keys().map(|key| (key.clone(), PathBuf::from(format!("{VOLUMES_DIR}/{key}")))).collect();
     let exec_context = ExecContext::new(unit, launch.variables, &paths, false).map_err(StartError::permanent)?;
     Ok(GuestProgram {
         arguments: image.arguments(launch, container)?,

@@ -9,10 +9,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::tool::check_free_space;
-use super::{Podman, delete, regular_file, run_tool, run_tool_on};
+use super::{Podman, delete, regular_file, run_tool, run_tool_with_disk_guard};
 use crate::StartError;
 use crate::context::Context as _;
-use crate::driver::exec::expanded;
+use crate::driver::exec::expand_variables;
 use crate::driver::{DriverHost, Launch, not_built};
 
 /// The maximum size of an image config, in bytes.
@@ -83,7 +83,7 @@ impl NodeImage {
             pull.env("TMPDIR", &layouts);
             // Podman 4 names the image after the path. Podman 5 gives it no name.
             pull.current_dir(&layouts).args(["pull", "--quiet", &format!("oci:{}", self.name)]);
-            run_tool_on(&podman.directory, &mut pull, LOAD_TIMEOUT)?;
+            run_tool_with_disk_guard(&podman.directory, &mut pull, LOAD_TIMEOUT)?;
             run_tool(podman.command().args(["tag", &id.hex(), &self.tag()]), Podman::TIMEOUT)
         });
         delete(&layouts)?;
@@ -199,12 +199,12 @@ impl ImageSettings {
     /// Resolves a container's entrypoint and arguments by Docker's rules.
     pub(crate) fn arguments(&self, launch: &Launch<'_>, container: &Container) -> Result<Vec<String>, StartError> {
         let entrypoint = match &container.entrypoint {
-            Some(own) => expanded(launch, own)?,
+            Some(own) => expand_variables(launch, own)?,
             None => self.entrypoint.clone().unwrap_or_default(),
         };
         let command = match container.command.is_empty() && container.entrypoint.is_none() {
             true => self.cmd.clone().unwrap_or_default(),
-            false => expanded(launch, &container.command)?,
+            false => expand_variables(launch, &container.command)?,
         };
         let arguments = [entrypoint, command].concat();
         match arguments.is_empty() {

@@ -25,8 +25,8 @@ pub(super) use self::monitor::{Monitor, MonitorEvent, monitor_main};
 pub(crate) use self::podman::Podman;
 pub use self::progress::RunProgress;
 pub use self::tool::run_tool;
-pub(crate) use self::tool::run_tool_into;
-pub(super) use self::tool::{delete, run_tool_on};
+pub(crate) use self::tool::run_tool_with_stdout;
+pub(super) use self::tool::{delete, run_tool_with_disk_guard};
 pub(super) use self::user_network::{Forward, Tap, UserNetwork, forwards, listening_address};
 use super::{DriverHost, DriverSpec, Launch};
 use crate::StartError;
@@ -35,11 +35,11 @@ use crate::launch::{LaunchSpec, ProgramSpec, SandboxSpec};
 use crate::network::resolver::Resolver;
 
 /// The directory in a sandbox with a directory for each volume.
-pub const VOLUMES: &str = "/volumes";
+pub const VOLUMES_DIR: &str = "/volumes";
 /// The directory in a sandbox with the endpoints of the services that the replica uses.
-pub const ENDPOINTS: &str = "/run/icefield/endpoints";
+pub const ENDPOINTS_DIR: &str = "/run/icefield/endpoints";
 /// The directory in a virtual machine with the replica's files.
-pub const FILES: &str = "/run/icefield/files";
+pub const FILES_DIR: &str = "/run/icefield/files";
 
 /// Builds the driver spec for a sandbox. `closure` must stay in the store while it runs.
 pub(super) fn build_spec(

@@ -81,7 +81,7 @@ impl Podman {
     }
 
     /// Returns a command that runs `program` as root of Podman's user namespace, who owns the files of the images.
-    pub(crate) fn as_root(&self, program: &str) -> Command {
+    pub(crate) fn userns_root_command(&self, program: &str) -> Command {
         self.unshare(self.command(), program)
     }
 

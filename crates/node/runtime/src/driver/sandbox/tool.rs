@@ -23,16 +23,16 @@ const INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 /// # Errors
 /// The command fails or times out. The message is the last line of its stderr.
 pub fn run_tool(command: &mut Command, limit: Duration) -> io::Result<()> {
-    run_tool_into(command, Stdio::null(), limit)
+    run_tool_with_stdout(command, Stdio::null(), limit)
 }
 
 /// Runs a program like [`run_tool`], and writes its stdout to `output`.
-pub(crate) fn run_tool_into(command: &mut Command, output: impl Into<Stdio>, limit: Duration) -> io::Result<()> {
+pub(crate) fn run_tool_with_stdout(command: &mut Command, output: impl Into<Stdio>, limit: Duration) -> io::Result<()> {
     run(command.stdout(output), limit, || Ok(()))
 }
 
 /// Like [`run_tool`], but kills the command before it fills the disk that contains `directory`.
-pub(crate) fn run_tool_on(directory: &Path, command: &mut Command, limit: Duration) -> io::Result<()> {
+pub(crate) fn run_tool_with_disk_guard(directory: &Path, command: &mut Command, limit: Duration) -> io::Result<()> {
     check_free_space(directory)?;
     run(command.stdout(Stdio::null()), limit, || check_free_space(directory))
 }
