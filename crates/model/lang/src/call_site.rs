@@ -6,9 +6,9 @@ use starlark::eval::Evaluator;
 /// The source location of a call to a builtin.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct CallSite {
-    /// The call itself.
+    /// The source span of the call expression.
     pub(crate) call: FileSpan,
-    /// The calls that led to it, the nearest first.
+    /// The call stack, innermost caller first.
     pub(crate) callers: Vec<FileSpan>,
 }
 

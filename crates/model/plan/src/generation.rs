@@ -15,7 +15,7 @@ pub struct Generation {
     pub number: GenerationNumber,
     /// The config's content hash.
     pub hash: Revision,
-    /// The config.
+    /// The node config of this generation.
     pub config: NodeConfig,
 }
 

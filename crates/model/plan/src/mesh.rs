@@ -18,7 +18,7 @@ pub struct PlannedMesh {
     pub members: BTreeMap<ServiceName, Vec<Allow>>,
     /// The services and jobs on this node that call one of `targets`.
     pub callers: BTreeSet<ServiceName>,
-    /// The services of the mesh that they name, wherever these run.
+    /// The meshed services that this node's workloads call, on any node.
     pub targets: BTreeMap<ServiceName, MeshTarget>,
 }
 

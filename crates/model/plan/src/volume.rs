@@ -89,7 +89,7 @@ impl fmt::Display for Epoch {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PlannedVolume {
-    /// The volume.
+    /// The volume's ID.
     pub id: VolumeId,
     /// The epoch that the copy on the node's disk must have.
     pub epoch: Epoch,
@@ -117,13 +117,13 @@ pub enum Preparation {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeSend {
-    /// The replica that uses it. It must not run meanwhile.
+    /// The replica that owns the volume, which must stay stopped during the copy.
     pub replica: ReplicaId,
-    /// Its key in the replica's `volumes`.
+    /// The volume's key in the replica's `volumes` map.
     pub key: Name,
     /// The copy that this node must have.
     pub original: PlannedVolume,
-    /// The only node that may copy it.
+    /// The only node that may copy the volume.
     pub to: Name,
     /// The epoch of the copy, which also identifies the move.
     pub epoch: Epoch,
@@ -139,9 +139,9 @@ pub struct VolumeFetch {
     pub url: String,
     /// The epoch of the copy, which also identifies the move.
     pub epoch: Epoch,
-    /// The replica that uses it.
+    /// The replica that owns the volume.
     pub replica: ReplicaId,
-    /// Its key in the replica's `volumes`.
+    /// The volume's key in the replica's `volumes` map.
     pub key: Name,
 }
 

@@ -38,9 +38,9 @@ pub enum Reference {
     Secret(Name),
     /// A port of another service's replicas.
     Endpoints {
-        /// The service.
+        /// The service whose endpoints the template references.
         service: ServiceRef,
-        /// The port.
+        /// The name of the referenced port.
         port: Name,
     },
 }
@@ -102,7 +102,7 @@ impl TemplateData {
 pub struct Peer {
     /// The replica's index.
     pub index: ReplicaIndex,
-    /// The node that it runs on.
+    /// The node that the replica runs on.
     pub node: Name,
     /// The node's address.
     pub address: String,

@@ -34,7 +34,7 @@ pub struct EnrollResponse {
     pub schema: u32,
     /// The machine's identity.
     pub identity: Identity,
-    /// Its certificate.
+    /// The certificate chain issued to the machine.
     pub chain: Chain,
     /// The certificates of the trusted CAs.
     pub bundle: Bundle,

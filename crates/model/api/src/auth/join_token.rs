@@ -32,12 +32,12 @@ pub struct JoinTokenRequest {
     pub id: TokenId,
     /// The hash of its secret.
     pub hash: TokenHash,
-    /// The role in which a machine can join with it.
+    /// The role (server or node) that the join token grants.
     pub role: JoinRole,
     /// The only machine name that it is valid for, if it is limited to one. It may then replace a machine that has this name.
     #[serde(default)]
     pub name: Option<Name>,
-    /// The pool that it is for, if several machines may join with it.
+    /// The node pool that the token is restricted to, if the token is multi-use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<PoolLimit>,
     /// The token's TTL.
@@ -58,20 +58,20 @@ pub struct PoolLimit {
 pub struct JoinTokenStatus {
     /// The token's ID.
     pub id: TokenId,
-    /// The role in which a machine can join with it.
+    /// The role (server or node) that the join token grants.
     pub role: JoinRole,
     /// The only machine name that it is valid for, if it is limited to one.
     pub name: Option<Name>,
-    /// The time when it expires, in Unix milliseconds.
+    /// The token's expiry time, in Unix milliseconds.
     pub expires: Timestamp,
-    /// The user who created it.
+    /// The user who created the token.
     pub by: String,
-    /// The machine that has joined with it.
+    /// The machine that joined with the token.
     pub used_by: Option<Identity>,
-    /// The pool that it is for, if several machines may join with it.
+    /// The node pool that the token is restricted to, if the token is multi-use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<PoolLimit>,
-    /// The number of machines that have joined with it.
+    /// The number of machines that joined with the token.
     #[serde(default)]
     pub joined: u32,
 }
@@ -88,6 +88,6 @@ impl JoinTokenStatus {
 pub struct JoinTokens {
     /// The schema version of the response.
     pub schema: u32,
-    /// The tokens.
+    /// The cluster's join tokens.
     pub tokens: Vec<JoinTokenStatus>,
 }

@@ -79,7 +79,7 @@ pub struct SecretRequest {
     /// The namespace whose services may use the secret; without one, it is for services without a namespace.
     #[serde(default)]
     pub namespace: Option<Name>,
-    /// The value.
+    /// The secret value to store.
     pub value: SecretValue,
 }
 
@@ -104,15 +104,15 @@ pub struct SecretResponse {
 pub struct SecretStatus {
     /// The secret's name.
     pub name: Name,
-    /// The namespace whose services may use it.
+    /// The namespace whose services may use the secret.
     pub namespace: Option<Name>,
     /// The latest version.
     pub version: SecretVersion,
     /// The time when that version was set, in Unix milliseconds.
     pub set: Timestamp,
-    /// The user who set it.
+    /// The user who set the secret.
     pub by: String,
-    /// The services and jobs that use it.
+    /// The services and jobs that use the secret.
     pub services: Vec<ServiceName>,
 }
 

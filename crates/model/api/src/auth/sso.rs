@@ -83,7 +83,7 @@ pub struct CiProvider {
 pub struct RoleBinding {
     /// The required values, by claim name or JSON pointer. A value may contain one `*`. A list matches if one of its items does.
     pub claims: BTreeMap<String, String>,
-    /// The role.
+    /// The role granted to a matching identity.
     pub role: Role,
     /// The namespaces that the role is limited to; the whole cluster if absent. It cannot be empty or null.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
@@ -98,7 +98,7 @@ fn present<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<B
 /// The role and namespaces of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GrantedRole {
-    /// The role.
+    /// The role granted to a matching identity.
     pub role: Role,
     /// The namespaces; all if empty.
     pub namespaces: BTreeSet<Name>,

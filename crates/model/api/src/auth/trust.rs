@@ -59,9 +59,9 @@ pub enum RotationPhase {
 pub struct CaCertificateStatus {
     /// The CA's fingerprint.
     pub fingerprint: Fingerprint,
-    /// The time when it expires, in Unix milliseconds.
+    /// The CA certificate's expiry time, in Unix milliseconds.
     pub expires: Timestamp,
-    /// True if it issues certificates. A CA that does not is only trusted.
+    /// True if this CA issues certificates; false if it is only trusted.
     pub signs: bool,
 }
 

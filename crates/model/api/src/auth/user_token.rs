@@ -44,7 +44,7 @@ pub struct UserTokenRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SshKeys {
-    /// The keys.
+    /// The user's SSH public keys.
     pub keys: BTreeSet<SshKey>,
 }
 
@@ -81,9 +81,9 @@ pub struct UserTokenStatus {
     pub role: Role,
     /// The namespaces that the token may change; all if empty.
     pub namespaces: BTreeSet<Name>,
-    /// The time when it was created, in Unix milliseconds.
+    /// The token's creation time, in Unix milliseconds.
     pub created: Timestamp,
-    /// The user who created it.
+    /// The user who created the token.
     pub by: String,
     /// The IDs of the valid secrets, each with its expiry (if any) in Unix milliseconds. There are two during a rotation.
     pub secrets: Vec<(TokenId, Option<Timestamp>)>,

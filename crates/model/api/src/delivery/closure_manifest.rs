@@ -12,7 +12,7 @@ pub struct ClosureManifest {
     pub root: StorePath,
     /// The root and its transitive dependencies.
     pub paths: BTreeMap<StorePath, ManifestPath>,
-    /// The boot settings, if it is the system of a base.
+    /// The boot settings, if the closure is a node's NixOS system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<BootSettings>,
 }
@@ -25,7 +25,7 @@ pub struct ManifestPath {
     pub nar_hash: String,
     /// The size of its NAR, in bytes.
     pub nar_size: u64,
-    /// The paths that it refers to.
+    /// The store paths that this path references.
     pub references: Vec<StorePath>,
 }
 

@@ -21,7 +21,7 @@ pub struct ClosurePeers {
 /// A node that serves closures from its store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClosurePeer {
-    /// The node.
+    /// The peer node to fetch the closure from.
     pub node: Name,
     /// The URL of its cache; see [`crate::Heartbeat::cache`].
     pub url: String,

@@ -10,9 +10,9 @@ use crate::{BranchName, CommitId, GitLease, GitUrl, Line, SecretValue, StateVers
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GitopsSource {
-    /// The repository.
+    /// The URL of the git repository.
     pub url: GitUrl,
-    /// The branch.
+    /// The git branch to sync from.
     pub branch: BranchName,
     /// The stack's directory within the repository; empty for the root.
     #[serde(default)]
@@ -57,7 +57,7 @@ pub struct GitopsSourceRequest {
 pub struct GitopsStatus {
     /// The stack; none for the fleet's.
     pub stack: Option<StackName>,
-    /// The branch.
+    /// The git branch to sync from.
     pub source: GitopsSource,
     /// The user with whose permissions it is applied; none in a cluster without users.
     pub user: Option<Name>,
@@ -75,7 +75,7 @@ pub struct GitopsStatus {
 pub struct SyncReport {
     /// The time when the sync finished, in Unix milliseconds.
     pub at: Timestamp,
-    /// The outcome.
+    /// The result of the sync.
     pub outcome: SyncOutcome,
     /// The newest commit of the branch that was fetched.
     pub fetched: Option<CommitId>,
@@ -133,7 +133,7 @@ pub struct GitopsSources {
     pub schema: u32,
     /// The time by the leader's clock, in Unix milliseconds.
     pub now: Timestamp,
-    /// The sources.
+    /// The status of each GitOps source.
     pub sources: Vec<GitopsStatus>,
 }
 
@@ -148,18 +148,18 @@ pub enum SyncStep {
     },
     /// Starts a sync that is due, or renews its lease.
     Claim {
-        /// The stack.
+        /// The stack being synced.
         stack: Option<StackName>,
         /// The lease ID.
         ticket: u64,
     },
     /// Finishes a sync.
     Report {
-        /// The stack.
+        /// The stack being synced.
         stack: Option<StackName>,
         /// The lease ID.
         ticket: u64,
-        /// The outcome.
+        /// The result of the sync.
         report: SyncReport,
     },
 }

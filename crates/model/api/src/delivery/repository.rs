@@ -9,7 +9,7 @@ use crate::{BranchName, CommitId, Role, SecretValue, SshKey, StateVersion};
 /// A git repository hosted by the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Repository {
-    /// The user whose push has created it: `user anna`.
+    /// The user whose push created the repository: `user anna`.
     pub creator: String,
     /// The commit of each branch.
     pub branches: BTreeMap<BranchName, CommitId>,
@@ -31,13 +31,13 @@ pub struct Repository {
 pub struct PendingBranchUpdate {
     /// The ID of the push's lease.
     pub ticket: u64,
-    /// The branch.
+    /// The branch being updated.
     pub branch: BranchName,
     /// The environment part of the branch's stack name; none for `main`.
     pub environment: Option<Name>,
     /// The commit; none if the branch is deleted.
     pub to: Option<CommitId>,
-    /// The version of the state when it began.
+    /// The cluster state version at which the branch update began.
     pub since: StateVersion,
 }
 
@@ -48,7 +48,7 @@ pub struct StoredPack {
     pub path: StorePath,
     /// The package's size in bytes.
     pub bytes: u64,
-    /// The user whose quota it counts towards: `user anna`.
+    /// The user whose storage quota the packfile counts towards: `user anna`.
     pub by: String,
 }
 
@@ -72,7 +72,7 @@ impl GitLease {
 pub struct RepositoryChange {
     /// The ID of the push's lease.
     pub ticket: u64,
-    /// The change.
+    /// The operation to apply to the repository.
     pub step: RepositoryStep,
 }
 
@@ -86,11 +86,11 @@ pub enum RepositoryStep {
     Renew,
     /// Leaves the queue. A repository without branches is removed with the last push.
     Leave,
-    /// Adds objects.
+    /// Adds a packfile of git objects to the repository.
     Store {
         /// The package with the pack.
         path: StorePath,
-        /// Its size in bytes.
+        /// The packfile size in bytes.
         bytes: u64,
         /// True if it has everything that is still needed, and so replaces all other packs.
         replaces: bool,
@@ -99,7 +99,7 @@ pub enum RepositoryStep {
     },
     /// Begins a [`PendingBranchUpdate`].
     Try {
-        /// The branch.
+        /// The branch being updated.
         branch: BranchName,
         /// The environment part of the branch's stack name; none for `main`.
         environment: Option<Name>,
@@ -110,9 +110,9 @@ pub enum RepositoryStep {
     Settle,
     /// Creates, moves or deletes a branch.
     Move {
-        /// The branch.
+        /// The branch being updated.
         branch: BranchName,
-        /// Its commit; none to delete it.
+        /// The branch's new commit; none to delete the branch.
         to: Option<CommitId>,
     },
 }

@@ -92,9 +92,9 @@ pub struct SystemReport {
 pub struct SystemEntry {
     /// The node's generation that named the system.
     pub generation: GenerationNumber,
-    /// The system.
+    /// The store path of the NixOS system.
     pub system: StorePath,
-    /// The time when it was assigned to the node, in Unix milliseconds.
+    /// The time the NixOS system was assigned to the node, in Unix milliseconds.
     pub requested_at: Timestamp,
     /// The time of the outcome, in Unix milliseconds.
     pub at: Timestamp,
@@ -110,7 +110,7 @@ pub struct SystemEntry {
 pub struct NodeHistory {
     /// The schema version of the response.
     pub schema: u32,
-    /// The node.
+    /// The node whose OS history is listed.
     pub node: Name,
     /// The outcomes; the cluster keeps the last twenty.
     pub entries: Vec<SystemEntry>,
@@ -156,7 +156,7 @@ impl BaseStatus {
 pub struct BaseRolloutResponse {
     /// The schema version of the response.
     pub schema: u32,
-    /// The base.
+    /// The name of the base (node OS configuration).
     pub base: Name,
     /// The status of its rollout after the action.
     pub rollout: RolloutStatus,
@@ -167,7 +167,7 @@ pub struct BaseRolloutResponse {
 pub struct BaseHistory {
     /// The schema version of the response.
     pub schema: u32,
-    /// The base.
+    /// The name of the base (node OS configuration).
     pub base: Name,
     /// The systems, by the revisions that [`Self::rollouts`] uses.
     pub systems: BTreeMap<Revision, StorePath>,

@@ -69,7 +69,7 @@ pub struct ServerTime {
 }
 
 impl ClockReport {
-    /// Returns the clock's grade, if it has one.
+    /// Returns the clock's accuracy class (its error bound, rounded up), if known.
     pub fn grade(&self) -> Option<Nanos> {
         self.bound?.grade
     }

@@ -10,13 +10,13 @@ use crate::NodeState;
 pub struct DrainReport {
     /// The schema version of the response.
     pub schema: u32,
-    /// The node.
+    /// The node being drained.
     pub node: Name,
-    /// Its state: `draining` while it is being drained.
+    /// The node's state: `draining` during a drain.
     pub state: NodeState,
     /// True once the agent has stopped all evicted replicas.
     pub stopped: bool,
-    /// The replicas on it, by name.
+    /// The replicas on the node, sorted by name.
     pub replicas: Vec<DrainedReplica>,
     /// Replicas of other nodes that would move to make room.
     pub others: Vec<ReplicaMove>,
@@ -38,9 +38,9 @@ impl DrainReport {
 /// A replica on a node that is drained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DrainedReplica {
-    /// The replica.
+    /// The replica affected by the drain.
     pub replica: ReplicaId,
-    /// The effect of the drain on it.
+    /// The effect of the drain on the replica.
     #[serde(flatten)]
     pub outcome: DrainOutcome,
 }
@@ -49,27 +49,27 @@ pub struct DrainedReplica {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "outcome", rename_all = "kebab-case")]
 pub enum DrainOutcome {
-    /// It is rescheduled to another node.
+    /// The replica is rescheduled to another node.
     Moves {
         /// The destination node.
         to: Name,
-        /// True for a singleton, which is stopped here before it is started there.
+        /// True for a singleton, which must stop on the drained node before starting on the destination.
         stops_first: bool,
-        /// The condition that it waits for now.
+        /// The condition that currently blocks the eviction.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         waits_for: Option<DrainWait>,
     },
-    /// It is stopped after all others are evicted, and restarted when the node is uncordoned.
+    /// The replica is stopped after all others are evicted, and restarted when the node is uncordoned.
     Stops {
-        /// The reason why it is pinned to the node.
+        /// The reason the replica is pinned to the node.
         reason: PinReason,
     },
-    /// It fits on no other node, so it blocks the drain.
+    /// The replica fits on no other node, which blocks the drain.
     Stays {
         /// The rules that keep it off the other nodes; empty if there are no other nodes.
         obstacles: Vec<Exclusion>,
     },
-    /// It is a job attempt, and runs to completion.
+    /// The replica is a job attempt, and runs to completion.
     Completes,
 }
 
@@ -77,9 +77,9 @@ pub enum DrainOutcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum PinReason {
-    /// Its service has one replica on each node.
+    /// The replica belongs to a daemon, which runs on every node.
     Daemon,
-    /// Its volumes are on the node.
+    /// The replica has local volumes on the node.
     Volumes,
 }
 
@@ -96,7 +96,7 @@ pub enum DrainWait {
 /// A replica that moves from one node to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaMove {
-    /// The replica.
+    /// The replica affected by the drain.
     pub replica: ReplicaId,
     /// The source node.
     pub from: Name,

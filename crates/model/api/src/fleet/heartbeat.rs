@@ -203,18 +203,18 @@ pub struct Capacity {
 /// An agent's report about one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaReport {
-    /// The replica.
+    /// The ID of the reported replica.
     pub replica: ReplicaId,
     /// The revision that the replica runs.
     pub revision: Revision,
     /// The number of the restart that its process was started for; see [`icefield_plan::PlannedReplica::restart`].
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restart: u64,
-    /// Its state.
+    /// The replica's lifecycle state.
     pub state: ReplicaState,
-    /// Its PID.
+    /// The replica's PID.
     pub pid: Option<u32>,
-    /// The time that it has been in this state.
+    /// The time the replica has spent in its current state.
     pub since: Millis,
     /// The number of restarts after its process exited unexpectedly.
     pub restarts: u32,
@@ -246,7 +246,7 @@ fn is_zero(number: &u64) -> bool {
 /// The exit of a process that is never restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Exit {
-    /// Its exit code, unless it was killed.
+    /// The exit code, unless the process was killed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<i32>,
     /// The run duration.

@@ -10,9 +10,9 @@ use crate::Line;
 /// A problem of a machine that needs an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeCondition {
-    /// The machine.
+    /// The affected node or server.
     pub machine: Identity,
-    /// The time when it began, in Unix milliseconds.
+    /// The time the condition began, in Unix milliseconds.
     pub since: Timestamp,
     /// The kind, with its details.
     #[serde(flatten)]

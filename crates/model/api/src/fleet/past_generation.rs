@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct PastGeneration {
     /// The schema version of the response.
     pub schema: u32,
-    /// The generation.
+    /// The stored version of the node config.
     pub generation: Generation,
     /// The closure of its NixOS system, with each path's size in bytes; absent if the node config has no system, or the system is no longer
     /// in the node's store.

@@ -9,7 +9,7 @@ use crate::AgentUrl;
 /// The peer that an agent probes with TCP handshakes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WatchedNode {
-    /// Its name.
+    /// The name of the peer node to probe.
     pub node: Name,
     /// The URL of its agent.
     pub api: AgentUrl,

@@ -16,7 +16,7 @@ pub struct RelayBatch {
     pub messages: Vec<(Name, NodeMessage)>,
 }
 
-/// A server's report that the nodes delegated to it are alive and unchanged.
+/// A server's report to the leader that the nodes whose heartbeats it handles are alive and unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LivenessReport {
     /// A random ID for an unbroken sequence of batches. After a lost batch, the server starts a new session with no delegated nodes.
@@ -59,6 +59,6 @@ pub enum NodeResponse {
     Delegated(Box<HeartbeatReply>),
     /// The response to a metrics sample.
     Sampled(SampleResponse),
-    /// A rejection.
+    /// The relayed message was rejected with this error.
     Rejected(ErrorBody),
 }

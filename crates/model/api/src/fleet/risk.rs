@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 /// The risk of a node that shows signs of failing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Risk {
-    /// The level.
+    /// The severity of the node's failure risk.
     pub level: RiskLevel,
-    /// The dominant signal when it reached that level.
+    /// The failure signal that contributed most when the risk reached its current level.
     pub signal: FailureSignal,
 }
 

@@ -11,7 +11,7 @@ pub struct Servers {
     pub schema: u32,
     /// The servers, by name.
     pub servers: Vec<ServerEntry>,
-    /// Their conditions.
+    /// The active health conditions of the servers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }
@@ -19,22 +19,22 @@ pub struct Servers {
 /// A server, as the leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServerEntry {
-    /// Its name.
+    /// The server's name.
     pub name: String,
-    /// Its URL.
+    /// The server's API URL.
     pub api: String,
-    /// True if it is the leader.
+    /// True if the server is the Raft leader.
     pub leader: bool,
-    /// True if it is a Raft voter. A non-voter is still catching up.
+    /// True if the server is a Raft voter. A non-voter is still catching up.
     pub voter: bool,
-    /// True if the leader can reach it.
+    /// True if the leader can reach the server.
     pub reachable: bool,
 }
 
 /// A server's response to the leader's health poll.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerHealth {
-    /// The newest cluster version that it supports.
+    /// The newest cluster version that the server supports.
     pub supports: crate::ClusterVersion,
     /// The server's disk, if it is nearly full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -47,7 +47,7 @@ pub struct ServerHealth {
 pub struct JoinRequest {
     /// The server's name, which no other server may have.
     pub name: String,
-    /// The URL at which the others will reach it.
+    /// The API URL that the joining server advertises.
     pub api: String,
     /// The server that it replaces. That one is removed when the new one has caught up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -69,16 +69,16 @@ pub struct JoinResponse {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ServerMove {
-    /// The URL.
+    /// The server's new API URL.
     pub api: String,
 }
 
 /// An entry in the server list that agents, the CLI and other servers cache.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct KnownServer {
-    /// Its name.
+    /// The server's name.
     pub name: String,
-    /// The URL at which it is reached.
+    /// The server's advertised URL.
     pub url: String,
     /// The public key of its certificate; absent if the cluster has not recorded it yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]

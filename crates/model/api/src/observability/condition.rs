@@ -11,19 +11,19 @@ use crate::Severity;
 /// An active problem, identified by its kind and subject.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Condition {
-    /// The kind.
+    /// The condition type.
     pub kind: ConditionKind,
     /// The object that it is about: `cluster`, `server/s1`, `node/n1`, `service/shop/web`, `job/shop/dump`, `volume/shop/db/0`,
     /// `objective/shop/web/checkout` or `base/edge`.
     pub subject: String,
-    /// Its severity.
+    /// The alert severity of the condition.
     pub severity: Severity,
     /// A sentence that names the subject, what is wrong, and the cause if that is known.
     pub message: String,
     /// The suggested next step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
-    /// The time when it began, in Unix milliseconds, if that is known.
+    /// The time the condition began, in Unix milliseconds, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
 }
@@ -131,9 +131,9 @@ impl fmt::Display for ConditionKind {
 pub struct Alert {
     /// The version of the message's format.
     pub schema: u32,
-    /// The time when it was sent, in Unix milliseconds.
+    /// The time the alert was sent, in Unix milliseconds.
     pub at: Timestamp,
-    /// The cluster.
+    /// The name of the cluster that sent the alert.
     pub cluster: Name,
     /// The conditions that have begun, or changed their severity, since this receiver's last notification.
     pub firing: Vec<Condition>,

@@ -29,17 +29,17 @@ pub struct NodeCounters {
 /// The counters of one replica.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaCounters {
-    /// The replica.
+    /// The replica that these counters describe.
     #[schemars(with = "String")]
     pub replica: ReplicaId,
-    /// Its image, or the kind and the name of its program.
+    /// The replica's container image, or else the kind and name of its executable.
     pub image: Line,
     /// The resources of its processes; absent while none runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process: Option<ProcessCounters>,
-    /// The time for which it was CPU-throttled, in microseconds.
+    /// The time the replica was CPU-throttled, in microseconds.
     pub throttled_time: u64,
-    /// The traffic of its own network; absent if it uses the node's.
+    /// The traffic in the replica's network namespace; absent with host networking.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<NetworkCounters>,
     /// The number of OOM kills since the agent started.
@@ -47,7 +47,7 @@ pub struct ReplicaCounters {
     /// The exit status of its last process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_exit: Option<LastExit>,
-    /// Its volumes, by name.
+    /// The usage of the replica's volumes, by name.
     #[serde(default, deserialize_with = "bounded::map::<_, _, _, 64>")]
     pub volumes: BTreeMap<Name, VolumeCounters>,
 }
@@ -88,7 +88,7 @@ pub struct LastExit {
 pub struct VolumeCounters {
     /// The used space, in bytes.
     pub used: u64,
-    /// Its declared size in bytes, or else that of its file system.
+    /// The volume's declared size in bytes, or else the size of its file system.
     pub capacity: u64,
     /// The inodes of its file system.
     pub inodes: u64,
@@ -105,6 +105,6 @@ pub struct ScrapeTargets(pub Vec<TargetGroup>);
 pub struct TargetGroup {
     /// The targets, as `host:port`.
     pub targets: Vec<String>,
-    /// The labels.
+    /// The Prometheus labels of the scrape targets.
     pub labels: BTreeMap<String, String>,
 }

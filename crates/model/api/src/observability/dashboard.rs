@@ -16,7 +16,7 @@ use crate::{
 pub struct LiveUpdate {
     /// The cluster's name; none before the first apply.
     pub cluster: Option<Name>,
-    /// The servers.
+    /// The status of each control plane server.
     pub servers: Vec<ServerStatus>,
     /// The most urgent conditions.
     pub conditions: Vec<Condition>,
@@ -31,10 +31,10 @@ pub struct LiveUpdate {
 /// A node in the live view.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LiveNode {
-    /// Its label `zone`.
+    /// The node's `zone` label.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Its state.
+    /// The node's state.
     pub state: NodeState,
     /// The CPU and memory utilization of its replicas, and its disk utilization, in percent; absent until measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -75,7 +75,7 @@ pub struct LiveService {
 /// A service with the unit of each revision.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceDetail {
-    /// Its status.
+    /// The service's status.
     pub status: ServiceStatus,
     /// The running revisions, and those available for a rollback.
     pub units: BTreeMap<Revision, Arc<Unit>>,
@@ -109,7 +109,7 @@ pub struct EvaluateRequest {
     pub root: String,
     /// The contents of all files, by base name.
     pub files: BTreeMap<String, String>,
-    /// The stack that they define; absent for the fleet's.
+    /// The stack that the files define; absent for the cluster-wide stack.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<StackName>,
 }

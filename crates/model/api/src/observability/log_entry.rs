@@ -9,7 +9,7 @@ pub const TIMESTAMPED_LOG: &str = "text/plain; charset=utf-8; lines=timed";
 pub enum LogEntry<'a> {
     /// A line that a replica wrote.
     Line {
-        /// The time at which it began to write the line.
+        /// The time the process began writing the line.
         at: Option<Timestamp>,
         /// The line without its newline.
         text: &'a [u8],

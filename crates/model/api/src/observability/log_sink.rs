@@ -12,7 +12,7 @@ pub struct LogSinkFailure {
     /// The current delivery error, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Line>,
-    /// The number of lines that it has rejected recently.
+    /// The number of log lines that the sink rejected recently.
     #[serde(default, skip_serializing_if = "is_default")]
     pub refused: u64,
     /// The reason for the last rejection.

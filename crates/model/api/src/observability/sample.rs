@@ -77,7 +77,7 @@ impl ServiceSample {
 /// Round-trip time statistics between two nodes, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RoundTrips {
-    /// The median.
+    /// The median round-trip time.
     pub time: f32,
     /// The mean difference between one and the next (RFC 3550, section 6.4.1).
     pub jitter: f32,

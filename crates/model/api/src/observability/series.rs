@@ -38,7 +38,7 @@ pub struct HistoryBlocks {
     pub blocks: Vec<(u64, Vec<(u32, u32)>)>,
 }
 
-/// A part of a block, as servers exchange it.
+/// One page of a metrics history block, as transferred between servers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BlockPage {
     /// The subjects in their order, each with its compressed points in base64. Empty after the last one.

@@ -22,7 +22,7 @@ pub struct SloReport {
 /// The SLIs and SLOs of one service. An SLI is absent if there is no data.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceSlos {
-    /// The service.
+    /// The service that these SLIs and SLOs describe.
     pub service: ServiceName,
     /// The fraction of the time with a healthy replica, from 0 to 1.
     pub availability: Option<f64>,
@@ -48,16 +48,16 @@ pub struct ServiceSlos {
     pub jitter_seconds: Option<f64>,
     /// A recent error from scraping its metrics.
     pub problem: Option<Line>,
-    /// Its SLOs.
+    /// The status of the service's SLOs.
     pub objectives: Vec<ObjectiveStatus>,
 }
 
 /// The state of an SLO.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ObjectiveStatus {
-    /// Its name.
+    /// The SLO's name.
     pub name: Name,
-    /// Its definition.
+    /// The SLO as declared in the spec.
     pub declared: Objective,
     /// The ratio of good events in its window, from 0 to 1; absent if there is no data.
     pub good: Option<f64>,

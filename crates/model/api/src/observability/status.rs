@@ -27,7 +27,7 @@ pub struct Status {
     pub leader: Option<String>,
     /// The revision of the applied spec.
     pub revision: Option<Revision>,
-    /// The servers.
+    /// The status of each control plane server.
     pub servers: Vec<ServerStatus>,
     /// The active conditions, most severe first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -73,13 +73,13 @@ pub struct HoldStatus {
 /// The status of a server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServerStatus {
-    /// Its name.
+    /// The name, unique within the cluster.
     pub name: String,
-    /// Its URL.
+    /// The server's API URL.
     pub api: String,
-    /// True if it is the leader.
+    /// True if the server is the Raft leader.
     pub leader: bool,
-    /// True if it is a Raft voter. A non-voter is still catching up.
+    /// True if the server is a Raft voter. A non-voter is still catching up.
     pub voter: bool,
 }
 
@@ -91,14 +91,14 @@ impl ServerStatus {
 /// The status of a service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceStatus {
-    /// Its name.
+    /// The name, unique within the cluster.
     pub name: ServiceName,
     /// The desired revision.
     pub revision: Revision,
     /// True for a daemon, which has one replica on every node that fits.
     #[serde(default, skip_serializing_if = "is_default")]
     pub daemon: bool,
-    /// The namespace whose quota it counts against.
+    /// The namespace whose quota the service counts against.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<Name>,
     /// The service's priority. When capacity is short, services of lower priority are preempted.
@@ -146,7 +146,7 @@ pub struct RolloutStatus {
     /// The current phase; absent if the rollout is not in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RolloutPhase>,
-    /// True if a user has paused it.
+    /// True if a user has paused the rollout.
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: bool,
     /// The number of replicas that are healthy with a new process; absent unless the service is being restarted.
@@ -154,7 +154,7 @@ pub struct RolloutStatus {
     pub restarted: Option<u32>,
     /// The time of its last transition (step, pause or completion), in Unix milliseconds.
     pub since: Timestamp,
-    /// The time when it started, in Unix milliseconds.
+    /// The rollout's start time, in Unix milliseconds.
     pub started: Timestamp,
 }
 
@@ -181,15 +181,15 @@ pub enum RolloutState {
 pub struct ReplicaStatus {
     /// The replica's index in its service.
     pub index: ReplicaIndex,
-    /// The node that it is on; none if it is not placed.
+    /// The replica's node; none if the replica is not scheduled.
     pub node: Option<Name>,
-    /// Its state.
+    /// The current lifecycle state.
     pub state: ReplicaState,
-    /// Its PID.
+    /// The replica's PID.
     pub pid: Option<u32>,
     /// The replica's ports, by name.
     pub ports: BTreeMap<Name, u16>,
-    /// The revision that it has, or will have if it is pending.
+    /// The revision that the replica runs, or will run if pending.
     pub revision: Option<Revision>,
     /// The number of restarts after its process exited unexpectedly.
     pub restarts: u32,
@@ -202,25 +202,25 @@ pub struct ReplicaStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReplicaState {
-    /// It is not placed, or its node has not applied the assignment yet.
+    /// The replica is not scheduled, or its node has not applied the assignment yet.
     Pending,
-    /// It is being started.
+    /// The replica is starting.
     Starting,
-    /// Its process runs, and its health check has not succeeded yet.
+    /// The replica is running, but has not passed its health check yet.
     Running,
-    /// Its process runs, and its health check succeeds, if it has one.
+    /// The replica is running and passes its health check, if any.
     Healthy,
-    /// Its process runs, and its health check has failed too often in a row.
+    /// The replica is running, but its health check has reached the failure threshold.
     Unhealthy,
-    /// It is being stopped.
+    /// The replica is stopping.
     Stopping,
-    /// Its process exited or failed to start. It is restarted after a backoff.
+    /// The replica exited or failed to start, and is restarted after a backoff.
     Failed,
-    /// Its process failed at least three times in a row, and the current one, if any, is not stable yet.
+    /// The replica failed at least three times in a row, and its current process, if any, is not stable yet.
     CrashLoop,
-    /// Its process exited successfully and is not restarted, as for job attempts.
+    /// The replica exited successfully and is not restarted, as for job attempts.
     Completed,
-    /// It is placed, and only the leader knows its state, but another server gave the response.
+    /// The replica is scheduled, but a follower served the request and only the leader tracks replica state.
     Unknown,
 }
 
@@ -251,9 +251,9 @@ impl fmt::Display for ReplicaState {
 /// The status of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeStatus {
-    /// Its name.
+    /// The name, unique within the cluster.
     pub name: Name,
-    /// Its state.
+    /// The current lifecycle state.
     pub state: NodeState,
     /// The node's labels, including the implied ones.
     pub labels: BTreeMap<String, String>,
@@ -265,15 +265,15 @@ pub struct NodeStatus {
     /// The time when its agent was started, by the node's own clock, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<Timestamp>,
-    /// Its allocatable CPU.
+    /// The node's allocatable CPU.
     pub cpu: Cpu,
     /// The total CPU requests of its replicas.
     pub cpu_used: Cpu,
-    /// Its allocatable memory.
+    /// The node's allocatable memory.
     pub memory: Bytes,
     /// The total memory requests of its replicas.
     pub memory_used: Bytes,
-    /// The number of replicas that are placed on it.
+    /// The number of replicas scheduled on the node.
     pub replicas: u32,
     /// The number of its newest generation.
     pub generation: GenerationNumber,

@@ -21,11 +21,11 @@ pub struct Usage {
 /// The resources that the replicas of a node use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeUsage {
-    /// The node.
+    /// The node whose usage was measured.
     pub node: Name,
     /// The time of this measurement, in milliseconds since the node's start.
     pub at: Millis,
-    /// Its running replicas.
+    /// The usage of each running replica on the node.
     #[serde(deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_REPLICAS }>")]
     pub replicas: Vec<ReplicaUsage>,
 }
@@ -33,7 +33,7 @@ pub struct NodeUsage {
 /// The resources that a replica uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaUsage {
-    /// The replica.
+    /// The replica whose usage was measured.
     #[schemars(with = "String")]
     pub replica: ReplicaId,
     /// The number of its run. After a restart, the CPU time begins at zero again.

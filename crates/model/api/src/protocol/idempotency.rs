@@ -7,7 +7,7 @@ use std::str::FromStr;
 pub struct IdempotencyKey(String);
 
 impl IdempotencyKey {
-    /// The header that carries it.
+    /// The HTTP header that carries the idempotency key.
     pub const HEADER: &str = "idempotency-key";
     /// The maximum key length, in bytes.
     pub const MAX_BYTES: usize = 128;

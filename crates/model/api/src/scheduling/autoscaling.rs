@@ -48,7 +48,7 @@ impl fmt::Display for ScaleReason {
 pub enum ScalingBlocker {
     /// A target metric has no data.
     Unmeasured,
-    /// Its `max` is too low.
+    /// The service has reached its maximum replica count.
     AtMax,
     /// Additional replicas could not be placed recently.
     NoCapacity,
@@ -101,9 +101,9 @@ pub enum ForecastStatus {
     Used,
     /// The service has `learn = False`.
     Off,
-    /// It has fewer than two days of history, or no daily pattern.
+    /// The service has fewer than two days of load history, or no daily pattern.
     NoPattern,
-    /// Its replicas start faster than its load is measured.
+    /// No forecast is needed, because replicas start faster than the load is sampled.
     QuickStart,
     /// Recent forecasts overestimated the load.
     Inaccurate,
@@ -114,11 +114,11 @@ pub enum ForecastStatus {
 pub struct Forecast {
     /// The schema version of the response.
     pub schema: u32,
-    /// The service.
+    /// The name of the autoscaled service.
     pub service: ServiceName,
-    /// Its settings.
+    /// The service's autoscaling settings.
     pub autoscale: Autoscale,
-    /// Its number of replicas.
+    /// The current replica count.
     pub replicas: u32,
     /// The recommended replica count; absent if the autoscaler applies it itself.
     pub proposed: Option<u32>,
@@ -126,7 +126,7 @@ pub struct Forecast {
     pub need: Option<f32>,
     /// The reason why the replica count does not match the load.
     pub blocker: Option<ScalingBlocker>,
-    /// The time for which its rule keeps replicas after they were last needed.
+    /// The time the autoscaler keeps surplus replicas before scaling down.
     pub scale_down_delay: Millis,
     /// True if its rule adds replicas while the load rises.
     pub follows_trend: bool,
@@ -136,7 +136,7 @@ pub struct Forecast {
     pub forecasts: ForecastStatus,
     /// The number of forecasts that called for a scale-up during this leader's term.
     pub judged: u32,
-    /// The number of those that were too high.
+    /// The number of evaluated forecasts that overestimated the load.
     pub too_high: u32,
     /// The last day, oldest first.
     pub past: Vec<PastLoad>,
@@ -173,7 +173,7 @@ pub struct ExpectedLoad {
 pub struct Replay {
     /// The schema version of the response.
     pub schema: u32,
-    /// The service.
+    /// The name of the autoscaled service.
     pub service: ServiceName,
     /// The settings for the rules: its own, or the usual ones if it has a fixed number.
     pub autoscale: Autoscale,
@@ -194,7 +194,7 @@ pub struct Replay {
 /// The result of one rule.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RuleOutcome {
-    /// The rule.
+    /// The simulated autoscaling policy.
     pub rule: ScalingRule,
     /// The mean number of replicas of the declared size, including those that were starting.
     pub replicas: f64,

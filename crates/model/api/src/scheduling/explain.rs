@@ -10,9 +10,9 @@ use crate::Stale;
 pub struct ServiceExplanation {
     /// The schema version of the response.
     pub schema: u32,
-    /// The service.
+    /// The service whose placement is explained.
     pub service: ServiceName,
-    /// Its replicas, by index.
+    /// The placement explanation for each replica, by index.
     pub replicas: Vec<ExplainedReplica>,
     /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]

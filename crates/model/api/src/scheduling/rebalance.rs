@@ -87,7 +87,7 @@ pub struct RebalanceLayout {
 pub struct RebalanceProposal {
     /// The schema version of the response.
     pub schema: u32,
-    /// The version of the state that it was made from.
+    /// The cluster state version that the proposal was computed from.
     pub version: StateVersion,
     /// The cost of the current layout, in points.
     pub before: f64,
@@ -104,7 +104,7 @@ pub struct RebalanceProposal {
     /// The result of each solver.
     #[serde(default)]
     pub solvers: Vec<SolverOutcome>,
-    /// The measurements that went into it.
+    /// The measurements used to compute the proposal.
     #[serde(default)]
     pub measured: MeasuredInputs,
 }
@@ -112,7 +112,7 @@ pub struct RebalanceProposal {
 /// The result of one solver.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SolverOutcome {
-    /// Its name.
+    /// The solver's name.
     pub solver: String,
     /// The cost of its layout, in points; absent if the checker has rejected it.
     pub cost: Option<f64>,
@@ -139,9 +139,9 @@ pub struct MeasuredInputs {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Reservation {
-    /// The service.
+    /// The service that capacity is reserved for.
     pub service: ServiceName,
-    /// The node.
+    /// The node on which capacity is reserved.
     pub node: Name,
     /// The reserved resources.
     pub size: Size,
@@ -185,7 +185,7 @@ pub struct RebalanceResponse {
 /// its rollouts may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RebalanceStatus {
-    /// The time when it was started, in Unix milliseconds.
+    /// The start time of the rebalance, in Unix milliseconds.
     pub started: Timestamp,
     /// The number of replicas to move in total.
     pub moves: u32,

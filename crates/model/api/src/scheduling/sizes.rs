@@ -46,7 +46,7 @@ impl Sizing {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ResizeReason {
-    /// The measured usage fits it; see [`Sizing::used`].
+    /// The new size is based on measured usage; see [`Sizing::used`].
     Use(Size),
     /// A replica uses this much memory, which is near its limit.
     NearLimit(Bytes),

@@ -24,18 +24,18 @@ pub struct Volumes {
 /// A copy of a volume on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeStatus {
-    /// The replica or job that uses it, or used it last.
+    /// The replica or job that uses, or last used, the volume.
     #[serde(flatten)]
     pub owner: VolumeOwner,
-    /// Its key in the owner's `volumes`.
+    /// The volume's key in its owner's `volumes` map.
     pub key: Name,
     /// The volume's identity. The data is in `volumes/ID/data` of the agent's data directory.
     pub id: VolumeId,
     /// The epoch of this copy.
     pub epoch: Epoch,
-    /// The node that it is on.
+    /// The node that stores the volume.
     pub node: Name,
-    /// Its state.
+    /// The volume's lifecycle state.
     #[serde(flatten)]
     pub state: VolumeState,
     /// The reason why the node's disk does not have this copy.
@@ -51,7 +51,7 @@ pub struct VolumeStatus {
 pub struct VolumeMoveStatus {
     /// The destination node.
     pub to: Name,
-    /// The time when it began, in Unix milliseconds.
+    /// The start time of the volume move, in Unix milliseconds.
     pub since: Timestamp,
     /// The progress; absent until the other node has begun to copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -74,13 +74,13 @@ pub struct VolumeOwner {
 pub enum VolumeState {
     /// The owner is on the volume's node.
     Used,
-    /// The owner belongs on the volume's node, and is not there now.
+    /// The owning replica or job is pinned to the volume's node, but is not currently placed on it.
     Waiting,
     /// Nothing uses the volume.
     Orphaned {
-        /// The time when it was orphaned, in Unix milliseconds.
+        /// The time the volume was orphaned, in Unix milliseconds.
         since: Timestamp,
-        /// The reason, which also decides whether its owner gets it back.
+        /// The reason the volume was orphaned, which decides whether its owner can reattach it.
         reason: OrphanReason,
     },
     /// The volume is being removed, or its removal has begun and could not be finished.
@@ -104,7 +104,7 @@ pub enum OrphanReason {
     ScaledDown,
     /// The owner no longer declares this key. It gets the volume back with the key, unless it is pinned to another node by then.
     Detached,
-    /// An operator released it.
+    /// An operator released the volume.
     Released,
     /// Another node has a newer copy.
     Outdated,
@@ -116,7 +116,7 @@ pub enum OrphanReason {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeRelease {
-    /// The owner.
+    /// The replica or job that owns the volumes.
     pub owner: VolumeOwner,
 }
 
@@ -124,7 +124,7 @@ pub struct VolumeRelease {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeMoveRequest {
-    /// The replica.
+    /// The replica whose volumes to move.
     pub owner: VolumeOwner,
     /// The destination node.
     pub node: Name,
@@ -158,9 +158,9 @@ pub struct VolumeMovePreview {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeChoice {
-    /// The owner.
+    /// The replica or job that owns the volumes.
     pub owner: VolumeOwner,
-    /// The node.
+    /// The node that stores the volumes.
     pub node: Name,
     /// The volume to prefer if the node has several with one key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -174,9 +174,9 @@ pub struct VolumeChoice {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeRemoval {
-    /// The owner.
+    /// The replica or job that owns the volumes.
     pub owner: VolumeOwner,
-    /// The node.
+    /// The node that stores the volumes.
     pub node: Name,
     /// The only volume to delete; absent for all.
     #[serde(default, skip_serializing_if = "Option::is_none")]

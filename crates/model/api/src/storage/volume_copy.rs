@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// An agent's report about a volume that it copies from another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeCopy {
-    /// The volume.
+    /// The ID of the volume being copied.
     pub id: VolumeId,
     /// The epoch of the copy; see [`icefield_plan::VolumeFetch::epoch`].
     pub epoch: Epoch,
@@ -19,13 +19,13 @@ pub struct VolumeCopy {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub enum CopyState {
-    /// It is in progress.
+    /// The copy is in progress.
     Copying(CopyProgress),
-    /// It is complete, equals the original, and is safely on disk.
+    /// The copy is complete, verified and synced to disk.
     Done,
-    /// It was aborted.
+    /// The copy was aborted.
     Failed {
-        /// The reason.
+        /// The reason the copy failed.
         reason: CopyFailure,
     },
 }

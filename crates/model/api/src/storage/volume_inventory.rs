@@ -47,9 +47,9 @@ impl VolumeInventory {
 /// A replica with volumes, as its node has it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StatefulReplica {
-    /// Its revision.
+    /// The replica's revision.
     pub revision: Revision,
-    /// Its ports, by name.
+    /// The replica's ports, by name.
     #[serde(default, deserialize_with = "bounded::map::<_, _, _, 1_024>")]
     pub ports: BTreeMap<Name, u16>,
 }
@@ -67,13 +67,13 @@ pub struct StoredVolume {
 /// The metadata that each copy of a volume has on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeMetadata {
-    /// The volume.
+    /// The volume's ID.
     pub id: VolumeId,
     /// The epoch of this copy.
     pub epoch: Epoch,
-    /// The replica or job that used it last.
+    /// The replica or job that last used the volume.
     pub owner: VolumeOwner,
-    /// Its key in the owner's `volumes`.
+    /// The volume's key in its owner's `volumes` map.
     pub key: Name,
     /// The node that it was copied to. That copy may be newer by now, so nothing starts on this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -8,7 +8,7 @@ use crate::{PlanReport, Stack, Stale, StateVersion};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ApplyRequest {
-    /// The spec.
+    /// The spec to apply.
     pub spec: Spec,
     /// True to apply the spec even if some replicas fit on no node. Otherwise such a spec is rejected.
     #[serde(default)]
@@ -96,16 +96,16 @@ pub struct HistoryEntry {
     /// The names of the services that it added, changed or removed; at most the first [`Self::MAX_NAMED`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<ServiceName>,
-    /// The number of further services that it added, changed or removed.
+    /// The number of added, changed or removed services omitted from the truncated `changed` list.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub more_changed: u64,
     /// The number of replicas that `icefield service scale` gave the one service in [`Self::changed`], if this entry is not from an apply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scaled_to: Option<u32>,
-    /// The user who asked for it: `user anna`.
+    /// The user who requested the change: `user anna`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
-    /// The stack that it changed, if that is not the fleet's.
+    /// The stack that the apply changed; absent for the cluster-wide stack.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<StackName>,
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::Endpoints;
 use crate::protocol::bounded;
 
-/// The endpoints of one service, as a watch of them returns them.
+/// The response to a watch on one service's endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceEndpoints {
     /// The index, which rises with every change of the list. A watch waits for one greater than a given index. 0 if
@@ -19,7 +19,7 @@ pub struct ServiceEndpoints {
     pub endpoints: Endpoints,
 }
 
-/// The endpoints of all services, or the changes of them.
+/// The endpoints of all services, as a full snapshot or a delta.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EndpointChanges {
     /// The schema version of the response.
@@ -79,7 +79,7 @@ pub struct EndpointUpdate {
     /// The changes since the known directory. They are only sent if both directories are on demand.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name_changes: Option<NameChanges>,
-    /// The services whose endpoints are not the known ones.
+    /// The services whose endpoints differ from the watcher's cached copy.
     pub services: BTreeMap<ServiceName, EndpointDelta>,
 }
 

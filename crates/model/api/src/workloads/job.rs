@@ -9,7 +9,7 @@ use crate::Stale;
 /// The status of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobStatus {
-    /// Its name.
+    /// The job's name.
     pub name: ServiceName,
     /// The declared revision.
     pub revision: Revision,
@@ -18,7 +18,7 @@ pub struct JobStatus {
     /// The namespace whose quota its runs count against.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<Name>,
-    /// The schedule by which it runs.
+    /// The job's cron schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<Schedule>,
     /// The time of its next scheduled run, in Unix milliseconds.
@@ -45,7 +45,7 @@ pub struct JobRun {
     pub number: u64,
     /// The revision that is run.
     pub revision: Revision,
-    /// The reason why it runs.
+    /// The trigger of the run.
     pub cause: RunCause,
     /// The time when the run was created, in Unix milliseconds.
     pub requested: Timestamp,
@@ -72,10 +72,10 @@ pub struct JobRun {
 pub struct JobAttempt {
     /// The attempt's number, which is unique in the cluster. `migrate/7` is the name of its replica, also for its log.
     pub index: ReplicaIndex,
-    /// The node that it runs or ran on.
+    /// The node that the attempt runs or ran on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Name>,
-    /// The time when it began, in Unix milliseconds.
+    /// The attempt's start time, in Unix milliseconds.
     pub began: Timestamp,
     /// The time when the cluster learned that it had ended, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -100,9 +100,9 @@ pub struct JobAttempt {
 pub enum RunCause {
     /// The job was created, or its spec changed.
     Declared,
-    /// The schedule started it.
+    /// The cron schedule triggered the run.
     Schedule,
-    /// A user triggered it.
+    /// A user triggered the run.
     Manual,
 }
 
@@ -122,13 +122,13 @@ pub enum RunOutcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum AttemptOutcome {
-    /// It exited with code 0.
+    /// The attempt exited with code 0.
     Succeeded,
-    /// It terminated unsuccessfully.
+    /// The attempt terminated unsuccessfully.
     Failed,
-    /// Its node was lost, or it was preempted.
+    /// The attempt was preempted, or its node was lost.
     Lost,
-    /// It was stopped together with its run.
+    /// The attempt was cancelled because its run was stopped.
     Stopped,
 }
 
@@ -149,7 +149,7 @@ pub struct Jobs {
 pub struct JobHistory {
     /// The schema version of the response.
     pub schema: u32,
-    /// The job.
+    /// The job's current status.
     pub job: JobStatus,
     /// The runs that have ended, newest first; the cluster keeps the last ten.
     pub runs: Vec<JobRun>,

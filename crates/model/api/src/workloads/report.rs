@@ -96,9 +96,9 @@ pub struct UnplacedReplica {
 /// A rule that keeps a replica off some nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnplacedReason {
-    /// The rule.
+    /// The scheduling constraint that excludes nodes.
     pub rule: String,
-    /// The number of nodes that it excludes.
+    /// The number of nodes that the constraint excludes.
     pub nodes: u64,
     /// The smallest change that would help.
     pub fix: String,

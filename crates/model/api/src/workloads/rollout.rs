@@ -8,7 +8,7 @@ use crate::{RolloutState, RolloutStatus, Stale};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutPhase {
-    /// It has not begun, because a service or job that the service depends on is not ready.
+    /// The rollout has not begun, because a dependency of the service is not ready.
     Waiting,
     /// The first replicas of the new revision must become ready: the canaries, or all replicas of a blue/green rollout.
     Trial,
@@ -55,7 +55,7 @@ impl RolloutAction {
 pub struct RolloutResponse {
     /// The schema version of the response.
     pub schema: u32,
-    /// The service.
+    /// The name of the service being rolled out.
     pub service: ServiceName,
     /// The status of its rollout after the action.
     pub rollout: RolloutStatus,
@@ -66,7 +66,7 @@ pub struct RolloutResponse {
 pub struct RolloutHistory {
     /// The schema version of the response.
     pub schema: u32,
-    /// The service.
+    /// The name of the service being rolled out.
     pub service: ServiceName,
     /// The last rollouts, newest first. The first one is in progress, or was the last.
     pub rollouts: Vec<RolloutEntry>,
@@ -89,7 +89,7 @@ pub struct RolloutEntry {
     /// The reason for the state, if there is one to report.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// The time when it started, in Unix milliseconds.
+    /// The rollout's start time, in Unix milliseconds.
     pub started: Timestamp,
     /// The time when it ended, in Unix milliseconds; absent while it is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]

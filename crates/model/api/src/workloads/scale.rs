@@ -20,9 +20,9 @@ pub struct Scale {
     pub replicas: u32,
     /// The declared replica count when the override was set.
     pub declared: u32,
-    /// The time when it was set, in Unix milliseconds.
+    /// The time the replica count was overridden, in Unix milliseconds.
     pub at: Timestamp,
-    /// The user or program that set it: `user anna`.
+    /// The user or client that overrode the replica count: `user anna`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
 }
@@ -32,7 +32,7 @@ pub struct Scale {
 pub struct ScaleResponse {
     /// The schema version of the response.
     pub schema: u32,
-    /// The service.
+    /// The name of the scaled service.
     pub service: ServiceName,
     /// The number of replicas.
     pub replicas: u32,
@@ -44,9 +44,9 @@ pub struct ScaleResponse {
 /// A service of a planned file whose number of replicas is overridden.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlannedScale {
-    /// The service.
+    /// The name of the scaled service.
     pub service: ServiceName,
-    /// The override.
+    /// The manual override of the replica count.
     pub scale: Scale,
     /// The replica count in the planned spec. If it differs from [`Scale::declared`], the apply clears the override.
     pub file: u32,

@@ -25,7 +25,7 @@ pub enum SessionRequest {
     },
     /// Streams a file or directory to stdout as a tar archive. The path is relative to the replica's working directory.
     Pack {
-        /// The path.
+        /// The path to copy out of the replica.
         path: String,
     },
     /// Extracts a tar archive from stdin.

@@ -11,7 +11,7 @@ use crate::{CommitId, HistoryEntry};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Stack {
-    /// Its name.
+    /// The stack's name.
     pub name: StackName,
     /// The commit that the spec was made from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -37,18 +37,18 @@ impl Stack {
 /// An applied version of a stack.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Release {
-    /// Its version, time and author, and the services that it changed.
+    /// The release's version, time, author and changed services.
     pub entry: HistoryEntry,
-    /// The commit that it was made from.
+    /// The git commit that the release was built from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<CommitId>,
     /// The values that `var()` had.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub variables: BTreeMap<String, String>,
-    /// True if it has failed or was rolled back.
+    /// True if the release failed or was rolled back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub withdrawn: bool,
-    /// Its services, jobs and log sinks.
+    /// The release's services, jobs and log sinks.
     pub spec: Arc<Spec>,
 }
 

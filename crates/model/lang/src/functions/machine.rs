@@ -94,7 +94,7 @@ pub(crate) static NODE: Function = Function {
             })
         });
         if wsl.is_some() {
-            // They become the limits of its virtual machine.
+            // cpu and memory become the limits of the WSL virtual machine.
             call.require("cpu");
             call.require("memory");
         }

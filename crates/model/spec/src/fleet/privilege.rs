@@ -17,7 +17,7 @@ impl Privilege {
     /// The entries in an agent's list of drivers that allow all users, all groups and all capabilities there.
     pub const ANY_DRIVERS: [&str; 3] = [SystemUser::ANY_DRIVER, "groups", "capabilities"];
 
-    /// Returns the entry in an agent's list of drivers that allows this there.
+    /// Returns the driver name that an agent advertises when its node allows this privilege.
     ///
     /// Servers reject a heartbeat with an entry that is neither a user nor a [`Name`]. So the few groups whose names cannot be part of one
     /// are listed by a hash.

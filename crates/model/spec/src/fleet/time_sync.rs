@@ -14,7 +14,7 @@ pub const MAX_DRIFT_PPM: u64 = 5;
 
 /// Returns the grade of a clock with this error bound: the next of 100ns, 200ns, 500ns, 1us, … 100s, or `None` beyond that.
 ///
-/// Placement goes by grades, because they change far less often than bounds.
+/// The scheduler uses this rounded value because it changes far less often than the exact clock error bound.
 pub fn clock_grade(error: Nanos) -> Option<Nanos> {
     let grades = (2..11).flat_map(|power| [1, 2, 5].map(|digit| digit * 10_u64.pow(power)));
     grades.chain([100_000_000_000]).map(Nanos::new).find(|grade| *grade >= error)
@@ -49,7 +49,7 @@ pub enum TimeSync {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Ptp {
-    /// The interface.
+    /// The network interface for PTP.
     pub interface: String,
     /// The PTP domain number.
     pub domain: u8,

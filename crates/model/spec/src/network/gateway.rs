@@ -45,7 +45,7 @@ pub enum GatewayTls {
     Acme(Acme),
     /// Each secret has a chain of certificates and its private key, as PEM.
     Secrets {
-        /// The secrets.
+        /// The secrets that hold the TLS certificates and keys.
         secrets: Vec<Name>,
     },
     /// Each replica generates a self-signed certificate.

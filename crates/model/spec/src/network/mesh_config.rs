@@ -21,7 +21,7 @@ pub struct MeshConfig {
     pub authorities: String,
     /// The services and jobs on this node that call or are called.
     pub local: BTreeMap<ServiceName, LocalService>,
-    /// The virtual IPs of the services that they call.
+    /// The virtual IPs of the services that local workloads call.
     pub targets: BTreeMap<ServiceName, MeshAddresses>,
 }
 
@@ -30,7 +30,7 @@ pub struct MeshConfig {
 pub struct LocalService {
     /// Its certificate and private key, as PEM; empty until a server has issued one.
     pub credential: String,
-    /// Its rules.
+    /// The service's authorization rules.
     pub allow: Vec<Allow>,
     /// The names of the replica ports exposed through the mesh, by port number.
     pub ports: BTreeMap<u16, Name>,
@@ -38,7 +38,7 @@ pub struct LocalService {
     pub users: BTreeSet<u32>,
     /// The addresses of its containers on Podman's bridge.
     pub containers: BTreeSet<Ipv4Addr>,
-    /// The directories of its replicas. Their shims have them among their arguments.
+    /// The service's replica directories, which appear on the command lines of the replicas' shims.
     pub directories: BTreeSet<PathBuf>,
 }
 
@@ -77,7 +77,7 @@ impl MeshReport {
 /// The traffic of one service with another that it calls through the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Flow {
-    /// The caller.
+    /// The calling service.
     pub caller: ServiceName,
     /// The called service.
     pub service: ServiceName,

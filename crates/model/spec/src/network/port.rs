@@ -24,7 +24,7 @@ pub enum Port {
 pub struct PortClaim {
     /// The port number.
     pub number: u16,
-    /// The protocols.
+    /// The protocols claimed: TCP, UDP or both.
     pub protocols: Protocols,
 }
 

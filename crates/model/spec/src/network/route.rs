@@ -76,7 +76,7 @@ pub enum RouteAction {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Backend {
-    /// The service.
+    /// The upstream service.
     pub service: ServiceName,
     /// The port; see [`Self::port_of`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -89,7 +89,7 @@ pub struct Backend {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Page {
-    /// The status.
+    /// The HTTP status code.
     pub status: u16,
     /// The body. It is HTML if it begins with `<`, and otherwise plain text.
     pub text: String,
@@ -101,7 +101,7 @@ pub struct Page {
 pub struct RateLimit {
     /// The number of requests.
     pub requests: u32,
-    /// The period.
+    /// The rate limit window.
     pub per: Millis,
 }
 
@@ -130,7 +130,7 @@ pub enum RouteAuth {
     },
     /// Forward auth: a service receives each request's headers first. Any response other than 2xx is returned to the client.
     Forward {
-        /// The service.
+        /// The upstream service.
         to: Backend,
         /// The path of the auth request.
         path: String,

@@ -12,7 +12,7 @@ pub struct LogSink {
     /// The namespace that it belongs to. It gets only the output of that namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<Name>,
-    /// The services and jobs whose output it gets; all if there are none.
+    /// The services and jobs whose logs are shipped; empty means all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<ServicePattern>,
     /// The destination.
@@ -29,7 +29,7 @@ pub struct LogSink {
 pub enum SinkTarget {
     /// Grafana Loki, by its push API.
     Loki {
-        /// The server.
+        /// The HTTP endpoint that receives the logs.
         endpoint: HttpEndpoint,
         /// Labels of all lines, besides [`LogSink::RESERVED_LABELS`].
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -37,7 +37,7 @@ pub enum SinkTarget {
     },
     /// Any receiver of OpenTelemetry logs, by OTLP over HTTP.
     Otlp {
-        /// The server.
+        /// The HTTP endpoint that receives the logs.
         endpoint: HttpEndpoint,
     },
     /// A syslog server (RFC 5424).
@@ -98,7 +98,7 @@ impl LogSink {
             && (self.services.is_empty() || self.services.iter().any(|pattern| pattern.matches(service)))
     }
 
-    /// Returns the names of the secrets that it uses.
+    /// Returns the names of the secrets that the log sink uses.
     pub fn secret_names(&self) -> BTreeSet<Name> {
         let endpoint = self.to.endpoint();
         endpoint.into_iter().flat_map(|endpoint| endpoint.secret_headers.values().cloned()).collect()
@@ -106,7 +106,7 @@ impl LogSink {
 }
 
 impl SinkTarget {
-    /// Returns the HTTP server, if it is one.
+    /// Returns the destination's endpoint, if logs are shipped over HTTP.
     pub const fn endpoint(&self) -> Option<&HttpEndpoint> {
         match self {
             Self::Loki { endpoint, .. } | Self::Otlp { endpoint } => Some(endpoint),

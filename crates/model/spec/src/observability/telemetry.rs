@@ -61,7 +61,7 @@ impl Telemetry {
 pub enum AlertReceiver {
     /// An HTTP server that gets each alert as JSON.
     Webhook {
-        /// Its URL and the headers of each request.
+        /// The webhook's URL and request headers.
         endpoint: HttpEndpoint,
     },
     /// Email recipients.

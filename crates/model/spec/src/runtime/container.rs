@@ -63,12 +63,12 @@ pub enum ContainerMount {
     },
     /// Packaged files, mounted read-only.
     Package {
-        /// The files.
+        /// The package to mount.
         package: Package,
     },
     /// A host path. Only allowed for units that run as root.
     Node {
-        /// Its path on the node.
+        /// The host path to mount.
         path: String,
         /// True to mount it read-write.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]

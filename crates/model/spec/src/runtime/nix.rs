@@ -34,7 +34,7 @@ pub struct NixFile {
 pub struct NixText {
     /// The expression's name, for messages.
     pub name: String,
-    /// The expression.
+    /// The Nix expression.
     pub text: String,
     /// The attribute path to select from the expression's value. If it is empty, the whole value is used.
     #[serde(default, skip_serializing_if = "String::is_empty")]

@@ -25,7 +25,7 @@ pub enum Package {
     },
     /// An archive or a single program, which `icefield` downloads.
     Download {
-        /// The URL.
+        /// The download URL.
         url: String,
         /// The SHA-256 hash of the downloaded file: hexadecimal, or `sha256-` and base 64.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -33,7 +33,7 @@ pub enum Package {
     },
     /// Files that the cluster stores.
     Stored {
-        /// Their path. It is the hash of the files.
+        /// The package's content-addressed store path.
         path: StorePath,
     },
 }

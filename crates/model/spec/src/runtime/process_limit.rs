@@ -12,9 +12,9 @@ pub enum LimitedResource {
     Core,
     /// The CPU time, in seconds.
     Cpu,
-    /// The size of a file that it writes, in bytes.
+    /// The maximum size of a file that the process writes, in bytes.
     Fsize,
-    /// The memory that it locks, in bytes.
+    /// The maximum locked memory, in bytes.
     Memlock,
     /// The size of its user's message queues, in bytes.
     Msgqueue,

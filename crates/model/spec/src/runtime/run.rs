@@ -21,7 +21,7 @@ pub enum Run {
     },
     /// A program that comes with its own files.
     Package {
-        /// The files.
+        /// The package that contains the workload's files.
         package: Package,
         /// The program, in the package or on the node, and its arguments.
         command: Vec<String>,

@@ -13,7 +13,7 @@ use crate::{Bytes, Cpu, Millis, Unit};
 pub struct Size {
     /// The CPU request.
     pub cpu: Cpu,
-    /// The memory.
+    /// The memory request and limit.
     pub memory: Bytes,
 }
 
@@ -36,9 +36,9 @@ pub struct Autosize {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "{T}Bounds")]
 pub struct Bounds<T> {
-    /// The minimum.
+    /// The smallest size that the autoscaler may choose.
     pub min: T,
-    /// The maximum.
+    /// The largest size that the autoscaler may choose.
     pub max: T,
     /// True if changes are only proposed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

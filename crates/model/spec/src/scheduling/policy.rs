@@ -47,7 +47,7 @@ impl RebalanceRule {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum SolverChoice {
-    /// All of them side by side. The best valid layout wins.
+    /// Runs all solvers in parallel and picks the best valid placement.
     Auto,
     /// Simulated annealing on the layout itself, which wins all measured comparisons.
     #[default]
@@ -66,9 +66,9 @@ impl SolverChoice {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RiskPolicy {
-    /// They are reported.
+    /// Nodes at risk of failing are only reported.
     Report,
-    /// They are reported, and traffic and replicas leave them.
+    /// Nodes at risk of failing are reported, and traffic and replicas are moved off them.
     Avoid,
 }
 
@@ -80,7 +80,7 @@ pub enum RiskPolicy {
 pub struct Balance {
     /// The resource that can become stranded: `"cpu"`.
     pub resource: String,
-    /// The resource that must be free along with it: `"memory"`.
+    /// The second resource, without which free capacity of `resource` is stranded: `"memory"`.
     pub with: String,
     /// The amount of `with` that should be free for each free unit of `resource`. If `with` is `"cpu"`, in millicores.
     pub amount: Amount,

@@ -27,12 +27,12 @@ pub struct ConfigFile {
 pub enum FileContent {
     /// Literal content.
     Text {
-        /// The text.
+        /// The file's literal content.
         text: String,
     },
     /// A template that is rendered for each replica; see [`template`].
     Template {
-        /// The template.
+        /// The Jinja template source.
         template: String,
         /// The data that the template uses. The template engine sets this; values in a submitted spec are ignored.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -51,7 +51,7 @@ pub enum FileContent {
 pub enum Reload {
     /// Sends a signal to the replica's program.
     Signal {
-        /// The signal.
+        /// The signal that triggers a config reload.
         signal: ReloadSignal,
     },
     /// Stops the replica and starts it again.

@@ -170,7 +170,7 @@ pub enum InvalidSchedule {
     /// The pattern is malformed, or matches no day at all.
     #[error("{pattern:?} is not a cron schedule: {reason}")]
     Pattern {
-        /// The pattern.
+        /// The invalid cron expression.
         pattern: String,
         /// The error in the pattern.
         reason: String,

@@ -59,7 +59,7 @@ pub struct Service {
     /// Its routes and certificates, if it is a gateway.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<Arc<Gateway>>,
-    /// The rules for calling it through the mesh.
+    /// The mesh authorization rules for calls to this service.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<Allow>,
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Stop {
-    /// The signal.
+    /// The signal that requests a graceful shutdown.
     #[serde(default)]
     pub signal: StopSignal,
     /// The processes that get the signal.

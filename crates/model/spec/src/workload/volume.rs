@@ -49,9 +49,9 @@ pub enum VolumeSource {
     },
     /// A Ceph block device. Only one replica can use it at a time.
     Rbd {
-        /// The pool.
+        /// The Ceph pool.
         pool: String,
-        /// The image.
+        /// The RBD image name.
         image: String,
         /// The type of the file system on the device.
         #[serde(default = "VolumeSource::ext4", skip_serializing_if = "is_ext4")]
