@@ -46,7 +46,7 @@ fn a_daemon_runs_on_every_node_and_a_volume_stays_pinned() {
         let db = service(status, "db");
         log["desired"] == 2 && log["healthy"] == 2 && db["healthy"] == 0
     });
-    assert_eq!(service(&status, "db")["replicas"][0]["message"], format!("{home} is lost"));
+    assert_eq!(service(&status, "db")["replicas"][0]["message"], format!("node {home} is lost"));
     assert!(environment.ok(["status"]).contains("2/2 daemon"));
     let explained = environment.ok(["explain", "db"]);
     assert!(explained.contains(&format!("db/0 is on {home}, which is lost")), "{explained}");

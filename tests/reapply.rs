@@ -61,7 +61,7 @@ fn a_rolled_back_service_is_not_up_to_date() {
     environment.ok(["rollout", "undo", "web"]);
     let undone = apply(&environment, &second);
     assert_eq!(undone.code, Some(3), "{undone:#?}");
-    assert!(undone.stderr.contains("web: rolled back, because it was undone"), "{undone:#?}");
+    assert!(undone.stderr.contains("web: rolled back, because a user ran `rollout undo`"), "{undone:#?}");
     environment.ok(["rollout", "retry", "web"]);
     assert_eq!(apply(&environment, &second).code, Some(0));
 }

@@ -54,7 +54,7 @@ fn the_shop_is_deployed_updated_and_rolled_back() {
         assert_eq!(titles, ["The Icefield Shop", "New"].map(|title| BTreeSet::from([title.to_owned()])));
         assert_has(&applying.join().unwrap(), &["web.env.SHOP_TITLE", "switched to"]);
     });
-    assert_has(&lab.expect(0, "rollout undo web"), &["rolled back, because it was undone"]);
+    assert_has(&lab.expect(0, "rollout undo web"), &["rolled back, because a user ran `rollout undo`"]);
     assert!(lab.pods("web").iter().all(|pod| variable(pod, "SHOP_TITLE") == "The Icefield Shop"));
     assert_has(&lab.expect(3, &update), &["web: rolled back"]);
 

@@ -257,7 +257,7 @@ pub(crate) async fn control_rollout(
     let rollout = named(rollouts::read(&api, &scope(on)).await?, service)?;
     let (is_done, refusal) = match rollout_request {
         RolloutRequest::Undo => (
-            rollout.change(&api, |record, now| record.roll_back("it was undone", now)).await?,
+            rollout.change(&api, |record, now| record.roll_back("a user ran `rollout undo`", now)).await?,
             "has no earlier revision to roll back to",
         ),
         RolloutRequest::Retry if rollout.counts().failure.is_some() => (rollout.rerun(&api).await.map(|()| true)?, ""),

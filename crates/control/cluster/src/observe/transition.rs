@@ -62,7 +62,7 @@ mod tests {
             (Healthy, Healthy, 0, Some("200 in 3ms"), None),
             (Healthy, Failed, 0, Some("killed by signal 9"), Some("failed on n1: killed by signal 9")),
             (Failed, Failed, 0, None, None),
-            (Failed, Starting, 1, None, Some("restarted on n1 (1 so far)")),
+            (Failed, Starting, 1, None, Some("restarted on n1 (restart count: 1)")),
             (Failed, Healthy, 1, None, Some("healthy again on n1, after restart 1")),
             (Healthy, Unhealthy, 0, Some("503"), Some("unhealthy on n1: 503")),
             (Unhealthy, Healthy, 0, None, Some("healthy again on n1")),

@@ -58,7 +58,7 @@ mod tests {
         let states: Vec<ReplicaState> = web.replicas.iter().map(|replica| replica.state).collect();
         assert_eq!(states, [ReplicaState::Unknown, ReplicaState::Pending, ReplicaState::Pending]);
         assert_eq!((web.desired, web.healthy, web.unknown), (3, 0, 1));
-        assert_eq!(web.replicas[1].message.as_deref(), Some("n2 is lost"));
+        assert_eq!(web.replicas[1].message.as_deref(), Some("node n2 is lost"));
         assert_eq!(web.rollout.as_ref().unwrap().message, "");
         assert!(status.nodes.iter().all(|node| node.applied.is_none()));
     }

@@ -198,7 +198,7 @@ fn an_undo_uses_the_rollout_strategy() {
         assert_eq!((world.rollout(), world.revisions()), (RolloutState::RolledBack, only("v1")), "when it is done");
         let least = 4 - two.services["web"].update.unavailable() as usize;
         assert!(world.fewest_known >= least, "{} {:#?}", world.fewest_known, world.summary());
-        assert_eq!(world.state.services["web"].rollout.message, "it was undone");
+        assert_eq!(world.state.services["web"].rollout.message, "a user ran `rollout undo`");
     }
 }
 

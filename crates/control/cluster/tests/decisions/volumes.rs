@@ -22,7 +22,7 @@ fn a_replica_waits_for_its_node() {
     world.run(30_000);
     assert_eq!(world.node_of("web/0"), Some(home.clone()), "its data is nowhere else");
     let web = world.status().services.remove(0);
-    assert_eq!(web.replicas[0].message, Some(format!("{home} is lost")));
+    assert_eq!(web.replicas[0].message, Some(format!("node {home} is lost")));
     world.agents.get_mut(home.as_str()).unwrap().powered = true;
     world.until(20_000, World::is_settled);
     assert_eq!(world.node_of("web/0"), Some(home));
