@@ -171,5 +171,5 @@ fn secrets_cannot_fill_the_shared_tmpfs() {
     fleet.submit(r#"program("big", files = [file("key", content = secret("key")), file("a", content = "a" * 900000)], memory = "8MiB")"#);
     fleet.until_status_has("shop", "a sixteenth of its memory");
     fleet.submit(r#"program("env", env = {"V%d" % n: secret("key") for n in range(1000)})"#);
-    fleet.until_status_has("shop", "its secret variables exceed");
+    fleet.until_status_has("shop", "the replica's secret variables exceed");
 }

@@ -112,7 +112,7 @@ impl<'a> Modules<'a> {
 
     fn run(&mut self, source: &Rc<Source>) -> Option<FrozenModule> {
         let brackets = brackets(&source.text);
-        if let Some(bracket) = brackets.too_deep {
+        if let Some(bracket) = brackets.excess_nesting_span {
             let message = format!("brackets nest deeper than {MAX_BRACKETS}");
             self.session.diagnose(source.error(bracket, message).with_help("extract inner expressions into variables"));
             return None;

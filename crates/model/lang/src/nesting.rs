@@ -10,7 +10,7 @@ pub(crate) const MAX_BRACKETS: usize = 200;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Brackets {
     /// The first bracket that is nested deeper than [`MAX_BRACKETS`].
-    pub(crate) too_deep: Option<Range<usize>>,
+    pub(crate) excess_nesting_span: Option<Range<usize>>,
     /// The last bracket that is still open at the end.
     pub(crate) unclosed: Option<Range<usize>>,
 }
@@ -27,7 +27,7 @@ pub(crate) fn brackets(text: &str) -> Brackets {
             b'(' | b'[' | b'{' => {
                 open.push(at);
                 if open.len() > MAX_BRACKETS {
-                    return Brackets { too_deep: Some(at..at + 1), unclosed: None };
+                    return Brackets { excess_nesting_span: Some(at..at + 1), unclosed: None };
                 }
                 at += 1;
             }
@@ -38,7 +38,7 @@ pub(crate) fn brackets(text: &str) -> Brackets {
             _ => at += 1,
         }
     }
-    Brackets { too_deep: None, unclosed: open.pop().map(|at| at..at + 1) }
+    Brackets { excess_nesting_span: None, unclosed: open.pop().map(|at| at..at + 1) }
 }
 
 /// Returns the offset after the string that starts at `at`. An unclosed string ends with its line, and the parser reports it.
@@ -65,7 +65,7 @@ mod tests {
     #[test]
     fn counts_brackets_only() {
         let deep = "(".repeat(MAX_BRACKETS + 1);
-        assert_eq!(brackets(&format!("x = {deep}")).too_deep, Some(MAX_BRACKETS + 4..MAX_BRACKETS + 5));
+        assert_eq!(brackets(&format!("x = {deep}")).excess_nesting_span, Some(MAX_BRACKETS + 4..MAX_BRACKETS + 5));
         for harmless in
             [format!("# {deep}\n"), format!("'{deep}'"), format!("\"\"\"\"{deep}\"\"\""), format!("'\\'{deep}'")]
         {

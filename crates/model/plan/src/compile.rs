@@ -104,7 +104,7 @@ pub fn node_config<'a>(
     if !config.gateways.is_empty() || config.mesh.is_some() {
         config.zone = node.machine.labels.get(Endpoint::ZONE).cloned();
     }
-    if let Some(TimeSync::Gps(gps)) = fleet.spec.time_of(node) {
+    if let Some(TimeSync::Gps(gps)) = fleet.spec.time_source_of(node) {
         config.receiver = Some(gps.receiver.clone());
     }
     config

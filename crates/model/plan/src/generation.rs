@@ -26,9 +26,9 @@ impl Generation {
     }
 
     /// The request header in which an agent lists the units it already has.
-    pub const KNOWN_UNITS: &str = "icefield-known-units";
+    pub const KNOWN_UNITS_HEADER: &str = "icefield-known-units";
 
-    /// Returns the value of [`Self::KNOWN_UNITS`] for an agent with this generation: the short revisions of its first 200 units.
+    /// Returns the value of [`Self::KNOWN_UNITS_HEADER`] for an agent with this generation: the short revisions of its first 200 units.
     pub fn known_units(&self) -> String {
         self.config.units.keys().take(200).map(Revision::short).collect::<Vec<_>>().join(",")
     }

@@ -111,7 +111,7 @@ pub struct Peer {
 }
 
 /// The strings that every replica has.
-pub const TEXTS: [&str; 4] = ["address", "cluster", "node", "service"];
+pub const STRING_VARIABLES: [&str; 4] = ["address", "cluster", "node", "service"];
 
 /// The largest output of a template, in bytes.
 pub const MAX_OUTPUT: usize = 1 << 20;

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::template::{Peer, Reference, TEXTS, TemplateData, TemplateError};
+use icefield_spec::template::{Peer, Reference, STRING_VARIABLES, TemplateData, TemplateError};
 use icefield_spec::{Name, Problems, ReplicaIndex, Spec};
 
 use crate::{convert_error, references, render_template};
@@ -32,7 +32,7 @@ pub(crate) fn check(template: &str, env: &BTreeMap<String, String>) -> Result<Ve
 fn sample_data(references: &[Reference], env: &BTreeMap<String, String>, peers: u32) -> TemplateData {
     let node = Name::new("node").expect("the constant is a valid name");
     let mut data = TemplateData {
-        texts: TEXTS.iter().map(|text| ((*text).to_owned(), (*text).to_owned())).collect(),
+        texts: STRING_VARIABLES.iter().map(|text| ((*text).to_owned(), (*text).to_owned())).collect(),
         ..TemplateData::default()
     };
     for reference in references {

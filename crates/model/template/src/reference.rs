@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use icefield_spec::template::{Reference, TEXTS, TemplateError};
+use icefield_spec::template::{Reference, STRING_VARIABLES, TemplateError};
 use icefield_spec::{Name, ServiceName, nearest};
 
 use super::nesting::check_nesting;
@@ -72,7 +72,7 @@ fn reference(dotted: &str) -> Result<Option<Reference>, TemplateError> {
     let name = |text: &str| Name::new(&text.replace('_', "-")).ok();
     match *parts.as_slice() {
         ["index"] => Ok(None),
-        [text] if TEXTS.contains(&text) => Ok(None),
+        [text] if STRING_VARIABLES.contains(&text) => Ok(None),
         ["env", variable] => Ok(Some(Reference::Env(variable.to_owned()))),
         [kind @ ("endpoint" | "ports" | "volumes" | "secrets"), text] => match (kind, name(text)) {
             ("endpoint" | "ports", Some(port)) => Ok(Some(Reference::Port(port))),
@@ -95,14 +95,14 @@ fn reference(dotted: &str) -> Result<Option<Reference>, TemplateError> {
             format!("\"{dotted}\" has too many parts: endpoint is the replica's own, like endpoint.http"),
             Some(format!("for the replicas of another service, write endpoints.{service}.{port}")),
         ),
-        [whole, ..] if whole == "index" || TEXTS.contains(&whole) => fail(
+        [whole, ..] if whole == "index" || STRING_VARIABLES.contains(&whole) => fail(
             format!("\"{whole}\" has no attributes, so \"{dotted}\" is invalid"),
             Some(format!("write {{{{ {whole} }}}}")),
         ),
         [first, ..] => match MAPS.iter().find(|(map, _)| *map == first) {
             Some((_, example)) => fail(format!("\"{dotted}\" is incomplete; write it like {example}"), None),
             None => {
-                let known = MAPS.iter().map(|(map, _)| *map).chain(TEXTS).chain(["index"]);
+                let known = MAPS.iter().map(|(map, _)| *map).chain(STRING_VARIABLES).chain(["index"]);
                 let help = match nearest(first, known.clone()) {
                     Some(near) => format!("did you mean \"{near}\"?"),
                     None => format!("known: {}; {RAW_HINT}", known.collect::<Vec<_>>().join(", ")),

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use icefield_spec::template::{Peer, Reference, TEXTS};
+use icefield_spec::template::{Peer, Reference, STRING_VARIABLES};
 use icefield_spec::{Name, ReplicaIndex};
 
 use super::nesting::{MAX_TAG_TOKENS, check_nesting};
@@ -21,7 +21,7 @@ fn peer(index: u32, address: &str) -> Peer {
 
 fn data() -> TemplateData {
     TemplateData {
-        texts: TEXTS.iter().map(|text| ((*text).to_owned(), format!("<{text}>"))).collect(),
+        texts: STRING_VARIABLES.iter().map(|text| ((*text).to_owned(), format!("<{text}>"))).collect(),
         index: ReplicaIndex::new(3),
         ports: BTreeMap::from([(name("raft-rpc"), 7001)]),
         volumes: BTreeMap::from([(name("data"), "/v/data".into())]),

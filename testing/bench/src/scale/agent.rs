@@ -331,7 +331,7 @@ impl Agent {
             };
             let wait = Self::WAIT.max(HeartbeatBackoff::long_poll(self.every())).as_millis();
             let path = format!("/v1/nodes/n-{}/config?after={own}&wait={wait}", self.number);
-            match Box::pin(line.ask(&path, Some((Generation::KNOWN_UNITS, &known)), None)).await? {
+            match Box::pin(line.ask(&path, Some((Generation::KNOWN_UNITS_HEADER, &known)), None)).await? {
                 (200, body) => {
                     self.fleet.counts().bytes += body.len();
                     self.take(serde_json::from_slice(&body)?);

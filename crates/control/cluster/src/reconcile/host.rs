@@ -28,7 +28,7 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
     }
     host.labels = state.labels(node);
     host.labels.extend(state.avoided(&node.name).map(|level| (super::risks::LABEL.to_owned(), level.to_string())));
-    let is_expected = joining == UnjoinedNodes::Expected && record.clock.is_none() && spec.time_of(node).is_some();
+    let is_expected = joining == UnjoinedNodes::Expected && record.clock.is_none() && spec.time_source_of(node).is_some();
     let clock = if is_expected { Some(Nanos::default()) } else { state.clock_error(&node.name) };
     host.labels.extend(clock.map(clock_label));
     host.drivers = Some(record.drivers.iter().cloned().collect());
@@ -41,7 +41,7 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
 /// Describes a node that is known only from its spec. If it has a time source, its clock is assumed to be perfect.
 pub(super) fn declared_host(spec: &Spec, node: &FleetNode<'_>) -> Host {
     let mut host = Host::ready(node);
-    host.labels.extend(spec.time_of(node).map(|_| clock_label(Nanos::default())));
+    host.labels.extend(spec.time_source_of(node).map(|_| clock_label(Nanos::default())));
     host
 }
 

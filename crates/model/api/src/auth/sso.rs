@@ -16,7 +16,7 @@ use crate::Role;
 pub const SSO_USER_PREFIX: &str = "sso-";
 
 /// Claims that anybody with an account at Google, GitHub or GitLab can get with the value that a binding asks for.
-const OPEN_CLAIMS: [&str; 10] = [
+const NON_IDENTIFYING_CLAIMS: [&str; 10] = [
     "iss",
     "aud",
     "email_verified",
@@ -255,7 +255,7 @@ impl RoleBinding {
 
     fn validate(&self) -> Result<(), InvalidBinding> {
         let is_open =
-            |(name, pattern): (&String, &String)| pattern == "*" || OPEN_CLAIMS.contains(&name.trim_start_matches('/'));
+            |(name, pattern): (&String, &String)| pattern == "*" || NON_IDENTIFYING_CLAIMS.contains(&name.trim_start_matches('/'));
         if self.claims.iter().all(is_open) {
             return Err(InvalidBinding::MatchesEveryone);
         }

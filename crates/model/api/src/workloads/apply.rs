@@ -93,7 +93,7 @@ pub struct HistoryEntry {
     pub revision: Revision,
     /// The time of the apply, in Unix milliseconds.
     pub at: Timestamp,
-    /// The names of the services that it added, changed or removed; at most the first [`Self::MAX_NAMED`].
+    /// The names of the services that it added, changed or removed; at most the first [`Self::MAX_LISTED_SERVICES`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<ServiceName>,
     /// The number of added, changed or removed services omitted from the truncated `changed` list.
@@ -112,7 +112,7 @@ pub struct HistoryEntry {
 
 impl HistoryEntry {
     /// The maximum number of services that an entry names.
-    pub const MAX_NAMED: usize = 20;
+    pub const MAX_LISTED_SERVICES: usize = 20;
 
     /// Returns true if all specs after the one with `revision` have changed other stacks than `part`. `entries` has the
     /// newest one first. Returns false if that spec is not among them.

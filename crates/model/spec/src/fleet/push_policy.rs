@@ -41,7 +41,7 @@ pub struct PushPolicy {
 
 impl PushPolicy {
     /// The default of [`Self::reserved`]: the options by which a guest boots and reaches its network.
-    pub const RESERVED: [&str; 5] =
+    pub const DEFAULT_RESERVED_OPTIONS: [&str; 5] =
         ["boot.loader", "fileSystems", "swapDevices", "networking.interfaces", "networking.defaultGateway"];
 }
 
@@ -57,7 +57,7 @@ impl Default for PushPolicy {
             build_disk: Bytes::new(20 << 30),
             build_processes: 1_024,
             customise: None,
-            reserved: Self::RESERVED.map(str::to_owned).into(),
+            reserved: Self::DEFAULT_RESERVED_OPTIONS.map(str::to_owned).into(),
             vm_cpu: Cpu::from_millis(1_000),
             vm_memory: Bytes::new(512 << 20),
             vm_disk: None,

@@ -108,7 +108,7 @@ pub enum Pulse {
 
 impl Spec {
     /// Returns the source of a node's time, if its base declares one.
-    pub fn time_of(&self, node: &FleetNode<'_>) -> Option<&TimeSync> {
+    pub fn time_source_of(&self, node: &FleetNode<'_>) -> Option<&TimeSync> {
         self.bases.get(node.machine.base.as_ref()?)?.time.as_ref()
     }
 

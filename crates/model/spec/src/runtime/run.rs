@@ -193,7 +193,7 @@ impl Run {
     }
 
     /// Returns the closure or package with the program for nodes of `system`. `None` if it has none, or that is not built yet.
-    pub fn path_on(&self, system: &str) -> Option<&StorePath> {
+    pub fn store_path_for_system(&self, system: &str) -> Option<&StorePath> {
         match self {
             Self::Package { package, .. } => package.stored(),
             _ => self.closures()?.get(system),
@@ -201,14 +201,14 @@ impl Run {
     }
 
     /// Returns the image for nodes of `system`, if this is a container and the cluster has its image.
-    pub fn image_on(&self, system: &str) -> Option<&ImageFiles> {
+    pub fn image_for_system(&self, system: &str) -> Option<&ImageFiles> {
         self.images()?.get(system)
     }
 
     /// Returns the paths that nodes of `system` must have to run this.
-    pub fn paths_on(&self, system: &str) -> impl Iterator<Item = &StorePath> {
+    pub fn store_paths_for_system(&self, system: &str) -> impl Iterator<Item = &StorePath> {
         let packages = self.packages().into_iter().filter_map(Package::stored);
-        let image = self.image_on(system).into_iter().flat_map(ImageFiles::paths);
+        let image = self.image_for_system(system).into_iter().flat_map(ImageFiles::paths);
         packages.chain(image).chain(self.closures().and_then(|closures| closures.get(system)))
     }
 

@@ -45,7 +45,7 @@ pub struct CalendarFields {
 }
 
 /// The maximum number of days of each month.
-const DAYS: [u16; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
+const MAX_DAYS_PER_MONTH: [u16; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
 
 impl Schedule {
     /// The maximum length of a pattern, in bytes. It is limited because the leader parses patterns again and again. A pattern that lists
@@ -89,7 +89,7 @@ impl Schedule {
             .map_err(|_| InvalidSchedule::Timezone { name: self.timezone.clone() })?;
         let is_every_hour = cron.pattern.hours.values().len() == 24;
         let timetable = ParsedSchedule { cron, zone, is_every_hour };
-        if !timetable.has_days() || timetable.after(Timestamp::EPOCH).is_none() {
+        if !timetable.has_possible_date() || timetable.after(Timestamp::EPOCH).is_none() {
             return Err(pattern("it never matches a date".into()));
         }
         Ok(timetable)
@@ -135,13 +135,13 @@ impl ParsedSchedule {
     }
 
     /// True if one of the days exists in one of the months. For 30 February, the library would search through 3,000 years.
-    fn has_days(&self) -> bool {
+    fn has_possible_date(&self) -> bool {
         let CalendarFields { days, months, .. } = self.fields();
         let Some(first) = days.iter().min() else { return true };
         if !self.cron.pattern.is_dow_wildcard() {
             return true;
         }
-        let mut lengths = (1..).zip(DAYS).filter(|(month, _)| months.is_empty() || months.contains(month));
+        let mut lengths = (1..).zip(MAX_DAYS_PER_MONTH).filter(|(month, _)| months.is_empty() || months.contains(month));
         lengths.any(|(_, length)| *first <= length)
     }
 

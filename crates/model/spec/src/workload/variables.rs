@@ -85,7 +85,7 @@ pub fn credential_name(path: &str) -> String {
     path.trim_start_matches('/').replace('/', "_")
 }
 
-const FIXED: [&str; 7] = [
+const BUILTIN_VARIABLE_NAMES: [&str; 7] = [
     "ICEFIELD_CLUSTER",
     "ICEFIELD_SERVICE",
     "ICEFIELD_INDEX",
@@ -99,7 +99,7 @@ impl Unit {
     /// Returns the names of the variables that Icefield sets for each replica: `ICEFIELD_…`, `PACKAGE`, `PORT_…`, `VOLUME_…`
     /// and `FILE_…`.
     pub fn builtin_variables(&self) -> Vec<String> {
-        let fixed = FIXED.iter().map(|name| (*name).to_owned());
+        let fixed = BUILTIN_VARIABLE_NAMES.iter().map(|name| (*name).to_owned());
         let fixed = fixed.chain(matches!(self.run, Run::Package { .. }).then(|| PACKAGE.to_owned()));
         let own = self.ports.keys().map(port_variable).chain(self.volumes.keys().map(volume_variable));
         fixed.chain(own).chain(self.files.keys().map(|path| file_variable(path))).collect()
@@ -125,7 +125,7 @@ pub fn replica_variables(
         context.revision.to_string(),
         context.endpoints.to_owned(),
     ];
-    let mut given: BTreeMap<String, String> = FIXED.iter().map(|name| (*name).to_owned()).zip(values).collect();
+    let mut given: BTreeMap<String, String> = BUILTIN_VARIABLE_NAMES.iter().map(|name| (*name).to_owned()).zip(values).collect();
     given.extend(context.package.map(|directory| (PACKAGE.to_owned(), directory.to_owned())));
     given.extend(context.ports.iter().map(|(name, port)| (port_variable(name), port.to_string())));
     given.extend(context.volumes.iter().map(|(key, path)| (volume_variable(key), path.clone())));

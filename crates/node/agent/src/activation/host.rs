@@ -78,7 +78,7 @@ impl Host {
 
     /// True if a detached switch is running.
     pub(super) fn is_switching(&self) -> bool {
-        orphans::any(&self.detached_input)
+        orphans::any_running(&self.detached_input)
     }
 
     /// Kills a detached switch.

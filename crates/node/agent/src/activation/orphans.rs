@@ -4,7 +4,7 @@ use std::path::Path;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 /// True if there is a process whose stdin is the file `lock`.
-pub(super) fn any(lock: &Path) -> bool {
+pub(super) fn any_running(lock: &Path) -> bool {
     readers(lock).next().is_some()
 }
 

@@ -30,7 +30,7 @@ impl AgentLoop {
             drift: self.drift.findings().into_iter().map(Line::from).collect(),
             system: self.system.report(),
             foreign_ports: self.foreign_ports.current(self.now()),
-            killed: self.sizes.killed(self.now()),
+            killed: self.sizes.recent_oom_kills(self.now()),
             archived_logs: self.archived_logs.replicas().to_vec(),
             inventory: self.inventory(),
             copies: self.copies.report(),

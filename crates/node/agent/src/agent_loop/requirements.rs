@@ -151,7 +151,7 @@ impl AgentLoop {
             desired.extend(self.generation.past_closures().cloned());
         }
         self.requirements.next_gc = (desired.len() > planned).then(|| self.now() + GC_INTERVAL);
-        let released = self.requirements.closures.release_unused(&desired, self.runs.programs());
+        let released = self.requirements.closures.release_unused(&desired, self.runs.paths_in_use());
         // Under `icefield dev`, the store is the developer's.
         if released.closures && has_disk_pressure && self.config.security.keyring().is_some() {
             let nix = self.config.nix.clone();

@@ -38,7 +38,7 @@ impl ResizeState {
     }
 
     /// Returns the recent OOM kills.
-    pub(super) fn killed(&mut self, now: Moment) -> Vec<(ReplicaId, Bytes)> {
+    pub(super) fn recent_oom_kills(&mut self, now: Moment) -> Vec<(ReplicaId, Bytes)> {
         self.killed.retain(|_, (_, at)| now < *at + REPORT_TTL);
         self.killed.iter().take(Heartbeat::MAX_OOM_KILLED).map(|(id, (limit, _))| (id.clone(), *limit)).collect()
     }

@@ -123,7 +123,7 @@ impl Runs {
     }
 
     /// Returns the executables and working directories of all runs.
-    pub(super) fn programs(&self) -> impl Iterator<Item = &Path> + Clone {
+    pub(super) fn paths_in_use(&self) -> impl Iterator<Item = &Path> + Clone {
         let programs = self.runs.values().map(|run| &run.spec.program);
         programs.flat_map(|program| [program.program.as_path(), program.directory.as_path()])
     }

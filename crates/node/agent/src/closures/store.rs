@@ -34,7 +34,7 @@ pub(crate) struct Released {
 
 /// Returns the closures that `node_config` needs.
 pub(crate) fn planned_closures(node_config: &NodeConfig) -> BTreeSet<StorePath> {
-    node_config.units.values().flat_map(|planned| planned.unit.run.paths_on(&node_config.system)).cloned().collect()
+    node_config.units.values().flat_map(|planned| planned.unit.run.store_paths_for_system(&node_config.system)).cloned().collect()
 }
 
 impl Closures {
@@ -52,7 +52,7 @@ impl Closures {
 
     /// Returns the reason why a unit cannot start, if its closure is missing.
     pub(crate) fn blocked_reason(&self, unit: &Unit, system: &str) -> Option<String> {
-        let path = unit.run.paths_on(system).find(|path| !self.present.contains(*path))?;
+        let path = unit.run.store_paths_for_system(system).find(|path| !self.present.contains(*path))?;
         let name = if path.is_package() { format!("its package {}", path.short()) } else { path.to_string() };
         Some(match self.failures.get(path) {
             Some(error) => format!("waiting for {name}, which cannot be fetched: {error}"),

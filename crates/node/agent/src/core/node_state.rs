@@ -37,7 +37,7 @@ impl NodeState {
 
     /// Adds a replica in the state in which a previous agent left it.
     pub(crate) fn adopt(&mut self, id: ReplicaId, found: InitialState, now: Moment) {
-        self.replicas.insert(id, Replica::found(found, now));
+        self.replicas.insert(id, Replica::from_initial_state(found, now));
     }
 
     /// Allows singletons to start until `until`.

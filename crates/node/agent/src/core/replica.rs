@@ -103,7 +103,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn found(found: InitialState, now: Moment) -> Self {
+    pub(super) fn from_initial_state(found: InitialState, now: Moment) -> Self {
         let crashes = match &found {
             InitialState::Starting { failures, .. } | InitialState::Exited { failures, .. } => *failures,
             InitialState::Running { .. } | InitialState::NoRecord => 0,

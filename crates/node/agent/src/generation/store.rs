@@ -240,7 +240,7 @@ mod tests {
         );
         assert!(
             expect_rejected(store.offer(changed(&|node_config| node_config.schema = 99)).unwrap())
-                .contains("it has schema 99")
+                .contains("the node config has schema 99")
         );
         let unknown = changed(&|node_config| {
             let replica = PlannedReplica {

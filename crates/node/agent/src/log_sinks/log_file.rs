@@ -82,7 +82,7 @@ impl LogFile {
     }
 
     /// Returns the time of the output at `position`, in nanoseconds since the Unix epoch. Positions must rise from call to call.
-    pub(super) fn nanos(&mut self, position: u64) -> u64 {
+    pub(super) fn timestamp_nanos_at(&mut self, position: u64) -> u64 {
         const MILLISECOND: u64 = 1_000_000;
         match self.times.entry_at(position) {
             Some((start, time)) => time.millis().saturating_mul(MILLISECOND).saturating_add(position - start),

@@ -111,7 +111,7 @@ impl LogSinks {
     /// Resumes draining the sinks of a previous agent that are no longer in the node config. Those with secrets cannot be resumed, because
     /// a node only gets the secrets of its current config.
     fn resume_draining(&mut self, node_config: &NodeConfig) {
-        for (name, sink) in progress::others(&self.dirs, node_config) {
+        for (name, sink) in progress::removed_sinks(&self.dirs, node_config) {
             if sink.secret_names().is_empty() {
                 let config = WorkerConfig { sink, secrets: Ok(BTreeMap::new()), is_draining: false };
                 self.sinks.insert(name.clone(), self.start(&name, config));

@@ -96,7 +96,7 @@ impl Position {
     }
 
     /// Returns the backlog in bytes.
-    pub(super) fn unsent(&self) -> u64 {
+    pub(super) fn unsent_bytes(&self) -> u64 {
         self.unsent.iter().map(|(_, size)| size).sum()
     }
 }
@@ -109,7 +109,7 @@ pub(super) fn delete(dirs: &DataDir, sink: &ServiceName) {
 }
 
 /// Returns the log sinks that a previous agent had and `node_config` does not have.
-pub(super) fn others(dirs: &DataDir, node_config: &NodeConfig) -> Vec<(ServiceName, LogSink)> {
+pub(super) fn removed_sinks(dirs: &DataDir, node_config: &NodeConfig) -> Vec<(ServiceName, LogSink)> {
     let mut others = Vec::new();
     for entry in fs::read_dir(dirs.log_sinks()).into_iter().flatten().flatten() {
         let name = entry.file_name();

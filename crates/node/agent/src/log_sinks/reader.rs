@@ -72,7 +72,7 @@ impl Reader {
         let logs = self.logs();
         let progress = &mut self.progress.replicas;
         for (_, position) in progress.extract_if(.., |id, _| !logs.contains_key(id)) {
-            self.lost += position.unsent();
+            self.lost += position.unsent_bytes();
         }
         self.caught_up.retain(|id, _| logs.contains_key(id));
         let mut covered: Vec<(&ReplicaId, &PathBuf)> = logs.iter().filter(|(id, _)| sink.covers(&id.service)).collect();
@@ -106,7 +106,7 @@ impl Reader {
         let present = self.dirs.known_replicas().unwrap_or_default();
         let present: Vec<(ReplicaId, PathBuf)> = present.into_iter().map(|(id, dirs)| (id, dirs.log())).collect();
         // A replica that ends meanwhile is in at least one of the lists, because this one is read later.
-        let mut logs: BTreeMap<ReplicaId, PathBuf> = archived_logs::kept(&self.dirs).collect();
+        let mut logs: BTreeMap<ReplicaId, PathBuf> = archived_logs::all_log_paths(&self.dirs).collect();
         for (id, log) in present {
             if log.exists() || !logs.contains_key(&id) {
                 logs.insert(id, log);
@@ -198,7 +198,7 @@ fn read_lines(
         for part in parts(line.strip_suffix(b"\n").unwrap_or(line), max_length) {
             let text = String::from_utf8_lossy(part).into_owned();
             batch.bytes += text.len();
-            batch.lines.push(LogLine { replica: id.clone(), nanos: file.nanos(start), text });
+            batch.lines.push(LogLine { replica: id.clone(), nanos: file.timestamp_nanos_at(start), text });
             start += part.len() as u64;
         }
     }

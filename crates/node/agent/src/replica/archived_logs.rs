@@ -129,7 +129,7 @@ pub(crate) fn replica_log_paths(dirs: &DataDir, id: &ReplicaId, since: Timestamp
 }
 
 /// Returns the path of each kept log with its replica, oldest first.
-pub(crate) fn kept(dirs: &DataDir) -> impl Iterator<Item = (ReplicaId, PathBuf)> {
+pub(crate) fn all_log_paths(dirs: &DataDir) -> impl Iterator<Item = (ReplicaId, PathBuf)> {
     all(&dirs.archived_logs()).into_iter().map(|log| (log.replica, log.directory.join("log")))
 }
 

@@ -27,7 +27,7 @@ async fn a_volume_that_is_in_use_is_not_used_twice() {
     fixture.start().await;
     let report = fixture.report("db/0", |report| report.state == ReplicaState::Failed).await;
     let message = report.message.unwrap();
-    assert!(message.contains("its volumes are in use"), "{message}");
+    assert!(message.contains("the replica's volumes are in use"), "{message}");
     std::fs::remove_dir_all(&replicas).unwrap();
     std::fs::rename(fixture.path("elsewhere"), &replicas).unwrap();
     until("its directory is there again", || replicas.join("db-0").exists()).await;

@@ -159,7 +159,7 @@ impl From<ProgramSpec> for DriverSpec {
 
 /// Returns the closure or the package that a unit runs from on nodes of `system`.
 pub(crate) fn built_closure<'a>(unit: &'a Unit, system: &str) -> Result<&'a StorePath, StartError> {
-    unit.run.path_on(system).ok_or_else(|| not_built(system))
+    unit.run.store_path_for_system(system).ok_or_else(|| not_built(system))
 }
 
 fn not_built(system: &str) -> StartError {

@@ -96,7 +96,7 @@ fn a_program_comes_from_its_closure_first() {
     let missing = build_spec(&["web"], "x86_64-linux").unwrap_err();
     assert!(missing.retry && missing.message.contains("executable not found"), "{missing:?}");
     let other = build_spec(&["sh"], "aarch64-linux").unwrap_err();
-    assert_eq!(other.message, "it was not built for aarch64-linux; `icefield apply FILE` builds it");
+    assert_eq!(other.message, "the service was not built for aarch64-linux; `icefield apply FILE` builds it");
 }
 
 #[test]

@@ -23,7 +23,7 @@ impl State {
     pub(crate) fn has_time(&self, node: &Name) -> bool {
         self.spec
             .as_ref()
-            .is_some_and(|spec| spec.fleet_node(node.as_str()).is_some_and(|node| spec.time_of(&node).is_some()))
+            .is_some_and(|spec| spec.fleet_node(node.as_str()).is_some_and(|node| spec.time_source_of(&node).is_some()))
     }
 
     /// Returns the largest error of a node's clock, if the node has a time source and its clock a bound.

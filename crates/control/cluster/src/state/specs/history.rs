@@ -26,8 +26,8 @@ impl State {
         // A scale or a secret change names no stack. An apply does, and corrects this afterwards.
         let owners: BTreeSet<_> = changed.iter().map(|name| spec.declared_by.get(name)).collect();
         let stack = if owners.len() == 1 { owners.first().and_then(|owner| owner.cloned()) } else { None };
-        let more_changed = changed.len().saturating_sub(HistoryEntry::MAX_NAMED) as u64;
-        changed.truncate(HistoryEntry::MAX_NAMED);
+        let more_changed = changed.len().saturating_sub(HistoryEntry::MAX_LISTED_SERVICES) as u64;
+        changed.truncate(HistoryEntry::MAX_LISTED_SERVICES);
         for is_fleet in [true, false] {
             let is_alike = |entry: &HistoryEntry| entry.stack.is_none() == is_fleet;
             let limit = MAX_HISTORY - usize::from(stack.is_none() == is_fleet);

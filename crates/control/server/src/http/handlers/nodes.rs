@@ -115,7 +115,7 @@ pub(crate) async fn plan(
 ) -> Result<Encoded<Generation>, ApiError> {
     let node = name(&node)?;
     let watch: Watch = watch::query(&uri)?;
-    let known = headers.get(Generation::KNOWN_UNITS).and_then(|known| known.to_str().ok());
+    let known = headers.get(Generation::KNOWN_UNITS_HEADER).and_then(|known| known.to_str().ok());
     if let Some(after) = known.and(watch.after()) {
         if !await_config(&app, &node, after, watch.requested_wait().min(watch::MAX_AGENT_WAIT)).await? {
             return Ok(Encoded::nothing());

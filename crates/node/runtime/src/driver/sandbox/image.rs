@@ -50,7 +50,7 @@ pub(crate) fn is_orphaned(host: &DriverHost, name: &str) -> bool {
 impl NodeImage {
     /// Returns the image of a container on nodes of `system`.
     pub(crate) fn of(host: &DriverHost, unit: &Unit, system: &str) -> Result<Self, StartError> {
-        let files = unit.run.image_on(system).ok_or_else(|| not_built(system))?;
+        let files = unit.run.image_for_system(system).ok_or_else(|| not_built(system))?;
         let blob = |path: &StorePath| host.dirs.packages().path(path.base_name()).join(ImageFiles::BLOB);
         Ok(Self {
             name: format!("{}.{}", files.config.base_name(), Revision::of(files)),
